@@ -5,7 +5,6 @@ from __future__ import annotations
 from revstore.common import logs
 from revstore.interfaces.listener import CommittedBatch, Feed, Listener, Measurement
 from revstore_archive.backlog import Backlog
-from revstore_archive.bases import Bases
 from revstore_archive.options import Options
 from revstore_archive.segments import Segments
 from revstore_archive.times import now_us
@@ -30,8 +29,8 @@ class Archiver(Listener):
             # The log has no times, and a late one never restores a write too early.
             times_us = [now_us()] * len(entries)
             self._backlog.add(CommittedBatch(entries, times_us, feed.start))
-        self._bases = Bases(self._options, feed)
-        self._segments = Segments(self._options, feed, self._backlog, self._bases)
+        self._segments = Segments(self._options, feed, self._backlog)
+        self._bases = self._segments.bases
         self._segments.worker.start()
         self._bases.worker.start()
 
@@ -51,7 +50,13 @@ class Archiver(Listener):
     def metrics(self) -> list[Measurement]:
         segments, bases = self._segments, self._bases
         tail, base = segments.tail, bases.newest
+        # Until this process has uploaded, the last entry's time is the best estimate.
+        uploaded_us = (segments.last_upload_us or tail.header.time_us) if tail else 0
         values = {
+            "last_upload_timestamp_seconds": (
+                "Time of the last upload of changes.",
+                uploaded_us / 1e6,
+            ),
             "lag_seconds": ("Age of the oldest change not archived.", self._lag_s()),
             "revision": ("Archived revision.", tail.header.end.revision if tail else 0),
             "backlog_bytes": ("Entries held in memory.", self._backlog.size_bytes),
@@ -76,6 +81,7 @@ class Archiver(Listener):
     def close(self) -> None:
         self._segments.worker.close()
         self._bases.worker.close()
+        self._segments.receipt.close()
         if self._lag_s():
             LOG.warn(
                 "stopped before everything was archived; the next start continues",

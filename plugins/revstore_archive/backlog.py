@@ -6,6 +6,7 @@ from collections import deque
 from threading import Lock
 
 from revstore.interfaces.listener import CommittedBatch, LogPosition
+from revstore.proto.raft_internal_pb2 import InternalRaftRequest
 from revstore.types import Entry, EntryType
 from revstore_archive.objects import SegmentBody, SegmentHeader, requests
 from revstore_archive.times import now_us
@@ -23,6 +24,8 @@ class Backlog:
         self._batches: deque[tuple[CommittedBatch, int]] = deque()
         self._start: LogPosition | None = start
         """The position before the first entry, if it is known."""
+        self._dropped_request: Entry | None = None
+        """The last request before the first entry, if it is known."""
         self.start_index = start.index
         self.end = start
         self.size_bytes = 0
@@ -36,6 +39,7 @@ class Backlog:
         with self._lock:
             if (before := batch.end.index - len(entries)) != self.end.index:
                 self._batches.clear()
+                self._dropped_request = None
                 self._start = None if entries else batch.end
                 self.start_index, self.size_bytes = before, 0
                 self.waiting_since_us = self.waiting_since_us or now_us()
@@ -51,6 +55,8 @@ class Backlog:
         batch, size = self._batches.popleft()
         self._start, self.start_index = batch.end, batch.end.index
         self.size_bytes -= size
+        dropped = filter(_is_request, reversed(batch.entries))
+        self._dropped_request = next(dropped, self._dropped_request)
 
     def set_archived(self, index: int) -> None:
         """Drop archived entries, except for the last batch, which ``continues`` needs."""
@@ -86,9 +92,26 @@ class Backlog:
             return batch.end == position
         return batch.entries[0].term == position.term
 
+    def last_request(self, index: int) -> tuple[int, int] | None:
+        """Return ``SegmentHeader.last_request`` for a segment that ends at ``index``."""
+        with self._lock:
+            if not self.start_index <= index <= self.end.index:
+                return None
+            batches, dropped = list(self._batches), self._dropped_request
+        held = (e for batch, _ in reversed(batches) for e in reversed(batch.entries))
+        entry = next((e for e in held if e.index <= index and _is_request(e)), dropped)
+        if entry is None:
+            return None
+        request = InternalRaftRequest.FromString(entry.data)
+        return entry.index, request.header.ID or request.ID
+
     def continues(self, header: SegmentHeader, body: SegmentBody) -> bool:
         """Return whether a segment is part of this history, and leaves no gap."""
-        end = header.end
+        end, theirs = header.end, header.last_request
+        # Requests carry unique IDs, so copies of a store that have diverged differ here.
+        ours = self.last_request(end.index)
+        if theirs and ours != theirs and (ours or theirs[0] > self.start_index):
+            return False
         with self._lock:
             if not self.start_index < end.index <= self.end.index:
                 return end == self._start
@@ -97,13 +120,16 @@ class Backlog:
             return False
         first = min(header.first_index, end.index)
         own = [e for b in batches for e in b.entries if first <= e.index <= end.index]
-        # Requests carry unique IDs, so copies of a store that have diverged differ here.
         pairs = zip(reversed(requests(own)), reversed(body.requests), strict=False)
         return own[-1].term == end.term and all(a == b for a, b in pairs)
 
 
+def _is_request(entry: Entry) -> bool:
+    return bool(entry.data) and entry.type is EntryType.NORMAL
+
+
 def _first_request_time(batch: CommittedBatch, after: int) -> int | None:
     for entry, time_us in zip(batch.entries, batch.times_us, strict=True):
-        if entry.index > after and entry.data and entry.type is EntryType.NORMAL:
+        if entry.index > after and _is_request(entry):
             return time_us
     return None

@@ -5,7 +5,7 @@ from __future__ import annotations
 import secrets
 import time
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing
 from typing import NamedTuple
 
@@ -14,6 +14,7 @@ from revstore.errors import StorageError, Unavailable
 from revstore.interfaces.listener import BackupStream, Feed
 from revstore_archive import retention
 from revstore_archive.catalog import Tail, is_complete, read_bases
+from revstore_archive.clocks import Stopwatch
 from revstore_archive.objects import BaseHeader, PartHeader, numbered
 from revstore_archive.options import Options
 from revstore_archive.times import now_us
@@ -43,7 +44,16 @@ def open_backup(feed: Feed) -> OpenBackup:
 class Bases:
     """Keeps the span that this member writes supplied with base backups."""
 
-    def __init__(self, options: Options, feed: Feed) -> None:
+    def __init__(
+        self,
+        options: Options,
+        feed: Feed,
+        stopwatch: Stopwatch,
+        upload_to: Callable[[str, int], Tail | None],
+    ) -> None:
+        """``upload_to(span, index)`` returns the last segment once it has that entry."""
+        self._stopwatch = stopwatch
+        self._upload_to = upload_to
         self._options = options
         self._archive = options.archive
         self._feed = feed
@@ -114,15 +124,21 @@ class Bases:
         interval_s = min(retention_s / 4 or CHECK_INTERVAL_S, CHECK_INTERVAL_S)
         self._span, self._check_at = span, time.monotonic() + interval_s
         if retention_s and bases:
-            cutoff_us = now_us() - int(retention_s * 1e6)
-            retention.expire(self._archive, span.partition("/")[0], cutoff_us)
+            kept_us, stopwatch = int(retention_s * 1e6), self._stopwatch
+            retention.expire(
+                self._archive,
+                span.partition("/")[0],
+                now_us() - kept_us,
+                stopwatch.elapsed_us() - kept_us - stopwatch.margin_us,
+            )
 
     def _is_due(self, tail: Tail, newest: BaseHeader) -> bool:
         header = tail.header
         if header.end.index <= newest.position.index:
             return False
         # The age is that of the last change, so an idle store uploads nothing.
-        age_s = (header.time_us - newest.time_us) / 1e6
+        # A base from a clock that was far ahead must not delay the next one.
+        age_s = abs(header.time_us - newest.time_us) / 1e6
         bytes_max = max(LOG_BYTES_MIN, LOG_TO_BASE_RATIO * newest.size_bytes)
         logged_bytes = header.logged_bytes - newest.logged_bytes
         return age_s >= self._options.base_interval_s or logged_bytes >= bytes_max
@@ -135,6 +151,7 @@ class Bases:
         with closing(stream):
             if stream.position.index < tail.header.end.index:
                 raise Unavailable("the member could not flush its data")
+            time_us = max(backup.time_us, self._cover(tail, stream.position.index))
             retention.delete_unfinished(self._archive, span)
             for part in self._parts(stream):
                 self._write_part(f"{span}/parts/{base_id}/{numbered(len(sizes))}", part)
@@ -143,12 +160,13 @@ class Bases:
         header = BaseHeader(
             base_id,
             stream.position,
-            backup.time_us,
+            time_us,
             tail.number + 1,
             tail.header.logged_bytes,
             sum(sizes),
             len(sizes),
             stream.hashes,
+            self._stopwatch.elapsed_us(),
         )
         self._check_may_upload()
         self._archive.write(f"{span}/bases/{base_id}", header)
@@ -158,6 +176,21 @@ class Bases:
             revision=header.position.revision,
             bytes=header.size_bytes,
         )
+
+    def _cover(self, tail: Tail, index: int) -> int:
+        """Upload the segments up to a base, and return its last entry's time, or 0.
+
+        Only segments are written conditionally, so only they show that no copy of the
+        store has continued the span with other entries.
+        """
+        last = (
+            tail
+            if index == tail.header.end.index
+            else self._upload_to(tail.span, index)
+        )
+        if last is None:
+            raise Unavailable("another member or span has taken over")
+        return last.header.time_us if last.header.end.index == index else 0
 
     def _parts(self, stream: BackupStream) -> Iterator[bytes]:
         buffer = bytearray()

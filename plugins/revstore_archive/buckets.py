@@ -41,6 +41,10 @@ class Bucket(ABC):
     def delete(self, folder: str, names: Sequence[str]) -> None:
         """Delete objects of one folder, if they exist."""
 
+    def is_absent(self) -> bool:
+        """Return whether the location does not exist, although it lists as empty."""
+        return False
+
 
 class DirectoryBucket(Bucket):
     """Files that only their owner can read. Each is synced before it gets its name."""
@@ -72,6 +76,9 @@ class DirectoryBucket(Bucket):
                 Path(partial).unlink(missing_ok=True)
             sync_directory(path.parent)
         return True
+
+    def is_absent(self) -> bool:
+        return not self._root.exists()
 
     def folders(self, folder: str) -> list[str]:
         return self._list(folder, directories=True)

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import re
 import secrets
+import sys
+from collections.abc import Iterator
 from typing import NamedTuple
 
 from revstore.interfaces.listener import LogPosition
@@ -19,7 +21,7 @@ from revstore_archive.objects import (
     SegmentHeader,
     numbered,
 )
-from revstore_archive.times import format_time, now_us
+from revstore_archive.times import format_time, now_us, parse_time
 
 _TIMELINE = re.compile(r"\d{8}T\d{6}\.\d{3}Z-[0-9a-f]{8}")
 _NUMBER = re.compile(r"[0-9]+")
@@ -34,6 +36,10 @@ class Tail(NamedTuple):
     header: SegmentHeader
     """The header of that segment or, if it is damaged, of the last intact one."""
     is_intact: bool = True
+
+    @property
+    def timeline(self) -> str:
+        return self.span.partition("/")[0]
 
 
 class Moment(NamedTuple):
@@ -55,6 +61,9 @@ class Span(NamedTuple):
     last: SegmentHeader | None
     is_end_intact: bool
     problems: list[str]
+    timed: range = range(sys.maxsize)
+    """A restore to a time ends at one of these indexes."""
+    warning: str = ""
 
     @property
     def timeline(self) -> str:
@@ -71,9 +80,11 @@ class Span(NamedTuple):
         return moments
 
 
-def new_timeline() -> str:
-    """Return a unique name that sorts by time."""
-    return f"{_stamp(now_us())}Z-{secrets.token_hex(4)}"
+def new_timeline(archive: Archive) -> str:
+    """Return a unique name that sorts last, even if the clock has gone back."""
+    newest = [name.partition("-")[0] for name in timeline_names(archive)[-1:]]
+    time_us = max([now_us(), *(parse_time(stamp) + 1000 for stamp in newest)])
+    return f"{_stamp(time_us)}Z-{secrets.token_hex(4)}"
 
 
 def started_before(timeline: str, time_us: int) -> bool:
@@ -89,8 +100,16 @@ def span_name(timeline: str, number: int) -> str:
     return f"{timeline}/{number:06}"
 
 
-def timeline_names(archive: Archive) -> list[str]:
-    return list(filter(_TIMELINE.fullmatch, archive.bucket.folders("")))
+def timeline_names(archive: Archive, folder: str = "") -> list[str]:
+    return list(filter(_TIMELINE.fullmatch, archive.bucket.folders(folder)))
+
+
+def next_span(archive: Archive, tail: Tail) -> str | None:
+    """Return the name for the span after ``tail``, or None if one has been started."""
+    last = span_names(archive, tail.timeline)[-1]
+    if last != tail.span and read_tail(archive, last) is not None:
+        return None
+    return span_name(tail.timeline, int(last.partition("/")[2]) + 1)
 
 
 def span_names(archive: Archive, timeline: str) -> list[str]:
@@ -123,6 +142,14 @@ def read_tail(archive: Archive, span: str) -> Tail | None:
     """Return the end of a span, or None if it has no intact segment."""
     number, header, is_intact = _find_last(archive, span, [])
     return None if header is None else Tail(span, number, header, is_intact)
+
+
+def tails(archive: Archive) -> Iterator[Tail]:
+    """Yield the end of each timeline, newest first."""
+    for timeline in reversed(timeline_names(archive)):
+        spans = reversed(span_names(archive, timeline))
+        if tail := next(filter(None, (read_tail(archive, s) for s in spans)), None):
+            yield tail
 
 
 def read_timeline(archive: Archive, timeline: str) -> list[Span]:

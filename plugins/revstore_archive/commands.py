@@ -11,6 +11,7 @@ import click
 
 from revstore.cli import output
 from revstore.common.platform import sync_file
+from revstore.common.url_secrets import split_url
 from revstore.errors import UsageError
 from revstore.offline.replay import ScratchStore, scratch_directory
 from revstore_archive.catalog import Moment
@@ -25,7 +26,14 @@ _url = click.argument("url", envvar="REVSTORE_ARCHIVE")
 _timeline = click.option("--timeline", metavar="ID", default="", help="Only this one.")
 
 
-@click.group()
+class _Group(click.Group):
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        for argument in args:  # Usage errors quote arguments.
+            split_url(argument)
+        return super().parse_args(ctx, args)
+
+
+@click.group(cls=_Group)
 def archive() -> None:
     """List and verify the continuous backups of 'revstore serve --archive URL'."""
 
@@ -59,7 +67,10 @@ def _cells(moment: Moment) -> tuple[int, str]:
 
 def _gaps(ranges: list[Range]) -> Iterator[str]:
     for before, after in pairwise(ranges):
-        if before.timeline == after.timeline:
+        # A cluster continues on a new timeline if it cannot prove that the old is its own.
+        is_later = after.first.position.index > before.last.position.index
+        is_same_store = before.family and before.family == after.family and is_later
+        if before.timeline == after.timeline or is_same_store:
             yield f"gap in {after.timeline}: between {before.last} and {after.first}"
 
 

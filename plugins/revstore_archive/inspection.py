@@ -27,6 +27,7 @@ class Range(NamedTuple):
     first: Moment
     last: Moment
     bases: int
+    family: str
 
 
 class Verdict(NamedTuple):
@@ -41,7 +42,7 @@ def list_ranges(archive: Archive, span: Span, problems: list[str]) -> list[Range
     """Return a span's ranges, judging by the objects' names. Raises: StorageError."""
     numbers = set(segment_numbers(archive, span.name))
     ranges: list[Range] = []
-    missing = -1
+    missing, family = -1, span.last.origin.family if span.last else ""
     for base in span.bases:
         parts = f"{span.name}/parts/{base.id}"
         if len(archive.bucket.objects(parts)) != base.parts:
@@ -54,7 +55,7 @@ def list_ranges(archive: Archive, span: Span, problems: list[str]) -> list[Range
                 name = f"{span.name}/log/{numbered(missing)}"
                 problems.append(str(archive.damaged(name, "is missing")))
             end = _last_moment(archive, span, base, missing, problems)
-            ranges.append(Range(span.timeline, start, end, 0))
+            ranges.append(Range(span.timeline, start, end, 0, family))
         last = max(ranges[-1].last, start, key=lambda moment: moment.position.index)
         ranges[-1] = ranges[-1]._replace(last=last, bases=ranges[-1].bases + 1)
     if not span.bases:

@@ -42,6 +42,25 @@ class DamagedObjectError(CorruptionError):
     """An object is missing, truncated or altered."""
 
 
+class Origin(msgspec.Struct, frozen=True):
+    """The start of a timeline. The defaults stand for archives that do not record it."""
+
+    family: str = ""
+    """Shared by a store and the stores that were restored from its archive."""
+    revision: int = 0
+    """Later revisions are this timeline's own."""
+    seen: tuple[str, int] | None = None
+    """The previous timeline's last span and segment when this one started."""
+
+
+class ClockStep(msgspec.Struct, frozen=True):
+    """A step back of the leader's clock, just before the entry ``index``."""
+
+    index: int
+    from_us: int
+    to_us: int
+
+
 class SegmentHeader(msgspec.Struct, frozen=True):
     first_index: int
     end: LogPosition
@@ -50,6 +69,15 @@ class SegmentHeader(msgspec.Struct, frozen=True):
     logged_bytes: int
     """The uncompressed size of the span's segments up to this one."""
     store_ids: frozenset[int]
+    last_request: tuple[int, int] | None = None
+    """The index and the unique ID of the last request up to ``end``, if known."""
+    origin: Origin = Origin()
+    elapsed_us: int = 0
+    """The timeline's age; see ``Stopwatch``."""
+    clock_steps: tuple[ClockStep, ...] = ()
+    """The timeline's latest ones."""
+    is_sealed: bool = False
+    """Set in an empty segment that ends a span."""
 
 
 class SegmentBody(msgspec.Struct, frozen=True):
@@ -59,6 +87,9 @@ class SegmentBody(msgspec.Struct, frozen=True):
     times_us: list[int]
     requests: list[bytes]
     """Empty for elections and membership changes, which a restore leaves out."""
+
+
+NO_ENTRIES = SegmentBody([], [], [])
 
 
 class Head(msgspec.Struct, frozen=True):
@@ -78,6 +109,7 @@ class BaseHeader(msgspec.Struct, frozen=True):
     parts: int
     hashes: StateHashes
     """Computed by the member, from its own data."""
+    elapsed_us: int = 0
 
 
 class PartHeader(msgspec.Struct, frozen=True):
@@ -136,7 +168,7 @@ class Archive:
         name = f"{span}/log/{numbered(number)}"
         header, body = self.read(name, SegmentHeader)
         if not body:
-            return header, SegmentBody([], [], [])
+            return header, NO_ENTRIES
         try:
             return header, msgspec.msgpack.decode(body, type=SegmentBody)
         except msgspec.DecodeError as exc:

@@ -60,10 +60,20 @@ def parse_options(values: Values) -> Options:
 def parse_target(values: Values) -> Target:
     """Raises: ConfigError, UsageError."""
     revision = _parse(values, "to-revision", _revision, None)
-    time_us = _parse(values, "to-time", _past_time, None)
+    time_us = _parse(values, "to-time", _time, None)
     if revision is not None and time_us is not None:
         raise UsageError("use either --to-revision or --to-time, not both")
     return Target(revision, time_us, _parse(values, "timeline", str, "").strip())
+
+
+def check_is_past(time_us: int, newest_us: int) -> None:
+    """Raise ConfigError for a time after both the present and an archive's newest."""
+    if time_us > max(now := now_us(), newest_us):
+        raise ConfigError(
+            f"to-time: {format_time(time_us)} is in the future (it is now "
+            f"{format_time(now)}); check its time zone, or omit it to restore the "
+            "newest state"
+        )
 
 
 def parse_switch(values: Values, name: str) -> bool:
@@ -81,8 +91,6 @@ def open_archive(url: object, values: Values) -> Archive:
     parts = split_url(url)
     if parts is None:
         shown = os.fspath(url) if isinstance(url, os.PathLike) else url
-        if isinstance(shown, str):  # A mistyped URL may still contain credentials.
-            shown = re.sub(r"(?s)^[^?]*(?=@)|(?<=\?).+", "***", shown)
         raise ConfigError(f"archive: {shown!r} is not a URL; write {URL_FORMS}")
     file = values.get("archive-key-file")
     return Archive(_open_bucket(parts), KeyFile(absolute_path(file)) if file else None)
@@ -100,6 +108,12 @@ def _open_bucket(url: SplitUrl) -> Bucket:
     if url.scheme not in ("s3", "gs", "az") or not url.location.partition("/")[0]:
         hint = "; for another S3 server, add ?endpoint=URL" * ("http" in url.scheme)
         raise ConfigError(f"archive: cannot use {url.public}; write {URL_FORMS}{hint}")
+    account = r"(@[\w-]+\.[\w.-]+)?" if url.scheme == "az" else ""
+    if not re.fullmatch(rf"[\w.-]+{account}", url.location.partition("/")[0]):
+        raise ConfigError(
+            f"archive: {url.public} does not start with a bucket's name; write "
+            f"{url.scheme}://BUCKET/PATH, and any settings after a '?'"
+        )
     try:
         from revstore_archive.cloud import CloudBucket
     except ImportError as exc:
@@ -139,11 +153,5 @@ def _revision(value: object) -> int:
     return int(text)
 
 
-def _past_time(value: object) -> int:
-    time_us = parse_time(value if isinstance(value, datetime) else str(value))
-    if time_us > (now := now_us()):
-        raise ValueError(
-            f"{value!r} is in the future (it is now {format_time(now)}); check its time "
-            "zone, or omit it to restore the newest state"
-        )
-    return time_us
+def _time(value: object) -> int:
+    return parse_time(value if isinstance(value, datetime) else str(value))

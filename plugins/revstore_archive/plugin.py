@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from revstore.common import logs
+from revstore.errors import ConfigError
 from revstore.hookspecs import (
     CommandPlugin,
     ListenerPlugin,
@@ -76,10 +77,22 @@ def wants_initial(values: Mapping[str, Any]) -> bool:
 def initial_history(values: Mapping[str, Any]) -> History | None:
     from revstore_archive.catalog import timeline_names
     from revstore_archive.options import open_archive
+    from revstore_archive.selection import archives_below
 
     archive = open_archive(values["archive"], values)
     if timeline_names(archive):
         return open_history(values["archive"], values)
+    if archive.bucket.is_absent():
+        raise ConfigError(
+            f"restore-if-empty: {archive.url} does not exist, so the member does not "
+            "start empty; check the URL, and that its file system is mounted, or create "
+            "the directory if this is a new store"
+        )
+    if hint := archives_below(archive):
+        raise ConfigError(
+            f"restore-if-empty: there is no archive at {archive.url}; {hint} Give a new "
+            "store a folder of its own"
+        )
     LOG.warn(
         "nothing to restore, so this is a new store; if that is unexpected, check the "
         "URL, and that its file system is mounted",

@@ -3,23 +3,29 @@
 Invariants:
 
 1. Only the member's own timeline is touched.
-2. The newest complete base at or before the cutoff stays, with everything after it.
+2. The newest complete base that is old enough stays, with everything after it. It must
+   be old enough by the wall clock and by the stopwatch, which no clock step moves.
 3. A base's header goes before the objects that it needs, so an interrupted deletion
    leaves nothing that looks restorable but is not.
 """
 
 from __future__ import annotations
 
+from math import inf
+
 from revstore_archive.catalog import Span, is_complete, read_timeline, segment_numbers
 from revstore_archive.objects import Archive, BaseHeader, numbered
 
 
-def expire(archive: Archive, timeline: str, cutoff_us: int) -> None:
-    """Delete what only the moments before ``cutoff_us`` need."""
+def expire(
+    archive: Archive, timeline: str, cutoff_us: int, elapsed_cutoff_us: float = inf
+) -> None:
+    """Delete what only the moments before both cutoffs need."""
     spans = read_timeline(archive, timeline)
     for count, span in reversed(list(enumerate(spans))):
         for base in reversed(span.bases):
-            if base.time_us <= cutoff_us and is_complete(archive, span.name, base):
+            is_old = base.time_us <= cutoff_us and base.elapsed_us <= elapsed_cutoff_us
+            if is_old and is_complete(archive, span.name, base):
                 for older in spans[:count]:
                     if all(m.time_us <= cutoff_us for m in older.moments()):
                         _delete_span(archive, older.name)

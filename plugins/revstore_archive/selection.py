@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
-from revstore.errors import ConfigError
+from contextlib import suppress
+from itertools import islice
+
+from revstore.errors import ConfigError, StorageError
 from revstore_archive.catalog import Span, read_timeline, started_before, timeline_names
-from revstore_archive.objects import Archive, BaseHeader
+from revstore_archive.objects import Archive, BaseHeader, Origin
 from revstore_archive.options import Target
 from revstore_archive.times import format_time
 
 LIST_HINT = "see 'revstore archive list'"
+RANGES_MAX = 5
+FOLDERS_MAX = 20
 
 
 def read_spans(archive: Archive, timeline: str = "") -> list[Span]:
@@ -29,12 +34,46 @@ def read_spans(archive: Archive, timeline: str = "") -> list[Span]:
         names = matches
     spans = [span for name in names for span in read_timeline(archive, name)]
     if not spans:
-        raise ConfigError(f"there is no archive at {archive.url}; check the URL")
+        hint = archives_below(archive) or "check the URL"
+        raise ConfigError(f"there is no archive at {archive.url}; {hint}")
     return spans
+
+
+def archives_below(archive: Archive) -> str:
+    """Return a hint if a URL is one level too short, or else nothing."""
+    for folder in islice(archive.bucket.folders(""), FOLDERS_MAX):
+        with suppress(StorageError):  # Such as lost+found.
+            if timeline_names(archive, folder):
+                return f"did you mean {archive.url}/{folder}?"
+    return ""
+
+
+def origins(spans: list[Span]) -> dict[str, Origin]:
+    """Return the origin of each timeline that has an intact segment."""
+    return {span.timeline: span.last.origin for span in spans if span.last}
+
+
+def newest_time_us(spans: list[Span]) -> int:
+    """Return the latest time that a member's clock has shown."""
+    steps = [step for span in spans if span.last for step in span.last.clock_steps]
+    times_us = [moment.time_us for span in spans for moment in span.moments()]
+    return max([0, *times_us, *(step.from_us for step in steps)])
+
+
+def lacks_base(span: Span) -> str:
+    """Describe a span without a base backup."""
+    reached = (
+        f", although it has changes up to {span.moments()[-1]}" if span.last else ""
+    )
+    return (
+        f"{span.name} has no base backup{reached}: it is missing, or its upload has not "
+        "finished (if the member is running, try again later)"
+    )
 
 
 def choose_span(spans: list[Span], target: Target) -> Span:
     """Return the newest span that has the target. Raises: ConfigError."""
+    _check_one_store(spans, target)
     candidates = [span for span in spans if _has(span, target)]
     if not candidates and target.revision is not None:
         # If a span's last segment is damaged, its end is unknown.
@@ -46,6 +85,7 @@ def choose_span(spans: list[Span], target: Target) -> Span:
     _check_unambiguous(spans, candidates)
     own = [span for span in spans if span.timeline == chosen.timeline]
     if target.revision is not None:
+        _check_not_reused(spans, chosen, target.revision)
         # After a gap, the first span has the earlier state with this revision.
         return next(span for span in candidates if span in own)
     end_us = max((moment.time_us for moment in chosen.moments()), default=0)
@@ -80,20 +120,66 @@ def _has(span: Span, target: Target) -> bool:
     return True
 
 
+def _check_one_store(spans: list[Span], target: Target) -> None:
+    """Refuse to choose between stores. An idle one looks like a stopped one."""
+    reaching = {span.timeline for span in spans if _reaches(span, target)}
+    families = {o.family for name, o in origins(spans).items() if name in reaching}
+    if len(families) > 1:
+        problem = "the archive has timelines of different stores"
+        raise _ambiguous(problem, spans, reaching)
+
+
+def _reaches(span: Span, target: Target) -> bool:
+    """Return whether a span's store got to the target, be it restorable or not."""
+    if target.revision is not None:
+        return any(m.position.revision >= target.revision for m in span.moments())
+    if target.time_us is not None and started_before(span.timeline, target.time_us):
+        return True
+    return _has(span, target)
+
+
+def _check_not_reused(spans: list[Span], chosen: Span, revision: int) -> None:
+    """Refuse an older timeline's revision if a newer one had its own of that number."""
+    for span in spans:
+        if (
+            span.timeline > chosen.timeline
+            and span.last is not None
+            and 0 < span.last.origin.revision < revision <= span.last.end.revision
+        ):
+            problem = (
+                f"revision {revision} cannot be restored from {span.timeline}, and the "
+                "older timeline has another write under that number"
+            )
+            raise _ambiguous(problem, spans, {chosen.timeline, span.timeline})
+
+
 def _check_unambiguous(spans: list[Span], candidates: list[Span]) -> None:
     """Refuse to choose between timelines that were written at the same time."""
-    times: dict[str, list[int]] = {span.timeline: [] for span in candidates}
+    own: dict[str, list[Span]] = {span.timeline: [] for span in candidates}
     for span in spans:
-        if span.timeline in times:
-            times[span.timeline] += [moment.time_us for moment in span.moments()]
+        if span.timeline in own:
+            own[span.timeline].append(span)
     chosen = candidates[-1].timeline
-    started_us = min(times.pop(chosen), default=None)
-    for other, times_us in times.items():
-        if started_us is not None and max(times_us, default=0) > started_us:
-            raise ConfigError(
-                f"the timelines {other} and {chosen} were written at the same time, by "
-                f"different stores; choose one with --timeline ({LIST_HINT})"
-            )
+    times_us = [moment.time_us for span in own.pop(chosen) for moment in span.moments()]
+    seen = origins(spans).get(chosen, Origin()).seen
+    for other, others in own.items():
+        if seen and seen[0].startswith(other):  # This needs no clock.
+            has_continued = (others[-1].name, others[-1].last_number) > seen
+        else:
+            ends_us = [moment.time_us for span in others for moment in span.moments()]
+            has_continued = bool(times_us) and max(ends_us, default=0) > min(times_us)
+        if has_continued:
+            problem = "two timelines were written at the same time, by different stores"
+            raise _ambiguous(problem, spans, {other, chosen})
+
+
+def _ambiguous(problem: str, spans: list[Span], timelines: set[str]) -> ConfigError:
+    lines = [f"{problem}; choose one with 'revstore restore URL --timeline ID':"]
+    for name in sorted(timelines):
+        own = [m for s in spans if s.timeline == name and s.bases for m in s.moments()]
+        contents = f"{own[0]} to {own[-1]}" if own else "no base backup"
+        lines.append(f"  --timeline {name} has {contents}")
+    return ConfigError("\n".join(lines))
 
 
 def _not_archived(spans: list[Span], target: Target) -> ConfigError:
@@ -102,6 +188,7 @@ def _not_archived(spans: list[Span], target: Target) -> ConfigError:
         wanted = format_time(target.time_us)
     ranges = [f"{s.moments()[0]} to {s.moments()[-1]}" for s in spans if s.bases]
     lines = [f"{wanted} is not in the archive ({LIST_HINT})"]
-    lines += [f"it has {text}" for text in ranges[-5:]]
+    lines += [f"it has {text}" for text in ranges[-RANGES_MAX:]]
+    lines += [lacks_base(span) for span in spans[-1:] if not span.bases]
     lines += [problem for span in spans for problem in span.problems]
     return ConfigError("\n".join(lines))

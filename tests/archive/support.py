@@ -68,6 +68,37 @@ def wait_archived(url, revision):
     wait_for(is_archived, f"revision {revision} in the archive", poll_s=0.02)
 
 
+def write_with_bases(store, url, count):
+    """Write revisions that each get a segment and a base; return their states."""
+    states = {}
+    for number in range(count):
+        revision = store.put(f"key{number}", "value" * 50).revision
+        states[revision] = state_of(store)
+        wait_for(
+            lambda revision=revision: any(
+                base.position.revision == revision
+                for span in spans(url)
+                for base in span.bases
+            ),
+            "a base",
+            poll_s=0.02,
+        )
+    return states
+
+
+def write(path, url, value):
+    """Open a store, with an archive unless ``url`` is None; put a key; return the state."""
+    with open_store(path, url) if url else revstore.open(path) as store:
+        store.put("key", value)
+        return state_of(store)
+
+
+def take_over(store):
+    """Wait until a store has chosen its span."""
+    archiver = store.run(lambda replica: replica.listeners.attached[0])
+    wait_for(lambda: archiver._segments.tail, "the takeover", poll_s=0.02)
+
+
 def files(directory):
     """Return the contents of all files, by relative path."""
     paths = (path for path in sorted(Path(directory).rglob("*")) if path.is_file())

@@ -12,7 +12,6 @@ from revstore.config import load_config, parse_flags
 from revstore.errors import ConfigError, RevstoreError
 from revstore.redaction import redact
 from revstore.server.server import member_settings
-from revstore_archive.options import open_archive
 from revstore_archive.times import format_time, now_us, parse_time
 from tests.archive.support import SECRET_KEY, run, s3_url
 
@@ -102,7 +101,6 @@ def test_bad_restores(url, tmp_path, capsys):
         ([url], "there is no archive at"),
         ([url, "--to-revision=0"], "is not a revision"),
         ([url, "--to-revision=1", "--to-time=1m ago"], "not both"),
-        ([url, "--to-time=2999-01-01 00:00Z"], "is in the future"),
         ([url, "--to-time", "2026-12-24 09:30"], "ambiguous"),
         (["backup.db", "--to-revision=1"], "needs a URL"),
         (["ftp://host/path"], "or one of file://, s3://"),
@@ -150,12 +148,69 @@ def test_cluster_member_is_not_restored_at_startup(url, tmp_path):
         restore_if_empty(member_settings(load_config(parse_flags(flags), {})))
 
 
-@pytest.mark.parametrize(
-    "text",
-    ["s3:/key:hunter@bucket", "key:hunter@bucket", "bucket?secret_access_key=hunter"],
-)
-def test_mistyped_url_hides_its_secret(text):
-    """Text that is not a URL is shown without anything that could be a credential."""
-    with pytest.raises(ConfigError, match=r"bucket.*is not a URL") as error:
-        open_archive(text, {})
-    assert "hunter" not in f"{error.value}"
+def mistyped_urls():
+    """Yield URLs whose secret is "Hun/ter+2x", each with one slip."""
+    for start in (
+        "s3:/",
+        "s3//",
+        "s3:",
+        "s3;//",
+        "s3:///",
+        "s3:\\\\",
+        "",
+        "'s3://",
+        "xx://",
+    ):
+        yield f"{start}id:Hun/ter+2x@bucket/path"
+        yield f"{start}bucket/path?secret_access_key=Hun/ter+2x"
+    for rest in (
+        "id:Hun/ter+2x/bucket",
+        "id:Hun/ter+2x2bucket",
+        "id;Hun/ter+2x@bucket",
+        "Hun/ter+2x@bucket",
+        "id:Hun//ter+2x@bucket",
+        "id:Hun?ter+2x@bucket",
+        "id:Hun@ter+2x@bucket",
+        "bucket/path&secret_access_key=Hun/ter+2x",
+        "bucket/path#secret_access_key=Hun/ter+2x",
+        "bucket/path?secret_access_key:Hun/ter+2x",
+        "bucket/path?region=north?secret_access_key=Hun/ter+2x",
+    ):
+        yield from (f"s3://{rest}", f"s3:/{rest}")
+
+
+@pytest.mark.slow
+def test_mistyped_url_hides_its_secret(tmp_path, capsys, monkeypatch):
+    """No command and no exception shows a credential, wherever the typo is."""
+
+    def refuse(url, **settings):
+        raise ValueError(f"{url} {settings['config']}")
+
+    # No client is created, so none can look for a default endpoint or credentials.
+    pytest.importorskip("obstore")
+    monkeypatch.setattr("revstore_archive.cloud.from_url", refuse)
+    monkeypatch.chdir(tmp_path)
+    for url in mistyped_urls():
+        for command in (
+            ["restore", url, "--data-dir=new"],
+            ["--debug", "restore", url, "--data-dir=new", "--to-revision=1"],
+            ["archive", "list", url],
+            ["archive", "verify", "file:///a", url],
+            None,
+        ):
+            monkeypatch.setattr("revstore.redaction._secrets", set())
+            if command:
+                text = run(capsys, *command, status=(1, 2))
+            else:
+                with pytest.raises(RevstoreError) as error:
+                    revstore.restore(url, "new")
+                text = str(error.value)
+            assert not re.search(r"Hun|ter\+2x", text), (command, url)
+    assert not list(tmp_path.iterdir())
+
+
+def test_paths_are_not_secrets():
+    """Ordinary paths and URLs stay readable in messages."""
+    for text in ("/a/db:1@x", "me@host.db", "file:///a:b@c", "http://host:2379/v3"):
+        split_url(text)
+        assert redact(text) == text

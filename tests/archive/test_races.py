@@ -18,10 +18,11 @@ from tests.archive.support import (
     restored_state,
     spans,
     state_of,
+    take_over,
     wait_archived,
+    write,
+    write_with_bases,
 )
-from tests.archive.test_restore import write_with_bases
-from tests.support.process import wait_for
 
 pytestmark = pytest.mark.slow
 
@@ -45,9 +46,10 @@ def test_expired_time_is_not_taken_from_an_older_timeline(url, tmp_path):
 
 
 def write_ahead_of_the_segments(path, url):
-    """Put a key that reaches the archive only in a base, as if the member then died."""
+    """Put a key that reaches the archive only in a base, as older archives may have."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(Segments, "_maybe_upload", lambda *_: False)
+        patch.setattr(Bases, "_cover", lambda *_: 0)
         with open_store(path, url) as store:
             revision = store.put("key", "only in the base").revision
             patch.setattr(
@@ -59,8 +61,7 @@ def write_ahead_of_the_segments(path, url):
 def take_over_and_write(path, url):
     """Write to a store once it has chosen its span; return its last state."""
     with open_store(path, url) as store:
-        archiver = store.run(lambda replica: replica.listeners.attached[0])
-        wait_for(lambda: archiver._segments.tail, "the takeover")
+        take_over(store)
         for number in range(3):
             store.put(f"later{number}", "value")
         return state_of(store)
@@ -76,7 +77,7 @@ def test_fork_between_the_last_segment_and_a_base(earlier_starts, url, tmp_path)
     for _ in range(earlier_starts):  # Each adds an entry, in a new term.
         revstore.open(tmp_path / "survivor").close()
     state = take_over_and_write(tmp_path / "survivor", url)
-    assert restored_state(url, tmp_path) == state
+    assert restored_state(url, tmp_path, timeline=spans(url)[1].timeline) == state
 
 
 def test_base_ahead_of_the_segments_is_continued(url, tmp_path):
@@ -121,7 +122,22 @@ def test_base_with_missing_parts_is_replaced(url, tmp_path, monkeypatch):
     assert restored_state(url, tmp_path) == state
 
 
-def test_starting_without_an_archive_is_reported(url, caplog):
-    """An unmounted directory looks like a new archive, so the member warns."""
+def test_empty_start_needs_an_empty_archive(url, tmp_path, caplog):
+    """A directory that is not mounted, or a URL that is too short, is no new archive."""
+    with pytest.raises(ConfigError, match=r"does not exist.*mounted.*create"):
+        initial_history({"archive": url})
+    (tmp_path / "archive" / "lost+found").mkdir(parents=True)
     assert initial_history({"archive": url}) is None
     assert "nothing to restore" in caplog.text
+    write(tmp_path / "data", f"{url}/prod", "value")
+    with pytest.raises(ConfigError, match=f"did you mean {url}/prod"):
+        initial_history({"archive": url})
+
+
+def test_vanished_archive_is_reported(url, tmp_path, caplog):
+    """A member that has archived before warns if its timeline is gone."""
+    write(tmp_path / "data", url, "first")
+    shutil.rmtree(tmp_path / "archive")
+    state = write(tmp_path / "data", url, "second")
+    assert "timeline is not in the archive" in caplog.text
+    assert restored_state(url, tmp_path) == state

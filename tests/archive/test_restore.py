@@ -21,28 +21,11 @@ from tests.archive.support import (
     spans,
     state_of,
     wait_archived,
+    write_with_bases,
 )
 from tests.support.process import wait_for
 
 pytestmark = pytest.mark.slow
-
-
-def write_with_bases(store, url, count):
-    """Write revisions that each get a segment and a base; return their states."""
-    states = {}
-    for number in range(count):
-        revision = store.put(f"key{number}", "value" * 50).revision
-        states[revision] = state_of(store)
-        wait_for(
-            lambda revision=revision: any(
-                base.position.revision == revision
-                for span in spans(url)
-                for base in span.bases
-            ),
-            "a base",
-            poll_s=0.02,
-        )
-    return states
 
 
 def test_every_moment_by_time_and_revision(any_url, tmp_path):
@@ -71,6 +54,8 @@ def test_every_moment_by_time_and_revision(any_url, tmp_path):
         revstore.restore(any_url, tmp_path / "new", to_revision=7)
     with pytest.raises(ConfigError, match="is not in the archive"):
         revstore.restore(any_url, tmp_path / "new", to_time="1h ago")
+    with pytest.raises(ConfigError, match="is in the future"):
+        revstore.restore(any_url, tmp_path / "new", to_time="2999-01-01 00:00Z")
 
 
 @pytest.mark.parametrize("backend", ["lmdb", "rocksdb", "memory"])
@@ -146,7 +131,7 @@ def test_two_stores_at_one_url(any_url, tmp_path, capsys):
             states = [None, state_of(b)]
         a.put("owner", "a again")
         states[0] = state_of(a)
-    with pytest.raises(ConfigError, match=r"at the same time.*--timeline"):
+    with pytest.raises(ConfigError, match=r"different stores.*--timeline"):
         revstore.restore(any_url, tmp_path / "new")
     rows = json.loads(run(capsys, "archive", "list", any_url, "--json"))
     assert rows[0]["from_revision"] == 1
@@ -179,7 +164,8 @@ def test_fork_starts_a_new_timeline(origin, url, tmp_path):
     assert before.items() <= files(tmp_path / "archive").items()
     old, new = (span.timeline for span in spans(url))
     assert old != new
-    assert restored_state(url, tmp_path) == fork
+    chosen = {} if origin == "restore" else {"timeline": new}
+    assert restored_state(url, tmp_path, **chosen) == fork
     assert restored_state(url, tmp_path, timeline=old) == original
 
 

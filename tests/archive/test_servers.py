@@ -1,5 +1,6 @@
 """Archiving servers and clusters."""
 
+import os
 import re
 import shlex
 import shutil
@@ -30,6 +31,7 @@ from tests.support.server import start_server
 pytestmark = pytest.mark.slow
 
 PAGE = Path(__file__).parents[2] / "docs" / "backups.md"
+CHOSEN_SEEDS = [int(seed) for seed in os.environ.get("ARCHIVE_SEEDS", "").split()]
 FLAGS = ("--archive-interval=50ms", "--archive-close-timeout=20s", "--bcrypt-cost=4")
 
 
@@ -149,13 +151,14 @@ def check_revisions(url, tmp_path, states, random, capsys):
     run(capsys, "archive", "verify", url)
 
 
-@pytest.mark.parametrize("seed", range(1, 6))
+@pytest.mark.parametrize("seed", CHOSEN_SEEDS or range(1, 6))
 def test_random_history(seed, tmp_path, url, long_run, capsys):
     """After kills, leader changes and outages, revisions restore exactly, without gaps.
 
     etcd 3.7, if it is built, then serves a backup of the last restored store.
+    ``ARCHIVE_SEEDS="7 8"`` runs other seeds.
     """
-    if seed > 1 and not long_run:
+    if seed > 1 and not (long_run or CHOSEN_SEEDS):
         pytest.skip("runs with --long")
     random = Random(seed)
     faults = ["stop leader", "kill leader in an outage", "kill all in an outage"]
@@ -203,6 +206,7 @@ def test_members_on_postgres(tmp_path, url, capsys):
 def test_restore_if_empty_with_authentication(tmp_path, url):
     """A member that lost its disk comes back with its data and its permissions."""
     data = tmp_path / "data"
+    (tmp_path / "archive").mkdir()
     flags = {"archive": url, "restore_if_empty": "true", "bcrypt_cost": 4}
     with start_server("lmdb", data, archive_close_timeout="20s", **flags) as server:
         with revstore.connect(server.url) as client:
@@ -225,6 +229,10 @@ def test_restore_if_empty_with_authentication(tmp_path, url):
             assert (client.get("key").value, client.revision) == (b"allowed", revision)
             assert client.auth.status().enabled
         wait_for(lambda: len({s.timeline for s in spans(url)}) == 2, "a new timeline")
+        assert server.stop() == 0
+        shutil.rmtree(data)
+        server.start()  # The restored store and its ancestor are not ambiguous.
+        wait_for(lambda: metric(server, "last_upload_timestamp_seconds"), "an upload")
 
 
 def test_hanging_bucket(tmp_path):

@@ -13,6 +13,7 @@ import os
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, wait
 from functools import partial
+from pathlib import Path
 from threading import Lock
 from typing import Any
 
@@ -26,6 +27,7 @@ from revstore.plugin.listeners import make_listeners
 from revstore.proto import rpc_pb2
 from revstore.replica import ids
 from revstore.replica.replica import Replica
+from revstore.replica.startup.datadir import MEMBER
 from revstore.state.mvcc.export_import import StoreView
 from revstore.types import Entry
 
@@ -60,6 +62,7 @@ class MemberFeed(Feed):
             store.applied_index, store.applied_term, store.revision
         )
         self.has_local_log = not replica.has_external_log
+        self.directory = Path(replica.settings.data_dir, MEMBER)
         self.is_starting = True
         self._replica = replica
         self._backups: set[_Backup] = set()
@@ -116,6 +119,7 @@ class MemberFeed(Feed):
 
     def _flush_and_open(self, done: Done) -> None:
         def on_flushed(error: ApiError | None) -> None:
+            self._replica.listeners.deliver()
             try:
                 done(error or self._open_view())
             except StorageError as exc:

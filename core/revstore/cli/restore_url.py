@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import re
 import sys
 from collections.abc import Mapping
 from pathlib import Path
 
 import click
 
+from revstore.cli import output
 from revstore.common import logs
 from revstore.errors import ConfigError, UsageError
 from revstore.offline.datadir import check_is_new
@@ -33,6 +35,10 @@ def backup_file(
     """Return ``file``, or a backup of the URL that lasts until the command ends."""
     values = {name: options[name] for name in options.keys() & restore_flags()}
     if "url" not in options:
+        if re.search(r"\w[:;]/", str(file)) and not file.exists():
+            raise UsageError(
+                f"{file} does not exist; if you meant a URL, write it as SCHEME://..."
+            )
         if values:
             raise UsageError(f"--{min(values)} needs a URL, but {file} is a path")
         return file
@@ -46,6 +52,7 @@ def backup_file(
     ) as bar:
         result = context.with_resource(replayed(history, settings.data_dir, bar.update))
         bar.update(max(size - bar.pos, 0))
+    output.warn(*history.warnings)
     click.echo(result.description)
     return result.file
 
@@ -72,4 +79,6 @@ def restore_if_empty(settings: MemberSettings) -> None:
         LOG.warn("the data directory is empty; restoring it", source=plugin.name)
         with replayed(history, settings.data_dir) as result:
             restore_snapshot(result.file, settings, plugins)
+        for warning in history.warnings:
+            LOG.warn(warning)
         LOG.warn("restored the data directory", state=result.description)

@@ -71,6 +71,8 @@ class Feed(ABC):
     """The state at startup. Later entries are delivered again after a crash."""
     has_local_log: bool
     """False if ``recent`` never has entries, because the log is external."""
+    directory: Path | None = None
+    """A place for a listener's small files, which stay with the member's data."""
 
     @abstractmethod
     def is_leader(self) -> bool:
@@ -99,6 +101,8 @@ class Feed(ABC):
     @abstractmethod
     def open_backup(self) -> BackupStream:
         """Open a backup; call it in ``Listener.start`` or on the listener's thread.
+
+        The entries up to its position have been delivered.
 
         Raises:
             Unavailable: the member has failed or closed.
@@ -180,6 +184,8 @@ class History(ABC):
 
     size_bytes = 0
     """An estimate of the sum that ``replay`` reports to ``progress``."""
+    warnings: Sequence[str] = ()
+    """Facts about the result that the user must not miss; set by ``replay``."""
 
     @abstractmethod
     def replay(
@@ -192,3 +198,6 @@ class History(ABC):
         Raises:
             RevstoreError: the state cannot be rebuilt.
         """
+
+    def on_restored(self, directory: Path) -> None:  # noqa: B027 - optional
+        """Called with the new member's ``Feed.directory``, once it is complete."""

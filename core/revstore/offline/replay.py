@@ -18,6 +18,7 @@ from revstore.backup.file import Progress, no_progress, open_snapshot
 from revstore.backup.hashes import hash_state
 from revstore.backup.load import load_store
 from revstore.backup.save import save_steps
+from revstore.common import logs
 from revstore.common.clock import MonotonicClock
 from revstore.common.closing import Closing
 from revstore.common.paths import AnyPath, absolute_path
@@ -29,12 +30,16 @@ from revstore.interfaces.listener import History, Replayer, StateHashes
 from revstore.offline.datadir import check_is_new
 from revstore.plugin.listeners import find_restorer, listener_flags, restore_flags
 from revstore.plugin.manager import PluginManager
+from revstore.replica.startup.datadir import MEMBER
+from revstore.replica.startup.manifest import has_data
 from revstore.state.apply.alarms import Alarms
 from revstore.state.apply.cluster import Cluster
 from revstore.state.apply.dispatch import StateMachine
 from revstore.state.auth.store import AuthStore
 from revstore.state.lease.lessor import Lessor
 from revstore.state.mvcc import tables
+
+LOG = logs.get(__name__)
 
 SCRATCH_PREFIX = ".revstore-restore-"
 SCRATCH_BACKEND = "lmdb"
@@ -116,6 +121,8 @@ def replayed(
             description = history.replay(store, scratch, progress)
             store.save(scratch / "replayed.db")
         yield Replayed(scratch / "replayed.db", description)
+    if has_data(target):
+        history.on_restored(target / MEMBER)
 
 
 @contextmanager
@@ -136,6 +143,8 @@ def as_backup_file(
     check_is_new(target)
     history = find_restorer(str(source)).open(str(source), values)
     with replayed(history, target) as result:
+        for warning in history.warnings:
+            LOG.warn(warning)
         yield result.file
 
 

@@ -1,0 +1,80 @@
+"""Decides where a member's entries belong in the archive.
+
+Equal store IDs prove nothing, because a copy of a data directory has them too. The
+proof that a segment is a member's own is the same entries in its backlog, or its receipt.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from enum import Enum, auto
+
+from revstore.errors import ConfigError
+from revstore.interfaces.listener import Feed
+from revstore_archive import catalog
+from revstore_archive.backlog import Backlog
+from revstore_archive.catalog import Tail
+from revstore_archive.objects import NO_ENTRIES, Archive, SegmentBody
+from revstore_archive.receipt import Receipt
+
+
+class Relation(Enum):
+    """A span's relation to a member's history."""
+
+    CURRENT = auto()
+    """The backlog continues it."""
+    PAST = auto()
+    """It is this member's, but entries are missing, or it cannot be extended."""
+    DAMAGED = auto()
+    """It is this member's, but its last segments are lost."""
+    UNPROVEN = auto()
+    """It ends too far back to tell."""
+    FORKED = auto()
+
+
+class Ancestry:
+    """Compares timelines with a member's history. Methods raise StorageError."""
+
+    def __init__(
+        self, archive: Archive, feed: Feed, backlog: Backlog, receipt: Receipt
+    ) -> None:
+        self._archive = archive
+        self._feed = feed
+        self._backlog = backlog
+        self._receipt = receipt
+
+    def tails(self) -> Iterator[Tail]:
+        """Return the end of each timeline of this store and its copies, newest first."""
+        ids = self._feed.store_ids()
+        return (t for t in catalog.tails(self._archive) if t.header.store_ids & ids)
+
+    def relation(self, tail: Tail) -> Relation:
+        backlog, end, own = self._backlog, tail.header.end, self._backlog.end
+        if end.index > own.index or end.term > own.term or end.revision > own.revision:
+            return Relation.FORKED
+        body, start_index = self._body(tail), backlog.start_index
+        if not backlog.continues(tail.header, body or NO_ENTRIES):
+            if end.index > backlog.start_index:
+                return Relation.FORKED
+            if not self._receipt.has(tail.span, tail.header):
+                return Relation.UNPROVEN
+        bases = catalog.read_bases(self._archive, tail.span, [])
+        for position in (base.position for base in bases):
+            if position.index > end.index and not (
+                backlog.has(position) or self._receipt.covers(tail.span, position.index)
+            ):
+                is_held = position.index > start_index
+                return Relation.FORKED if is_held else Relation.UNPROVEN
+        if not tail.is_intact or any(b.first_segment > tail.number + 1 for b in bases):
+            return Relation.DAMAGED
+        if body is None or tail.header.is_sealed or end.index < start_index:
+            return Relation.PAST
+        return Relation.CURRENT
+
+    def _body(self, tail: Tail) -> SegmentBody | None:
+        try:
+            if tail.is_intact:
+                return self._archive.segment(tail.span, tail.number)[1]
+        except ConfigError:  # It was written with another key.
+            pass
+        return None

@@ -1,0 +1,89 @@
+"""A member's own record of its place in the archive, kept next to its data.
+
+It proves that a span is this member's past when the entries are no longer there to
+compare. A copy of the data directory has a copy of it, which covers only the segments
+from before the copy. Without it a member has less proof, so it is not synced.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+from msgspec.structs import replace
+
+from revstore_archive.objects import Origin, SegmentHeader
+
+FILE = "archive.json"
+ATTEMPTS_MAX = 64
+
+
+class _Record(msgspec.Struct, frozen=True):
+    span: str = ""
+    index: int = 0
+    """Up to this entry, ``span`` is this member's history."""
+    attempts: tuple[str, ...] = ()
+    """Later uploads, which may have succeeded without a response."""
+    restored_from: Origin | None = None
+
+
+class Receipt:
+    """Use it from one thread at a time."""
+
+    def __init__(self, directory: Path | None) -> None:
+        self._path = directory and directory / FILE
+        self._record = _Record()
+        with suppress(OSError, msgspec.DecodeError):
+            if self._path is not None:
+                self._record = msgspec.json.decode(
+                    self._path.read_bytes(), type=_Record
+                )
+
+    @property
+    def span(self) -> str:
+        """The span that this member has last written or followed, if any."""
+        return self._record.span
+
+    @property
+    def restored_from(self) -> Origin | None:
+        """Set from a restore until the store has a timeline of its own."""
+        return self._record.restored_from
+
+    def covers(self, span: str, index: int) -> bool:
+        return span == self._record.span and index <= self._record.index
+
+    def has(self, span: str, header: SegmentHeader) -> bool:
+        """Return whether a segment is known to be part of this member's history."""
+        is_attempt = _mark(span, header) in self._record.attempts
+        return is_attempt or self.covers(span, header.end.index)
+
+    def set_restored(self, origin: Origin) -> None:
+        self._save(_Record(restored_from=origin))
+
+    def add_attempt(self, span: str, header: SegmentHeader) -> None:
+        """Record a segment before it is uploaded."""
+        attempts = self._record.attempts
+        # In a long outage, the first attempts are the likeliest to have arrived.
+        attempts = (*attempts[: ATTEMPTS_MAX - 1], _mark(span, header))
+        self._save(replace(self._record, attempts=attempts))
+
+    def confirm(self, span: str, header: SegmentHeader) -> None:
+        """Record a segment that is in the archive, and part of this member's history."""
+        self._save(_Record(span, header.end.index))
+
+    def close(self) -> None:
+        """Stop writing, because the directory is about to be unlocked."""
+        self._path = None
+
+    def _save(self, record: _Record) -> None:
+        is_new, self._record, path = record != self._record, record, self._path
+        if is_new and path is not None:
+            with suppress(OSError):
+                partial = path.with_suffix(".tmp")
+                partial.write_bytes(msgspec.json.encode(record))
+                partial.replace(path)
+
+
+def _mark(span: str, header: SegmentHeader) -> str:
+    return msgspec.json.encode((span, header.end, header.last_request)).decode()
