@@ -58,6 +58,41 @@ def test_repair_waits_for_a_quorum(tmp_path: Path) -> None:
         assert (a.data_dir / files.DAMAGED / "member" / "lmdb" / "data.mdb").exists()
 
 
+@pytest.mark.parametrize("has_lost_log", [False, True])
+def test_two_of_three(tmp_path: Path, long_run: bool, has_lost_log: bool) -> None:
+    """With no quorum left, a member keeps its intact log and copies only the backend.
+
+    Regression: the leader still counted each as active, so both gave up their logs.
+    """
+    if not (has_lost_log or long_run):
+        pytest.skip("needs --long")
+    with Cluster(tmp_path, ("lmdb",) * 3, FLAGS) as cluster:
+        cluster.start()
+        members.put(cluster.members["a"], DATA)
+        for member in cluster.members.values():
+            member.restart()  # The value is now in the backend.
+        members.assert_consistent(cluster, DATA)
+        leader, *victims = sorted(
+            cluster.members.values(),
+            key=lambda member: -members.metric(member, "etcd_server_is_leader"),
+        )
+        for victim in victims:
+            flip_value(victim)
+        if has_lost_log:
+            for file in (victims[0].data_dir / "member" / "wal").glob("*.wal"):
+                file.unlink()
+        for victim in victims:
+            key = "YmFsYW5jZQ=="
+            assert not members.call(victim, "kv/range", key=key, serializable=True)
+        members.put(leader, {b"later": b"1"})
+        members.assert_consistent(cluster, DATA | {b"later": b"1"})
+        kept_log = ["replaced the damaged backend" in v.run_log_text for v in victims]
+        assert any(kept_log)
+        assert not (has_lost_log and kept_log[0])
+        for victim in victims:
+            assert (victim.data_dir / "damaged/member/lmdb/data.mdb").exists()
+
+
 def test_damage_does_not_spread(tmp_path: Path) -> None:
     """A damaged leader sends no snapshot; without a healthy quorum it keeps its files."""
     flags = (*FLAGS, "--set=segment.segment_bytes=65536")

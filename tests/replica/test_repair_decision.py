@@ -54,6 +54,7 @@ def test_former_peers_are_not_asked(
         raise TransportError("unreachable")
 
     monkeypatch.setattr(AsyncNode, "open", AsyncMock())
+    monkeypatch.setattr(repair, "SETTLE_TIMEOUTS", 0)
     if not is_repaired:
         monkeypatch.setattr(repair, "WAIT_MIN_S", 0)
         monkeypatch.setattr(repair, "WAIT_TIMEOUTS", 0)

@@ -1,7 +1,7 @@
 """Decides whether a damaged member can be rebuilt, and sets its files aside if so.
 
-The files stay untouched until a leader confirms that it has a quorum without this
-member, and thus every committed entry. See docs/design/repair.md.
+The log stays in place until a leader confirms that it has a quorum without this member,
+and thus every committed entry. Without such a leader, only the backend is replaced. See docs/design/repair.md.
 """
 
 from __future__ import annotations
@@ -28,7 +28,9 @@ from revstore.replica.mode import server_mode
 from revstore.replica.peers.peering import PeerSettings
 from revstore.replica.settings import MemberSettings
 from revstore.replica.startup.bootstrap import RejoinInfo
+from revstore.replica.startup.datadir import has_data
 from revstore.server.asyncio_shell import AsyncNode
+from revstore.server.backend_copy import copy_backend
 from revstore.server.damage_report import report_damage
 from revstore.server.external.session import find_rebuild_obstacle
 from revstore.server.listeners import Listener, groups_calls
@@ -39,6 +41,11 @@ LOG = logs.get(__name__)
 WAIT_TIMEOUTS = 15
 """Election timeouts to wait for a healthy leader."""
 WAIT_MIN_S = 10.0
+SETTLE_TIMEOUTS = 1.2
+"""A leader counts a stopped member as active for an election timeout. Without this
+pause, two damaged members could each give up their log in reliance on the other."""
+COPY_TIMEOUTS = 4
+"""Election timeouts without a healthy leader between attempts to copy a backend."""
 ASK_TIMEOUT_S = 3.0
 REPAIRS_MAX = 3
 REPAIRS_PERIOD_S = 600.0
@@ -126,21 +133,31 @@ class Repairs:
             reason = f"it has just done so {REPAIRS_MAX} times; replace its disk"
             raise self._give_up(damage, reason)
 
-    async def _set_aside(self, damage: Damage) -> RejoinInfo:
+    async def _set_aside(self, damage: Damage) -> RejoinInfo | None:
         """Wait for a healthy leader, set the files aside and return the member's IDs.
 
+        Return None if the member has kept its log and copied a peer's backend instead.
+
         Raises:
-            CorruptionError: there is no such leader; the files are unchanged.
+            CorruptionError: neither is possible; the files are unchanged.
             StorageError: see ``files.set_aside``.
         """
         settings = self._settings
-        wait_s = max(WAIT_MIN_S, WAIT_TIMEOUTS * settings.election_timeout_s)
+        timeout_s = settings.election_timeout_s
+        await asyncio.sleep(SETTLE_TIMEOUTS * timeout_s)
+        wait_s = max(WAIT_MIN_S, WAIT_TIMEOUTS * timeout_s)
+        copy_at = time.monotonic() + COPY_TIMEOUTS * timeout_s
         deadline, urls = time.monotonic() + wait_s, self._peer_urls()
         while True:
             responses = await self._ask_all(urls)
             if identity := self._confirmed_identity(responses):
                 break
-            if time.monotonic() >= deadline:
+            is_late = time.monotonic() >= deadline
+            if responses and (is_late or time.monotonic() >= copy_at):
+                if await self._copy_backend(damage, responses):
+                    return None
+                copy_at = time.monotonic() + COPY_TIMEOUTS * timeout_s
+            if is_late:
                 reason = "no healthy peer responded"
                 if responses:
                     reason = "no leader that knows it has a quorum without it"
@@ -153,6 +170,18 @@ class Repairs:
         self._times.append(time.monotonic())
         LOG.warn("set the damaged files aside; rebuilding from peers", path=str(path))
         return identity
+
+    async def _copy_backend(self, damage: Damage, sources: list[PeerHealth]) -> bool:
+        settings = self._settings
+        # An outdated log is intact, but lacks entries that the member acknowledged.
+        if isinstance(damage, OutdatedError) or not has_data(settings.data_dir):
+            return False
+        assert self._peers is not None
+        path = await copy_backend(settings, self._plugins, self._peers, sources)
+        if path is not None:
+            self._times.append(time.monotonic())
+            LOG.warn("replaced the damaged backend with a peer's", path=str(path))
+        return path is not None
 
     async def _discard_cache(self, damage: Damage) -> None:
         """Like ``_set_aside``, for a member that rebuilds from an external log."""

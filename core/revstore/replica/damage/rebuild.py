@@ -39,6 +39,8 @@ LOG = logs.get(__name__)
 FENCE = "Fence"
 """The peer call. The request is the new log's ID. The response is the leader's term,
 then an index at or after the fence."""
+COPY = "Copy"
+"""The peer call that makes any member send a snapshot; see ``server.backend_copy``."""
 REPLICATION_TYPES = frozenset(
     {MessageType.APP, MessageType.HEARTBEAT, MessageType.SNAP}
 )
@@ -150,7 +152,7 @@ class Rebuild:
 
 
 class RebuildService:
-    """The leader's side: commits the fence, then sends the member everything again."""
+    """The peers' side. A leader commits the fence, then sends the member everything again."""
 
     def __init__(
         self, replica: ReplicaView, calls: PeerCalls, proposer: Proposer
@@ -159,6 +161,20 @@ class RebuildService:
         self._proposer = proposer
         if replica.consensus.capabilities.rebuild:
             calls.serve(FENCE, self._serve)
+            calls.serve(COPY, self._serve_copy)
+
+    def _serve_copy(self, sender: int, body: bytes, respond: OnResponse) -> None:
+        replica = self._replica
+        send, is_reachable = replica.send, replica.is_reachable
+        if replica.cluster.member(sender) is None:
+            respond(errors.MEMBER_NOT_FOUND)
+        elif replica.installing:
+            respond(errors.INSTALLING)
+        elif send is None or is_reachable is None or not is_reachable(sender):
+            respond(NOT_SENT)
+        else:
+            send([Message(MessageType.SNAP, sender, replica.member_id, replica.term)])
+            respond(b"")
 
     def _serve(self, sender: int, body: bytes, respond: OnResponse) -> None:
         """Take the next step; each applied proposal leads back here."""
