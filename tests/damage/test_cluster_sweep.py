@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 import re
 import shutil
+import sys
 import time
 from collections import Counter
 from contextlib import suppress
@@ -27,12 +28,20 @@ from tests.support.damage import KINDS, damage, files_by_kind
 pytestmark = pytest.mark.slow
 
 FLAGS = (
-    "--scrub-interval=300ms",
+    "--scrub-interval=700ms",
     "--snapshot-count=10",
     "--snapshot-catchup-entries=5",
     "--backend-batch-interval=50ms",
     "--set=segment.segment_bytes=65536",
 )
+EAGER_SCRUB = """
+import runpy, sys
+from revstore.replica.damage import scrubber
+scrubber.LOOP_SHARE_MAX = 0.5
+del sys.argv[0]
+runpy.run_path(sys.argv[0], run_name="__main__")
+"""
+"""On a busy machine, a scrub with its usual share of the time would take a minute."""
 KEYS = 300
 DATA_FILE = re.compile(r".*\.(wal|sst|log)|data\.mdb|MANIFEST-N|CURRENT|durable")
 """These files tend to come before locks and the like, which helps a short sweep."""
@@ -138,6 +147,8 @@ def test_one_of_three(tmp_path: Path, long_run: bool) -> None:
     report(f"DAMAGE_SEED={seed}")
     cpu_s, wall_s = sum(os.times()[:4]), time.monotonic()
     with Cluster(tmp_path, ("lmdb", "rocksdb", "lmdb"), FLAGS) as cluster:
+        for member in cluster.members.values():
+            member.command[:0] = sys.executable, "-c", EAGER_SCRUB
         cluster.start()
         sweep = Sweep(cluster, seed)
         sweep.write(cluster.members["a"], 25)
