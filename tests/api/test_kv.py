@@ -279,6 +279,13 @@ def test_stream_messages_stay_near_the_limit(member: FakeMember) -> None:
     assert max(message.ByteSize() for message in responses) < 11_000
 
 
+def test_stream_builds_a_large_message_in_steps(member: FakeMember) -> None:
+    """Other requests wait for one step's rows, not for a whole message's."""
+    fill(member, 3000)
+    member.stream("KV/RangeStream", r.RangeRequest(**EVERYTHING))
+    assert member.run() > 3000 // 256  # There are only nine messages.
+
+
 def test_stream_with_limit_and_count(member: FakeMember) -> None:
     """``limit`` and ``count_only`` work as in a unary range."""
     fill(member, 100)

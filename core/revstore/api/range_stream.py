@@ -3,7 +3,7 @@
 Invariants:
 
 1. All chunks are read at one revision, which the first chunk pins.
-2. Each step reads at most one message's worth of rows.
+2. Each step reads at most ``STEP_ROWS`` rows, and at most one message's worth.
 3. Permissions are checked before the first chunk. If users or roles change mid-stream,
    the call fails with AUTH_OLD_REVISION.
 """
@@ -32,6 +32,7 @@ INITIAL_BATCH_ROWS = 10
 """Row count for the first message. Later batches adapt to the target size."""
 
 BATCH_ROWS_MAX = 10_000
+STEP_ROWS = 256
 STREAM_READ_ROWS = 32
 """Rows to fetch from the store at a time. This bounds memory use for large values."""
 
@@ -71,6 +72,8 @@ class RangeStreamer(StreamHandler):
         self._auth_revision = 0
         self._chunks: Iterator[RangeResult] | None = None
         self._rows: deque[bytes] = deque()
+        self._batch: list[bytes] = []
+        self._batch_bytes = 0
         self._batch_rows = INITIAL_BATCH_ROWS
         self._revision = 0
         self._totals = b""
@@ -128,7 +131,11 @@ class RangeStreamer(StreamHandler):
 
     def _send_next(self) -> None:
         target = self._replica.max_request_bytes
-        rows, size = self._next_batch(target)
+        if not self._fill_batch(target):
+            self._schedule_step()
+            return
+        rows, size = self._batch, self._batch_bytes
+        self._batch, self._batch_bytes = [], 0
         if not self._rows:
             self._finish(rows)
             return
@@ -139,18 +146,18 @@ class RangeStreamer(StreamHandler):
             self._batch_rows = max(self._batch_rows // 2, 1)
         self._schedule_step()
 
-    def _next_batch(self, target: int) -> tuple[list[bytes], int]:
-        """Return the next message's rows and their total size."""
-        rows: list[bytes] = []
-        size = 0
-        buffered = self._rows
-        while buffered and len(rows) < self._batch_rows and size < target:
-            row = buffered.popleft()
-            rows.append(row)
-            size += len(row)
+    def _fill_batch(self, target: int) -> bool:
+        """Add one step's rows to the next message; return True if it is complete."""
+        rows, buffered = self._batch, self._rows
+        step_end = len(rows) + STEP_ROWS
+        while buffered and len(rows) < self._batch_rows and self._batch_bytes < target:
+            if len(rows) == step_end:
+                return False
+            rows.append(buffered.popleft())
+            self._batch_bytes += len(rows[-1])
             if not buffered:
                 self._fetch()
-        return rows, size
+        return True
 
     def _fetch(self) -> None:
         """Read ahead, so that we can tell which message is the last."""
