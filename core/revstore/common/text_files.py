@@ -6,8 +6,11 @@ import codecs
 import os
 import re
 import unicodedata
+from collections.abc import Iterator
+from functools import partial
+from itertools import chain
 from pathlib import Path
-from typing import Any
+from typing import IO, Any
 
 from revstore.errors import ConfigError
 
@@ -19,6 +22,8 @@ _BYTE_ORDER_MARKS = (
 )
 _LOOKALIKE = re.compile("[\u00a0\u2000-\u200d\u2018-\u201f\u202f\u2060\u3000\ufeff]")
 """Spaces and quotes that word processors and web pages put in place of ASCII's."""
+_LINE_BREAK = re.compile(r"\r*\n|\r")
+_BLOCK_BYTES = 1 << 20
 _UNDECODABLE = re.compile("[\udc80-\udcff]")
 _COMMENT = re.compile(r"""^[ \t]*#.*|[ \t]#[^"'\n]*$""", re.MULTILINE)
 """A comment that cannot be part of a one-line quoted string."""
@@ -52,19 +57,39 @@ def decode_text(
     try:
         text = data.decode(encoding, "surrogateescape").lstrip("\ufeff")
     except UnicodeDecodeError as exc:
-        message = f"{source} is not valid {encoding} ({exc.reason}); save it as UTF-8"
-        raise ConfigError(message) from exc
+        raise _invalid_encoding(source, encoding, exc) from exc
     if not keep_newlines:
-        text = re.sub(r"\r+\n|\r", "\n", text).removesuffix("\x1a")
+        text = _LINE_BREAK.sub("\n", text).removesuffix("\x1a")
     if comments:
         text = _COMMENT.sub(lambda match: _UNDECODABLE.sub("?", match[0]), text)
-    if bad := _UNDECODABLE.search(text):
-        line = text.count("\n", 0, bad.start()) + 1
-        raise ConfigError(
-            f"{source} is not {encoding}: line {line} has the byte "
-            f"{ord(bad[0]) & 0xFF:#x}; save it as UTF-8"
-        )
+    _check_decoded(text, source, encoding, 1)
     return text
+
+
+def iter_lines(file: IO[bytes], source: str) -> Iterator[str]:
+    """Yield a seekable file's lines, decoded as by ``decode_text``, one at a time.
+
+    Raises:
+        ConfigError: as for ``decode_text``.
+    """
+    start, encoding = file.tell(), _detect_encoding(file.read(4))
+    file.seek(start)
+    blocks = iter(partial(file.read, _BLOCK_BYTES), b"")
+    number, pending = 0, ""
+    try:
+        for text in chain(codecs.iterdecode(blocks, encoding, "surrogateescape"), "\n"):
+            # A carriage return at the end may be the first half of a line break.
+            text = pending + text
+            end = len(text.rstrip("\r"))
+            *lines, pending = _LINE_BREAK.split(text[:end])
+            pending += text[end:]
+            for line in lines:
+                number += 1
+                _check_decoded(line, source, encoding, number)
+                # Concatenated files have a byte order mark each.
+                yield line.lstrip("\ufeff").removesuffix("\x1a")
+    except UnicodeDecodeError as exc:
+        raise _invalid_encoding(source, encoding, exc) from exc
 
 
 def parse_toml(text: str, source: str) -> dict[str, Any]:
@@ -95,6 +120,23 @@ def paste_hint(text: str) -> str:
         if hint := lookalike_hint(line.partition("#")[0]):
             return f"{hint} on line {number}"
     return ""
+
+
+def _check_decoded(text: str, source: str, encoding: str, first_line: int) -> None:
+    if not text.isascii() and (bad := _UNDECODABLE.search(text)):
+        line = first_line + text.count("\n", 0, bad.start())
+        raise ConfigError(
+            f"{source} is not {encoding}: line {line} has the byte "
+            f"{ord(bad[0]) & 0xFF:#x}; save it as UTF-8"
+        )
+
+
+def _invalid_encoding(
+    source: str, encoding: str, exc: UnicodeDecodeError
+) -> ConfigError:
+    return ConfigError(
+        f"{source} is not valid {encoding} ({exc.reason}); save it as UTF-8"
+    )
 
 
 def _detect_encoding(data: bytes) -> str:

@@ -81,13 +81,13 @@ async def readable_spans(client: AsyncClient, span: Span) -> list[Span]:
             for grant in await client.auth.role_permissions(role)
             if "READ" in grant.kind
         ]
-        if spans := _intersect(granted, span):
+        if spans := intersect(granted, span):
             return spans
         raise
     return [span]
 
 
-def _intersect(spans: list[Span], bounds: Span) -> list[Span]:
+def intersect(spans: list[Span], bounds: Span) -> list[Span]:
     """Return the union of ``spans`` within ``bounds``, as disjoint ranges."""
 
     def order(end: bytes) -> tuple[bool, bytes]:

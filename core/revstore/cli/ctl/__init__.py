@@ -25,6 +25,8 @@ _COMMANDS: dict[str, tuple[str, str]] = {
     "du": ("ctl.du:du", "Show which prefixes and keys use the most space."),
     "history": ("ctl.history:history", "List the versions of a key."),
     "diff": ("ctl.history:diff", "Compare a prefix at two revisions."),
+    "export": ("ctl.transfer:export", "Write keys to a JSON lines or Parquet file."),
+    "import": ("ctl.transfer:import_keys", "Put the keys from an exported file."),
     "lease": ("ctl.lease:lease", "Grant, renew, inspect and revoke leases."),
     "endpoint": ("ctl.maintenance:endpoint", "Show endpoint status, health or hash."),
     "member": ("ctl.member:member", "Manage cluster members."),

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import click
 
 from revstore.cli import output
-from revstore.cli.ctl import CONNECTION_OPTIONS, Flags
+from revstore.cli.ctl import Flags
 from revstore.cli.ctl.progress import show_progress
-from revstore.cli.ctl.session import Session, execute
+from revstore.cli.ctl.session import Session, escaper, execute, with_connection_options
 from revstore.cli.ctl.values import bytes_fields, format_size
 from revstore.common.paths import absolute_path
 from revstore.common.terminal import escape, unescape
@@ -25,15 +25,22 @@ _UNLIMITED_WIDTH = 100_000
 _COMMON_SEPARATORS = b"/:.|_-"
 
 
-@click.command(params=list(CONNECTION_OPTIONS))
+@with_connection_options
+@click.command()
 @click.argument("prefix", default="", type=unescape)
 @click.option(
-    "--depth", "-d", default=2, type=click.IntRange(0), help="Levels (default: 2)."
+    "--depth",
+    "-d",
+    default=2,
+    type=click.IntRange(0),
+    metavar="N",
+    help="Levels (default: 2).",
 )
 @click.option(
     "--top",
     default=10,
     type=click.IntRange(1),
+    metavar="N",
     help="Entries per prefix (default: 10).",
 )
 @click.option(
@@ -128,13 +135,14 @@ def _print(usage: Usage, flags: Flags) -> None:
         }
         output.result(True, document, ())
         return
-    name = escape(usage.root.prefix) or "(all keys)"
-    _print_table("PREFIX", [(name, usage.root), *_branches(usage.root, "")], usage)
+    show = escaper(flags)
+    name = show(usage.root.prefix) or "(all keys)"
+    _print_table(
+        "PREFIX", [(name, usage.root), *_branches(usage.root, "", show)], usage
+    )
     if keys := usage.most_rewritten[:REWRITTEN_SHOWN_MAX]:
         click.echo()
-        _print_table(
-            "MOST REWRITTEN KEYS", [(escape(k.prefix), k) for k in keys], usage
-        )
+        _print_table("MOST REWRITTEN KEYS", [(show(k.prefix), k) for k in keys], usage)
     compacted = f"; history starts at {usage.oldest_revision}"
     click.echo(f"\nrevision {usage.revision}{compacted * (usage.oldest_revision > 1)}")
     output.warn(*map(escape, usage.notes))
@@ -157,12 +165,14 @@ def _fields(node: Node) -> dict[str, Any]:
     return fields
 
 
-def _branches(node: Node, indent: str) -> Iterator[tuple[str, Node]]:
+def _branches(
+    node: Node, indent: str, show: Callable[[bytes], str]
+) -> Iterator[tuple[str, Node]]:
     """Yield a node's descendants, each with its indented name."""
     indent += "  "
     for child in node.children:
-        yield indent + escape(child.prefix), child
-        yield from _branches(child, indent)
+        yield indent + show(child.prefix), child
+        yield from _branches(child, indent, show)
     if node.rest is not None:
         yield f"{indent}({node.rest.entries:,} more)", node.rest
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections import Counter
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import aclosing, asynccontextmanager
 from itertools import zip_longest
 from typing import Any
@@ -12,7 +12,7 @@ from typing import Any
 import click
 
 from revstore.cli import output
-from revstore.cli.ctl.session import Session, command
+from revstore.cli.ctl.session import Session, command, escaper
 from revstore.cli.ctl.values import bytes_fields, format_size, pair_fields
 from revstore.common.terminal import escape, unescape
 from revstore.errors import CompactedError, FutureRevisionError, RevstoreError
@@ -72,8 +72,9 @@ async def history(
                 click.secho(f"revision {pair.mod_revision}: {_change(pair)}", bold=True)
                 _print_lines(_version_lines(pair, previous))
     elif shown:
+        show = escaper(session.flags)
         header = ("REVISION", "CHANGE", "VERSION", "SIZE", "LEASE", "VALUE")
-        session.print(None, *output.table(header, map(_row, shown)))
+        session.print(None, *output.table(header, (_row(pair, show) for pair in shown)))
     if note := _ending(found, shown):
         click.echo(note)
 
@@ -114,7 +115,8 @@ async def diff(
             if session.as_json:
                 click.echo(json.dumps(_fields(difference, keys_only)))
                 continue
-            click.secho(f"{difference.kind} {escape(difference.key)}", bold=True)
+            key = escaper(session.flags)(difference.key)
+            click.secho(f"{difference.kind} {key}", bold=True)
             if not keys_only:
                 _print_lines(_diff_lines(difference.old, difference.new))
     if not session.as_json:
@@ -137,10 +139,10 @@ def _change(pair: KeyValue) -> str:
     return {0: "deleted", 1: "created"}.get(pair.version, "updated")
 
 
-def _row(pair: KeyValue) -> tuple[object, ...]:
+def _row(pair: KeyValue, show: Callable[[bytes], str]) -> tuple[object, ...]:
     if not pair.version:
         return pair.mod_revision, _change(pair), "-", "-", "-", ""
-    preview = escape(pair.value[: 4 * PREVIEW_CHARACTERS + 4])
+    preview = show(pair.value[: 4 * PREVIEW_CHARACTERS + 4])
     if len(preview) > PREVIEW_CHARACTERS:
         preview = f"{preview[:PREVIEW_CHARACTERS]}..."
     size, lease = format_size(len(pair.value)), f"{pair.lease:x}" if pair.lease else "-"

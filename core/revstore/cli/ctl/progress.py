@@ -10,9 +10,9 @@ from revstore.inspection.progress import Progress, no_progress
 
 
 @contextmanager
-def show_progress() -> Iterator[Progress]:
+def show_progress(enabled: bool = True) -> Iterator[Progress]:
     """Yield a callback that updates a line on stderr, which is erased at the end."""
-    if not sys.stderr.isatty():
+    if not (enabled and sys.stderr.isatty()):
         yield no_progress
         return
     from rich import progress as bars

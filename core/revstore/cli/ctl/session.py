@@ -82,6 +82,16 @@ def display(data: bytes | str, *, multiline: bool = False) -> str:
     return data if isinstance(data, str) else data.decode(errors="backslashreplace")
 
 
+def to_hex(raw: bytes) -> str:
+    """Escape every byte, for --hex."""
+    return "".join(f"\\x{byte:02x}" for byte in raw)
+
+
+def escaper(flags: Flags) -> Callable[[bytes], str]:
+    """Return the formatter for reports, which escape keys in a pipe too."""
+    return to_hex if flags.hex else escape
+
+
 @dataclass
 class Session:
     """The client and flags for a running command."""
@@ -120,7 +130,7 @@ class Session:
     def show(self, raw: bytes, *, multiline: bool = False) -> Line:
         """Format a key or a value. Simple output to a file or pipe keeps every byte."""
         if self.flags.hex:
-            return "".join(f"\\x{byte:02x}" for byte in raw)
+            return to_hex(raw)
         if self.as_simple and not sys.stdout.isatty():
             return raw
         return display(raw, multiline=multiline)
@@ -154,12 +164,18 @@ def command(
             bound = functools.partial(function, **arguments)
             return execute(bound, wait=wait, unbounded=unbounded)
 
-        callback.params += CONNECTION_OPTIONS
+        with_connection_options(callback)
         if group is not None:
             group.add_command(callback)
         return callback
 
     return decorate
+
+
+def with_connection_options(callback: click.Command) -> click.Command:
+    """Add the connection flags after a command's own options."""
+    callback.params += CONNECTION_OPTIONS
+    return callback
 
 
 def execute(
