@@ -18,7 +18,7 @@ from revstore_archive.catalog import Moment
 from revstore_archive.inspection import Range, list_ranges, verify_span
 from revstore_archive.keys import new_key
 from revstore_archive.options import open_archive
-from revstore_archive.selection import read_spans
+from revstore_archive.selection import ambiguities, read_spans
 from revstore_archive.times import format_time
 
 _COLUMNS = ("TIMELINE", "FROM REVISION", "FROM TIME", "TO REVISION", "TO TIME", "BASES")
@@ -50,7 +50,8 @@ def list_command(url: str, timeline: str, as_json: bool) -> None:
     source = open_archive(url, {})
     ranges: list[Range] = []
     problems: list[str] = []
-    for span in read_spans(source, timeline):
+    spans = read_spans(source, timeline)
+    for span in spans:
         problems += span.problems
         ranges += list_ranges(source, span, problems)
     rows = [(r.timeline, *_cells(r.first), *_cells(r.last), r.bases) for r in ranges]
@@ -58,7 +59,7 @@ def list_command(url: str, timeline: str, as_json: bool) -> None:
     document = [dict(zip(keys, row, strict=True)) for row in rows]
     lines = [*output.table(_COLUMNS, rows), *_gaps(ranges)]
     output.result(as_json, document, lines)
-    output.warn(*dict.fromkeys(problems))
+    output.warn(*dict.fromkeys(problems), *ambiguities(spans))
 
 
 def _cells(moment: Moment) -> tuple[int, str]:
@@ -105,6 +106,7 @@ def verify(url: str, timeline: str, archive_key_file: str | None) -> int:
                     newest = f"the newest moment that can be restored is {reached}"
                 if hashes is not None:
                     click.echo(f"{span.name}: ok up to {reached}, HashKV {hashes.kv}")
+    output.warn(*ambiguities(spans))
     if problems:
         output.error("\n".join([*dict.fromkeys(problems), newest]))
         return output.FAILURE

@@ -99,6 +99,15 @@ def choose_span(spans: list[Span], target: Target) -> Span:
     return chosen
 
 
+def ambiguities(spans: list[Span]) -> list[str]:
+    """Return the reason why a restore of the newest state would be refused, if any."""
+    try:
+        choose_span(spans, Target())
+    except ConfigError as exc:
+        return [str(exc).partition(":\n")[0]]
+    return []
+
+
 def usable_bases(span: Span, target: Target) -> list[BaseHeader]:
     """Return the bases from which the target can be reached, best first."""
     if target.time_us is not None:

@@ -251,7 +251,7 @@ def test_hanging_bucket(tmp_path):
     assert SECRET_KEY not in server.log_text
 
 
-def test_walk_through(tmp_path, url, capsys, monkeypatch):
+def test_walk_through(tmp_path, capsys, monkeypatch):
     """The commands of "Undo a deletion" print what the page shows."""
     section = PAGE.read_text().partition("## Undo a deletion")[2].partition("\n## ")[0]
     text = "".join(re.findall(r"```console\n(.*?)```", section, re.DOTALL))
@@ -261,7 +261,7 @@ def test_walk_through(tmp_path, url, capsys, monkeypatch):
     server = None
     try:
         for command, shown in steps:
-            name, *words = shlex.split(command.replace("file:///backups/prod", url))
+            name, *words = shlex.split(command.replace("$PWD", str(tmp_path)))
             if name == "serve":
                 assert words[::2] == ["--data-dir", "--archive"]
                 flags = {"archive": words[3], "archive_close_timeout": "20s"}

@@ -155,6 +155,10 @@ def test_idle_store_is_not_replaced_by_a_newer_one(url, tmp_path, capsys):
         choices = re.findall(r"--timeline (\S+) has revision 1 .* to revision 2", error)
         assert choices == timelines(url)
     assert [restored_state(url, tmp_path, timeline=c) for c in choices] == states
+    for command in ("list", "verify"):
+        assert "warning: the archive has timelines of" in run(
+            capsys, "archive", command, url
+        )
 
 
 def test_descendants_are_not_ambiguous(url, tmp_path, capsys):

@@ -39,6 +39,11 @@ def backup_file(
             raise UsageError(
                 f"{file} does not exist; if you meant a URL, write it as SCHEME://..."
             )
+        if file.is_dir():
+            raise UsageError(
+                f"{file} is a directory; name a backup file, or write file://{file} for "
+                "an archive, or use 'revstore migrate' for a data directory"
+            )
         if values:
             raise UsageError(f"--{min(values)} needs a URL, but {file} is a path")
         return file
