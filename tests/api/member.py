@@ -7,7 +7,9 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
+from math import inf
 from random import Random
+from types import SimpleNamespace
 from typing import Any, NamedTuple, TypeVar, cast
 
 from google.protobuf.message import Message
@@ -86,6 +88,9 @@ class FakeMember(Closing):
         self.headers.set_term(TERM)
         self.name = "a"
         self.mode = server_mode(may_poll=False)
+        self.settings = SimpleNamespace(slow_request_s=inf, slow_apply_s=inf)
+        self.shell = self
+        self.wall_now = self.clock.now
         self.member_id = MEMBER
         self.cluster_id = CLUSTER
         self.max_txn_ops = 128

@@ -2,19 +2,21 @@
 
 ``_rejection`` applies them in the same order as etcd. In addition, a call whose token
 is newer than this member's state waits for a read barrier, so that a new token works
-on every member right away.
+on every member right away. The gate also starts each call's timer (``activity``).
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
-from functools import cache
+from functools import cache, partial
 
 import msgspec
 from google.protobuf.message import DecodeError
 
 from revstore import errors
+from revstore.activity.meters import Meter, TimedBatch, TimedCall, TimedStream
+from revstore.activity.reports import POLL_PATH
 from revstore.errors import ApiError
 from revstore.interfaces.transport import (
     BatchFunction,
@@ -33,6 +35,7 @@ from revstore.state.auth.tokens import token_index
 STATUS = "/etcdserverpb.Maintenance/Status"
 RANGE = "/etcdserverpb.KV/Range"
 SNAPSHOT = "/etcdserverpb.Maintenance/Snapshot"
+FINITE_STREAMS = ("/etcdserverpb.KV/RangeStream", SNAPSHOT)
 
 _SURROGATE = re.compile(r"[\ud800-\udfff]")
 
@@ -158,15 +161,19 @@ class DeferredHandler(StreamHandler):
             self._handler.on_writable()
 
 
-def guard(method: Method, replica: Replica, registry: set[LeaderStream]) -> Method:
+def guard(
+    method: Method, replica: Replica, registry: set[LeaderStream], meter: Meter
+) -> Method:
     """Wrap a method in the common checks. Every call passes here, batched or not."""
     unary = stream = batch = None
     if method.unary is not None:
-        unary = _guard_unary(method.path, method.unary, replica)
+        unary = _guard_unary(method.path, method.unary, replica, meter)
     if method.stream is not None:
         stream = _guard_stream(method.path, method.stream, replica, registry)
+        if method.path in FINITE_STREAMS:
+            stream = partial(_open_timed, stream, meter)
     if method.batch is not None:
-        batch = _guard_batch(method.batch, replica)
+        batch = _guard_batch(method.batch, replica, meter)
     return msgspec.structs.replace(method, unary=unary, stream=stream, batch=batch)
 
 
@@ -178,20 +185,33 @@ def _is_routine(replica: Replica, metadata: Mapping[str, str]) -> bool:
         and not replica.is_learner
         and _supports_v3(replica.cluster.version)
         and metadata.get("client-api-version", "").isascii()
-        and not (metadata and _token_is_ahead(replica, metadata))
+        and not (replica.multi_member and _token_is_ahead(replica, metadata))
     )
 
 
-def _guard_batch(serve: BatchFunction, replica: Replica) -> BatchFunction:
+def _guard_batch(serve: BatchFunction, replica: Replica, meter: Meter) -> BatchFunction:
+    now = meter.now
+
     def guarded(calls: CallBatch, messages: Sequence[bytes]) -> bool:
-        return _is_routine(replica, calls.metadata()) and serve(calls, messages)
+        metadata = calls.metadata()
+        timed = TimedBatch(meter, calls, metadata, messages, now())
+        if not (_is_routine(replica, metadata) and serve(timed, messages)):
+            return False
+        meter.started += len(messages)
+        return True
 
     return guarded
 
 
-def _guard_unary(path: str, serve: UnaryFunction, replica: Replica) -> UnaryFunction:
+def _guard_unary(
+    path: str, serve: UnaryFunction, replica: Replica, meter: Meter
+) -> UnaryFunction:
+    now = meter.now
+
     def guarded(call: Call, message: bytes) -> None:
         metadata = call.metadata()
+        call = TimedCall(meter, call, metadata, message, now())
+        meter.started += 1
         if _is_routine(replica, metadata):
             serve(call, message)
             return
@@ -246,9 +266,18 @@ def _guard_stream(
     return guarded
 
 
+def _open_timed(
+    open_stream: StreamFunction, meter: Meter, stream: Stream
+) -> StreamHandler:
+    meter.started += 1
+    timed = TimedStream(meter, stream)
+    timed.handler = open_stream(timed)
+    return timed
+
+
 def _token_is_ahead(replica: Replica, metadata: Mapping[str, str]) -> bool:
     """Return True if this member has not yet applied the client's login entry."""
-    index = token_index(metadata) if replica.multi_member else 0
+    index = token_index(metadata) if replica.multi_member and metadata else 0
     return index > replica.store.applied_index
 
 
@@ -260,7 +289,7 @@ def _supports_v3(cluster_version: str) -> bool:
 
 def _allowed_on_learner(path: str, message: bytes) -> bool:
     if path != RANGE:
-        return path == STATUS
+        return path in (STATUS, POLL_PATH)
     try:
         return bool(rpc_pb2.RangeRequest.FromString(message).serializable)
     except DecodeError:

@@ -175,13 +175,14 @@ class Exchange:
         table, path = self._gateway.table, self._rule.method
         method = table.get(path)
         metadata = extract_metadata(self._call.headers)
+        peer = self._call.headers.get(":peer", "gateway")
         if method is None or method.unary is not None:
             if method is not None:
                 self._counts = method.counts
             self._counts.started += 1
-            self._rpc = invoke(table, path, requests[0], metadata, self._on_done)
+            self._rpc = invoke(table, path, requests[0], metadata, self._on_done, peer)
             return
-        stream = open_stream(table, path, metadata)
+        stream = open_stream(table, path, metadata, address=peer)
         self._rpc = stream
         self._gateway.streaming.add(self)
         steps = self._push(stream, requests)

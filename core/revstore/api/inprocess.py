@@ -40,13 +40,15 @@ QUEUE_MESSAGES_MAX = 64
 @dataclass(eq=False, slots=True)
 class _InProcessCall(Call):
     _metadata: Mapping[str, str] = field(default_factory=dict)
+    address: str = field(default="", kw_only=True)
+    """The client's address, if the call is made on behalf of a remote client."""
     _cancelled: bool = field(default=False, init=False)
 
     def metadata(self) -> Mapping[str, str]:
         return self._metadata
 
     def peer(self) -> str:
-        return "inprocess"
+        return self.address or "inprocess"
 
     def cancelled(self) -> bool:
         return self._cancelled
@@ -183,9 +185,10 @@ def invoke(
     message: bytes,
     metadata: Mapping[str, str] = NO_METADATA,
     on_done: Callable[[DirectCall], None] | None = None,
+    address: str = "",
 ) -> DirectCall:
     """Start a unary call. Errors are stored in its ``outcome``, never raised."""
-    call = DirectCall(metadata, on_done)
+    call = DirectCall(metadata, on_done, address=address)
     method = table.get(path)
     if method is None or method.unary is None:
         call.fail(unimplemented(services_of(table), path))
@@ -203,8 +206,9 @@ def open_stream(
     path: str,
     metadata: Mapping[str, str] = NO_METADATA,
     queue_messages_max: int = QUEUE_MESSAGES_MAX,
+    address: str = "",
 ) -> DirectStream:
-    stream = DirectStream(metadata, queue_messages_max)
+    stream = DirectStream(metadata, queue_messages_max, address=address)
     method = table.get(path)
     if method is None or method.stream is None:
         stream.fail(unimplemented(services_of(table), path))

@@ -17,6 +17,7 @@ from revstore.interfaces.transport import Method, Stream, StreamHandler
 from revstore.proto import rpc_pb2
 from revstore.replica.replica import Replica
 from revstore.requests import parse
+from revstore.state.watch.stream import WatchStream
 
 WATCH = "/etcdserverpb.Watch/Watch"
 
@@ -24,8 +25,9 @@ UNREAD_RESPONSES_MAX = 65_536
 """The number of requests a client may send without reading the responses."""
 
 
-def methods(replica: Replica) -> list[Method]:
-    return [stream_method(WATCH, WatchHandler, replica)]
+def methods(replica: Replica, streams: dict[WatchStream, Stream]) -> list[Method]:
+    """Return the service, which keeps its open streams in ``streams``."""
+    return [stream_method(WATCH, WatchHandler, replica, streams)]
 
 
 def status_text(error: ApiError) -> str:
@@ -55,13 +57,17 @@ class StreamSink:
 
 
 class WatchHandler(StreamHandler):
-    __slots__ = ("_replica", "_stream", "_unread", "_watch")
+    __slots__ = ("_replica", "_stream", "_streams", "_unread", "_watch")
 
-    def __init__(self, replica: Replica, stream: Stream) -> None:
+    def __init__(
+        self, replica: Replica, streams: dict[WatchStream, Stream], stream: Stream
+    ) -> None:
         self._replica = replica
+        self._streams = streams
         self._stream = stream
         self._unread = 0
         self._watch = replica.hub.open_stream(StreamSink(replica, stream))
+        streams[self._watch] = stream
 
     def on_message(self, message: bytes) -> None:
         """Handle a request. Like etcd, ignore empty ones."""
@@ -95,6 +101,7 @@ class WatchHandler(StreamHandler):
         self._watch.create(request)
 
     def on_cancel(self) -> None:
+        self._streams.pop(self._watch, None)
         self._watch.close()
 
     def on_writable(self) -> None:
@@ -102,5 +109,5 @@ class WatchHandler(StreamHandler):
         self._watch.on_writable()
 
     def _fail(self, error: ApiError) -> None:
-        self._watch.close()
+        self.on_cancel()
         self._stream.fail(error)

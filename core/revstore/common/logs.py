@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from math import inf
 from pathlib import Path
 from typing import Any
 
@@ -30,6 +31,10 @@ LEVELS: dict[str, int] = {
     "panic": 45,
     "fatal": logging.CRITICAL,
 }
+TIME_FORMAT = "%Y-%m-%dT%H:%M:%S.%fZ"
+"""As in etcd 3.6; for times in UTC."""
+BURST_LINES = 100
+LINES_PER_S = 10
 _NAMES = {number: name for name, number in LEVELS.items()}
 _STREAMS = ("default", "stderr", "stdout", "systemd/journal")
 _ROTATED_FILES_MAX = 1000
@@ -77,6 +82,26 @@ class Log:
 
 def get(name: str) -> Log:
     return Log(logging.getLogger(name))
+
+
+class LineBudget:
+    """A token bucket for a message that clients can cause at any rate."""
+
+    __slots__ = ("_full_at",)
+
+    def __init__(self) -> None:
+        self._full_at = -inf
+
+    def has_room(self, now: float) -> bool:
+        """Return whether ``take`` would succeed."""
+        return (self._full_at - now) * LINES_PER_S < BURST_LINES - 0.5
+
+    def take(self, now: float) -> bool:
+        """Use up one line, or return False if there is none left."""
+        if not self.has_room(now):
+            return False
+        self._full_at = max(self._full_at, now) + 1 / LINES_PER_S
+        return True
 
 
 class Rotation(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -139,7 +164,7 @@ def _standard_fields(record: logging.LogRecord) -> dict[str, Any]:
     path, time = Path(record.pathname), datetime.fromtimestamp(record.created, UTC)
     return {
         "level": _NAMES.get(record.levelno) or record.levelname.lower(),
-        "ts": time.strftime("%Y-%m-%dT%H:%M:%S.%fZ"),  # As in etcd 3.6.
+        "ts": time.strftime(TIME_FORMAT),
         "logger": record.name,
         "caller": f"{path.parent.name}/{path.name}:{record.lineno}",
         "msg": redact(record.getMessage()),

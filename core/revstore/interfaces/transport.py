@@ -235,7 +235,8 @@ class HttpHandler(Protocol):
         """Handle a request, responding now or later. Raises: nothing.
 
         ``target`` is the path and query, header names are lowercase, and ``secure`` is
-        True if the request came over TLS.
+        True if the request came over TLS. The transport should add the client's address
+        as the header ``:peer``, and must not let a client set it.
         """
         ...
 

@@ -123,9 +123,7 @@ class Replica(ReplicaView):
         self.stalls = Stalls(
             self, self.log_appender, self.flusher, self.applier, self.leadership
         )
-        self._slow_requests = SlowRequestLogger(
-            settings, self.proposer.pending, self.reads
-        )
+        self.slow_requests = SlowRequestLogger(self, self.proposer.pending, self.reads)
         self._bind_entry_points()
         self.update_membership()
 
@@ -415,7 +413,7 @@ class Replica(ReplicaView):
         progress_at = self.hub.next_deadline()
         if progress_at is not None and progress_at <= now:
             self.hub.tick()
-        self._slow_requests.tick(now)
+        self.slow_requests.tick(now)
         self.scrubber.tick(now)
         self.listeners.tick()
 
