@@ -118,6 +118,10 @@ def test_values_match_etcd(pages: tuple[Families, Families]) -> None:
     ours, theirs = pages
     for name in (
         "etcd_mvcc_put_total",
+        "etcd_mvcc_delete_total",
+        "etcd_mvcc_txn_total",
+        "etcd_debugging_mvcc_keys_total",
+        "etcd_server_heartbeat_send_failures_total",
         "etcd_debugging_mvcc_current_revision",
         "etcd_debugging_mvcc_compact_revision",
         "etcd_server_has_leader",

@@ -21,6 +21,7 @@ from revstore.common.durations import (
 _TRUE = ("1", "t", "true", "y", "yes", "on")
 _FALSE = ("0", "f", "false", "n", "no", "off")
 _INTEGER_LIMIT = 2**63
+_DECIMAL_UNITS = ("B", "kB", "MB", "GB", "TB", "PB", "EB")
 _DECIMAL = r"[+-]?(?:\d[\d_]*\.?\d*|\.\d+)"
 _SIZE = re.compile(rf"({_DECIMAL})\s*(?:([kmgtp])(i?))?(b|bytes?)?", re.IGNORECASE)
 
@@ -51,6 +52,15 @@ def parse_integer(text: str) -> int:
     if value.denominator != 1:
         raise ValueError(f"{text!r} is not an integer")
     return _check_int64(int(value))
+
+
+def format_decimal_size(count: int) -> str:
+    """Format a size as etcd does, such as 2.1 GB or 20 kB."""
+    if count < 10:
+        return f"{count} B"
+    power = (len(str(count)) - 1) // 3
+    value = int(count / 1000**power * 10 + 0.5) / 10
+    return f"{value:.{1 if value < 10 else 0}f} {_DECIMAL_UNITS[power]}"
 
 
 def parse_size(text: str) -> int:

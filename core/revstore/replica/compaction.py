@@ -11,6 +11,9 @@ from __future__ import annotations
 from collections import deque
 
 from revstore.common import logs
+from revstore.common.durations import format_seconds
+from revstore.common.histogram import Histogram
+from revstore.common.quantities import format_decimal_size
 from revstore.errors import ApiError
 from revstore.proto import rpc_pb2
 from revstore.replica.background import BackgroundTask
@@ -18,6 +21,7 @@ from revstore.replica.flusher import Flusher
 from revstore.replica.proposals import Proposer
 from revstore.replica.shared_state import ReplicaView
 from revstore.requests import Tag
+from revstore.state.mvcc.tables import CHANGES
 from revstore.types import ApplyResult
 
 LOG = logs.get(__name__)
@@ -25,6 +29,8 @@ LOG = logs.get(__name__)
 REVISION_INTERVAL_S = 300.0
 PERIOD_MAX_S = 3600.0
 SAMPLES_PER_PERIOD = 10
+PAUSE_BOUNDS_MS = tuple(2.0**power for power in range(13))
+TOTAL_BOUNDS_MS = tuple(100 * 2.0**power for power in range(14))
 
 
 class Compaction:
@@ -47,6 +53,14 @@ class Compaction:
         self._next_compaction = now + self._retention
         self._samples: deque[tuple[float, int]] = deque()
         self._last_target = 0
+        self._started_at: float | None = None
+        self._run_removed = 0
+        self.removed = 0
+        """Number of versions that compactions have deleted."""
+        self.finished_at = 0.0
+        """Unix time at which the last compaction finished."""
+        self.pauses_ms = Histogram(PAUSE_BOUNDS_MS)
+        self.totals_ms = Histogram(TOTAL_BOUNDS_MS)
 
     def start_if_pending(self) -> None:
         """Start deleting old history if a compaction has been applied."""
@@ -54,12 +68,38 @@ class Compaction:
             self._task.schedule()
 
     def _step(self) -> bool:
-        store = self._replica.store
+        store, now = self._replica.store, self._replica.clock.now
         self._flusher.start_if_due()
+        began, deletes = now(), store.layers.active.compacted
+        if self._started_at is None:
+            self._started_at = began
+        queued = len(deletes.get(CHANGES, ()))
         has_more = store.compaction_step()
+        self._run_removed += len(deletes.get(CHANGES, ())) - queued
+        self.pauses_ms.observe((now() - began) * 1000)
         if not store.compaction_pending():
-            LOG.info("finished scheduled compaction", revision=store.compact_revision)
+            self._finish(now() - self._started_at)
         return has_more
+
+    def _finish(self, seconds: float) -> None:
+        store, removed = self._replica.store, self._run_removed
+        self._started_at, self._run_removed = None, 0
+        self.removed += removed
+        self.finished_at = self._replica.wall_now()
+        self.totals_ms.observe(seconds * 1000)
+        size, in_use = store.size_bytes, store.size_in_use_bytes
+        fields = {  # etcd's names
+            "compact-revision": store.compact_revision,
+            "took": format_seconds(round(seconds, 6)),
+            "number-of-keys-compacted": removed,
+            "current-db-size-bytes": size,
+            "current-db-size": format_decimal_size(size),
+            "current-db-size-in-use-bytes": in_use,
+            "current-db-size-in-use": format_decimal_size(in_use),
+        }
+        LOG.info(
+            "finished scheduled compaction", revision=store.compact_revision, **fields
+        )
 
     def tick(self, now: float) -> None:
         """On the leader, propose an auto-compaction if one is due."""

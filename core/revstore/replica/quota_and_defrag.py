@@ -86,6 +86,10 @@ class Space:
         for fail in waiting:
             fail(errors.NO_SPACE.fresh())
 
+    @property
+    def is_defragmenting(self) -> bool:
+        return bool(self._waiting_for_defrag)
+
     def defragment(self, done: OnFinished) -> None:
         """Flush, then defragment in steps, so that more flushes can run in between."""
         self._waiting_for_defrag.append(done)

@@ -84,7 +84,7 @@ class ReplicaView(ABC):
         self.clock = shell.clock
         self.read_scheduler = ReadScheduler(shell)
         self.wall_now = wall_now
-        """Returns the Unix time; used only to derive new member IDs."""
+        """Returns the Unix time, for new member IDs and for reports."""
         self.member_id = member_id
         self.cluster_id = cluster_id
         metadata = parts.wal.recovery().metadata

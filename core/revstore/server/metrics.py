@@ -16,6 +16,7 @@ import msgspec
 from prometheus_client import ProcessCollector, generate_latest
 from prometheus_client.metrics_core import Metric
 
+from revstore.activity.monitor import Activity
 from revstore.api.http import HttpCall
 from revstore.api.service import Services
 from revstore.common import logs
@@ -27,6 +28,7 @@ from revstore.proto import rpc_pb2
 from revstore.replica.replica import Replica
 from revstore.replica.stalls import Part
 from revstore.server.asyncio_shell import AsyncNode
+from revstore.state.mvcc.key_count import count_keys
 from revstore.version import ETCD_API_VERSION, revstore_version
 
 TEXT_FORMAT = {"content-type": "text/plain; version=0.0.4; charset=utf-8"}
@@ -70,6 +72,9 @@ class MetricsPage:
         families = [
             *_consensus(replica),
             *_mvcc(replica),
+            *_operations(replica, self._table.activity),
+            *_compactions(replica),
+            *_leases(replica),
             *_disk(replica),
             *_identity(replica),
             *_damage(node),
@@ -181,6 +186,16 @@ def _consensus(replica: Replica) -> Iterator[Metric]:
         "Requests that took longer than warning-apply-duration to apply.",
         replica.applier.slow,
     )
+    yield counter(
+        "etcd_server_slow_read_indexes_total",
+        "Read index requests that were not confirmed within 500 ms.",
+        replica.slow_requests.slow_read_indexes,
+    )
+    yield counter(
+        "etcd_server_heartbeat_send_failures_total",
+        "Heartbeats that this leader sent late.",
+        replica.slow_requests.late_heartbeats,
+    )
 
 
 def _mvcc(replica: Replica) -> Iterator[Metric]:
@@ -193,8 +208,48 @@ def _mvcc(replica: Replica) -> Iterator[Metric]:
     yield gauge("etcd_debugging_mvcc_watcher_total", "Active watchers.", watchers)
     yield gauge("etcd_debugging_mvcc_slow_watcher_total", "Watchers catching up.", slow)
     yield gauge("etcd_debugging_auth_revision", "Auth revision.", replica.auth.revision)
-    yield gauge("revstore_leases", "Active leases.", len(replica.lessor))
+    if (keys := count_keys(replica.store.layers)) is not None:
+        yield gauge("etcd_debugging_mvcc_keys_total", "Live keys.", keys)
+
+
+def _operations(replica: Replica, activity: Activity) -> Iterator[Metric]:
+    def calls(*names: str) -> int:
+        meters = activity.meters.values()
+        return sum(meter.started for meter in meters if meter.name in names)
+
     yield counter("etcd_mvcc_put_total", "Puts applied.", replica.flusher.puts())
+    ranges = calls("Range", "RangeStream")
+    yield counter("etcd_mvcc_range_total", "Range calls.", ranges)
+    yield counter("etcd_mvcc_delete_total", "DeleteRange calls.", calls("DeleteRange"))
+    yield counter("etcd_mvcc_txn_total", "Txn calls.", calls("Txn"))
+    streams, slow = len(activity.watch_streams), activity.slow_log.count
+    yield gauge("etcd_debugging_mvcc_watch_stream_total", "Watch streams.", streams)
+    yield counter("revstore_slow_requests_total", "Slow calls, logged or not.", slow)
+    viewers = len(activity.viewers)
+    yield gauge("revstore_activity_viewers", "Viewers of the sampled load.", viewers)
+
+
+def _compactions(replica: Replica) -> Iterator[Metric]:
+    name, runs = "etcd_debugging_mvcc_db_compaction", replica.compaction
+    yield counter(f"{name}_keys_total", "Versions compacted.", runs.removed)
+    yield gauge(f"{name}_last", "End of the last compaction, or 0.", runs.finished_at)
+    yield histogram(
+        f"{name}_pause_duration_milliseconds", "Time per step.", runs.pauses_ms
+    )
+    yield histogram(
+        f"{name}_total_duration_milliseconds", "Time per compaction.", runs.totals_ms
+    )
+
+
+def _leases(replica: Replica) -> Iterator[Metric]:
+    name, counts = "etcd_debugging_lease", replica.lessor.counts
+    yield gauge("revstore_leases", "Active leases.", len(replica.lessor))
+    yield counter(f"{name}_granted_total", "Leases granted.", counts.granted)
+    yield counter(f"{name}_renewed_total", "Renewals as leader.", counts.renewed)
+    yield counter(f"{name}_revoked_total", "Leases revoked or expired.", counts.revoked)
+    yield counter(
+        "etcd_debugging_server_lease_expired_total", "Leases expired.", counts.expired
+    )
 
 
 def _disk(replica: Replica) -> Iterator[Metric]:
@@ -220,6 +275,11 @@ def _disk(replica: Replica) -> Iterator[Metric]:
         for name, value in replica.backend.stats().engine.items()
         if not isinstance(value, str)
     ]
+    yield gauge(
+        "etcd_disk_defrag_inflight",
+        "1 during a defrag.",
+        replica.space.is_defragmenting,
+    )
     yield gauge("revstore_backend_engine", "Storage engine statistics.", statistics)
 
 

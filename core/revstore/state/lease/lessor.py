@@ -79,6 +79,16 @@ class Lease:
         return self.remaining or self.ttl
 
 
+@dataclass(slots=True)
+class LeaseCounts:
+    """Events since the member started. Only the primary sees renewals and expiry."""
+
+    granted: int = 0
+    renewed: int = 0
+    revoked: int = 0
+    expired: int = 0
+
+
 class _Queue:
     """A priority queue of leases. Revoked leases are removed lazily."""
 
@@ -139,6 +149,7 @@ class Lessor:
         self._revoking = 0
         self._round_end = -NEVER
         self._round_count = 0
+        self.counts = LeaseCounts()
         self.reload()
 
     def __len__(self) -> int:
@@ -213,6 +224,7 @@ class Lessor:
             return 0
         # After ``promote`` the deadline may be later than a full TTL from now.
         lease.deadline = max(lease.deadline, now + lease.ttl)
+        self.counts.renewed += 1
         return lease.ttl
 
     def must_checkpoint(self, lease_id: int) -> bool:
@@ -316,6 +328,7 @@ class Lessor:
         return None if deadline == NEVER else deadline
 
     def granted(self, lease_id: int, ttl: int) -> None:
+        self.counts.granted += 1
         if not self._leases:
             self.clock.restart()
         lease = self._leases[lease_id] = Lease(lease_id, ttl)
@@ -329,7 +342,9 @@ class Lessor:
         if lease is None:
             return
         lease.alive = False
+        self.counts.revoked += 1
         if lease.revoking:
+            self.counts.expired += 1
             self._revoking -= 1
         self._queue.shrink(len(self._leases))
         self._checkpoint_queue.shrink(len(self._leases))

@@ -1,0 +1,25 @@
+"""Counts a store's live keys without reading the backend."""
+
+from __future__ import annotations
+
+from operator import countOf
+
+from revstore.state.mvcc.checked_view import CheckedView
+from revstore.state.mvcc.layers import Layers
+from revstore.state.mvcc.tables import CURRENT
+
+
+def count_keys(layers: Layers) -> int | None:
+    """Return the number of live keys, or None if only a scan could tell.
+
+    That is the case while a snapshot is being installed, and while rows are being
+    converted from an older data format. The keys under a range tombstone count until it
+    has been expanded.
+    """
+    view = layers.snapshot
+    if not isinstance(view, CheckedView) or CURRENT in view.ledger.unconverted:
+        return None
+    count = view.ledger.tally(CURRENT).rows
+    for overlay in filter(None, (layers.active, layers.flushing)):
+        count += len(overlay.fresh) - countOf(overlay.records.values(), None)
+    return count
