@@ -51,6 +51,10 @@ class Pool:
     def urls(self) -> tuple[str, ...]:
         return self._balancer.urls
 
+    def with_urls(self, urls: Sequence[str]) -> Pool:
+        """Return a separate pool with the same options, which must be closed."""
+        return Pool(urls, self._open_channel, Random(0))
+
     def check(self) -> None:
         """Raise if the pool is closed, or belongs to another process or event loop."""
         if self.forked:
