@@ -43,8 +43,14 @@ def frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
 class Connection:
     """A connection to localhost, over TLS if ``ca_file`` is given."""
 
-    def __init__(self, port: int, ca_file: str = "", token: str = "") -> None:
-        self._socket = socket.create_connection(("127.0.0.1", port), TIMEOUT_S)
+    def __init__(
+        self,
+        port: int,
+        ca_file: str = "",
+        token: str = "",
+        timeout_s: float = TIMEOUT_S,
+    ) -> None:
+        self._socket = socket.create_connection(("127.0.0.1", port), timeout_s)
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if ca_file:
             tls = ssl.create_default_context(cafile=ca_file)

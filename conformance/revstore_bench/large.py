@@ -37,6 +37,8 @@ COPIES = 3.5
 """Disk space needed: two members, a snapshot or a backup, and the logs."""
 PROBE_INTERVAL_S = 0.2
 STEP_TIMEOUT_S = 3600.0
+ELECTION_WORDS = ("stall", "leader", "role")
+"""Words in the log lines that explain an election."""
 REVSTORE = (sys.executable, "-m", "revstore")
 
 TARGETS = tuple(
@@ -166,7 +168,7 @@ class _Store:
         revision = self._leader.status().header.revision
         request = rpc_pb2.CompactionRequest(revision=revision, physical=True)
         with self._step("compaction"), self._probing("compaction"):
-            self._leader.request(COMPACT, request)
+            self._leader.request(COMPACT, request, STEP_TIMEOUT_S)
 
     def restore(self, file: Path, directory: Path) -> None:
         flags = [f"--data-dir={directory}", *self._subject.flags()]
@@ -177,7 +179,8 @@ class _Store:
         count = rpc_pb2.RangeRequest(
             key=b"large/", range_end=b"large0", count_only=True
         )
-        found = rpc_pb2.RangeResponse.FromString(member.request(RANGE, count)).count
+        response = member.request(RANGE, count, STEP_TIMEOUT_S)
+        found = rpc_pb2.RangeResponse.FromString(response).count
         if found != self._keys:
             raise MeasurementError(f"a member has {found} of {self._keys} keys")
 
@@ -212,12 +215,16 @@ class _Store:
             latencies.append(time.perf_counter() - start)
 
         term = self._leader.status().raftTerm
+        earlier_lines = len(self._leader.log_lines())
         with repeating(put, PROBE_INTERVAL_S):
             yield
         self.sample[f"max_us during {name}"] = max(latencies) * 1e6
         if elections := self._cluster.leader().status().raftTerm - term:
             self.sample["elections"] += elections
             click.echo(f"warning: {elections} election(s) during {name}", err=True)
+            for line in self._leader.log_lines()[earlier_lines:]:
+                if any(word in line for word in ELECTION_WORDS):
+                    click.echo(line, err=True)
 
 
 def _cpu_s(pids: Sequence[int]) -> float:

@@ -84,9 +84,14 @@ class Member:
         except subprocess.TimeoutExpired:
             self.kill()
 
-    def request(self, path: str, message: Message | None = None) -> bytes:
-        with Connection(self.port, self._ca_file) as connection:
+    def request(
+        self, path: str, message: Message | None = None, timeout_s: float = TIMEOUT_S
+    ) -> bytes:
+        with Connection(self.port, self._ca_file, timeout_s=timeout_s) as connection:
             return connection.request(path, message)
+
+    def log_lines(self) -> list[str]:
+        return self._log.read_text(errors="replace").splitlines()
 
     def status(self) -> rpc_pb2.StatusResponse:
         """Return the member's status, which is empty while it is unreachable."""
@@ -102,7 +107,7 @@ class Member:
 
         Clients retry, so the results alone would not show it.
         """
-        for line in self._log.read_text(errors="replace").splitlines():
+        for line in self.log_lines():
             if "connection ended" in line and "warn" in line.lower():
                 raise MeasurementError(f"the server dropped a client: {line}")
 
