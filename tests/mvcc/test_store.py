@@ -9,6 +9,7 @@ from random import Random
 from unittest.mock import Mock, patch
 
 import pytest
+from tests.mvcc.harness import open_backend
 from tests.support.lease_keys import lease_keys
 from tests.support.store import (
     ALL,
@@ -81,6 +82,23 @@ def test_range_step_is_bounded_in_bytes(store: Store) -> None:
     assert finish(reader).keys == 40
     assert [decode_kv(row).key for rows in steps for row in rows] == keys
     assert max(sum(map(len, rows)) for rows in steps) <= 2 * PAGE_BYTES
+
+
+@pytest.mark.slow
+def test_counting_large_values_is_bounded_by_bytes(tmp_path) -> None:
+    """RocksDB reads values to count keys, so a step ends after a few megabytes."""
+    with closing(open_backend("rocksdb", tmp_path)) as engine:
+        store = Store(engine)
+        for number in range(300):
+            put(store, b"%03d" % number, bytes(100_000))
+        store.flush()
+        steps, position = [], b"0"
+        while position is not None:
+            count, position = store.layers.count_some(position, b"9", None)
+            steps.append(count)
+        store.close()
+    assert sum(steps) == 300
+    assert max(steps) * 100_000 < 5 << 20
 
 
 @pytest.mark.slow

@@ -68,6 +68,8 @@ VALUE_BYTES_MAX = 256 << 20
 Pair = tuple[bytes, bytes]
 
 _COUNT_STEP = 4096
+_COUNT_CHUNK = 64
+_COUNT_BYTES = 1 << 20
 _KEYS_CHUNK = 128
 
 
@@ -248,16 +250,18 @@ class Snapshot(Closing):
         """Count part of a range; return the count and the key to resume from, if any.
 
         This may count more than ``limit`` keys, but must take no longer than reading
-        that many. Override it if the engine can count without reading values.
+        that many. It may count fewer if they are large, but at least one.
+        Override it if the engine can count without reading values.
         Raises: same as ``get``.
         """
-        count = 0
-        resume = None
-        for last, values in self.scan_values(keyspace, lo, hi, limit=limit):
+        count = size = 0
+        chunks = self.scan_values(keyspace, lo, hi, limit=limit, chunk=_COUNT_CHUNK)
+        for last, values in chunks:
             count += len(values)
-            if count >= limit:
-                resume = last + b"\0"
-        return count, resume
+            size += sum(map(len, values))
+            if count >= limit or size >= _COUNT_BYTES:
+                return count, last + b"\0"
+        return count, None
 
     def allow_cutoff(self) -> None:
         """Let the engine close this view if it makes the files outgrow the quota.

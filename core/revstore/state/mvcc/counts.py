@@ -31,7 +31,8 @@ class CountCache:
     ) -> tuple[int, bytes | None]:
         """Count keys in [lo, hi); return the count and a resume key.
 
-        Reads roughly ``budget`` keys at most.
+        Reads roughly ``budget`` keys at most. A short block ends the call: the engine
+        may have stopped because the values are large.
 
         Raises: StorageError.
         """
@@ -44,7 +45,7 @@ class CountCache:
                 budget -= 1
             else:
                 count, position = self._scan(position, hi, follows_block=position != lo)
-                budget -= BLOCK_KEYS
+                budget = budget - BLOCK_KEYS if count >= BLOCK_KEYS else 0
             total += count
         return total, None if position == hi else position
 
