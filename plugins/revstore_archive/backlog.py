@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections import deque
 from threading import Lock
 
+from google.protobuf.message import DecodeError
+
 from revstore.interfaces.listener import CommittedBatch, LogPosition
 from revstore.proto.raft_internal_pb2 import InternalRaftRequest
 from revstore.types import Entry, EntryType
@@ -102,7 +104,10 @@ class Backlog:
         entry = next((e for e in held if e.index <= index and _is_request(e)), dropped)
         if entry is None:
             return None
-        request = InternalRaftRequest.FromString(entry.data)
+        try:
+            request = InternalRaftRequest.FromString(entry.data)
+        except DecodeError:  # etcd 3.4 logs requests of the v2 API without a wrapper.
+            return entry.index, 0
         return entry.index, request.header.ID or request.ID
 
     def continues(self, header: SegmentHeader, body: SegmentBody) -> bool:

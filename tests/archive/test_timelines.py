@@ -8,6 +8,8 @@ import pytest
 import revstore
 from revstore.backup.feed import MemberFeed
 from revstore.errors import ConfigError, CorruptionError, StorageError
+from revstore.interfaces.listener import CommittedBatch, LogPosition
+from revstore.types import Entry
 from revstore_archive import archiver, backlog, segments
 from revstore_archive.bases import Bases
 from revstore_archive.buckets import DirectoryBucket
@@ -189,3 +191,11 @@ def test_newest_timeline_without_a_base(url, tmp_path, capsys):
     with pytest.raises(ConfigError, match="another write under that number"):
         revstore.restore(url, tmp_path / "new", to_revision=3)
     assert restored_state(url, tmp_path, to_revision=2)[2] == [(b"key", b"common")]
+
+
+def test_request_of_the_v2_api_has_a_proof_too():
+    """A log that was migrated from etcd 3.4 can end with a request in another format."""
+    data = b"\x08\x07\x12\x03PUT"
+    held = backlog.Backlog(LogPosition(0, 0, 1))
+    held.add(CommittedBatch([Entry(1, 1, data=data)], [1], LogPosition(1, 1, 1)))
+    assert held.last_request(1) == (1, 0)
