@@ -8,12 +8,12 @@ from itertools import pairwise
 from pathlib import Path
 
 import click
+from click.decorators import pass_meta_key
 
-from revstore.cli import output
 from revstore.common.platform import sync_file
 from revstore.common.url_secrets import split_url
-from revstore.errors import UsageError
-from revstore.offline.replay import ScratchStore, scratch_directory
+from revstore.errors import CorruptionError, UsageError
+from revstore.interfaces.command import TOOLS_KEY, CommandTools
 from revstore_archive.catalog import Moment
 from revstore_archive.inspection import Range, list_ranges, verify_span
 from revstore_archive.keys import new_key
@@ -42,7 +42,8 @@ def archive() -> None:
 @_url
 @_timeline
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
-def list_command(url: str, timeline: str, as_json: bool) -> None:
+@pass_meta_key(TOOLS_KEY)
+def list_command(tools: CommandTools, url: str, timeline: str, as_json: bool) -> None:
     """Show the spans that can be restored.
 
     Between two rows of one timeline there is a gap. No key is needed.
@@ -57,9 +58,9 @@ def list_command(url: str, timeline: str, as_json: bool) -> None:
     rows = [(r.timeline, *_cells(r.first), *_cells(r.last), r.bases) for r in ranges]
     keys = [column.lower().replace(" ", "_") for column in _COLUMNS]
     document = [dict(zip(keys, row, strict=True)) for row in rows]
-    lines = [*output.table(_COLUMNS, rows), *_gaps(ranges)]
-    output.result(as_json, document, lines)
-    output.warn(*dict.fromkeys(problems), *ambiguities(spans))
+    lines = [*tools.table(_COLUMNS, rows), *_gaps(ranges)]
+    tools.result(as_json, document, lines)
+    tools.warn(*dict.fromkeys(problems), *ambiguities(spans))
 
 
 def _cells(moment: Moment) -> tuple[int, str]:
@@ -84,7 +85,10 @@ def _gaps(ranges: list[Range]) -> Iterator[str]:
     envvar="REVSTORE_ARCHIVE_KEY_FILE",
     help="Decrypt with this age identity file.",
 )
-def verify(url: str, timeline: str, archive_key_file: str | None) -> int:
+@pass_meta_key(TOOLS_KEY)
+def verify(
+    tools: CommandTools, url: str, timeline: str, archive_key_file: str | None
+) -> None:
     """Restore every span into a temporary directory, and compare hashes.
 
     The exit code is 1 if there is a problem. TMPDIR sets the directory.
@@ -93,25 +97,23 @@ def verify(url: str, timeline: str, archive_key_file: str | None) -> int:
     spans = read_spans(source, timeline)
     problems = [problem for span in spans for problem in span.problems]
     newest = "no moment can be restored"
-    with scratch_directory() as scratch, ScratchStore(scratch) as store:
+    with tools.scratch_store() as (store, scratch):
         for span in spans:
             if not span.bases:
                 text = f"{source.url}/{span.name} has no complete base backup"
                 # An abandoned span is only a part of a gap.
                 is_last = [s for s in spans if s.timeline == span.timeline][-1] is span
-                (problems.append if is_last else output.warn)(text)
+                (problems.append if is_last else tools.warn)(text)
             for reached, hashes, problem in verify_span(source, span, store, scratch):
                 problems += [problem] if problem else []
                 if reached is not None:
                     newest = f"the newest moment that can be restored is {reached}"
                 if hashes is not None:
                     click.echo(f"{span.name}: ok up to {reached}, HashKV {hashes.kv}")
-    output.warn(*ambiguities(spans))
+    tools.warn(*ambiguities(spans))
     if problems:
-        output.error("\n".join([*dict.fromkeys(problems), newest]))
-        return output.FAILURE
+        raise CorruptionError("\n".join([*dict.fromkeys(problems), newest]))
     click.echo(f"{source.url} is intact; {newest}")
-    return output.OK
 
 
 @archive.command()

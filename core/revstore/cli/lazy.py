@@ -50,7 +50,13 @@ class LazyGroup(click.Group):
         entry = self._table.get(cmd_name)
         if entry is None:
             plugin = self._plugins().get(cmd_name)
-            return None if plugin is None else plugin.load()
+            if plugin is None:
+                return None
+            from revstore.cli.tools import CliTools
+            from revstore.interfaces.command import TOOLS_KEY
+
+            ctx.meta[TOOLS_KEY] = CliTools()
+            return plugin.load()
         command: click.Command = resolve_name(f"revstore.cli.{entry[0]}")
         return command
 

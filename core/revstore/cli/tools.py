@@ -1,0 +1,33 @@
+"""The tools that the command line lends to the plugins' commands."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+
+from revstore.cli import output
+from revstore.interfaces.command import CommandTools
+from revstore.interfaces.listener import Replayer
+
+
+class CliTools(CommandTools):
+    """See ``CommandTools``."""
+
+    def result(self, as_json: bool, document: object, lines: Iterable[str]) -> None:
+        output.result(as_json, document, lines)
+
+    def table(
+        self, header: Sequence[str], rows: Iterable[Sequence[object]]
+    ) -> Iterable[str]:
+        return output.table(header, rows)
+
+    def warn(self, *warnings: str) -> None:
+        output.warn(*warnings)
+
+    @contextmanager
+    def scratch_store(self) -> Iterator[tuple[Replayer, Path]]:
+        from revstore.offline.replay import ScratchStore, scratch_directory
+
+        with scratch_directory() as scratch, ScratchStore(scratch) as store:
+            yield store, scratch
