@@ -18,11 +18,12 @@ from __future__ import annotations
 
 from operator import itemgetter
 
-from revstore.interfaces.backend import Snapshot
+from revstore.interfaces.backend import Pair, Snapshot
 from revstore.state.mvcc import history
 from revstore.state.mvcc.counts import CountCache
 from revstore.state.mvcc.history import BLOCK_ROWS, PAGE_BYTES
 from revstore.state.mvcc.overlay import Overlay
+from revstore.state.mvcc.query import Bounds
 from revstore.state.mvcc.records import decode_key
 from revstore.state.mvcc.tables import CURRENT
 from revstore.state.mvcc.tombstones import RangeTombstone, remove_row
@@ -38,6 +39,10 @@ PAGE_ROWS = 512
 """Default limit on the rows read and returned per page."""
 COUNT_KEYS = 4096
 """Number of keys to count per step."""
+SHORT_RANGES_MAX = 128
+SHORT_BYTES_MAX = 16 * 1024
+"""Cache limits for short ranges, which locks and polling clients read repeatedly."""
+_ROW_BYTES = 200
 
 _row = itemgetter(1)
 
@@ -45,16 +50,19 @@ _row = itemgetter(1)
 class Layers:
     """A merged view of the overlays and the backend."""
 
-    __slots__ = ("_counts", "active", "base", "flushing", "snapshot", "tombstones")
-
     def __init__(self, snapshot: Snapshot, base: int) -> None:
         self.snapshot = snapshot
         self.base = base
-        self._counts = CountCache(snapshot)
+        self._reset_caches()
         self.active = Overlay()
         self.flushing: Overlay | None = None
         self.tombstones: list[RangeTombstone] = []
         """Range tombstones, oldest first."""
+
+    def _reset_caches(self) -> None:
+        """Start the caches of a new read view. It is immutable, so they stay valid."""
+        self._counts = CountCache(self.snapshot)
+        self._short_ranges: dict[Bounds, list[Pair]] = {}
 
     def unflushed(self, key: bytes) -> bytes | None:
         """Return a key's row in the overlays, or ``MISSING``. Safe on any thread."""
@@ -158,25 +166,32 @@ class Layers:
         elif self.active.touches(lo, hi) or (flushing and flushing.touches(lo, hi)):
             rows, resume = self._page_merged(lo, hi, revision, limit, bytes_max)
         else:
-            rows, resume = self._page_flushed(lo, hi, limit, bytes_max)
+            pairs, resume = self._scan(lo, hi, limit, bytes_max)
+            rows = list(map(_row, pairs))
         if self.tombstones and self.has_tombstones(revision):
             rows = [row for row in rows if not self._is_hidden(row, revision)]
         return rows, resume
 
-    def _page_flushed(
+    def _scan(
         self, lo: bytes, hi: bytes | None, limit: int, bytes_max: int
-    ) -> Page:
-        rows: list[bytes] = []
-        size = 0
-        walk = self.snapshot.scan_values(
-            CURRENT, lo, hi, limit=limit, chunk=min(limit, BLOCK_ROWS)
-        )
-        for last, values in walk:
-            rows += values
-            size += sum(map(len, values))
-            if size >= bytes_max or len(rows) == limit:
-                return rows, last + b"\x00"
-        return rows, None
+    ) -> tuple[list[Pair], bytes | None]:
+        """Like ``page``, for the read view alone. Do not modify the result."""
+        if self._counts.snapshot is not self.snapshot:
+            self._reset_caches()
+        pairs = self._short_ranges.get((lo, hi))
+        if pairs is not None and len(pairs) < limit:
+            return pairs, None
+        pairs, size, chunk = [], 0, min(limit, BLOCK_ROWS)
+        for block in self.snapshot.scan(CURRENT, lo, hi, limit=limit, chunk=chunk):
+            pairs += block
+            size += sum(map(len, map(_row, block)))
+            if size >= bytes_max or len(pairs) == limit:
+                return pairs, block[-1][0] + b"\x00"
+        if size + len(lo) + len(hi or b"") + len(pairs) * _ROW_BYTES <= SHORT_BYTES_MAX:
+            if len(self._short_ranges) == SHORT_RANGES_MAX:
+                self._short_ranges.clear()
+            self._short_ranges[lo, hi] = pairs
+        return pairs, None
 
     def count_some(
         self, lo: bytes, hi: bytes | None, revision: int | None
@@ -188,7 +203,7 @@ class Layers:
             return len(rows), resume
         stop = self._clamp_end(lo, hi, COUNT_KEYS)
         if self._counts.snapshot is not self.snapshot:
-            self._counts = CountCache(self.snapshot)
+            self._reset_caches()
         total, resume = self._counts.count_some(lo, stop, COUNT_KEYS)
         end = stop if resume is None else resume
         if revision is None:
@@ -256,19 +271,11 @@ class Layers:
     ) -> Page:
         """Merge up to ``chunk_rows`` CURRENT rows with about as many changes."""
         end = self._clamp_end(lo, hi, chunk_rows)
-        rows: dict[bytes, bytes | None] = {}
-        size = 0
-        for pairs in self.snapshot.scan(
-            CURRENT, lo, end, limit=chunk_rows, chunk=min(chunk_rows, BLOCK_ROWS)
-        ):
-            rows.update(pairs)
-            size += sum(map(len, map(_row, pairs)))
-            if len(rows) == chunk_rows or size >= PAGE_BYTES:
-                end = pairs[-1][0] + b"\x00"
-                break
-        stored = len(rows)
+        pairs, resume = self._scan(lo, end, chunk_rows, PAGE_BYTES)
+        end = resume or end
+        rows: dict[bytes, bytes | None] = dict(pairs)
         rows.update(self._changes(lo, end, revision))
-        if len(rows) > stored:  # New keys were added at the end.
+        if len(rows) > len(pairs):  # New keys were added at the end.
             rows = dict(sorted(rows.items()))
         live = [row for row in rows.values() if row is not None]
         return live, None if end == hi else end
