@@ -206,7 +206,7 @@ class GrpcStream(ServerStream):
                 self._deliver_unread(force=True)
             return
         self.notify("on_message", message)
-        if not self.done and not self.writable():
+        if self._queued and not self.writable():
             self._paused = True
             self.link.connection.hold(self.id)
 

@@ -394,9 +394,9 @@ class Connection(Role, ABC):
     def _on_rst_stream(self, flags: int, stream_id: int, payload: bytes) -> None:
         if len(payload) != 4:
             raise frame_size_error("RST_STREAM must be 4 bytes (6.4)")
-        if self._is_idle(stream_id):
-            raise protocol_error("RST_STREAM on an idle stream (6.4)")
         stream = self._streams.find(stream_id)
+        if stream is None and self._is_idle(stream_id):
+            raise protocol_error("RST_STREAM on an idle stream (6.4)")
         self._rates.count_reset(
             self._opened - self.open_streams,
             is_unanswered=stream is not None and not stream.head_sent,

@@ -18,6 +18,7 @@ from struct import Struct
 
 from revstore_http2 import frames
 from revstore_http2.codes import MESSAGE_PREFIX_BYTES, ErrorCode, Flag
+from revstore_http2.frames import header_block
 from revstore_http2.heads import Rejection
 from revstore_http2.hpack import CLEAR_TABLE, TABLE_SIZE, Fields, encode_plain
 from revstore_http2.metadata import encode_binary, encode_pairs, percent_encode
@@ -100,7 +101,7 @@ class Responder:
         if stream is None or stream.trailers is not None:
             return
         if not stream.head_sent:
-            self.write_head(stream, [])
+            self.write_head(stream)
         if self._sender.send(stream, message):
             self._sender.end(stream, _OK)
         else:
@@ -114,7 +115,10 @@ class Responder:
 
     def finish(self, stream_id: int, pairs: Metadata = ()) -> None:
         """Finish a call with status OK, after any queued messages."""
-        self._end(stream_id, (*_OK, *encode_pairs(pairs)) if pairs else _OK)
+        trailers = (*_OK, *encode_pairs(pairs)) if pairs else _OK
+        # Many clients reset a stream right after they half-close it.
+        if stream_id in self._open:
+            self._end(stream_id, trailers)
 
     def fail(
         self,
@@ -171,7 +175,7 @@ class Responder:
         if not end:
             self._streams.write_reset(stream_id, ErrorCode.NO_ERROR)
 
-    def write_head(self, stream: Stream, fields: Fields) -> None:
+    def write_head(self, stream: Stream, fields: Fields | None = None) -> None:
         stream.head_sent = True
         block = self._head_block
         if self._table_entries is not None:
@@ -230,10 +234,11 @@ class Responder:
         self._streams.remove(stream_id)
 
     def _write_block(self, stream_id: int, block: bytes, end: bool) -> None:
-        block, self._size_update = self._size_update + block, b""
-        self._sender.sent_since_ping = True
-        frame_max = self._sender.peer_frame_max
-        self._sender.out.append(frames.header_block(stream_id, block, end, frame_max))
+        if self._size_update:
+            block, self._size_update = self._size_update + block, b""
+        sender = self._sender
+        sender.sent_since_ping = True
+        sender.out.append(header_block(stream_id, block, end, sender.peer_frame_max))
 
 
 def _status(code: int, message: str, details: bytes = b"") -> Fields:

@@ -334,7 +334,7 @@ class ServerConnection(Connection):
             self.pending.append(Cancelled(stream_id, code, reason))
 
     def _send_head(self, stream: Stream) -> None:
-        self._responder.write_head(stream, [])
+        self._responder.write_head(stream)
 
     @property
     def open_streams(self) -> int:
