@@ -129,12 +129,12 @@ def test_the_files_of_every_release_are_measured(release, tmp_path):
 @pytest.mark.parametrize("compactions", [1, usage.ATTEMPTS_MAX])
 async def test_du_survives_compactions(own_store, revstore_url, compactions):
     """It starts over, and in the end counts the live keys and says so."""
-    own_store.put("k", "1")
+    own_store.compact(own_store.put("k", "1").revision)
     own_store.put("k", "2")
     remaining = [None] * compactions
 
     def compact(phase, rows):
-        if remaining and phase == "reading history":
+        if remaining and phase == "reading keys":
             remaining.pop()
             own_store.compact(own_store.put("k", "3").revision)
             own_store.put("k", "4")
@@ -149,11 +149,22 @@ async def test_du_survives_compactions(own_store, revstore_url, compactions):
         assert "compactions kept interrupting" in found.notes[0]
 
 
+async def test_only_etcd_has_its_history_cut(store, any_url, revstore_url, monkeypatch):
+    """A long history is read in full from revstore, and with a note from etcd."""
+    monkeypatch.setattr(usage, "ETCD_REVISIONS_MAX", 2)
+    for _ in range(5):
+        store.put("k", "v")
+    async with aio.connect(any_url, timeout_s=60) as client:
+        found = await measure_usage(client)
+    expected = (4, 0) if any_url == revstore_url else (2, 1)
+    assert (found.root.history_versions, len(found.notes)) == expected
+
+
 async def test_broken_streams_resume_exactly(own_store, revstore_url, monkeypatch):
-    """Streams that break after every message, even within a revision, lose nothing."""
-    keys = [b"%d" % number for number in range(3)]
+    """Streams that break, even within a revision, lose and repeat nothing."""
+    keys = [b"%d" % number * 1_500_000 for number in range(3)]
     for key in keys:
-        own_store.put(key, bytes(2_000_000))
+        own_store.put(key, b"")
     revision = own_store.delete(prefix="").revision
 
     def breaking(read):
@@ -177,7 +188,7 @@ async def test_broken_streams_resume_exactly(own_store, revstore_url, monkeypatc
         assert [pair.key async for block in pairs for pair in block] == keys
         assert breaks
         breaks = []
-        changes = events.read_events(client, ALL, revision, revision, prev_kv=True)
+        changes = events.read_events(client, ALL, revision, revision)
         assert [event.kv.key async for block in changes for event in block] == keys
         assert breaks
 

@@ -35,16 +35,14 @@ Events = Sequence[kv_pb2.Event]
 
 
 async def read_events(
-    client: AsyncClient, span: Span, first: int, last: int, *, prev_kv: bool = False
+    client: AsyncClient, span: Span, first: int, last: int
 ) -> AsyncGenerator[Events, None]:
     """Yield the events of revisions ``first`` to ``last``; resumes if a member fails.
 
     Raises:
         CompactedError: a revision was compacted before it was read.
     """
-    request = rpc_pb2.WatchCreateRequest(
-        key=span[0], range_end=span[1], prev_kv=prev_kv, fragment=True
-    )
+    request = rpc_pb2.WatchCreateRequest(key=span[0], range_end=span[1], fragment=True)
     # A revision may span several messages, so the position includes an event count.
     revision, delivered, failures = first, 0, 0
     while revision <= last:

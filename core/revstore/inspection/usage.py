@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import Callable
 from contextlib import aclosing, suppress
 
 from revstore.client.aio import AsyncClient
@@ -14,7 +16,7 @@ from revstore.inspection.reading import (
     readable_spans,
     revision_bounds,
 )
-from revstore.inspection.tally import Tally, open_tally
+from revstore.inspection.tally import open_tally
 from revstore.inspection.usage_tree import Shape, TreeBuilder, Usage
 from revstore.library.arguments import Span, make_span
 from revstore.proto.kv_pb2 import Event
@@ -24,6 +26,7 @@ ATTEMPTS_MAX = 3
 ETCD_REVISIONS_MAX = 20_000
 """For every 1,000 revisions that etcd sends to a lagging watch, it reads all later ones
 and blocks writes meanwhile. Only this many are read unless the caller asks for more."""
+STEP_KEYS = 1000
 DEFAULT_SHAPE = Shape()
 
 
@@ -49,16 +52,14 @@ async def measure_usage(
         if history:
             first, skipped = await _history_start(client, oldest, revision, since)
         tree = TreeBuilder(prefix, shape)
-        with suppress(CompactedError), open_tally() as tally:
-            await _count_history(client, spans, first, revision, tally, progress)
-            if first <= revision:
-                # Events lose their previous version, silently, when it is compacted.
-                await client.count(spans[0][0], revision=first - 1)
-            await _count_keys(client, spans, revision, tally, tree, progress)
+        with suppress(CompactedError):
+            if first > revision:
+                await _count_live(client, spans, revision, tree, progress)
+            else:
+                await _count_versions(client, spans, first, revision, tree, progress)
             return tree.finish(revision, oldest, notes + skipped)
     tree = TreeBuilder(prefix, shape)
-    with open_tally() as tally:
-        await _count_keys(client, spans, 0, tally, tree, progress)
+    await _count_live(client, spans, 0, tree, progress)
     notes.append(
         "compactions kept interrupting, so history is not counted, and the keys may be "
         "from several revisions"
@@ -83,59 +84,67 @@ async def _history_start(
     return first, [f"versions replaced before revision {first} are not counted{advice}"]
 
 
-async def _count_history(
+async def _count_live(
+    client: AsyncClient,
+    spans: list[Span],
+    revision: int,
+    tree: TreeBuilder,
+    progress: Progress,
+) -> None:
+    def add(key: bytes, size: int) -> None:
+        tree.add(key, size, 0, 0)
+
+    await _read_sizes(client, spans, revision, add, progress)
+
+
+async def _count_versions(
     client: AsyncClient,
     spans: list[Span],
     first: int,
     last: int,
-    tally: Tally,
+    tree: TreeBuilder,
+    progress: Progress,
+) -> None:
+    """Count the keys as they were before ``first``, and replay the changes since.
+
+    This transfers each version once. Asking for each event's previous version instead
+    would make the server hold all the values of a large deletion in memory.
+    """
+    with open_tally() as tally:
+
+        def add(key: bytes, size: int) -> None:
+            tally.add(key, size, size)
+
+        await _read_sizes(client, spans, first - 1, add, progress)
+        rows = 0
+        for span in spans:
+            async with aclosing(read_events(client, span, first, last)) as blocks:
+                async for events in blocks:
+                    for event in events:
+                        pair = event.kv
+                        size = len(key := pair.key) + len(pair.value)
+                        tally.add(key, size, 0 if event.type == Event.DELETE else size)
+                    rows += len(events)
+                    progress("reading history", rows)
+        for rows, row in enumerate(tally.rows()):
+            tree.add(*row)
+            if not rows % STEP_KEYS:
+                progress("adding up", rows)
+                await asyncio.sleep(0)  # The loop may have other work.
+
+
+async def _read_sizes(
+    client: AsyncClient,
+    spans: list[Span],
+    revision: int,
+    add: Callable[[bytes, int], None],
     progress: Progress,
 ) -> None:
     rows = 0
     for span in spans:
-        blocks = read_events(client, span, first, last, prev_kv=True)
-        async with aclosing(blocks):
-            async for events in blocks:
-                for event in events:
-                    pair = event.kv
-                    if pair.version == 1:
-                        continue
-                    key = pair.key
-                    if event.HasField("prev_kv"):
-                        tally.add(key, len(key) + len(event.prev_kv.value))
-                    if event.type == Event.DELETE:
-                        tally.add(key, len(key))
-                rows += len(events)
-                progress("reading history", rows)
-
-
-async def _count_keys(
-    client: AsyncClient,
-    spans: list[Span],
-    revision: int,
-    tally: Tally,
-    tree: TreeBuilder,
-    progress: Progress,
-) -> None:
-    """Merge the live keys with the tally of their history; both are in key order."""
-    rows, history = 0, tally.rows()
-    old = next(history, None)
-    for span in spans:
         async with aclosing(read_pairs(client, span, revision)) as blocks:
             async for pairs in blocks:
                 for pair in pairs:
-                    key = pair.key
-                    size = len(key) + len(pair.value)
-                    while old is not None and old[0] < key:
-                        tree.add(*old)
-                        old = next(history, None)
-                    if old is not None and old[0] == key:
-                        tree.add(key, size, *old[2:])
-                        old = next(history, None)
-                    else:
-                        tree.add(key, size, 0, 0)
+                    add(key := pair.key, len(key) + len(pair.value))
                 rows += len(pairs)
                 progress("reading keys", rows)
-    while old is not None:
-        tree.add(*old)
-        old = next(history, None)

@@ -12,6 +12,8 @@ import msgspec
 
 from revstore.errors import UsageError
 
+DEPTH_MAX = 64
+
 
 class Shape(msgspec.Struct, frozen=True):
     """The limits of a tree."""
@@ -23,8 +25,8 @@ class Shape(msgspec.Struct, frozen=True):
     separator: bytes = b"/"
 
     def __post_init__(self) -> None:
-        if self.depth < 0 or self.top < 1:
-            raise UsageError("depth must be at least 0, and top at least 1")
+        if not 0 <= self.depth <= DEPTH_MAX or self.top < 1:
+            raise UsageError(f"depth must be from 0 to {DEPTH_MAX}, and top at least 1")
         if not self.separator:
             raise UsageError("the separator must not be empty")
 
