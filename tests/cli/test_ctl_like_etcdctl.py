@@ -12,8 +12,8 @@ from contextlib import contextmanager
 
 import pytest
 
-from revstore.cli.ctl import simple
 from revstore.cli.main import main
+from revstore.common.quantities import format_decimal_size
 from tests.support.etcd import needs_tools, tool
 from tests.support.process import wait_for
 from tests.support.server import start_server
@@ -121,7 +121,7 @@ def test_reports_have_the_same_shape(url, ours):
 
 def test_sizes_round_as_in_etcdctl():
     """Sizes have one decimal below ten, and none above."""
-    sizes = [simple.size(count) for count in (0, 999, 20480, 9949, 2**31)]
+    sizes = [format_decimal_size(count) for count in (0, 999, 20480, 9949, 2**31)]
     assert sizes == ["0 B", "999 B", "20 kB", "9.9 kB", "2.1 GB"]
 
 

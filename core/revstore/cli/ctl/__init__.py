@@ -23,6 +23,7 @@ _COMMANDS: dict[str, tuple[str, str]] = {
     "compaction": ("ctl.kv:compaction", "Discard the history before a revision."),
     "watch": ("ctl.kv:watch", "Print changes as they happen."),
     "du": ("ctl.du:du", "Show which prefixes and keys use the most space."),
+    "top": ("ctl.top:top", "Show the load by method, prefix, key and client."),
     "history": ("ctl.history:history", "List the versions of a key."),
     "diff": ("ctl.history:diff", "Compare a prefix at two revisions."),
     "export": ("ctl.transfer:export", "Write keys to a JSON lines or Parquet file."),

@@ -10,10 +10,10 @@ from collections.abc import Iterator, Sequence
 from revstore.cli.ctl.session import display
 from revstore.client.values import Member, Permission
 from revstore.common.durations import NANOSECONDS, format_duration
+from revstore.common.quantities import format_decimal_size
 from revstore.library.arguments import prefix_end
 from revstore.proto import rpc_pb2
 
-_SIZE_UNITS = ("B", "kB", "MB", "GB", "TB", "PB", "EB")
 _OPEN_END = b"\x00"
 
 
@@ -22,15 +22,6 @@ def row(*cells: object) -> str:
     return display(
         ", ".join(str(c).lower() if type(c) is bool else str(c) for c in cells)
     )
-
-
-def size(count: int) -> str:
-    """Format a size with a decimal unit, such as 2.1 GB or 20 kB."""
-    if count < 10:
-        return f"{count} B"
-    power = (len(str(count)) - 1) // 3
-    value = int(count / 1000**power * 10 + 0.5) / 10
-    return f"{value:.{1 if value < 10 else 0}f} {_SIZE_UNITS[power]}"
 
 
 def elapsed(seconds: float) -> str:
@@ -58,10 +49,10 @@ def status(url: str, response: rpc_pb2.StatusResponse) -> str:
         f"{response.header.member_id:x}",
         response.version,
         response.storageVersion,
-        size(total),
-        size(in_use),
+        format_decimal_size(total),
+        format_decimal_size(in_use),
         f"{100 - in_use * 100 // total if total else 0}%",
-        size(response.dbSizeQuota),
+        format_decimal_size(response.dbSizeQuota),
         response.leader == response.header.member_id,
         response.isLearner,
         response.raftTerm,

@@ -11,6 +11,7 @@ from revstore.cli import output
 from revstore.cli.ctl import CONNECTION_OPTIONS, Flags, simple
 from revstore.cli.ctl.session import Session, command
 from revstore.cli.ctl.values import format_size
+from revstore.common.quantities import format_decimal_size
 from revstore.errors import CorruptionError, UsageError
 
 if TYPE_CHECKING:
@@ -61,7 +62,7 @@ def status(flags: Flags, file: Path) -> None:
         f"{report['hash']:x}",
         report["revision"],
         report["totalKey"],
-        simple.size(size) if flags.output == "simple" else format_size(size),
+        format_decimal_size(size) if flags.output == "simple" else format_size(size),
         report["version"],
     )
     lines = output.table(("HASH", "REVISION", "KEYS", "SIZE", "VERSION"), [cells])
