@@ -65,6 +65,8 @@ from revstore_lmdb.environment import (
 )
 from revstore_lmdb.guard import Guard
 from revstore_lmdb.long_keys import FIRST_LAYER, NEXT_ID_ROW, Keyspace
+from revstore_lmdb.page_map import PageMap, map_pages
+from revstore_lmdb.pages import IS_SUPPORTED
 from revstore_lmdb.plugin import CAPABILITIES, LmdbOptions
 from revstore_lmdb.snapshot import LmdbSnapshot
 from revstore_lmdb.writes import apply_changes
@@ -114,7 +116,7 @@ class LmdbBackend(Backend):
             self._map_bytes = max(options.map_bytes, MAP_BYTES_MIN)
             self._env = self._open_environment()
             try:
-                self._spaces = self._open_keyspaces()
+                self._open_keyspaces()
                 # LMDB does not sync the directory, so a power failure could otherwise
                 # lose the new file's directory entry.
                 sync_path(directory)
@@ -139,14 +141,21 @@ class LmdbBackend(Backend):
         self._map_bytes = env.info()["map_size"]
         return env
 
-    def _open_keyspaces(self) -> dict[str, Keyspace]:
+    def _open_keyspaces(self) -> None:
         while True:
             try:
-                return open_databases(self._env, self._names)
+                self._spaces = open_databases(self._env, self._names)
+                self._pages = self._map_pages(self._env, self._directory)
+                return
             except lmdb.MapFullError:
                 self._env.set_mapsize(self._double_map_size())
             except lmdb.Error as exc:
                 raise storage_error(self._directory, "cannot be opened", exc) from exc
+
+    def _map_pages(self, env: lmdb.Environment, directory: Path) -> PageMap | None:
+        if not IS_SUPPORTED or not self._names:
+            return None
+        return map_pages(env, directory / DATA_FILE, self._options.engine)
 
     # -- writing ---------------------------------------------------------------------
 
@@ -160,6 +169,7 @@ class LmdbBackend(Backend):
                 self._close_stalled_views(batch)
                 while not self._try_write(batch):
                     self._grow()
+                self._check_replaced_pages()
                 if self._rewrite is not None:
                     self._rewrite.record(batch)
                 changes = batch.keyspaces.values()
@@ -209,6 +219,15 @@ class LmdbBackend(Backend):
             txn.abort()
             raise
         return True
+
+    def _check_replaced_pages(self) -> None:
+        """Fail if the last commit copied a damaged page, and so may have lost rows."""
+        try:
+            if self._pages is not None:
+                self._pages.check_replaced_pages()
+        except lmdb.CorruptedError:
+            self.guard.mark_suspect()
+            raise
 
     def _release_pages(self) -> None:
         """Let the next batch reuse the pages that the last one replaced.
@@ -281,9 +300,11 @@ class LmdbBackend(Backend):
         recent = [view for view in attached if not view.on_release]
         for view in recent:
             view.txn.abort()
+        self._pages = None
         self._env.set_mapsize(self._double_map_size())
+        self._pages = self._map_pages(self._env, self._directory)
         for view in recent:
-            view.bind(self._env.begin(), self._spaces)
+            view.bind(self._env.begin(), self._spaces, self._pages)
 
     def _open_snapshots(self) -> list[LmdbSnapshot]:
         return [view for view in list(self._snapshots) if not view.closed_reason]
@@ -308,9 +329,10 @@ class LmdbBackend(Backend):
             for name in self._names
         }
         self._retain_until_closed(views, path, copy)
+        pages = self._map_pages(copy, path)
         for view in views:
             old_txn = view.txn
-            view.bind(copy.begin(), spaces)
+            view.bind(copy.begin(), spaces, pages)
             old_txn.abort()
 
     def _copy_path(self) -> Path:
@@ -355,7 +377,9 @@ class LmdbBackend(Backend):
             self._check_usable()
             self._check_file()
             try:
-                snapshot = LmdbSnapshot(self, self._env.begin(), self._spaces)
+                snapshot = LmdbSnapshot(
+                    self, self._env.begin(), self._spaces, self._pages
+                )
             except lmdb.ReadersFullError as exc:
                 raise StorageError(
                     f"more than {self._options.readers_max} snapshots are open; close "
@@ -502,13 +526,15 @@ class LmdbBackend(Backend):
             old = self._env
             views = [view for view in self._open_snapshots() if not view.on_release]
             self._env, self._spaces = rewrite.detach()
+            self._pages = None
             self.guard.close()
             self._retain_until_closed(views, path, old)
             self._map_bytes = self._env.info()["map_size"]
             try:
                 self.guard.attach(self._env.stat()["psize"])
+                self._pages = self._map_pages(self._env, self._directory)
                 sync_path(self._directory)
-            except OSError as exc:
+            except (lmdb.Error, OSError) as exc:
                 raise self._poisoned("a sync", exc) from exc
 
     def verify(self) -> list[str]:

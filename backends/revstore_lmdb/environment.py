@@ -9,6 +9,7 @@ from pathlib import Path
 import lmdb
 
 from revstore.common.damage import damaged
+from revstore.common.platform import reserve
 from revstore.errors import StorageError
 from revstore_lmdb.directory import DATA_FILE, SHORT_WRITE
 from revstore_lmdb.long_keys import Keyspace
@@ -18,6 +19,7 @@ ENGINES = {"0.9": 0, "1.0": 1}
 """Maps LMDB versions to py-lmdb's ``lib_version``."""
 MAP_BYTES_MIN = 1 << 20
 ENGINE_LOCK_FILE = "lock.mdb"
+_READER_BYTES = 64
 
 _NOT_DAMAGE = (
     lmdb.DbsFullError,
@@ -46,6 +48,12 @@ def open_environment(
     directory: Path, map_bytes: int, options: LmdbOptions, names: Sequence[str]
 ) -> lmdb.Environment:
     """Open an environment with the largest map up to ``map_bytes`` that fits."""
+    # LMDB would create a sparse file, and get SIGBUS from its map on a full disk.
+    try:
+        with (directory / ENGINE_LOCK_FILE).open("wb") as file:
+            reserve(file.fileno(), _READER_BYTES * (options.readers_max + 2))
+    except OSError as exc:
+        raise storage_error(directory, "cannot be opened", exc) from exc
     while True:
         try:
             env = lmdb.open(

@@ -6,15 +6,19 @@ damage there would hide whole keyspaces, or let a write overwrite pages that are
 
 from __future__ import annotations
 
+import mmap
 import os
 from array import array
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from types import FrameType
+
+from lmdb import CorruptedError
 
 from revstore.common.damage import ADVICE, damaged
 from revstore.common.native_faults import Fault, catch_faults
 from revstore_lmdb.directory import DATA_FILE
+from revstore_lmdb.page_map import PageMap
 from revstore_lmdb.pages import (
     IS_SUPPORTED,
     META_BYTES,
@@ -28,7 +32,7 @@ from revstore_lmdb.pages import (
 )
 
 SUSPECT_FILE = "suspect"
-"""Exists if LMDB crashed on this store; the next open verifies every page."""
+"""Exists if LMDB crashed or copied a damaged page; the next open verifies every page."""
 
 _SOURCES = os.path.dirname(__file__)
 
@@ -57,7 +61,7 @@ class Guard:
                 check_commit(file, file.metas[0])
         except PageError as exc:
             raise damaged(self.path, f"is damaged: {exc}") from exc
-        if self._was_suspect:
+        if self._was_suspect or _replaced_damaged_page(self.path, engine, file):
             from revstore_lmdb.verify import page_problems
 
             if problems := page_problems(self.path.parent):
@@ -98,17 +102,35 @@ class Guard:
         if handle >= 0:
             os.close(handle)
 
-    def on_fault(self, signal_name: str) -> Fault:
-        """Mark the store as suspect, and describe the crash."""
-        restart_helps = False
+    def mark_suspect(self) -> bool:
+        """Make the next open verify every page; return False if that failed."""
         with suppress(OSError):
             self._marker.touch(0o600)
-            restart_helps = not self._was_suspect
+            return True
+        return False
+
+    def on_fault(self, signal_name: str) -> Fault:
+        """Mark the store as suspect, and describe the crash."""
+        restart_helps = self.mark_suspect() and not self._was_suspect
         message = (
             f"{self.path} is probably damaged: LMDB stopped with {signal_name}. The next "
             f"start verifies the file; if it is damaged, {ADVICE}"
         )
         return Fault(message, restart_helps)
+
+
+def _replaced_damaged_page(path: Path, engine: str, file: PageFile) -> bool:
+    """Repeat the check that follows a commit, which a crash may have prevented."""
+    with (
+        path.open("rb") as handle,
+        mmap.mmap(handle.fileno(), 0, access=mmap.ACCESS_READ) as data,
+        closing(PageMap(data, engine, file.page_bytes)) as pages,
+    ):
+        try:
+            pages.check_replaced_pages()
+        except CorruptedError:
+            return True
+    return False
 
 
 def _explain(frame: FrameType | None, signal_name: str) -> Fault | None:

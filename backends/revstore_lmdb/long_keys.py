@@ -25,7 +25,7 @@ Invariants:
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import islice
 from typing import TYPE_CHECKING
 
@@ -35,6 +35,10 @@ from revstore.interfaces.backend import Pair
 
 if TYPE_CHECKING:
     from lmdb import Cursor, Transaction, _Database
+
+    from revstore_lmdb.tree_check import TreeCheck
+
+    GetCheck = Callable[[_Database], TreeCheck | None]
 
 DIRECT_BYTES_MAX = 510
 """Longest key that is stored directly. Markers are one byte longer."""
@@ -159,19 +163,22 @@ def seek_reverse(
 
     If a marker covers ``hi`` itself, it is yielded first.
     """
+    end = _end_of(hi, prefix, offset)
+    if end is None or not cursor.set_range(end[:MARKER_BYTES]):
+        found = cursor.last()
+    else:
+        found = cursor.key() < end or cursor.prev()
+    return cursor.iterprev(True, True) if found else iter(())
+
+
+def _end_of(hi: bytes | None, prefix: bytes, offset: int) -> bytes | None:
+    """Return the exclusive bound of the row keys that ``seek_reverse`` yields."""
     if hi is not None:
         bound = row_bound(prefix, hi, offset)
-    elif prefix:
-        bound = (int.from_bytes(prefix, "big") + 1).to_bytes(ID_BYTES, "big")
-    else:
-        return cursor.iterprev(True, True) if cursor.last() else iter(())
-    if not cursor.set_range(bound):
-        found = cursor.last()
-    elif len(bound) == MARKER_BYTES and cursor.key() == bound:
-        found = True
-    else:
-        found = cursor.prev()
-    return cursor.iterprev(True, True) if found else iter(())
+        return bound + b"\0" if len(bound) == MARKER_BYTES else bound
+    if prefix:
+        return (int.from_bytes(prefix, "big") + 1).to_bytes(ID_BYTES, "big")
+    return None
 
 
 def row_bound(prefix: bytes, bound: bytes, offset: int = 0) -> bytes:
@@ -247,8 +254,8 @@ def walk(
     txn: Transaction[bytes],
     space: Keyspace,
     bound: bytes | None,
-    *,
     reverse: bool,
+    get_check: GetCheck = lambda _: None,
 ) -> Iterator[Pair]:
     """Yield pairs starting at ``bound`` or, in reverse, the pairs below it.
 
@@ -256,7 +263,7 @@ def walk(
     4,000 layers.
     """
     path = bytearray()
-    stack = [_enter(txn, space.rows, b"", bound, 0, reverse=reverse)]
+    stack = [_enter(txn, space.rows, b"", bound, 0, reverse, get_check)]
     while stack:
         level = stack[-1]
         prefix = level.prefix
@@ -275,7 +282,7 @@ def walk(
             path += row[skip:-1]
             inner = level.bound if level.bound_continues_in(row) else None
             stack.append(
-                _enter(txn, space.layers, value, inner, len(path), reverse=reverse)
+                _enter(txn, space.layers, value, inner, len(path), reverse, get_check)
             )
             break
         else:
@@ -288,14 +295,17 @@ def _enter(
     prefix: bytes,
     bound: bytes | None,
     path_bytes: int,
-    *,
     reverse: bool,
+    get_check: GetCheck,
 ) -> _Level:
     cursor = txn.cursor(database)
+    lo, hi = b"", None
     if reverse:
         rows = seek_reverse(cursor, bound, prefix, path_bytes)
-    elif bound is None:
-        rows = seek_forward(cursor, b"", prefix)
+        hi = _end_of(bound, prefix, path_bytes)
     else:
-        rows = seek_forward(cursor, bound, prefix, path_bytes)
+        rows = seek_forward(cursor, bound or b"", prefix, path_bytes)
+        lo = row_bound(prefix, bound or b"", path_bytes)
+    if check := get_check(database):
+        rows = check.confirmed(rows, lo, hi, reverse)
     return _Level(rows, prefix, bound, path_bytes)

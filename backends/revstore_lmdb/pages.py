@@ -32,12 +32,14 @@ META_BYTES = 160
 DEPTH_MAX = 32
 CACHED_PAGES = 4096
 
-_HEADER_BYTES = {"0.9": 16, "1.0": 24}
-_BRANCH, _LEAF = 1, 2
-_BIG_VALUE = 1
+HEADER_BYTES = {"0.9": 16, "1.0": 24}
+BRANCH, LEAF, OVERFLOW = 1, 2, 4
+BIG_VALUE = 1
+NODE = Struct("=IHH")
+"""A node's header: ``Node.size``, ``Node.flags`` and the size of the key."""
+
 _PAGE_SIZES = {512 << shift for shift in range(8)}
 _TREE = Struct("=IHHQQQQQ")
-_NODE = Struct("=IHH")
 
 
 class PageError(Exception):
@@ -96,12 +98,21 @@ def decode_tree(record: bytes) -> Tree:
     return Tree._make(_TREE.unpack(record))
 
 
+def decode_meta(data: bytes, slot: int) -> Meta | None:
+    """Decode a meta page without its header; return None if it is invalid."""
+    free, main = decode_tree(data[24:72]), decode_tree(data[72:120])
+    last_page, transaction = unpack_from("=QQ", data, 120)
+    if unpack_from("=I", data)[0] == MAGIC and free.page_bytes in _PAGE_SIZES:
+        return Meta(transaction, slot, last_page + 1, free, main)
+    return None
+
+
 class PageFile(Closing):
     """A data file. Its methods raise PageError."""
 
     def __init__(self, path: Path, engine: str) -> None:
         """Raises: OSError."""
-        self._header_bytes = _HEADER_BYTES[engine]
+        self._header_bytes = HEADER_BYTES[engine]
         self._is_new_layout = engine == "1.0"
         self._handle = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         self.size_bytes = os.fstat(self._handle).st_size
@@ -118,11 +129,9 @@ class PageFile(Closing):
 
     def _meta(self, slot: int, offset: int) -> Meta | None:
         with suppress(PageError):
-            data = self._read(offset, META_BYTES)[self._header_bytes :]
-            free, main = decode_tree(data[24:72]), decode_tree(data[72:120])
-            last_page, transaction = unpack_from("=QQ", data, 120)
-            if unpack_from("=I", data)[0] == MAGIC and free.page_bytes in _PAGE_SIZES:
-                return Meta(transaction, slot, last_page + 1, free, main)
+            return decode_meta(
+                self._read(offset, META_BYTES)[self._header_bytes :], slot
+            )
         return None
 
     def _read(self, offset: int, size: int) -> bytes:
@@ -140,20 +149,20 @@ class PageFile(Closing):
         kind, lower, upper = unpack_from("=HHH", data, header - 6)
         if (
             unpack_from("=Q", data)[0] != number
-            or kind not in (_BRANCH, _LEAF)
+            or kind not in (BRANCH, LEAF)
             or not header < lower + base <= upper + base <= len(data)
         ):
             raise PageError(f"page {number} has an invalid header")
         offsets = unpack_from(f"={(lower + base - header) // 2}H", data, header)
         nodes = [self._node(data, at + base) if at >= upper else None for at in offsets]
         valid = [node for node in nodes if node is not None]
-        return Page(kind == _LEAF, data, valid, len(valid) == len(nodes))
+        return Page(kind == LEAF, data, valid, len(valid) == len(nodes))
 
     def _node(self, data: bytes, offset: int) -> Node | None:
-        start = offset + _NODE.size
+        start = offset + NODE.size
         if start > len(data):
             return None
-        size, flags, key_bytes = _NODE.unpack_from(data, offset)
+        size, flags, key_bytes = NODE.unpack_from(data, offset)
         end = start + key_bytes
         padding = key_bytes % 2 if self._is_new_layout else 0
         return (
@@ -163,7 +172,7 @@ class PageFile(Closing):
         )
 
     def _value(self, data: bytes, node: Node) -> bytes:
-        if node.flags & _BIG_VALUE:
+        if node.flags & BIG_VALUE:
             with suppress(struct_error):
                 offset = unpack_from("=Q", data, node.value_at)[0] * self.page_bytes
                 return self._read(offset + self._header_bytes, node.size)
@@ -223,11 +232,23 @@ class PageFile(Closing):
                 rows.append((node.key, self._value(data, node)))
             except PageError as exc:
                 yield Gap(f"page {number}: {exc}")
-            if rows and node.flags & _BIG_VALUE:
+            if rows and node.flags & BIG_VALUE:
                 yield rows
                 rows = []
         if rows:
             yield rows
+
+    def first_value_at(self, tree: Tree) -> int:
+        """Return the file offset of the first value in a tree that has rows."""
+        number = tree.root
+        for _ in range(DEPTH_MAX):
+            is_leaf, _, nodes, is_complete = self.page(number)
+            if not is_complete:
+                break
+            if is_leaf:
+                return number * self.page_bytes + nodes[0].value_at
+            number = nodes[0].size | nodes[0].flags << 32
+        raise PageError(f"page {number} has an invalid element")
 
     def all_rows(self, tree: Tree) -> list[Pair]:
         """Return the rows of a small tree, which must be intact."""

@@ -9,6 +9,7 @@ Invariants:
    first increments ``busy``, then uses ``_get`` or checks ``_frozen``. When a read view
    is frozen and not busy, no read is using its transaction.
 3. Only ``bytes`` are returned (B-08): transactions are opened without ``buffers=True``.
+4. A scan returns rows only after ``TreeCheck`` has confirmed that it skipped none.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ import sys
 from _thread import get_ident
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from itertools import chain, islice
 from operator import itemgetter
 from types import FrameType
@@ -26,18 +28,33 @@ import lmdb
 
 from revstore.errors import StorageError, UsageError
 from revstore.interfaces.backend import Pair, Snapshot
-from revstore_lmdb import long_keys
-from revstore_lmdb.long_keys import DIRECT_BYTES_MAX, Keyspace
+from revstore_lmdb import long_keys, page_map, pages, tree_check
+from revstore_lmdb.long_keys import (
+    DIRECT_BYTES_MAX,
+    EMPTY_KEY_ROW,
+    FIRST_LAYER,
+    Keyspace,
+)
+from revstore_lmdb.page_map import PageMap
+from revstore_lmdb.pages import PageError, decode_tree
+from revstore_lmdb.tree_check import TreeCheck
 
 if TYPE_CHECKING:
     from revstore_lmdb.backend import LmdbBackend
 
-INITIAL_BLOCK_ROWS = 16
-"""Rows in a scan's first block. Later blocks double, so short scans waste little."""
+INITIAL_BLOCK_ROWS = 8
+BLOCK_GROWTH = 4
+"""A scan's first block is small, so that short scans waste little."""
 BLOCK_BYTES_MAX = 4 * 1024 * 1024
 """Approximate cap on a scan block's size, which matters for large values."""
 
-_READER_FILES = (__file__, long_keys.__file__)
+_READER_FILES = (
+    __file__,
+    long_keys.__file__,
+    page_map.__file__,
+    pages.__file__,
+    tree_check.__file__,
+)
 """Source files that call into LMDB on behalf of readers."""
 
 _get_key = itemgetter(0)
@@ -51,6 +68,7 @@ class LmdbSnapshot(Snapshot):
         backend: LmdbBackend,
         txn: lmdb.Transaction[bytes],
         spaces: dict[str, Keyspace],
+        mapped: PageMap | None,
     ) -> None:
         self._backend = backend
         self.guard = backend.guard
@@ -58,18 +76,27 @@ class LmdbSnapshot(Snapshot):
         """The file's size when this view was opened."""
         self.may_be_cut_off = False
         self._layered: dict[str, bool] = {}
+        self._resume: tuple[bytes | None, int] = (None, 0)
+        """The end of the last forward block, and the size of the next, for paging."""
         self.closed_reason = ""
         """Why the read view is closed; empty if it is still usable."""
         self.on_release: Callable[[], None] | None = None
         """Called once the transaction is closed, to delete the copy backing it."""
         self.busy = 0
         """Active reads (invariant 2). May overcount; see ``has_active_readers``."""
-        self.bind(txn, spaces)
+        self.bind(txn, spaces, mapped)
 
-    def bind(self, txn: lmdb.Transaction[bytes], spaces: dict[str, Keyspace]) -> None:
+    def bind(
+        self,
+        txn: lmdb.Transaction[bytes],
+        spaces: dict[str, Keyspace],
+        mapped: PageMap | None,
+    ) -> None:
         """Switch to another transaction that sees the same data (invariant 2)."""
         self.txn = txn
         self._spaces = spaces
+        self._mapped = mapped
+        self._checks: dict[lmdb._Database, TreeCheck] = {}
         self._rows = {name: space.rows for name, space in spaces.items()}
         self.thaw()
 
@@ -203,6 +230,8 @@ class LmdbSnapshot(Snapshot):
                         if hi is not None and key >= hi:
                             break
                         keys.append(key)
+                end = keys[-1] + b"\0" if keys and len(keys) == limit else hi
+                self._confirm(keyspace, lo, end, len(keys))
                 return keys
         except lmdb.Error:
             pass  # The general path translates the error.
@@ -241,7 +270,8 @@ class LmdbSnapshot(Snapshot):
         self, keyspace: str, lo: bytes, hi: bytes | None, limit: int, chunk: int
     ) -> Iterator[list[Pair]]:
         remaining = limit or sys.maxsize
-        size = min(chunk, INITIAL_BLOCK_ROWS)
+        resume_key, resume_size = self._resume
+        size = min(chunk, resume_size if lo == resume_key else INITIAL_BLOCK_ROWS)
         rows: Iterator[Pair] = iter(())
         txn: lmdb.Transaction[bytes] | None = None
         while remaining:
@@ -250,19 +280,24 @@ class LmdbSnapshot(Snapshot):
                 if txn is not self.txn:
                     txn = self.txn
                     rows = self._rows_from(txn, keyspace, lo)
-                block = list(islice(rows, min(size, remaining)))
+                block = list(islice(rows, wanted := min(size, remaining)))
+                if hi is not None and block and block[-1][0] >= hi:
+                    block = block[: bisect_left(block, hi, key=_get_key)]
+                is_last = len(block) < wanted
+                end = hi if is_last else block[-1][0] + b"\0"
+                has_empty_key = bool(block) and not block[0][0]
+                self._confirm(keyspace, lo, end, len(block) - has_empty_key)
             except lmdb.Error as exc:
                 raise self._backend.read_error(exc) from exc
             finally:
                 self.busy -= 1
-            if hi is not None and block and block[-1][0] >= hi:
-                block = block[: bisect_left(block, hi, key=_get_key)]
-                remaining = len(block)
             if not block:
                 return
-            remaining -= len(block)
+            remaining = 0 if is_last else remaining - len(block)
             lo = block[-1][0] + b"\0"
-            size = _next_size(block, size, chunk)
+            if not is_last:
+                size = _next_size(block, size, chunk)
+                self._resume = lo, size
             yield block
 
     def _scan_reverse(
@@ -278,19 +313,23 @@ class LmdbSnapshot(Snapshot):
                 if txn is not self.txn:
                     txn = self.txn
                     rows = self._rows_below(txn, keyspace, lo, hi)
-                block = list(islice(rows, min(size, remaining)))
+                block = list(islice(rows, wanted := min(size, remaining)))
+                if block and block[-1][0] < lo:
+                    block = [pair for pair in block if pair[0] >= lo]
+                is_last = len(block) < wanted
+                start = lo if is_last else block[-1][0]
+                has_empty_key = bool(block) and not block[-1][0]
+                self._confirm(keyspace, start, hi, len(block) - has_empty_key)
             except lmdb.Error as exc:
                 raise self._backend.read_error(exc) from exc
             finally:
                 self.busy -= 1
-            if block and block[-1][0] < lo:
-                block = [pair for pair in block if pair[0] >= lo]
-                remaining = len(block)
             if not block:
                 return
-            remaining -= len(block)
+            remaining = 0 if is_last else remaining - len(block)
             hi = block[-1][0]
-            size = _next_size(block, size, chunk)
+            if remaining:
+                size = _next_size(block, size, chunk)
             yield block
             if not hi:
                 return
@@ -300,13 +339,11 @@ class LmdbSnapshot(Snapshot):
     ) -> Iterator[Pair]:
         space = self._space(keyspace)
         if self._is_layered(txn, keyspace, space):
-            rows = long_keys.walk(txn, space, lo, reverse=False)
+            rows = long_keys.walk(txn, space, lo, False, partial(self._check, keyspace))
         else:
             rows = long_keys.seek_forward(txn.cursor(space.rows), lo)
-        if not lo:
-            value = long_keys.get(txn, space, b"")
-            if value is not None:
-                return chain([(b"", value)], rows)
+        if not lo and (row := self._empty_key_row(keyspace)):
+            return chain([row], rows)
         return rows
 
     def _rows_below(
@@ -318,13 +355,11 @@ class LmdbSnapshot(Snapshot):
     ) -> Iterator[Pair]:
         space = self._space(keyspace)
         if self._is_layered(txn, keyspace, space):
-            rows = long_keys.walk(txn, space, hi, reverse=True)
+            rows = long_keys.walk(txn, space, hi, True, partial(self._check, keyspace))
         else:
             rows = long_keys.seek_reverse(txn.cursor(space.rows), hi)
-        if not lo:
-            value = long_keys.get(txn, space, b"")
-            if value is not None:
-                return chain(rows, [(b"", value)])
+        if not lo and (row := self._empty_key_row(keyspace)):
+            return chain(rows, [row])
         return rows
 
     def _is_layered(
@@ -332,8 +367,40 @@ class LmdbSnapshot(Snapshot):
     ) -> bool:
         is_layered = self._layered.get(keyspace)
         if is_layered is None:
-            is_layered = self._layered[keyspace] = long_keys.has_layers(txn, space)
+            is_layered = long_keys.has_layers(txn, space)
+            if not is_layered and (check := self._check(keyspace, space.layers)):
+                check.confirm(FIRST_LAYER, None, 0)
+            self._layered[keyspace] = is_layered
         return is_layered
+
+    def _empty_key_row(self, keyspace: str) -> Pair | None:
+        space = self._spaces[keyspace]
+        value = long_keys.get(self.txn, space, b"")
+        if value is None and (check := self._check(keyspace, space.layers)):
+            check.confirm(EMPTY_KEY_ROW, EMPTY_KEY_ROW + b"\0", 0)
+        return None if value is None else (b"", value)
+
+    def _confirm(self, keyspace: str, lo: bytes, hi: bytes | None, rows: int) -> None:
+        """Verify the number of rows in a range; ``long_keys.walk`` verifies its own."""
+        if not self._layered[keyspace] and (
+            check := self._check(keyspace, self._rows[keyspace])
+        ):
+            check.confirm(lo, hi, rows)
+
+    def _check(self, keyspace: str, database: lmdb._Database) -> TreeCheck | None:
+        """Return the check of one of a keyspace's databases, if pages can be read."""
+        check = self._checks.get(database)
+        if check is None and self._mapped is not None:
+            kind = b"r:" if database is self._rows[keyspace] else b"l:"
+            name = kind + keyspace.encode()
+            # LMDB 1.0 stores a name with its terminator.
+            record = self.txn.get(name) or self.txn.get(name + b"\0") or b""
+            try:
+                check = TreeCheck(self._mapped, decode_tree(record))
+            except PageError as exc:
+                raise lmdb.CorruptedError(str(exc)) from exc
+            self._checks[database] = check
+        return check
 
     def _space(self, keyspace: str) -> Keyspace:
         if self.closed_reason:
@@ -378,6 +445,6 @@ def _reject(*args: object) -> bytes | None:
 
 
 def _next_size(block: list[Pair], size: int, chunk: int) -> int:
-    """Return how many rows to read next: twice as many, fewer if values are large."""
+    """Return how many rows to read next: more than before, unless values are large."""
     rows_max = BLOCK_BYTES_MAX // (len(block[-1][0]) + len(block[-1][1]) + 1)
-    return max(1, min(chunk, size * 2, rows_max))
+    return max(1, min(chunk, size * BLOCK_GROWTH, rows_max))

@@ -9,10 +9,8 @@ from __future__ import annotations
 
 import gc
 import json
-import mmap
 import os
 import pickle
-import re
 import resource
 import shutil
 import signal
@@ -248,12 +246,7 @@ class Trial:
         self.record("acknowledged", STOPPED)
         outcomes = []
         if self.is_running:
-            try:
-                outcomes.append(self.child(self.use))
-            except TrialError as error:
-                if "wrong answer" in str(error) and self.has_dropped_rows():
-                    return "found later"
-                raise
+            outcomes.append(self.child(self.use))
         else:
             self.damage()
             before = digest(self.path)
@@ -266,17 +259,6 @@ class Trial:
                 raise TrialError("check found nothing, but the member failed")
         outcomes.append(self.child(self.reopen))
         return next((name for name in ("fault", "error") if name in outcomes), "right")
-
-    def has_dropped_rows(self) -> bool:
-        """Return True for the known limit: a flip in an open LMDB page's row count.
-
-        The remaining rows are valid, so only counting them can find it (docs/damage.md).
-        """
-        done = (self.scratch / "damage").read_text()
-        flip = re.fullmatch(r"flipped .*/data\.mdb at (\d+)", done)
-        if flip is None or int(flip[1]) % mmap.PAGESIZE not in (12, 13):
-            return False
-        return bool(self.child(lambda: check(self.path, PLUGINS).problems) != [])
 
     def use(self) -> str:
         store = open_store(self.path)

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import threading
 from bisect import bisect_left
-from collections.abc import Generator, Iterable, Mapping, Sequence
+from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
 from operator import add, itemgetter
 from pathlib import Path
 from typing import Protocol
@@ -34,6 +34,7 @@ from revstore.interfaces.backend import (
 )
 from revstore.state.mvcc.checked_view import CheckedView, Report, handle_error
 from revstore.state.mvcc.checksums import EMPTY, Ledger, checksums, encode_checksum
+from revstore.state.mvcc.key_filter import KeyFilter
 from revstore.state.mvcc.meta_row import (
     FORMAT,
     STATE_KEY,
@@ -42,7 +43,7 @@ from revstore.state.mvcc.meta_row import (
     encode_state,
     read_ledger,
 )
-from revstore.state.mvcc.tables import META
+from revstore.state.mvcc.tables import CURRENT, META
 
 CONVERT_ROWS = 20_000
 CONVERT_BYTES = 8 << 20
@@ -71,6 +72,13 @@ class Delta:
         self.removed_keys: list[bytes] = []
         self.removed: list[int] = []
 
+    def created_or_deleted(self) -> Iterator[Sequence[bytes]]:
+        """Yield, in chunks, the keys that are not simply overwritten."""
+        removed = dict.fromkeys(paced(self.removed_keys), False)
+        for part in chunks(self.added_keys):
+            yield [key for key in part if removed.pop(key, True)]
+        yield from chunks(list(removed))
+
 
 class Follower(Protocol):
     """Tracks tallies across writes."""
@@ -98,6 +106,7 @@ class CheckedBackend(Backend):
         self.followers: list[Follower] = []
         self._damage_lock = threading.Lock()
         self._audited: set[str] = set()
+        self._key_filter = KeyFilter()
         self._unfinished: Ledger | None = None
         """The ledger while the contents are being replaced."""
 
@@ -119,6 +128,7 @@ class CheckedBackend(Backend):
 
     def snapshot(self) -> CheckedView:
         """See ``Backend.snapshot``. Also raises FormatError for newer data."""
+        key_filter = self._key_filter  # It must be current when the view opens.
         try:
             view = self.engine.snapshot()
             try:
@@ -130,7 +140,8 @@ class CheckedBackend(Backend):
         except Exception as exc:
             handle_error(exc, self.report)
             raise
-        return CheckedView(view, ledger, self.report, self._audited)
+        known = key_filter if key_filter is self._key_filter else None
+        return CheckedView(view, ledger, self.report, self._audited, known)
 
     # ----- writing
 
@@ -193,11 +204,17 @@ class CheckedBackend(Backend):
         if staged.state is not None:
             state = replace(staged.state, format=FORMAT, ledger=ledger)
             staged.batch.put(META, STATE_KEY, encode_state(state))
+        keys, stored_keys = staged.deltas.get(CURRENT), ledger.tally(CURRENT).rows
+        if keys is not None and ledger.sealed:
+            for part in keys.created_or_deleted():
+                self._key_filter.add(part, stored_keys)
         try:
             self.engine.write(staged.batch, durability)
         except Exception as exc:
             handle_error(exc, self.report)
             raise
+        if (keys and keys.cleared) or self._key_filter.is_worn_out(stored_keys):
+            self._key_filter = KeyFilter()
         self._unfinished = ledger if staged.state is None else None
         for follower in self.followers:
             for name, delta in staged.deltas.items():

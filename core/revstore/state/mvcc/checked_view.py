@@ -3,8 +3,9 @@
 Invariants:
 
 1. A row is returned only if it matches its checksum, and only in key order.
-2. A key or range is reported empty only if the rows on both sides of it are intact and
-   really are on both sides. That fails if a damaged key or index misled the search.
+2. A key or range is reported empty only if a scan finds nothing, and the rows on both
+   sides of it are intact and really are on both sides. That fails if a damaged key or
+   index misled the search. For a key, the ``KeyFilter`` may be the witness instead.
 3. A scan of a whole keyspace ends normally only if the rows add up to the tally. A small
    keyspace is compared with its tally before its first read.
 4. Damage is passed to ``report`` before it is raised.
@@ -13,9 +14,10 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from functools import reduce
-from itertools import chain
-from operator import iadd, lt
+from itertools import chain, compress, filterfalse, repeat
+from operator import iadd, is_, lt
 
 from google_crc32c import extend
 
@@ -24,13 +26,21 @@ from revstore.interfaces.backend import Pair, Snapshot
 from revstore.state.mvcc import findings
 from revstore.state.mvcc.checksums import CHECKSUM_BYTES, EMPTY, Ledger, seed_of, unseal
 from revstore.state.mvcc.findings import Finding, row_finding, tally_finding
+from revstore.state.mvcc.key_filter import KeyFilter
 from revstore.state.mvcc.meta_row import read_ledger
-from revstore.state.mvcc.tables import META
+from revstore.state.mvcc.tables import CURRENT, META
 
 AUDIT_ROWS_MAX = 5000
 AUDIT_BYTES_MAX = 4 << 20
 """Limits of a small keyspace (invariant 3)."""
+FILTER_ROWS_PER_MISS = 16
+"""Adding this many rows to the filter costs about as much as a miss without it."""
+FILTER_STEP_MISSES = 16
+FILTER_STEP_ROWS = 4096
+FILTER_STEP_BYTES = 2 << 20
+"""The misses that start a step of filling the filter, and the step's limits."""
 _AUDIT_CHUNK = 64
+_FILTER_CHUNK = 128
 _VALUE = slice(None, -CHECKSUM_BYTES)
 
 Report = Callable[[CorruptionError], None]
@@ -77,8 +87,12 @@ class CheckedView(Snapshot):
         ledger: Ledger,
         report: Report,
         audited: set[str],
+        key_filter: KeyFilter | None = None,
     ) -> None:
-        """``audited`` names the keyspaces that an earlier view has already read."""
+        """``audited`` names the keyspaces that an earlier view has already read.
+
+        ``key_filter`` must be older than the engine's view.
+        """
         self.engine = engine
         self.ledger = ledger
         self.report = report
@@ -87,8 +101,9 @@ class CheckedView(Snapshot):
         self._sealed = ledger.sealed
         self._seeds: dict[str, int] = {}
         """The results of ``_seed``."""
-        self._gaps: dict[str, tuple[bytes, bytes | None]] = {}
-        """By keyspace, the range that was last proven empty."""
+        self._key_filter = None if CURRENT in ledger.unconverted else key_filter
+        self._gaps: dict[str, list[tuple[bytes, bytes | None]]] = {}
+        """By keyspace, the last two gaps that were verified: a scan needs two."""
 
     def get(self, keyspace: str, key: bytes) -> bytes | None:
         """See ``Snapshot.get``."""
@@ -98,7 +113,14 @@ class CheckedView(Snapshot):
             seed = self._seeds.get(keyspace)
             if seed and stored and extend(seed, key + stored) == seed:
                 return stored[_VALUE]
-            return self._value(keyspace, key, stored) if self._sealed else stored
+            if not self._sealed:
+                return stored
+            if stored is not None:
+                return self._value(keyspace, key, stored)
+            known = self._key_filter
+            if not (seed and known and keyspace == CURRENT and known.excludes(key)):
+                self._check_misses(keyspace, [key])
+            return None
         except Exception as exc:
             handle_error(exc, self.report)
             raise
@@ -109,9 +131,16 @@ class CheckedView(Snapshot):
             rows = self.engine.get_many(keyspace, keys)
             if not self._sealed:
                 return rows
-            seed = self._seed(keyspace)
+            seed, known = self._seed(keyspace), self._key_filter
+            if None in rows:
+                misses = list(compress(keys, map(is_, rows, repeat(None))))
+                if known and keyspace == CURRENT:
+                    misses = list(filterfalse(known.excludes, misses))
+                self._check_misses(keyspace, misses)
             return [
-                stored[_VALUE]
+                None
+                if stored is None
+                else stored[_VALUE]
                 if stored and seed and extend(seed, key + stored) == seed
                 else self._value(keyspace, key, stored)
                 for key, stored in zip(keys, rows, strict=True)
@@ -214,18 +243,48 @@ class CheckedView(Snapshot):
         if found != expected:
             raise tally_finding(keyspace, found, expected).error()
 
-    def _value(self, keyspace: str, key: bytes, stored: bytes | None) -> bytes | None:
-        """Verify the result of a lookup, and return the value."""
+    def _value(self, keyspace: str, key: bytes, stored: bytes) -> bytes:
+        """Verify a row, and return its value."""
         if keyspace not in self._seeds:
             self._seed(keyspace)
         if keyspace == META:
             return stored  # See ``decode_state``.
-        if stored is None:
-            self._check_gap(keyspace, key, key + b"\0")
-            return None
         if not self.ledger.is_intact(keyspace, key, stored):
             raise row_finding(keyspace, key, findings.BAD_CHECKSUM).error()
         return self.ledger.value(keyspace, key, stored)
+
+    def _check_misses(self, keyspace: str, keys: list[bytes]) -> None:
+        """Verify that keys are absent, without the filter (invariant 2)."""
+        self._seed(keyspace)
+        if keyspace == META:
+            return  # See ``read_ledger``.
+        for key in keys:
+            self._check_gap(keyspace, key, end := key + b"\0")
+            if self.engine.scan_keys(keyspace, key, end, 1):
+                raise row_finding(keyspace, key, findings.UNREACHABLE).error()
+        known = self._key_filter
+        if known and known.unconfirmed >= FILTER_STEP_MISSES:
+            # Damage elsewhere is reported, but does not concern these keys.
+            with suppress(CorruptionError):
+                self._fill(known)
+
+    def _fill(self, known: KeyFilter) -> None:
+        """Add the next keys to the filter."""
+        limit = min(known.unconfirmed * FILTER_ROWS_PER_MISS + 1, FILTER_STEP_ROWS)
+        known.unconfirmed = rows = size = 0
+        if (start := known.end) is None:
+            return
+        stored_keys = self.ledger.tally(CURRENT).rows
+        known.add((), stored_keys)
+        for keys, values in self._scan(
+            CURRENT, start, None, False, limit, _FILTER_CHUNK
+        ):
+            known.add(keys, stored_keys)
+            known.end = keys[-1] + b"\0"
+            rows, size = rows + len(keys), size + sum(map(len, values))
+            if rows == limit or size >= FILTER_STEP_BYTES:
+                return
+        known.end = None
 
     def _scan(
         self,
@@ -275,15 +334,14 @@ class CheckedView(Snapshot):
         # A zeroed row can have neither key nor value, and would not affect the CRC.
         if seed and stored[0] and extend(seed, b"".join(flat)) == seed:
             return keys, list(map(unseal, stored))
-        return keys, [self._value(keyspace, *pair) or b"" for pair in pairs]
+        return keys, [self._value(keyspace, *pair) for pair in pairs]
 
     def _check_gap(self, keyspace: str, lo: bytes, hi: bytes | None) -> None:
         """Verify that there is no row with lo <= key < hi (invariant 2)."""
         if not self._sealed:
             return
-        gap = self._gaps.get(keyspace)
-        if gap is not None:
-            start, end = gap
+        gaps = self._gaps.get(keyspace, [])
+        for start, end in gaps:
             if start <= lo and (end is None or (hi is not None and hi <= end)):
                 return
         if hi is not None and hi < lo:
@@ -303,10 +361,8 @@ class CheckedView(Snapshot):
             raise row_finding(keyspace, before[0], findings.UNREACHABLE).error()
         if after is not None and (hi is None or after[0] < hi):
             raise row_finding(keyspace, after[0], findings.UNREACHABLE).error()
-        self._gaps[keyspace] = (
-            b"" if before is None else before[0] + b"\0",
-            None if after is None else after[0],
-        )
+        start = b"" if before is None else before[0] + b"\0"
+        self._gaps[keyspace] = [(start, None if after is None else after[0]), *gaps[:1]]
 
 
 def _check_order(keyspace: str, keys: list[bytes], lo: bytes, hi: bytes | None) -> None:

@@ -1,0 +1,250 @@
+"""Checks single pages of an open store, in LMDB's own memory map.
+
+A branch or leaf page has a header, then an array of pointers that ends at ``lower``,
+free space, and from ``upper`` on its nodes, without gaps. LMDB trusts the header and the
+pointers, so damage there hides rows that are intact. See docs/design/checksums.md.
+
+Offsets are in bytes from the start of the file; pointers are relative to a page's
+*origin*. The layout is described in ``pages``.
+"""
+
+from __future__ import annotations
+
+import ctypes
+from bisect import bisect
+from collections.abc import Iterable
+from pathlib import Path
+from struct import Struct
+from typing import Any
+
+import lmdb
+from lmdb import CorruptedError
+
+from revstore.common.gil import paced
+from revstore_lmdb.long_keys import MARKER_BYTES
+from revstore_lmdb.pages import (
+    BIG_VALUE,
+    BRANCH,
+    DEPTH_MAX,
+    HEADER_BYTES,
+    LEAF,
+    META_BYTES,
+    META_PAGES,
+    NO_PAGE,
+    NODE,
+    OVERFLOW,
+    Meta,
+    PageError,
+    PageFile,
+    decode_meta,
+)
+
+_KINDS = BRANCH | LEAF | OVERFLOW
+_NUMBER = Struct("=Q")
+_HEADERS = {"0.9": Struct("=Q2xHHH"), "1.0": Struct("=Q10xHHH")}
+"""A page's number, flags, ``lower`` and ``upper``."""
+_LINK_BYTES = {"0.9": 8, "1.0": 24}
+"""The size of a node's reference to overflow pages."""
+_BUFFER_WORDS = 16
+"""More than a ``Py_buffer`` needs. Its first field is the address."""
+
+_read_node = NODE.unpack_from
+
+
+class PageMap:
+    """A mapped data file. Methods raise CorruptedError.
+
+    The caller must keep the file mapped, and the pages from being reused.
+    """
+
+    def __init__(self, data: Any, engine: str, page_bytes: int) -> None:
+        """``data`` is a buffer whose slices are ``bytes``."""
+        self._data = data
+        self._bytes = memoryview(data).cast("B")
+        self._words = self._bytes[: len(data) & ~1].cast("H")
+        self._page_bytes = page_bytes
+        self._header_bytes = HEADER_BYTES[engine]
+        self._read_header = _HEADERS[engine].unpack_from
+        self._link_bytes = _LINK_BYTES[engine]
+        self._origin = self._header_bytes if engine == "1.0" else 0
+        self._key_padding = int(engine == "1.0")
+        self._pages = 0
+        """The number of pages when the meta pages were last read."""
+
+    def open_page(self, number: int, kind: int) -> tuple[int, list[int]]:
+        """Return a page's origin and pointers, provided that they reach all its nodes."""
+        if number >= self._pages:
+            self._check_number(number)
+        start = number * self._page_bytes
+        origin = start + self._origin
+        found, flags, lower, upper = self._read_header(self._bytes, start)
+        if found != number or flags & _KINDS != kind or lower > upper:
+            raise CorruptedError(f"page {number} has an invalid header")
+        first = start + self._header_bytes >> 1
+        pointers = self._words[first : (origin + lower >> 1) + 1].tolist()
+        # A count that is too low leaves a node's pointer just after the array.
+        spare = pointers.pop() if pointers else 0
+        unique = set(pointers)
+        if (
+            len(unique) < len(pointers)
+            or not unique
+            or min(pointers) != upper
+            or (
+                spare >= upper
+                and spare not in unique
+                and not self._is_leftover(origin, pointers, spare, kind)
+            )
+        ):
+            raise CorruptedError(f"page {number} does not list all its rows once")
+        return origin, pointers
+
+    def _is_leftover(
+        self, origin: int, pointers: list[int], spare: int, kind: int
+    ) -> bool:
+        """Return whether ``spare`` is leftover data, rather than an unlisted node."""
+        # Most leftovers point at bytes that cannot be a node's header.
+        if spare + NODE.size > self._page_bytes - self._origin:
+            return True
+        _, flags, key_bytes = _read_node(self._bytes, origin + spare)
+        if flags > BIG_VALUE or not 0 < key_bytes <= MARKER_BYTES:
+            return True
+        ordered = sorted(pointers)
+        pointer = ordered[bisect(ordered, spare) - 1]
+        size: int
+        size, flags, key_bytes = _read_node(self._bytes, origin + pointer)
+        if kind == BRANCH:
+            size = 0
+        elif flags & BIG_VALUE:
+            size = self._link_bytes
+        size += NODE.size + key_bytes + (key_bytes & self._key_padding)
+        return spare < pointer + size + (size & 1)
+
+    def count_rows(self, origin: int, pointers: Iterable[int]) -> int:
+        """Count the rows in the leaves that these branch nodes point to.
+
+        This is quicker than ``open_page``, because it only looks for a wrong count.
+        """
+        words, data, total = self._words, self._bytes, 0
+        page_words, skipped = self._page_bytes >> 1, self._header_bytes >> 1
+        relative, last = self._origin >> 1, self._page_bytes - self._origin - NODE.size
+        for pointer in pointers:
+            low, high, _ = _read_node(data, origin + pointer)
+            number = low | high << 32 if high else low
+            if number >= self._pages:
+                self._check_number(number)
+            start = number * page_words + relative
+            first = start - relative + skipped
+            end = start + (words[first - 2] >> 1)
+            upper, spare = words[first - 1], words[end]
+            if words[end - 1] < upper or (
+                upper <= spare <= last
+                and 0 < words[start + (spare >> 1) + 3] <= MARKER_BYTES
+                and spare not in words[first:end].tolist()
+            ):
+                self.open_page(number, LEAF)
+            total += end - first
+        return total
+
+    def key(self, node: int) -> bytes:
+        """Return the key of the node at an offset."""
+        key: bytes = self._data[node + 8 : node + 8 + self._words[node + 6 >> 1]]
+        return key
+
+    def child(self, node: int) -> int:
+        """Return the page number in the branch node at an offset."""
+        low, high, _ = _read_node(self._bytes, node)
+        number: int = low | high << 32
+        return number
+
+    def check_replaced_pages(self) -> None:
+        """Check the pages that the last commit replaced. No write may be running.
+
+        LMDB copies a page without looking at it, and the copy of a damaged page can look
+        intact. The original stays in the file, on the free list, for another commit.
+        """
+        newest, previous = self._metas()
+        end = META_PAGES
+        for number in paced(self._freed_by(newest)):
+            # The commit may have freed pages of its own, which were never written.
+            if end <= number < previous.pages:
+                start = number * self._page_bytes
+                found, flags, lower, upper = self._read_header(self._bytes, start)
+                if found == number and flags & OVERFLOW:
+                    end = number + (lower | upper << 16)
+                elif found == number:
+                    self.open_page(number, LEAF if flags & LEAF else BRANCH)
+
+    def _freed_by(self, meta: Meta) -> list[int]:
+        """Return the pages that the newest commit freed, in ascending order."""
+        number = meta.free.root
+        if number == NO_PAGE:
+            return []
+        for _ in range(min(meta.free.depth, DEPTH_MAX) - 1):
+            origin, pointers = self.open_page(number, BRANCH)
+            number = self.child(origin + pointers[-1])
+        origin, pointers = self.open_page(number, LEAF)
+        node = origin + pointers[-1]
+        if self.key(node) != _NUMBER.pack(meta.transaction):
+            return []
+        size, flags, key_bytes = _read_node(self._bytes, node)
+        start = node + NODE.size + key_bytes
+        if flags & BIG_VALUE:
+            number = _NUMBER.unpack_from(self._bytes, start)[0]
+            start = number * self._page_bytes + self._header_bytes
+        self._check_number((start + size - 1) // self._page_bytes)
+        numbers = memoryview(self._data[start : start + (size & ~7)]).cast("Q").tolist()
+        return numbers[numbers[0] : 0 : -1] if numbers else []
+
+    def _metas(self) -> list[Meta]:
+        """Return both meta pages, newest first."""
+        starts = [slot * self._page_bytes for slot in range(META_PAGES)]
+        metas = [
+            decode_meta(self._data[start + self._header_bytes : start + META_BYTES], 0)
+            for start in starts
+        ]
+        if None in metas:
+            raise CorruptedError("a meta page is invalid")
+        return sorted(filter(None, metas), reverse=True)
+
+    def _check_number(self, number: int) -> None:
+        if number >= self._pages:
+            pages = max(meta.pages for meta in self._metas())
+            self._pages = min(pages, len(self._data) // self._page_bytes)
+            if number >= self._pages:
+                raise CorruptedError(f"page {number} is outside the file")
+
+    def close(self) -> None:
+        """Release the buffer."""
+        self._words.release()
+        self._bytes.release()
+
+
+def map_pages(env: lmdb.Environment, path: Path, engine: str) -> PageMap:
+    """Return the map of an environment that has a database and is not being written.
+
+    It is valid until the environment is resized or closed. A second map of the file
+    would be simpler, but would count every page twice in the process's memory.
+
+    Raises: lmdb.Error, OSError.
+    """
+    try:
+        with PageFile(path, engine) as file:
+            offset, page_bytes = (
+                file.first_value_at(file.metas[0].main),
+                file.page_bytes,
+            )
+    except (PageError, IndexError) as exc:
+        raise CorruptedError(f"the list of databases cannot be read: {exc}") from exc
+    with env.begin(buffers=True) as txn, txn.cursor() as cursor:
+        cursor.first()
+        address = _address_of(cursor.value()) - offset
+    data = (ctypes.c_char * env.info()["map_size"]).from_address(address)
+    return PageMap(data, engine, page_bytes)
+
+
+def _address_of(view: memoryview) -> int:
+    buffer = (ctypes.c_size_t * _BUFFER_WORDS)()
+    ctypes.pythonapi.PyObject_GetBuffer(ctypes.py_object(view), buffer, 0)
+    address: int = buffer[0]
+    ctypes.pythonapi.PyBuffer_Release(buffer)
+    return address

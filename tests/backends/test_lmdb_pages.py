@@ -1,0 +1,205 @@
+"""Damage to the headers and pointers of LMDB's pages never hides intact rows."""
+
+from __future__ import annotations
+
+import shutil
+from bisect import bisect_left
+from contextlib import closing, contextmanager
+from random import Random
+from struct import pack, unpack_from
+from unittest import mock
+
+import pytest
+from tests.support.damage import overwrite
+
+from revstore.errors import CorruptionError
+from revstore.interfaces.backend import Durability, WriteBatch
+from revstore.plugin.manager import PluginManager
+from revstore.state.mvcc.checked import checked
+from revstore.state.mvcc.checked_view import AUDIT_ROWS_MAX
+from revstore.state.mvcc.tables import CURRENT, KEYSPACES
+from revstore_lmdb.page_map import PageMap
+from revstore_lmdb.pages import HEADER_BYTES, PageFile, decode_tree
+
+pytestmark = pytest.mark.slow
+PLUGINS = PluginManager()
+LONG = b"key/03000" + b"x" * 600
+
+
+def open_backend(path, engine):
+    return checked(PLUGINS.make_backend("lmdb", path, KEYSPACES, {"engine": engine}))
+
+
+def write(backend, rows):
+    batch = WriteBatch()
+    for key, value in rows.items():
+        if value is None:
+            batch.delete(CURRENT, key)
+        else:
+            batch.put(CURRENT, key, value)
+    backend.write(batch, Durability.ORDERED)
+
+
+class Sample:
+    """A closed store of three levels, too large to be counted before its first read."""
+
+    def __init__(self, path, engine, has_long_keys):
+        self.path, self.engine, self.file = path, engine, path / "data.mdb"
+        random, rows = Random(0), {}
+        keys = [b"key/%05d" % n + b"-" * (n % 70) for n in range(AUDIT_ROWS_MAX + 900)]
+        keys += [LONG + b"%03d" % n for n in range(200 * has_long_keys)]
+        random.shuffle(keys)
+        with closing(open_backend(path, engine)) as backend:
+            for start in range(0, len(keys), 500):
+                batch = dict.fromkeys(random.sample(keys[:start], min(start, 40)))
+                for key in keys[start : start + 500]:
+                    size = 5000 if random.random() < 0.01 else random.randrange(60)
+                    batch[key] = random.randbytes(size)
+                write(backend, batch)
+                rows |= batch
+        self.rows = sorted(row for row in rows.items() if row[1] is not None)
+        self.keys = [key for key, _ in self.rows]
+        assert len(self.rows) > AUDIT_ROWS_MAX
+        self.pages = []
+        """For each page: the offset of its pointers, the page, and the keys below it."""
+        with PageFile(self.file, engine) as file:
+            for name, record in file.all_rows(file.metas[0].main):
+                tree = decode_tree(record)
+                if name.rstrip(b"\0") == b"r:current":
+                    assert tree.depth == 3
+                    self._collect(file, tree.root, lambda key: key)
+                elif name.rstrip(b"\0") == b"l:current" and has_long_keys:
+                    self._collect(file, tree.root, lambda key: LONG[:510] + key[8:])
+
+    def _collect(self, file, number, full_key):
+        page = file.page(number)
+        if page.is_leaf:
+            below = [[full_key(node.key)] for node in page.nodes]
+        else:
+            below = [self._collect(file, node.size, full_key) for node in page.nodes]
+        offset = number * file.page_bytes + HEADER_BYTES[self.engine]
+        self.pages.append((offset, page, below))
+        return [key for keys in below for key in keys]
+
+    def word(self, offset):
+        with self.file.open("rb") as file:
+            file.seek(offset)
+            return unpack_from("=H", file.read(2))[0]
+
+    @contextmanager
+    def changed(self, offset, word):
+        original = self.word(offset)
+        overwrite(self.file, offset, pack("=H", word))
+        try:
+            yield
+        finally:
+            overwrite(self.file, offset, pack("=H", original))
+
+    def read_around(self, view, key):
+        """Read in every way near a key; return how many reads found damage."""
+        at = min(bisect_left(self.keys, key), len(self.keys) - 1)
+        errors = 0
+
+        def scan(lo, hi, **options):
+            return [
+                row for rows in view.scan(CURRENT, lo, hi, **options) for row in rows
+            ]
+
+        reads = [(lambda: view.get(CURRENT, self.keys[at]), self.rows[at][1])]
+        for before, after in ((0, 1), (1, 2), (90, 90)):
+            rows = self.rows[max(at - before, 0) : at + after]
+            span, size = (rows[0][0], rows[-1][0] + b"\0"), len(rows)
+            reads += [
+                (lambda span=span: scan(*span), rows),
+                (lambda span=span: scan(*span, reverse=True), rows[::-1]),
+                (lambda span=span, size=size: scan(span[0], None, limit=size), rows),
+                (lambda span=span: view.count(CURRENT, *span), size),
+            ]
+        for read, expected in reads:
+            try:
+                assert read() == expected, key
+            except CorruptionError:
+                errors += 1
+        return errors
+
+
+@pytest.fixture(
+    scope="module",
+    params=[("0.9", False), ("1.0", True)],
+    ids=["0.9", "1.0 with long keys"],
+)
+def sample(request, tmp_path_factory):
+    return Sample(tmp_path_factory.mktemp("pages"), *request.param)
+
+
+def test_lowered_row_count_of_every_page(sample):
+    """Reads of the hidden rows fail, whether or not the view has read them before."""
+    random = Random(1)
+    with closing(open_backend(sample.path, sample.engine)) as backend:
+        for index, (offset, page, below) in enumerate(sample.pages):
+            # LMDB itself aborts on a branch with one child.
+            if (spare := len(below) - 2 + page.is_leaf) < 1:
+                continue
+            hidden = random.choice((1, random.randint(1, spare)))
+            key = random.choice(below[-random.randint(1, hidden)])
+            with backend.snapshot() as view:
+                if index % 8 == 0 or (not page.is_leaf and index % 2):
+                    assert sample.read_around(view, key) == 0
+                with sample.changed(offset - 4, sample.word(offset - 4) - 2 * hidden):
+                    assert sample.read_around(view, key), (offset, hidden)
+
+
+def test_pointers_to_the_wrong_row_or_page(sample, long_run):
+    """A row or a page that takes the place of another does not hide it."""
+    random = Random(2)
+    branches = [entry for entry in sample.pages if not entry[1].is_leaf]
+    with closing(open_backend(sample.path, sample.engine)) as backend:
+        for trial in range(3000 if long_run else 90):
+            offset, page, below = random.choice(branches if trial % 3 else sample.pages)
+            lost = random.randrange(len(below))
+            other = (lost + random.choice((-2, -1, 1, 2))) % len(below)
+            at, word = offset + 2 * lost, sample.word(offset + 2 * other)
+            if trial % 3 == 2:
+                origin = offset - (sample.engine == "0.9") * HEADER_BYTES["0.9"]
+                at, word = origin + sample.word(at), page.nodes[other].size
+            with sample.changed(at, word), backend.snapshot() as view:
+                for key in (below[lost][0], below[lost][-1]):
+                    sample.read_around(view, key)
+
+
+@pytest.mark.parametrize("crashes", [False, True])
+@pytest.mark.parametrize("is_leaf", [False, True])
+def test_write_does_not_cover_up_a_damaged_page(sample, tmp_path, is_leaf, crashes):
+    """LMDB's copy of the page can look intact, so the write and later opens fail."""
+    offset, _, below = next(p for p in sample.pages[20:] if p[1].is_leaf == is_leaf)
+    shutil.copytree(sample.path, path := tmp_path / "copy")
+    overwrite(path / "data.mdb", offset - 4, pack("=H", sample.word(offset - 4) - 2))
+    with closing(open_backend(path, sample.engine)) as backend:
+        no_check = mock.patch.object(PageMap, "check_replaced_pages")
+        with no_check if crashes else pytest.raises(CorruptionError):
+            write(backend, {below[0][0]: bytes(1500)})
+    with pytest.raises(CorruptionError, match="is damaged"):
+        open_backend(path, sample.engine)
+
+
+@pytest.mark.parametrize("engine", ["0.9", "1.0"])
+def test_intact_pages_are_never_rejected(tmp_path, engine, long_run):
+    """Splits, merges, reused pages and values that look like pages raise no alarm."""
+    random, rows = Random(3), {}
+    with closing(open_backend(tmp_path, engine)) as backend:
+        for _ in range(1000 if long_run else 30):
+            first = random.randrange(2000)
+            keys = [
+                b"%04d" % n + b"k" * (n * 7 % 90 + 500 * (n % 400 == 0))
+                for n in range(first, first + random.choice((1, 20, 400)))
+            ]
+            fake_headers = pack("=QHHHH", random.randrange(300), 0, 2, 99, 9) * 600
+            sizes = random.choice(((None,), (0, 9, 200), (None, 30, 1900, 9000)))
+            batch = {key: random.choice(sizes) for key in keys}
+            batch = {k: n if n is None else fake_headers[:n] for k, n in batch.items()}
+            write(backend, batch)
+            rows = {k: v for k, v in (rows | batch).items() if v is not None}
+            with backend.snapshot() as view:
+                assert view.get_many(CURRENT, keys) == list(batch.values())
+                found = [row for part in view.scan(CURRENT, b"", None) for row in part]
+                assert found == sorted(rows.items())
