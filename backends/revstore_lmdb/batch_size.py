@@ -9,7 +9,7 @@ from __future__ import annotations
 from math import log
 from mmap import PAGESIZE
 
-COPIED_BYTES_MAX = 16 << 20
+COPIED_BYTES_MAX = 32 << 20
 """Memory for a batch's copies, which LMDB keeps for reuse and never frees."""
 COPIED_PAGES_MAX = COPIED_BYTES_MAX // PAGESIZE
 ROWS_MAX = 10_000

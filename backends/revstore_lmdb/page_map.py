@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import ctypes
 from bisect import bisect
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from struct import Struct
 from typing import Any
@@ -78,7 +78,8 @@ class PageMap:
         start = number * self._page_bytes
         origin = start + self._origin
         found, flags, lower, upper = self._read_header(self._bytes, start)
-        if found != number or flags & _KINDS != kind or lower > upper:
+        is_ordered = lower <= upper <= self._page_bytes - self._origin - NODE.size
+        if found != number or flags & _KINDS != kind or not is_ordered:
             raise CorruptedError(f"page {number} has an invalid header")
         first = start + self._header_bytes >> 1
         pointers = self._words[first : (origin + lower >> 1) + 1].tolist()
@@ -119,29 +120,31 @@ class PageMap:
         size += NODE.size + key_bytes + (key_bytes & self._key_padding)
         return spare < pointer + size + (size & 1)
 
-    def count_rows(self, origin: int, pointers: Iterable[int]) -> int:
-        """Count the rows in the leaves that these branch nodes point to.
-
-        This is quicker than ``open_page``, because it only looks for a wrong count.
-        """
-        words, data, total = self._words, self._bytes, 0
+    def count_nodes(self, numbers: Iterable[int]) -> int:
+        """Count the nodes of branch or leaf pages; only doubtful ones are opened."""
+        words, total = self._words, 0
         page_words, skipped = self._page_bytes >> 1, self._header_bytes >> 1
         relative, last = self._origin >> 1, self._page_bytes - self._origin - NODE.size
-        for pointer in pointers:
-            low, high, _ = _read_node(data, origin + pointer)
-            number = low | high << 32 if high else low
+        for number in numbers:
             if number >= self._pages:
                 self._check_number(number)
-            start = number * page_words + relative
-            first = start - relative + skipped
-            end = start + (words[first - 2] >> 1)
-            upper, spare = words[first - 1], words[end]
-            if words[end - 1] < upper or (
-                upper <= spare <= last
-                and 0 < words[start + (spare >> 1) + 3] <= MARKER_BYTES
-                and spare not in words[first:end].tolist()
+            start = number * page_words
+            first, origin = start + skipped, start + relative
+            lower, upper = words[first - 2], words[first - 1]
+            if not lower <= upper <= last:
+                raise CorruptedError(f"page {number} has an invalid header")
+            end = origin + (lower >> 1)
+            pointers, spare = set(words[first:end]), words[end]
+            if (
+                not 0 < len(pointers) == end - first
+                or words[end - 1] < upper
+                or (
+                    upper <= spare <= last
+                    and spare not in pointers
+                    and 0 < words[origin + (spare >> 1) + 3] <= MARKER_BYTES
+                )
             ):
-                self.open_page(number, LEAF)
+                self.open_page(number, LEAF if words[first - 3] & LEAF else BRANCH)
             total += end - first
         return total
 
@@ -163,16 +166,22 @@ class PageMap:
         intact. The original stays in the file, on the free list, for another commit.
         """
         newest, previous = self._metas()
-        end = META_PAGES
-        for number in paced(self._freed_by(newest)):
+        pages = min(previous.pages, len(self._data) // self._page_bytes)
+        self.count_nodes(self._tree_pages(self._freed_by(newest), pages))
+
+    def _tree_pages(self, numbers: list[int], pages: int) -> Iterator[int]:
+        """Yield those of these freed pages that were branches or leaves."""
+        data, read_header, end = self._bytes, self._read_header, META_PAGES
+        for number in paced(numbers):
             # The commit may have freed pages of its own, which were never written.
-            if end <= number < previous.pages:
-                start = number * self._page_bytes
-                found, flags, lower, upper = self._read_header(self._bytes, start)
+            if end <= number < pages:
+                found, flags, lower, upper = read_header(
+                    data, number * self._page_bytes
+                )
                 if found == number and flags & OVERFLOW:
                     end = number + (lower | upper << 16)
                 elif found == number:
-                    self.open_page(number, LEAF if flags & LEAF else BRANCH)
+                    yield number
 
     def _freed_by(self, meta: Meta) -> list[int]:
         """Return the pages that the newest commit freed, in ascending order."""

@@ -48,14 +48,10 @@ BLOCK_GROWTH = 4
 BLOCK_BYTES_MAX = 4 * 1024 * 1024
 """Approximate cap on a scan block's size, which matters for large values."""
 
-_READER_FILES = (
-    __file__,
-    long_keys.__file__,
-    page_map.__file__,
-    pages.__file__,
-    tree_check.__file__,
-)
+_READER_FILES = (__file__, long_keys.__file__)
 """Source files that call into LMDB on behalf of readers."""
+_MAP_FILES = (page_map.__file__, pages.__file__, tree_check.__file__)
+"""Source files that read LMDB's map directly, and so must never be overtaken."""
 
 _get_key = itemgetter(0)
 
@@ -122,11 +118,11 @@ class LmdbSnapshot(Snapshot):
         for thread, top in sys._current_frames().items():
             # A thread running other code is not inside LMDB, and may even be waiting
             # for us.
-            if thread == current_thread or top.f_code.co_filename not in _READER_FILES:
-                continue
-            frame: FrameType | None = top
+            is_reading = top.f_code.co_filename in _READER_FILES
+            frame: FrameType | None = None if thread == current_thread else top
             while frame is not None:
-                if frame.f_locals.get("self") is self:
+                is_reading = is_reading or frame.f_code.co_filename in _MAP_FILES
+                if is_reading and frame.f_locals.get("self") is self:
                     return True
                 frame = frame.f_back
         return False

@@ -4,8 +4,8 @@ Invariants:
 
 1. Every page on the way lists all its nodes (``PageMap.open_page``).
 2. A leaf at either end of a range belongs where its parents put it.
-3. Between those leaves only the row counts are checked. Other damage there puts rows out
-   of order or fails their checksums, which the store notices.
+3. A misplaced leaf between them is not looked for. It puts rows out of order or fails
+   their checksums, which the store notices.
 """
 
 from __future__ import annotations
@@ -124,7 +124,8 @@ class TreeCheck:
             stop = bisect_left(pointers, hi, start + 1, key=branch.__getitem__)
         children = range(start, stop)
         if height == 2 and len(children) > 2:
-            total = pages.count_rows(branch.origin, pointers[start + 1 : stop - 1])
+            inner = map(branch.origin.__add__, pointers[start + 1 : stop - 1])
+            total = pages.count_nodes(map(pages.child, inner))
             children = children[:: len(children) - 1]
         for index in children:
             child, child_bounds = branch.child(index, bounds)

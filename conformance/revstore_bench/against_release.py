@@ -35,10 +35,15 @@ def put(keys):
 def get(keys):
     for key in keys:
         store.get(key)
+def renew():
+    put(keys[:1])
+    store.sync()
+    return 10_000
 loads = {
     "get": (get, lambda: random.sample(keys, 5000)),
     "get a missing key": (get, lambda: new_keys(2000)),
     "range": (lambda limit: list(store.range(limit=limit)), lambda: 10_000),
+    "range after a flush": (lambda limit: list(store.range(limit=limit)), renew),
     "put": (put, lambda: new_keys(50) + random.sample(keys, 50)),
     "put_many": (put_all, lambda: new_keys(1000) + random.sample(keys, 1000)),
 }
@@ -59,7 +64,14 @@ SERVER_LOADS = {
     # The end is the byte 0xff, so the range has nearly all keys.
     "range": "range \x01 \udcff --total 5",
 }
-EMBEDDED_LOADS = ("get", "get a missing key", "range", "put", "put_many")
+EMBEDDED_LOADS = (
+    "get",
+    "get a missing key",
+    "range",
+    "range after a flush",
+    "put",
+    "put_many",
+)
 FLUSH_WAIT_S = 2.5
 
 Measure = Callable[[str], float]

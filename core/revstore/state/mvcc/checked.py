@@ -14,7 +14,8 @@ from __future__ import annotations
 
 import threading
 from bisect import bisect_left
-from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Generator, Iterator, Mapping, Sequence
+from itertools import filterfalse
 from operator import add, itemgetter
 from pathlib import Path
 from typing import Protocol
@@ -302,10 +303,10 @@ class _Staged:
             # History is appended, and keys after the last row need no lookup.
             end = self._tallied_end(name)
             for part in chunks(puts, 0, bisect_left(puts, end, key=_get_key)):
-                self._remove(name, map(_get_key, part), known)
+                self._remove(name, list(map(_get_key, part)), known)
             # Compaction may delete a row twice.
             for keys in chunks(list(dict.fromkeys(paced(changes.deletes)))):
-                self._remove(name, filter(end.__gt__, keys), known)
+                self._remove(name, list(filter(end.__gt__, keys)), known)
         count = len(puts)
         if name in self._unconverted:
             count = bisect_left(puts, self._unconverted[name], key=_get_key)
@@ -336,16 +337,11 @@ class _Staged:
         return b""
 
     def _remove(
-        self, name: str, keys: Iterable[bytes], known: Mapping[bytes, bytes | None]
+        self, name: str, keys: list[bytes], known: Mapping[bytes, bytes | None]
     ) -> None:
         """Take the stored rows with these keys out of the tally."""
-        old, unknown = [], []
-        for key in keys:
-            if key not in known:
-                unknown.append(key)
-            elif (row := known[key]) is not None:
-                old.append((key, row))
-        if unknown:
+        old = [(key, row) for key in keys if (row := known.get(key)) is not None]
+        if unknown := list(filterfalse(known.__contains__, keys)):
             stored = zip(unknown, self._view.get_many(name, unknown), strict=True)
             old += [(key, row) for key, row in stored if row is not None]
         delta = self.deltas[name]

@@ -49,6 +49,8 @@ _SORT_CHUNK_KEYS = 512
 _PREWRITE_ROWS = 256
 _PREWRITE_BYTES = 1 << 20
 """Size limits for each REPLACED write that precedes the main batch."""
+_USUAL_SUBS = 128
+_PUT_SUFFIXES = [put_value(b"", sub, False) for sub in range(_USUAL_SUBS)]
 
 _get_key = itemgetter(0)
 
@@ -133,12 +135,18 @@ class FlushJob:
             for event in map(overlay.events.__getitem__, overlay.indexed)
         }
         indexed = set(overlay.indexed)
-        revision, prefix = 0, b""
+        revision, prefix, first_prefix, same_size_end = 0, b"", 0, 0
         is_sorted, row_key, was_deleted = True, b"", False
         for event, pred in zip(paced(overlay.events), overlay.preds, strict=True):
             if event.revision != revision:
                 revision = event.revision
-                prefix = revision_prefix(revision, False)
+                # Prefixes of one size are consecutive numbers, which is quicker.
+                if revision < same_size_end:
+                    prefix = (first_prefix + 2 * revision).to_bytes(len(prefix))
+                else:
+                    prefix = revision_prefix(revision, False)
+                    first_prefix = int.from_bytes(prefix) - 2 * revision
+                    same_size_end = 1 << 8 * len(prefix) - 9
             sub, key, prev = event.sub, event.key, event.prev
             previous_key, row_key = row_key, prefix + key
             # Only changes within a transaction can be out of order.
@@ -152,6 +160,8 @@ class FlushJob:
                 versions[version_key(key, revision)] = b""
             elif prev is None and not sub:
                 changes.append((row_key, FIRST_PUT))
+            elif sub < _USUAL_SUBS and len(changes) not in indexed:
+                changes.append((row_key, pred + _PUT_SUFFIXES[sub]))
             else:
                 changes.append((row_key, put_value(pred, sub, len(changes) in indexed)))
         deletions = len(versions) - len(overlay.indexed)
@@ -215,13 +225,15 @@ def _add_sorted(keyspace: KeyspaceBatch, rows: dict[bytes, bytes | None]) -> Non
     """Add rows in key order, without holding the GIL for long; None deletes a row."""
     keys = list(rows)
     boundaries = sorted(keys[_SORT_CHUNK_KEYS::_SORT_CHUNK_KEYS])
-    parts: list[list[tuple[bytes, Any]]] = [[] for _ in range(len(boundaries) + 1)]
-    for pair in zip(paced(keys), rows.values(), strict=True):
-        parts[bisect(boundaries, pair[0])].append(pair)
+    parts: list[list[bytes]] = [[] for _ in range(len(boundaries) + 1)]
+    for key in paced(keys):
+        parts[bisect(boundaries, key)].append(key)
     for part in parts:
         if len(parts) > 1:
             pause_if_due()
-        part.sort(key=_get_key)
-        keyspace.puts += [pair for pair in part if pair[1] is not None]
-        keyspace.deletes += [key for key, value in part if value is None]
-        part.clear()
+        part.sort()
+        pairs: list[tuple[bytes, Any]] = [(key, rows[key]) for key in part]
+        puts = [pair for pair in pairs if pair[1] is not None]
+        keyspace.puts += puts
+        if len(puts) < len(pairs):
+            keyspace.deletes += [key for key, value in pairs if value is None]
