@@ -172,6 +172,8 @@ class PageMap:
     def _tree_pages(self, numbers: list[int], pages: int) -> Iterator[int]:
         """Yield those of these freed pages that were branches or leaves."""
         data, read_header, end = self._bytes, self._read_header, META_PAGES
+        # A root that lost its last row is written once more, as an empty page.
+        empty = self._header_bytes - self._origin, self._page_bytes - self._origin
         for number in paced(numbers):
             # The commit may have freed pages of its own, which were never written.
             if end <= number < pages:
@@ -180,7 +182,7 @@ class PageMap:
                 )
                 if found == number and flags & OVERFLOW:
                     end = number + (lower | upper << 16)
-                elif found == number:
+                elif found == number and (lower, upper) != empty:
                     yield number
 
     def _freed_by(self, meta: Meta) -> list[int]:

@@ -195,6 +195,8 @@ def test_intact_pages_are_never_rejected(tmp_path, engine, long_run):
             ]
             fake_headers = pack("=QHHHH", random.randrange(300), 0, 2, 99, 9) * 600
             sizes = random.choice(((None,), (0, 9, 200), (None, 30, 1900, 9000)))
+            if random.random() < 0.1:
+                keys, sizes = list(rows), (None,)
             batch = {key: random.choice(sizes) for key in keys}
             batch = {k: n if n is None else fake_headers[:n] for k, n in batch.items()}
             write(backend, batch)

@@ -64,7 +64,7 @@ def check_calls_from_any_thread(harness: BackendHarness) -> None:
     assert _on_new_thread(lambda: snapshot.get_many("alpha", [b"0007"])) == [b"v"]
     assert _on_new_thread(lambda: snapshot.count("alpha", b"", None)) == len(rows)
     scan = snapshot.scan("alpha", b"", None, chunk=20)
-    chunks = [_on_new_thread(lambda: next(scan)) for _ in range(3)]
+    chunks = list(iter(lambda: _on_new_thread(lambda: next(scan, [])), []))
     assert flatten(chunks) == rows
     _on_new_thread(backend.sync)
     _on_new_thread(backend.stats)
