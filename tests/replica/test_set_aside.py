@@ -110,7 +110,7 @@ def relocate(part: Path, how: str, disk: Path, mount: Callable[[Path], None]) ->
     ],
 )
 def test_interrupted_at_every_step(
-    tmp_path: Path, mount: Callable[[Path], None], part: str, how: str
+    tmp_path: Path, mount: Callable[[Path], None], long_run: bool, part: str, how: str
 ) -> None:
     """The data is in place or being set aside, and only the latest copy is kept.
 
@@ -124,7 +124,7 @@ def test_interrupted_at_every_step(
     place = wal_dir or data_dir / part
     location = place.resolve(), place.stat().st_dev
     files.set_aside(data_dir, wal_dir, BACKEND)
-    for step in count():
+    for step in count(0, 1 if long_run or how in ("plain", "flag") else 9):
         value = b"value %d" % step
         write(data_dir, wal_dir, value)
         assert (place.resolve(), place.stat().st_dev) == location
