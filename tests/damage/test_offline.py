@@ -2,25 +2,31 @@
 
 from __future__ import annotations
 
+import os
 import shutil
+import subprocess
+import tempfile
 from pathlib import Path
 
 import pytest
 
 import revstore
-from revstore.errors import ConfigError, CorruptionError, DivergedError
+from revstore.errors import ConfigError, CorruptionError, DivergedError, StorageError
 from revstore.interfaces.backend import Durability, WriteBatch
 from revstore.offline.check import check
 from revstore.offline.defragment import defragment
 from revstore.offline.migrate import migrate
+from revstore.offline.restore import restore_snapshot
 from revstore.offline.salvage import Salvage, salvage
 from revstore.plugin.manager import PluginManager
 from revstore.proto import rpc_pb2
 from revstore.replica.damage import files
 from revstore.replica.settings import MemberSettings, PluginChoice
+from revstore.replica.startup.datadir import has_data
 from revstore.requests import Tag
 from revstore.state.mvcc import tables
-from tests.damage.test_check import create, read
+from tests.damage.test_check import HOSTILE_KEY, PAIRS, create, read
+from tests.faults.nemesis import mount_tmpfs
 from tests.replica.cluster import UNSYNCED_LOG, VirtualCluster
 from tests.replica.test_rebuild import announced, replace_files
 from tests.replica.test_set_aside import set_aside_until
@@ -178,3 +184,44 @@ def test_damaged_member_does_not_become_a_cluster(tmp_path: Path) -> None:
         with pytest.raises(CorruptionError):
             member.start(force_new_cluster=True)
         assert digest(member.path) == before
+
+
+@pytest.mark.parametrize("command", ["migrate", "restore", "salvage", "defragment"])
+def test_full_disk(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, command: str
+) -> None:
+    """With ever more space, each attempt fails cleanly until one has all the data."""
+    disk = tmp_path / "disk"
+    if not mount_tmpfs(disk, 32):
+        pytest.skip("not permitted to mount a file system")
+    try:
+        data, new, backup = create(disk / "data"), disk / "new", tmp_path / "backup"
+        with revstore.open(data) as store:
+            store.backup(backup)
+        expected = read(data)
+        if command == "salvage":
+            flip_pattern(data / "member/lmdb/data.mdb", PAIRS[HOSTILE_KEY])
+            del expected[HOSTILE_KEY]
+        monkeypatch.setattr(tempfile, "tempdir", str(disk))
+        run = {
+            "migrate": lambda: migrate(data, settings(new), PLUGINS),
+            "restore": lambda: restore_snapshot(backup, settings(new), PLUGINS),
+            "salvage": lambda: save(data),
+            "defragment": lambda: defragment(data, PLUGINS),
+        }[command]
+        ballast, size, free = disk / "ballast", shutil.disk_usage(disk).free, 0
+        ballast.write_bytes(bytes(size))
+        while True:
+            try:
+                run()
+                break
+            except (StorageError, OSError):
+                assert not has_data(new)
+            free = free * 3 // 2 + 4096
+            os.truncate(ballast, size - free)
+        assert free
+        ballast.unlink()
+        result = (data if command == "defragment" else new), tmp_path / "result"
+        assert read(shutil.copytree(*result)) == expected
+    finally:
+        subprocess.run(["umount", "-l", str(disk)], check=True)
