@@ -14,7 +14,7 @@ from revstore.errors import ApiError
 from revstore.library.arguments import prefix_end
 from revstore.proto import rpc_pb2
 from revstore.proto._pool import POOL
-from revstore.replica.request_text import SHOWN_BYTES_MAX, show
+from revstore.replica.request_text import SHOWN_BYTES_MAX, show, show_name
 from revstore.state.apply.requests import parse_txn
 from revstore.state.auth.store import AuthStore
 
@@ -125,4 +125,4 @@ def user_name(auth: AuthStore, metadata: Mapping[str, str]) -> str:
         info = auth.authenticate(metadata)
     except ApiError:
         return ""
-    return show(info.username.encode(errors="replace")) if info else ""
+    return show_name(info.username) if info else ""

@@ -7,16 +7,17 @@ Invariants:
 2. A call is recorded once, after its response has been passed to the transport.
 3. A call is sampled with a known probability, and then stands for the inverse of that
    many calls. Estimates are therefore unbiased.
+4. Under heavy load, a run of ordinary unbatched calls is recorded as copies of its last
+   call, because adding up each of them would take a tenth of their time.
 """
 
 from __future__ import annotations
 
 from abc import ABCMeta
 from collections.abc import Callable, Mapping, Sequence
-from copy import copy
+from dataclasses import dataclass, field
 from math import inf
 from operator import add
-from random import Random
 
 import msgspec
 
@@ -26,13 +27,18 @@ from revstore.activity.slow_log import SlowLog
 from revstore.common import logs
 from revstore.errors import ApiError
 from revstore.interfaces.transport import Call, CallBatch, Stream, StreamHandler
-from revstore.replica.request_text import show
-from revstore.replica.shared_state import ReplicaView
+from revstore.replica.request_text import show_name
+from revstore.state.auth.store import AuthStore
 
 LOG = logs.get(__name__)
 
-SAMPLES_PER_S = 100
+SAMPLES_PER_S = 50
 """Samples of a method for each of three measures: calls, bytes and time."""
+RUNS_PER_S = 1000
+"""Runs are longer than one call above this many calls per second."""
+RUN_CALLS_MAX = 32
+ORDINARY_FACTOR = 4
+"""An ordinary call succeeds within this multiple of the mean size and duration."""
 PEAK_MARGIN = 1.2
 """Each new slowest call is reported if it beats the previous one by this factor."""
 UNTIMED = ("Lock", "Campaign", "Snapshot")
@@ -43,74 +49,88 @@ _Outcome = tuple[Call, bytes, bytes, int, float, str]
 """A call, its request, its last response, the bytes sent, the duration and an error."""
 
 
+@dataclass(slots=True, eq=False)
 class Meter:
     """Passes a method's slow calls to the log, and its samples to ``on_sample``."""
 
-    __slots__ = (
-        "_auth",
-        "_is_timed",
-        "_last_second",
-        "_log",
-        "_mark",
-        "_on_sample",
-        "_path",
-        "_peak_s",
-        "_per_byte",
-        "_per_call",
-        "_per_second",
-        "_random",
-        "_slow_s",
-        "name",
-        "now",
-        "started",
-        "threshold_s",
-        "total",
-    )
+    path: str
+    now: Callable[[], float]
+    _auth: AuthStore
+    _log: SlowLog
+    _on_sample: Callable[[Finished, float], None]
+    """Gets a call and the number of calls that it stands for."""
+    _random: Callable[[], float]
+    started: int = 0
+    """Number of calls since the member started."""
+    threshold_s: float = inf
+    """Calls that take longer must be recorded. It is negative while sampling."""
+    skip: int = 0
+    """Number of ordinary calls to ignore before the last one of the run."""
+    ordinary_s: float = -inf
+    ordinary_bytes: float = 0.0
+    _run: int = 1
+    _slow_s: float = inf
+    _is_timed: bool = True
+    _is_sampling: bool = False
+    _peak_s: float = 0.0
+    # The totals are not a ``Load``, because a struct's fields are slower to update.
+    _calls: int = 0
+    _errors: int = 0
+    _received: int = 0
+    _sent: int = 0
+    _seconds: float = 0.0
+    _mark: Load = field(default_factory=Load)
+    """The totals at the last tick."""
+    _last_second: Load = field(default_factory=Load)
+    _per_call: float = 1.0
+    _per_byte: float = 0.0
+    _per_second: float = 0.0
 
-    def __init__(
-        self,
-        path: str,
-        replica: ReplicaView,
-        log: SlowLog,
-        on_sample: Callable[[Finished, float], None],
-    ) -> None:
-        """``on_sample`` gets a call and the number of calls that it stands for."""
-        self._path, self.name = path, path.rpartition("/")[2]
-        self._auth, self.now = replica.auth, replica.clock.now
-        self._log, self._on_sample = log, on_sample
+    def __post_init__(self) -> None:
         self._is_timed = self.name not in UNTIMED
-        self._slow_s = log.threshold_s(self.name) if self._is_timed else inf
-        self.threshold_s = self._slow_s
-        """Calls that take longer must be recorded. It is negative while sampling."""
-        self.started = 0
-        """Number of calls since the member started."""
-        self.total = Load()
-        """The exact load of all calls that finished while sampling."""
-        self._mark, self._last_second = Load(), Load()
-        self._per_call = self._per_byte = self._per_second = 1.0
-        self._peak_s = 0.0
+        if self._is_timed:
+            self.threshold_s = self._slow_s = self._log.threshold_s(self.name)
 
-    def start_sampling(self, random: Random) -> None:
-        self.threshold_s, self._random = -inf, random.random
-        self._mark = copy(self.total)
+    @property
+    def name(self) -> str:
+        return self.path.rpartition("/")[2]
+
+    def total(self) -> Load:
+        """Return the load of all calls that finished while sampling."""
+        return Load(
+            calls=self._calls,
+            errors=self._errors,
+            request_bytes=self._received,
+            response_bytes=self._sent,
+            seconds=self._seconds,
+        )
+
+    def start_sampling(self) -> None:
+        self._is_sampling, self.threshold_s, self._mark = True, -inf, self.total()
+        self.skip, self._run = 0, 1
         self.tick()
 
     def stop_sampling(self) -> None:
-        self.threshold_s = self._slow_s
+        self._is_sampling, self.threshold_s = False, self._slow_s
 
     def tick(self) -> None:
         """Adapt to the load of the last second. Call it every second while sampling."""
-        self._last_second = copy(self.total)
-        self._last_second.add(self._mark, -1)
-        self._mark, self._peak_s = copy(self.total), 0.0
+        self._last_second = last = self.total()
+        last.add(self._mark, -1)
+        factor = ORDINARY_FACTOR / max(last.calls, 1)
+        self.ordinary_s = min(last.seconds * factor, self._slow_s)
+        self.ordinary_bytes = last.size * factor
+        self._mark, self._peak_s = self.total(), 0.0
         self._set_probabilities()
 
     def _set_probabilities(self) -> None:
         """Make a call's probability proportional to its share of a second's load."""
-        total, mark, last = self.total, self._mark, self._last_second
-        self._per_call = SAMPLES_PER_S / max(total.calls - mark.calls, last.calls, 1)
-        self._per_byte = SAMPLES_PER_S / max(total.size - mark.size, last.size, 1)
-        seconds = max(total.seconds - mark.seconds, last.seconds, 1e-6)
+        mark, last = self._mark, self._last_second
+        calls = max(self._calls - mark.calls, last.calls, 1)
+        size = max(self._received + self._sent - mark.size, last.size, 1)
+        seconds = max(self._seconds - mark.seconds, last.seconds, 1e-6)
+        self._per_call = SAMPLES_PER_S / calls
+        self._per_byte = SAMPLES_PER_S / size
         self._per_second = SAMPLES_PER_S / seconds
 
     def record(
@@ -123,7 +143,8 @@ class Meter:
         streamed: int = 0,
     ) -> None:
         """Record a call. ``streamed`` is the size of the messages before the last."""
-        received, sent = len(request), len(response) + streamed
+        received = len(request)
+        sent = len(response) + streamed
         if seconds > self._slow_s:
             if self._log.wants(seconds, received + sent):
                 self._report(
@@ -131,23 +152,34 @@ class Meter:
                 )
             else:
                 self._log.skip(1)
-        if self.threshold_s != -inf:
+        if not self._is_sampling:
             return
         if not self._is_timed:
             seconds = 0.0
-        total = self.total
-        total.calls += 1.0
-        total.request_bytes += received
-        total.response_bytes += sent
-        total.seconds += seconds
+        copies = 1
         if error:
-            total.errors += 1.0
+            self._errors += 1
+        elif seconds <= self.ordinary_s and received + sent <= self.ordinary_bytes:
+            copies = self._end_run()
+        self._calls += copies
+        self._received += received * copies
+        self._sent += sent * copies
+        self._seconds += seconds * copies
         chance = self._per_call + seconds * self._per_second
         chance += (received + sent) * self._per_byte
-        if self._random() < chance:
+        if self._random() < chance * copies:
+            chance = min(chance, 1 / copies)
             self._report((call, request, response, sent, seconds, error), chance)
         elif seconds > self._peak_s:
             self._report((call, request, response, sent, seconds, error), 0)
+
+    def _end_run(self) -> int:
+        """Return the length of the run that ends now, and start the next one."""
+        # Random lengths keep clients that take turns from hiding each other.
+        length_max = min(self._last_second.calls / RUNS_PER_S, RUN_CALLS_MAX)
+        length, self.skip = self._run - self.skip, int(self._random() * length_max)
+        self._run = self.skip + 1
+        return length
 
     def record_batch(
         self,
@@ -171,14 +203,13 @@ class Meter:
                     self._report(outcome(index), 0, log=True)
                     skipped -= 1
             self._log.skip(skipped)
-        if self.threshold_s != -inf:
+        if not self._is_sampling:
             return
         received, sent = sum(map(len, requests)), sum(map(len, responses))
-        total = self.total
-        total.calls += count
-        total.request_bytes += received
-        total.response_bytes += sent
-        total.seconds += seconds * count
+        self._calls += count
+        self._received += received
+        self._sent += sent
+        self._seconds += seconds * count
         # Systematic sampling: lay the calls' probabilities end to end, and pick the
         # calls at a random point and at each whole step after it.
         base, per_byte = self._per_call + seconds * self._per_second, self._per_byte
@@ -201,20 +232,20 @@ class Meter:
         call, request, response, sent, seconds, error = outcome
         try:
             finished = Finished(
-                path=self._path,
+                path=self.path,
                 request=request,
                 response_bytes=sent,
                 seconds=seconds,
-                error=error and show(error.encode(errors="replace")),
+                error=show_name(error),
                 user=user_name(self._auth, call.metadata()),
-                address=show(call.peer().encode(errors="replace")),
+                address=show_name(call.peer()),
             )
             if log:
                 self._log.add(finished, response)
             self._on_sample(finished, chance and max(1 / chance, 1.0))
         except Exception:
             # The caller may be applying an entry, where an exception stops the member.
-            LOG.exception("failed to describe a call", method=self._path)
+            LOG.exception("failed to describe a call", method=self.path)
         self._peak_s = max(self._peak_s, seconds * PEAK_MARGIN)
         if chance:
             self._set_probabilities()
@@ -244,7 +275,15 @@ class TimedCall(msgspec.Struct, Call, eq=False, metaclass=_ProxyMeta):
         self._call.reply(message)
         meter = self._meter
         seconds = meter.now() - self._started_at
-        if seconds > meter.threshold_s:
+        if seconds <= meter.threshold_s:
+            return
+        if (
+            meter.skip
+            and seconds <= meter.ordinary_s
+            and len(self._request) + len(message) <= meter.ordinary_bytes
+        ):
+            meter.skip -= 1
+        else:
             self._started_at = inf
             meter.record(self._call, self._request, message, seconds)
 

@@ -9,7 +9,6 @@ Invariants:
 
 from __future__ import annotations
 
-from copy import copy
 from heapq import nlargest
 from random import Random
 
@@ -39,7 +38,7 @@ from revstore.activity.slow_log import SlowLog
 from revstore.activity.windows import Window
 from revstore.errors import ApiError, Code
 from revstore.interfaces.transport import Call, Method, MethodKind, Stream
-from revstore.replica.request_text import show
+from revstore.replica.request_text import show_name
 from revstore.replica.shared_state import ReplicaView
 from revstore.state.watch.stream import WatchStream
 from revstore.state.watch.watcher import Watcher, WatcherState
@@ -66,12 +65,13 @@ class Activity:
         self.watch_streams: dict[WatchStream, Stream] = {}
         """The open watch streams; kept up to date by the Watch service."""
         self._slowest = _Slowest()
-        self._random = Random(0)
+        self._random = Random(0).random
         self._is_ticking = False
 
     def make_meter(self, path: str) -> Meter:
         """Return a meter for a method. Viewers do not see their own polls."""
-        meter = Meter(path, self._replica, self.slow_log, self._on_sample)
+        now, auth = self._replica.clock.now, self._replica.auth
+        meter = Meter(path, now, auth, self.slow_log, self._on_sample, self._random)
         if path != POLL_PATH:
             self.meters[path] = meter
         return meter
@@ -98,7 +98,7 @@ class Activity:
     def _poll(self, poll: Poll) -> MemberReport:
         replica, now = self._replica, self._replica.clock.now()
         was_sampling, window = bool(self.viewers), self.viewers.pop(poll.viewer, None)
-        totals = {meter.name: copy(meter.total) for meter in self.meters.values()}
+        totals = {meter.name: meter.total() for meter in self.meters.values()}
         if poll.interval_s:
             if len(self.viewers) >= VIEWERS_MAX:
                 raise TOO_MANY_VIEWERS.fresh()
@@ -107,7 +107,7 @@ class Activity:
         report = MemberReport(
             member_id=f"{replica.member_id:x}",
             members=[
-                MemberAddress(f"{m.ID:x}", show(m.name.encode()), tuple(m.clientURLs))
+                MemberAddress(f"{m.ID:x}", show_name(m.name), tuple(m.clientURLs))
                 for m in replica.members()
             ],
             slowest=self._slowest.report(now)[: poll.limit],
@@ -121,7 +121,7 @@ class Activity:
         if bool(self.viewers) != was_sampling:
             for meter in self.meters.values():
                 if self.viewers:
-                    meter.start_sampling(self._random)
+                    meter.start_sampling()
                 else:
                     meter.stop_sampling()
         if self.viewers and not self._is_ticking:
@@ -165,7 +165,7 @@ class Activity:
         return LaggingWatcher(
             **key_range(key, b"\0" if end is None else end).fields(),
             user=user_name(self._replica.auth, stream.metadata()),
-            address=show(stream.peer().encode(errors="replace")),
+            address=show_name(stream.peer()),
             state="not reading" if watcher.stream.blocked else "catching up",
             revisions_behind=self._replica.store.revision + 1 - watcher.next_revision,
             watchers=count,

@@ -84,13 +84,15 @@ class Window:
         client, load = (call.user, address), _share(call, weight, 1)
         self._sampled.add(load)
         self._clients.add(client, load, client)
-        prefixes = dict.fromkeys([prefix_of(key, self.poll.depth) for key, _ in ranges])
+        prefixes = {prefix_of(key, self.poll.depth): None for key, _ in ranges}
+        if len(prefixes) > 1:
+            load = _share(call, weight, len(prefixes))
         for prefix in prefixes:
-            self._prefixes.add(prefix, _share(call, weight, len(prefixes)), client)
+            self._prefixes.add(prefix, load, client)
+        if len(ranges) > 1:
+            load = _share(call, weight, len(ranges))
         for keys in ranges:
-            self._keys.add(
-                (call.method, keys), _share(call, weight, len(ranges)), client
-            )
+            self._keys.add((call.method, keys), load, client)
 
     def fill(self, report: Tables, now: float, totals: dict[str, Load]) -> None:
         """Put the rates since the window was opened into a report."""

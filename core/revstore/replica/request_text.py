@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import lru_cache
 
 from google.protobuf.message import Message
 
@@ -18,6 +19,16 @@ def show(data: bytes) -> str:
     """Return a key or a name as printable text of bounded length."""
     suffix = "..." if len(data) > SHOWN_BYTES_MAX else ""
     return escape(data[:SHOWN_BYTES_MAX]) + suffix
+
+
+@lru_cache(maxsize=256)
+def _show_short_name(name: str) -> str:
+    return show(name.encode(errors="backslashreplace"))
+
+
+def show_name(name: str) -> str:
+    """Like ``show``, for a user, an address or an error; these tend to repeat."""
+    return _show_short_name(name[: SHOWN_BYTES_MAX + 1])
 
 
 def request_text(request: Message) -> str:

@@ -18,7 +18,7 @@ from revstore.common.durations import format_seconds
 from revstore.proto.raft_internal_pb2 import InternalRaftRequest
 from revstore.replica.pending import Proposal, ProposalGroup, Proposals
 from revstore.replica.reads import Reads
-from revstore.replica.request_text import request_text, show
+from revstore.replica.request_text import request_text, show_name
 from revstore.replica.shared_state import ReplicaView
 from revstore.state.apply.requests import request_name
 
@@ -78,7 +78,7 @@ def _describe(proposal: Proposal | ProposalGroup) -> dict[str, Any]:
     except DecodeError:  # A deeply nested transaction.
         content = ""
     return {
-        "user": show(proposal.info.username.encode()) if proposal.info else "",
+        "user": show_name(proposal.info.username) if proposal.info else "",
         "request count": len(entries),
         "request size": sum(map(len, entries)),
         "request content": content,
