@@ -4,6 +4,7 @@ import msgspec
 import pytest
 from google.protobuf.wrappers_pb2 import BytesValue
 
+from revstore.activity import meters
 from revstore.activity.reports import POLL_PATH, MemberReport, Poll
 from revstore.api.inprocess import DirectCall, invoke, open_stream
 from revstore.api.service import build_table
@@ -104,3 +105,16 @@ def logged(caplog):
 
     yield lines
     assert not [r for r in caplog.get_records("call") if r.levelname == "ERROR"]
+
+
+@pytest.fixture
+def described(monkeypatch):
+    """The calls that have been described."""
+    calls, finished = [], meters.Finished
+
+    def describe(**fields):
+        calls.append(finished(**fields))
+        return calls[-1]
+
+    monkeypatch.setattr(meters, "Finished", describe)
+    return calls

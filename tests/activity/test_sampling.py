@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from revstore import errors
-from revstore.activity import meters, monitor, windows
+from revstore.activity import monitor, windows
 from revstore.activity.finished import KeyRange
 from revstore.activity.reports import GRACE_S, Load
 from revstore.errors import ApiError
@@ -13,19 +13,6 @@ from revstore.inspection.activity import merge_reports
 from revstore.proto import rpc_pb2 as pb
 
 EVERYTHING = pb.RangeRequest(key=b"\0", range_end=b"\0")
-
-
-@pytest.fixture
-def described(monkeypatch):
-    """The calls that have been described."""
-    calls, finished = [], meters.Finished
-
-    def describe(**fields):
-        calls.append(finished(**fields))
-        return calls[-1]
-
-    monkeypatch.setattr(meters, "Finished", describe)
-    return calls
 
 
 def test_light_load_is_exact(member):

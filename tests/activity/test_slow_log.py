@@ -199,6 +199,19 @@ def test_flood(member, logged, batched):
     assert logged()[-1]["key"] == "/a/1"
 
 
+def test_overload_is_cheap(member, described):
+    """In a queue, each call is slower than the last; few of them are described."""
+    member.replica.read = (barriers := []).append
+    for size in range(1, 1000):
+        member.begin("KV/Range", pb.RangeRequest(key=bytes(size)))
+    member.clock.time += 1
+    for done in barriers:
+        member.clock.time += 0.0001
+        done(None)
+    assert member.activity.slow_log.count == 999
+    assert len(described) < logs.BURST_LINES + 30
+
+
 def test_slow_applies(stopped_member, logged, monkeypatch):
     """Slow applies name their key, and are limited and counted too."""
     member = stopped_member.start(slow_apply_s=0.1)

@@ -23,7 +23,7 @@ import msgspec
 
 from revstore.activity.finished import Finished, user_name
 from revstore.activity.reports import Load
-from revstore.activity.slow_log import SlowLog
+from revstore.activity.slow_log import RECORD_MARGIN, SlowLog
 from revstore.common import logs
 from revstore.errors import ApiError
 from revstore.interfaces.transport import Call, CallBatch, Stream, StreamHandler
@@ -39,8 +39,6 @@ RUNS_PER_S = 1000
 RUN_CALLS_MAX = 32
 ORDINARY_FACTOR = 4
 """An ordinary call succeeds within this multiple of the mean size and duration."""
-PEAK_MARGIN = 1.2
-"""Each new slowest call is reported if it beats the previous one by this factor."""
 UNTIMED = ("Lock", "Campaign", "Snapshot")
 """These methods take long by design."""
 CANCELED = "context canceled"
@@ -246,7 +244,7 @@ class Meter:
         except Exception:
             # The caller may be applying an entry, where an exception stops the member.
             LOG.exception("failed to describe a call", method=self.path)
-        self._peak_s = max(self._peak_s, seconds * PEAK_MARGIN)
+        self._peak_s = max(self._peak_s, seconds * RECORD_MARGIN)
         if chance:
             self._set_probabilities()
 

@@ -23,6 +23,9 @@ LOG = logs.get(__name__)
 
 RANGES = ("Range", "RangeStream")
 SUMMARY_DELAY_S = 1.0
+RECORD_MARGIN = 1.2
+"""A call replaces the slowest or largest one only if it exceeds it by this factor.
+In a queue, every call is a little slower than the one before."""
 EDGE_BYTES = 128
 """A response's counts are within this distance of one of its ends."""
 
@@ -35,7 +38,7 @@ class SlowLog:
         self._budget = logs.LineBudget()
         self._held: dict[str, tuple[Finished, bytes, float]] = {}
         """The slowest and the largest call over the budget."""
-        self._slowest_s, self._largest = -1.0, -1
+        self._slowest_s, self._largest = -1.0, -1.0
         self.count = 0
         """Number of slow calls, logged or not."""
         self._reported = 0
@@ -72,13 +75,13 @@ class SlowLog:
         if not self._held:
             self._replica.shell.schedule(self._summarize, SUMMARY_DELAY_S)
         if call.seconds > self._slowest_s:
-            self._held["slowest"], self._slowest_s = item, call.seconds
+            self._held["slowest"], self._slowest_s = item, call.seconds * RECORD_MARGIN
         if call.size > self._largest:
-            self._held["largest"], self._largest = item, call.size
+            self._held["largest"], self._largest = item, call.size * RECORD_MARGIN
 
     def _summarize(self) -> None:
         held, self._held = self._held, {}
-        self._slowest_s, self._largest = -1.0, -1
+        self._slowest_s, self._largest = -1.0, -1.0
         for item in {id(item): item for item in held.values()}.values():
             self._write(*item)
         if dropped := self.count - self._reported:
