@@ -286,6 +286,16 @@ def test_stream_builds_a_large_message_in_steps(member: FakeMember) -> None:
     assert member.run() > 3000 // 256  # There are only nine messages.
 
 
+def test_stream_skips_newer_keys_in_steps(member: FakeMember) -> None:
+    """Keys that did not exist at the revision produce no rows, but still end a step."""
+    fill(member, 3000)
+    member.store.flush(sync=False)
+    stream = member.stream("KV/RangeStream", r.RangeRequest(**EVERYTHING, revision=2))
+    assert not stream.queue
+    (response,) = member.drain(stream, r.RangeStreamResponse)
+    assert response.range_response.count == 1
+
+
 def test_stream_with_limit_and_count(member: FakeMember) -> None:
     """``limit`` and ``count_only`` work as in a unary range."""
     fill(member, 100)

@@ -3,7 +3,8 @@
 Invariants:
 
 1. All chunks are read at one revision, which the first chunk pins.
-2. Each step reads at most ``STEP_ROWS`` rows, and at most one message's worth.
+2. Each step reads from the store at most ``READS_PER_STEP`` times, and sends at most
+   one message.
 3. Permissions are checked before the first chunk. If users or roles change mid-stream,
    the call fails with AUTH_OLD_REVISION.
 """
@@ -16,6 +17,7 @@ from contextlib import contextmanager
 from functools import partial
 
 from revstore import errors
+from revstore.common.steps import Steps, advance
 from revstore.errors import ApiError, StorageError
 from revstore.interfaces.transport import Stream, StreamHandler
 from revstore.proto import rpc_pb2
@@ -25,14 +27,15 @@ from revstore.requests import parse
 from revstore.state.apply.kv import make_query
 from revstore.state.apply.validate import check_range_request
 from revstore.state.auth.info import AuthInfo
-from revstore.state.mvcc.query import RangeResult, totals_body
+from revstore.state.mvcc.query import RangeQuery, totals_body
+from revstore.state.mvcc.ranges import read_range
 from revstore.state.mvcc.records import messages_field
 
 INITIAL_BATCH_ROWS = 10
 """Row count for the first message. Later batches adapt to the target size."""
 
 BATCH_ROWS_MAX = 10_000
-STEP_ROWS = 256
+READS_PER_STEP = 8
 STREAM_READ_ROWS = 32
 """Rows to fetch from the store at a time. This bounds memory use for large values."""
 
@@ -70,14 +73,14 @@ class RangeStreamer(StreamHandler):
         self._replica = replica
         self._stream = stream
         self._auth_revision = 0
-        self._chunks: Iterator[RangeResult] | None = None
+        self._steps: Steps[None] | None = None
+        """None once the whole range was read."""
         self._rows: deque[bytes] = deque()
         self._batch: list[bytes] = []
         self._batch_bytes = 0
         self._batch_rows = INITIAL_BATCH_ROWS
         self._revision = 0
         self._totals = b""
-        self._exhausted = False
         self._scheduled = False
         self._closed = False
 
@@ -112,10 +115,7 @@ class RangeStreamer(StreamHandler):
                 raise error.fresh()
             auth.check_range(info, request.key, request.range_end)
             self._auth_revision, self._revision = auth.revision, store.revision
-            self._chunks = store.range_chunks(
-                make_query(request), rows=STREAM_READ_ROWS
-            )
-            self._fetch()
+            self._steps = self._read(make_query(request))
             self._send_next()
 
     def _schedule_step(self) -> None:
@@ -149,25 +149,30 @@ class RangeStreamer(StreamHandler):
     def _fill_batch(self, target: int) -> bool:
         """Add one step's rows to the next message; return True if it is complete."""
         rows, buffered = self._batch, self._rows
-        step_end = len(rows) + STEP_ROWS
-        while buffered and len(rows) < self._batch_rows and self._batch_bytes < target:
-            if len(rows) == step_end:
-                return False
-            rows.append(buffered.popleft())
-            self._batch_bytes += len(rows[-1])
+        # Count reads, not rows: at an old revision, many reads may find no row.
+        for _ in range(READS_PER_STEP):
             if not buffered:
                 self._fetch()
-        return True
+            while buffered:
+                # A row is left over, so this message is not the last.
+                if len(rows) >= self._batch_rows or self._batch_bytes >= target:
+                    return True
+                rows.append(buffered.popleft())
+                self._batch_bytes += len(rows[-1])
+            if self._steps is None:
+                return True
+        return False
+
+    def _read(self, query: RangeQuery) -> Steps[None]:
+        store = self._replica.store
+        view = store.view(query.revision, STREAM_READ_ROWS)
+        with store.pin(query.revision if query.revision > 0 else store.revision):
+            totals = yield from read_range(view, query, self._rows.extend)
+        self._totals = totals_body(totals.more, totals.keys)
 
     def _fetch(self) -> None:
-        """Read ahead, so that we can tell which message is the last."""
-        while not self._rows and not self._exhausted and self._chunks is not None:
-            chunk = next(self._chunks)
-            self._rows.extend(chunk.kvs)
-            # Only the last chunk has a count, and an empty range has ``more`` unset.
-            if chunk.count or not chunk.more:
-                self._exhausted = True
-                self._totals = totals_body(chunk.more, chunk.count)
+        if self._steps is not None and not advance(self._steps):
+            self._steps = None
 
     def _finish(self, rows: list[bytes]) -> None:
         if self._replica.auth.revision != self._auth_revision:
@@ -190,10 +195,9 @@ class RangeStreamer(StreamHandler):
 
     def _close(self) -> None:
         self._closed = True
-        close = getattr(self._chunks, "close", None)
-        self._chunks = None
-        if close is not None:
-            close()
+        steps, self._steps = self._steps, None
+        if steps is not None:
+            steps.close()
 
 
 def _wrap(body: bytes) -> bytes:
