@@ -115,7 +115,10 @@ async def _count_versions(
         def add(key: bytes, size: int) -> None:
             tally.add(key, size, size)
 
-        await _read_sizes(client, spans, first - 1, add, progress)
+        if (
+            first > 2
+        ):  # Revision 1 has no keys, and a server searches long to find that.
+            await _read_sizes(client, spans, first - 1, add, progress)
         rows = 0
         for span in spans:
             async with aclosing(read_events(client, span, first, last)) as blocks:
