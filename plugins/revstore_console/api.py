@@ -1,0 +1,50 @@
+"""The table of API routes. Each is ``POST /api/NAME``, with a JSON object as body."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from typing import Any, NamedTuple
+
+from revstore_console import editing, insight, keys, leases
+from revstore_console.context import Context
+from revstore_console.wire import Json, Query
+
+
+class Route(NamedTuple):
+    """A handler that returns one document, or yields a stream of them."""
+
+    function: Callable[[Context, Any], Awaitable[Json] | AsyncGenerator[Json]]
+    query: type[Query]
+    writes: bool = False
+
+
+async def _session(context: Context, _: Query) -> Json:
+    return {
+        "endpoints": context.client.endpoints,
+        "user": context.user,
+        "allow_writes": context.allow_writes,
+    }
+
+
+async def _cluster(context: Context, _: Query) -> Json:
+    return await context.monitor.describe()
+
+
+ROUTES = {
+    "session": Route(_session, Query),
+    "cluster": Route(_cluster, Query),
+    "children": Route(keys.children, keys.PageQuery),
+    "search": Route(keys.search, keys.SearchQuery),
+    "revisions": Route(keys.revisions, Query),
+    "key": Route(keys.read, keys.KeyQuery),
+    "history": Route(keys.history, keys.KeyQuery),
+    "change": Route(keys.change, keys.ChangeQuery),
+    "differences": Route(keys.differences, keys.PrefixQuery),
+    "watch": Route(keys.watch, keys.PrefixQuery),
+    "leases": Route(leases.page, leases.PageQuery),
+    "lease": Route(leases.read, leases.LeaseQuery),
+    "usage": Route(insight.usage, insight.UsageQuery),
+    "activity": Route(insight.activity, insight.ActivityQuery),
+    "put": Route(editing.put, editing.PutQuery, writes=True),
+    "delete": Route(editing.delete, editing.DeleteQuery, writes=True),
+}

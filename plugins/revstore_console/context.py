@@ -1,0 +1,56 @@
+"""The connections that the API's handlers share."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import dataclass
+from functools import partial
+
+import aiohttp
+
+from revstore.cli.ctl import DEFAULT_ENDPOINT, Flags
+from revstore.cli.ctl.session import credentials_for, tls_for
+from revstore.client.aio import AsyncClient, connect
+from revstore.client.endpoints import parse_endpoints
+from revstore.client.pool import cancel_all
+from revstore_console.members import PROBE_TIMEOUT_S, Prober
+from revstore_console.monitor import Monitor
+from revstore_console.scrape import Scraper
+
+
+@dataclass(frozen=True)
+class Context:
+    """A running console's view of the cluster."""
+
+    client: AsyncClient
+    """Talks only to the endpoints that the user gave."""
+    monitor: Monitor
+    user: str
+    allow_writes: bool
+
+
+@asynccontextmanager
+async def open_context(flags: Flags, allow_writes: bool) -> AsyncIterator[Context]:
+    """Connect as ``revstore ctl`` does, but without waiting for the cluster."""
+    tls = tls_for(flags)
+    user, password = credentials_for(flags)
+    open_client = partial(
+        connect,
+        parse_endpoints(flags.endpoints or DEFAULT_ENDPOINT, secure=bool(tls)),
+        user=user,
+        password=password,
+        tls=tls,
+        timeout_s=flags.command_timeout,
+        connect_timeout_s=flags.dial_timeout,
+        wait=False,
+    )
+    async with AsyncExitStack() as stack:
+        enter = stack.enter_async_context
+        client = await enter(open_client())
+        probing = await enter(open_client(timeout_s=PROBE_TIMEOUT_S))
+        scraper = Scraper(await enter(aiohttp.ClientSession()), tls)
+        monitor = Monitor(Prober(probing, scraper))
+        stack.push_async_callback(cancel_all, [asyncio.create_task(monitor.run())])
+        yield Context(client, monitor, user, allow_writes)

@@ -1,0 +1,49 @@
+"""Handlers that write. Each changes a key only if it is as the user last saw it."""
+
+from __future__ import annotations
+
+from revstore.common.terminal import unescape
+from revstore.library.txn import Compare, Delete
+from revstore_console.context import Context
+from revstore_console.wire import Json, Query, RejectedError, Revision
+
+
+class DeleteQuery(Query, frozen=True):
+    key: str
+    mod_revision: Revision
+    """The key's revision when the user read it; 0 if it must not exist."""
+
+
+class PutQuery(DeleteQuery, frozen=True):
+    value: bytes
+
+
+async def put(context: Context, query: PutQuery) -> Json:
+    """Create a key, or replace its value and keep its lease."""
+    client, key = context.client, unescape(query.key)
+    # Changing the lease changes mod_revision, so the comparison covers it.
+    pair = await client.get(key)
+    result = await client.replace(
+        key,
+        query.value,
+        if_revision=query.mod_revision,
+        lease=pair.lease if pair else 0,
+    )
+    if result is None:
+        raise _conflict(query)
+    return {"revision": str(result.revision)}
+
+
+async def delete(context: Context, query: DeleteQuery) -> Json:
+    key = unescape(query.key)
+    unchanged = Compare.mod(key, "=", query.mod_revision)
+    result = await context.client.txn([unchanged], [Delete(key)])
+    if not result.succeeded:
+        raise _conflict(query)
+    return {"revision": str(result.revision)}
+
+
+def _conflict(query: DeleteQuery) -> RejectedError:
+    if query.mod_revision:
+        return RejectedError(409, "conflict", "the key has changed since you read it")
+    return RejectedError(409, "conflict", "the key already exists")

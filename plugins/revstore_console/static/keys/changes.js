@@ -1,0 +1,94 @@
+// The changes under a prefix: as they happen, or since an earlier revision.
+
+import { call, stream } from "../api.js";
+import { h, refresh } from "../dom.js";
+import { clock, count, plural, size } from "../format.js";
+import { repeat } from "../tasks.js";
+import { name } from "../text.js";
+import { badge, button, card, table } from "../widgets/parts.js";
+import { empty, failure, loading, show } from "../widgets/states.js";
+
+const ROWS_MAX = 100;
+const TONES = { added: "good", changed: "accent", removed: "bad" };
+
+// `onReport` receives {events, hasGap}; after a gap, any key may have changed.
+export function liveChanges(place, signal, onReport) {
+  const content = h("div", { class: "feed" }, loading("Starting a watch"));
+  let [rows, isPaused] = [[], false];
+  const pause = button("Pause", () => {
+    isPaused = !isPaused;
+    pause.textContent = isPaused ? "Resume" : "Pause";
+    draw();
+  });
+  const link = (key) => h("a", { href: place.href({ key }) }, name(key));
+  const columns = [
+    ["Time", (row) => clock(row.time), "whole muted optional"],
+    ["Change", (row) => (row.gap ? badge("gap", "warn") : kindOf(row)), "whole"],
+    ["Key", (row) => row.gap ?? [link(row.key), row.times > 1 && h("span", { class: "muted" }, ` \u00d7${count(row.times)}`)], "wide"],
+    ["Size", (row) => row.type === "put" && size(row.size), "number optional"],
+    ["Revision", (row) => !row.gap && count(row.mod_revision), "number"],
+  ];
+
+  function draw() {
+    const none = empty("No changes yet", "Writes appear here as they happen. Select a key to see its value and history.");
+    refresh(content, rows.length ? table(columns, rows) : none);
+  }
+
+  async function follow(round) {
+    let isFirst = true;
+    for await (const report of stream("watch", { prefix: place.get().prefix ?? "" }, round)) {
+      const added = [
+        report.flooded && { gap: "Too many changes to follow; skipping ahead" },
+        ...report.events.toReversed(),
+        report.omitted > 0 && { gap: `${plural(report.omitted, "change")} not shown` },
+        isFirst && rows.length > 0 && !rows[0].gap && { gap: "The watch was interrupted" },
+      ].filter(Boolean);
+      const time = Date.now() / 1000;
+      rows = joinRepeats([...added.map((row) => ({ ...row, time, times: 1 })), ...rows]).slice(0, ROWS_MAX);
+      if (isFirst || (added.length && !isPaused)) draw();
+      onReport({ events: report.events, hasGap: isFirst || report.flooded || report.omitted > 0 });
+      isFirst = false;
+    }
+  }
+
+  repeat(signal, 1000, follow, (error) => refresh(content, failure(error)));
+  return card("Live changes", pause, content);
+}
+
+export function differences(place, signal) {
+  const { prefix = "", rev: revision } = place.get();
+  const content = h("div", { class: "feed" });
+  const link = ({ key, kind }) => {
+    const changes = kind === "removed" ? { key } : { key, rev: "", tab: "history" };
+    return h("a", { href: place.href(changes) }, name(key));
+  };
+  const columns = [
+    ["Change", ({ kind }) => badge(kind, TONES[kind]), "whole"],
+    ["Key", link, "wide"],
+  ];
+  show(content, signal, async () => {
+    const { keys, more } = await call("differences", { prefix, revision }, signal);
+    if (!keys.length) return empty("No differences", "These keys are the same today.");
+    const rest = `Only the first ${keys.length} are listed; 'revstore ctl diff' prints all.`;
+    return [table(columns, keys), more && h("p", { class: "muted padded" }, rest)];
+  });
+  return card("Changed since this revision", "", content);
+}
+
+// Make one row of consecutive puts to the same key.
+function joinRepeats(rows) {
+  const joined = [];
+  for (const row of rows) {
+    const newer = joined.at(-1);
+    const isRepeat = row.type === "put" && newer?.type === "put" && newer.key === row.key;
+    if (isRepeat) newer.times += row.times;
+    else joined.push(row);
+  }
+  return joined;
+}
+
+// Return a badge for a version of a key.
+export function kindOf({ version }) {
+  const kind = { 0: "removed", 1: "added" }[version] ?? "changed";
+  return badge(kind, TONES[kind]);
+}

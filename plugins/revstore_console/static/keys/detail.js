@@ -1,0 +1,131 @@
+// The right pane of the Keys page: one key with its value or its history.
+
+import { call } from "../api.js";
+import { fromBase64 } from "../bytes.js";
+import { fill, h, hasSelection } from "../dom.js";
+import { count, size } from "../format.js";
+import { href } from "../router.js";
+import { name } from "../text.js";
+import { button } from "../widgets/parts.js";
+import { empty, failure, notice, show } from "../widgets/states.js";
+import { editor } from "./editor.js";
+import { history } from "./history.js";
+import { valueViewer } from "./value.js";
+
+// Larger values are reloaded on request, not at each change.
+const FOLLOW_BYTES_MAX = 64 * 1024;
+
+export function keyDetail({ place, session, signal, onWrite }) {
+  const { key, rev: revision = "0", tab } = place.get();
+  const [message, body] = [h("div"), h("div", { class: "body" })];
+  const viewing = {};
+  let [pair, isEditing, isReading] = [null, false, false];
+
+  const read = async () => (await call("key", { key, revision }, signal)).pair;
+
+  function load() {
+    isEditing = false;
+    fill(message);
+    show(body, signal, async () => {
+      if (tab === "history") return history(key, place, signal);
+      pair = await read();
+      return describe();
+    });
+  }
+
+  function describe() {
+    if (!pair) {
+      const when = revision === "0" ? "does not exist" : "did not exist at this revision";
+      return empty(`This key ${when}`, "Its history may have earlier values.");
+    }
+    const bytes = fromBase64(pair.value);
+    const actions = session.allow_writes && revision === "0" && [
+      button("Edit", () => edit(bytes)),
+      button("Delete", remove, { class: "danger" }),
+    ];
+    return [facts(pair, place), valueViewer(key, bytes, viewing, actions)];
+  }
+
+  function written() {
+    onWrite();
+    load();
+  }
+
+  function edit(bytes) {
+    isEditing = true;
+    fill(message);
+    fill(body, editor({ key, bytes, modRevision: pair.mod_revision, signal, onSaved: written, onCancel: load }));
+    body.querySelector("textarea")?.focus();
+  }
+
+  async function remove() {
+    const query = { key, mod_revision: pair.mod_revision };
+    if (!confirm(`Delete ${key}?`)) return;
+    try {
+      await call("delete", query, signal);
+      written();
+    } catch (error) {
+      if (!signal.aborted) fill(message, failure(error), button("Reload", load));
+    }
+  }
+
+  async function apply(report) {
+    const isChanged = report.events.some((event) => event.key === key);
+    if (isEditing || isReading || !(isChanged || report.hasGap)) return;
+    const isInUse = hasSelection(body) || body.matches(":has(:focus-visible)") || body.querySelector("pre")?.scrollTop;
+    if (tab === "history" || pair?.size > FOLLOW_BYTES_MAX || isInUse) {
+      if (isChanged && !message.firstChild) fill(message, notice("info", "This key has changed", button("Reload", load)));
+      return;
+    }
+    isReading = true;
+    // After a failure the page keeps the value that it has, with its revision.
+    const latest = await read().catch(() => pair);
+    isReading = false;
+    if (isEditing || latest?.mod_revision === pair?.mod_revision) return;
+    pair = latest;
+    fill(message);
+    fill(body, describe());
+  }
+
+  const link = (value, text) =>
+    h("a", { href: place.href({ tab: value }), "aria-current": (tab === "history") === Boolean(value) && "page" }, text);
+  const tabs = h("nav", { class: "tabs", "aria-label": "Key" }, link("", "Value"), link("history", "History"));
+  load();
+  return { element: frame(name(key), place, tabs, message, body), apply, isEditing: () => isEditing };
+}
+
+export function newKey({ place, signal, onWrite }) {
+  const { key = "", prefix = "" } = place.get();
+  const form = editor({
+    key: key.slice(0, key.lastIndexOf("/") + 1) || prefix,
+    bytes: new Uint8Array(),
+    modRevision: "0",
+    signal,
+    onCancel: () => place.go({}),
+    onSaved(created) {
+      onWrite();
+      place.go({ key: created, tab: "" });
+    },
+  });
+  return { element: frame("New key", place, h("div", { class: "body" }, form)), isEditing: () => true };
+}
+
+function frame(title, place, ...content) {
+  const close = button("Close", () => place.go({ key: "", tab: "" }), { class: "quiet" });
+  const header = h("header", {}, h("h2", {}, title), close);
+  return h("section", { class: "card detail", "aria-label": "Selected key" }, header, content);
+}
+
+function facts(pair, place) {
+  const fact = (label, value) => h("div", {}, h("dt", {}, label), h("dd", {}, value));
+  const at = (rev) => h("a", { href: place.href({ rev }), title: "Show the store at this revision" }, count(rev));
+  return h(
+    "dl",
+    { class: "facts" },
+    fact("Size", size(pair.size)),
+    fact("Version", count(pair.version)),
+    fact("Created", at(pair.create_revision)),
+    fact("Modified", at(pair.mod_revision)),
+    fact("Lease", pair.lease ? h("a", { href: href("leases", { id: pair.lease }) }, name(pair.lease)) : "none"),
+  );
+}

@@ -1,0 +1,146 @@
+// The tree of keys. A folder's entries are fetched when it opens, one page at a time.
+
+import { call } from "../api.js";
+import { fill, h } from "../dom.js";
+import { latestOnly } from "../tasks.js";
+import { name, relative } from "../text.js";
+import { failure, loading } from "../widgets/states.js";
+
+const RELOAD_MS = 1000;
+
+export function keyRow(key, prefix, place) {
+  const current = key === place.get().key && "true";
+  const attributes = { class: "row key", href: place.href({ key }), "data-key": key };
+  return h("a", { ...attributes, tabindex: "-1", "aria-current": current }, name(relative(key, prefix)));
+}
+
+export function moreRow(text, onclick) {
+  return h("button", { type: "button", class: "row more", tabindex: "-1", onclick }, text);
+}
+
+// The entries directly under one prefix. Their names are shown without `base`.
+export class Level {
+  #items = new Map();
+  #open = new Map();
+  #footer = h("li");
+  #next = null;
+  #timer = 0;
+  #revealed = "";
+
+  constructor(prefix, place, signal, base = prefix) {
+    Object.assign(this, { prefix, place, signal, base, nextSignal: latestOnly(signal) });
+    this.element = h("ul", { class: "level" }, this.#footer);
+    fill(this.#footer, loading());
+    this.#load("", 1);
+  }
+
+  // Fetch this level and the open ones below it again.
+  reload() {
+    this.#load("", this.#items.size);
+    for (const { level } of this.#open.values()) level.reload();
+  }
+
+  // Open the folder that contains the selected key, once for each selection.
+  select() {
+    const { key = "" } = this.place.get();
+    const folder = this.#entryFor(key);
+    if (key === this.#revealed || !this.#items.has(folder)) return;
+    this.#revealed = key;
+    if (this.#open.has(folder)) this.#open.get(folder).level.select();
+    else if (this.#items.get(folder).isFolder) this.#toggle(folder);
+  }
+
+  // Follow a report of live changes.
+  apply(report) {
+    const events = report.events.filter((event) => event.key.startsWith(this.prefix));
+    const isStale = (event) => event.type === "delete" || !this.#items.has(this.#entryFor(event.key));
+    const mayBeStale = report.hasGap || events.some(isStale);
+    // Reloading many pages for each change would be a load of its own.
+    if (mayBeStale && this.#next === null && this.#items.size <= 1000 && !this.#timer) {
+      this.#timer = setTimeout(async () => {
+        await this.#load("", this.#items.size);
+        this.#timer = 0;
+      }, RELOAD_MS);
+    }
+    for (const { level } of this.#open.values()) level.apply({ ...report, events });
+  }
+
+  #entryFor(key) {
+    const cut = key.indexOf("/", this.prefix.length || 1);
+    return cut < 0 ? key : key.slice(0, cut + 1);
+  }
+
+  // Fetch at least `wanted` entries from `start` on. An empty `start` replaces the level.
+  async #load(start, wanted) {
+    const signal = this.nextSignal();
+    const query = { prefix: this.prefix, revision: this.place.get().rev ?? "0" };
+    let [entries, next] = [[], start];
+    try {
+      do {
+        const page = await call("children", { ...query, start: next }, signal);
+        [entries, next] = [[...entries, ...page.entries], page.next];
+      } while (next !== null && entries.length < wanted);
+    } catch (error) {
+      if (signal.aborted) return;
+      if (!start) this.#keepOnly([]);
+      return fill(this.#footer, failure(error, () => this.#load(start, wanted)));
+    }
+    const hadFocus = this.#footer.contains(document.activeElement);
+    if (!start) this.#keepOnly(entries);
+    this.#insert(entries);
+    this.#next = next;
+    const none = !this.#items.size && h("p", { class: "muted none" }, "No keys");
+    fill(this.#footer, next === null ? none : moreRow("Show more", () => this.#load(next, 1)));
+    if (hadFocus) this.#items.get(entries[0]?.key)?.element.firstChild.focus();
+    this.select();
+  }
+
+  #keepOnly(entries) {
+    const kept = new Set(entries.map((entry) => entry.key));
+    for (const [key, { element }] of this.#items) {
+      if (kept.has(key)) continue;
+      if (this.#open.has(key)) this.#toggle(key);
+      this.#items.delete(key);
+      element.remove();
+    }
+  }
+
+  // Add the missing entries in order. The others stay in place, and keep the focus.
+  #insert(entries) {
+    let following = this.#footer;
+    for (const { key, folder } of entries.toReversed()) {
+      if (!this.#items.has(key)) {
+        const element = h("li", {}, folder ? this.#folderRow(key) : keyRow(key, this.base, this.place));
+        this.#items.set(key, { element, isFolder: folder });
+        following.before(element);
+      }
+      following = this.#items.get(key).element;
+    }
+  }
+
+  #folderRow(key) {
+    const attributes = { type: "button", class: "row folder", tabindex: "-1", "aria-expanded": "false" };
+    const label = name(relative(key, this.base));
+    const narrow = () => this.place.go({ prefix: key, q: "", key: "" });
+    return [
+      h("button", { ...attributes, onclick: () => this.#toggle(key) }, label),
+      h("button", { type: "button", class: "narrow", title: "Show only this prefix", "aria-label": `Show only ${key}`, onclick: narrow }, "Focus"),
+    ];
+  }
+
+  #toggle(key) {
+    const { element } = this.#items.get(key);
+    const open = this.#open.get(key);
+    element.firstChild.ariaExpanded = String(!open);
+    if (open) {
+      open.controller.abort();
+      open.level.element.remove();
+      this.#open.delete(key);
+    } else {
+      const controller = new AbortController();
+      const level = new Level(key, this.place, AbortSignal.any([this.signal, controller.signal]));
+      this.#open.set(key, { level, controller });
+      element.append(level.element);
+    }
+  }
+}

@@ -1,0 +1,57 @@
+// The Keys page. Its address has `prefix`, `q` (a search), `key`, `tab`, `rev` and `new`.
+
+import { fill, h } from "../dom.js";
+import { browser } from "../keys/browser.js";
+import { differences, liveChanges } from "../keys/changes.js";
+import { keyDetail, newKey } from "../keys/detail.js";
+import { revisionSlider } from "../keys/slider.js";
+import { go, href } from "../router.js";
+import { latestOnly } from "../tasks.js";
+import { heading } from "../widgets/parts.js";
+
+export function keysPage(root, { params: initial, session, signal }) {
+  let params = initial;
+  // The parts read the address, and link to variations of it, through this.
+  const place = {
+    get: () => params,
+    href: (changes) => href("keys", { ...params, new: "", ...changes }),
+    go: (changes, options) => go("keys", { ...params, new: "", ...changes }, options),
+  };
+  const [nextDetail, nextLive] = [latestOnly(signal), latestOnly(signal)];
+  const slider = revisionSlider(place, signal);
+  const list = browser(place, signal);
+  const side = h("div", { class: "side" });
+  const create = () => place.go({ new: "1", rev: "" });
+  const add = session.allow_writes && h("button", { class: "primary", onclick: create }, "New key");
+  const panes = h("div", { class: "panes" }, list.element, side);
+  fill(root, heading("Keys", "", slider.element, add), panes);
+  let [live, detail] = [null, null];
+
+  function onReport(report) {
+    list.apply(report);
+    slider.advance(report.events.at(-1)?.mod_revision);
+    detail?.apply?.(report);
+  }
+
+  function update(next) {
+    const differs = (...names) => !live || names.some((name) => params[name] !== next[name]);
+    const isNewWatch = differs("prefix", "rev");
+    const isNewDetail = differs("prefix", "rev", "key", "tab", "new") || detail?.isEditing();
+    params = next;
+    slider.update();
+    list.update();
+    if (isNewWatch) live = (params.rev ? differences : liveChanges)(place, nextLive(), onReport);
+    if (!isNewDetail) return;
+    const context = { place, session, signal: nextDetail(), onWrite: list.reload };
+    if (params.new && session.allow_writes) detail = newKey(context);
+    else detail = params.key ? keyDetail(context) : null;
+    const hadFocus = side.contains(document.activeElement);
+    fill(side, detail?.element ?? live);
+    panes.classList.toggle("has-detail", Boolean(detail));
+    if (hadFocus) side.querySelector(".tabs [aria-current]")?.focus();
+    if (params.new) side.querySelector("input")?.focus();
+  }
+
+  update(initial);
+  return update;
+}

@@ -1,0 +1,60 @@
+// The Leases page: all leases, or one with its keys.
+
+import { call } from "../api.js";
+import { fill, h, refresh } from "../dom.js";
+import { count, duration, plural } from "../format.js";
+import { href } from "../router.js";
+import { repeat } from "../tasks.js";
+import { name } from "../text.js";
+import { card, heading, keyLink, meter, table, tiles } from "../widgets/parts.js";
+import { empty, failure, loading } from "../widgets/states.js";
+
+const POLL_MS = 2000;
+
+export function leasesPage(root, { params, signal }) {
+  const content = h("div", { class: "stack" }, loading());
+  const back = (params.id || params.start) && h("a", { href: href("leases") }, "All leases");
+  const title = params.id ? ["Lease ", name(params.id)] : "Leases";
+  fill(root, heading(title, "A lease deletes its keys when it expires.", back), content);
+
+  async function poll(round) {
+    if (params.id) refresh(content, details(await call("lease", { id: params.id }, round)));
+    else refresh(content, list(await call("leases", { start: params.start }, round)));
+  }
+
+  repeat(signal, POLL_MS, poll, (error) => refresh(content, failure(error)));
+}
+
+function list({ leases, count: total, next }) {
+  if (!leases.length) return empty("No leases", "Clients grant them for locks and registrations.");
+  const columns = [
+    ["ID", ({ id }) => h("a", { href: href("leases", { id }), class: "whole" }, name(id))],
+    ["Time left", timeLeft, "whole"],
+    ["Keys", (lease) => keys(lease), "wide"],
+  ];
+  const more = next && h("a", { href: href("leases", { start: next }) }, "Next page");
+  return card(plural(total, "lease"), more, table(columns, leases));
+}
+
+function details(lease) {
+  if (lease.ttl_s < 0) return empty("No such lease", "It has expired or was revoked.");
+  return [
+    tiles(["Time left", seconds(lease.ttl_s)], ["Granted", seconds(lease.granted_s)]),
+    card("Keys", lease.count ? count(lease.count) : "", h("div", { class: "padded" }, keys(lease))),
+  ];
+}
+
+function timeLeft({ ttl_s: left, granted_s: granted }) {
+  if (left < 0) return "expired";
+  return h("div", {}, `${seconds(left)} of ${seconds(granted)}`, meter([left / granted, "live"]));
+}
+
+function keys({ keys: listed, count: total }) {
+  if (!total) return h("span", { class: "muted" }, total === 0 ? "none" : "permission denied");
+  const rest = total > listed.length && h("small", {}, `and ${count(total - listed.length)} more`);
+  return h("div", {}, listed.map((key) => h("div", {}, keyLink(key))), rest);
+}
+
+function seconds(value) {
+  return value < 120 ? `${value} s` : duration(value);
+}

@@ -1,0 +1,88 @@
+"""The JSON that the API exchanges with the pages.
+
+Revisions and IDs are strings, since a JavaScript number has only 53 bits. Keys are
+text with the escapes of ``revstore.common.terminal``, and values are base64.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, Any
+
+import msgspec
+
+from revstore import errors
+from revstore.cli.ctl.session import hint
+from revstore.client.retry import OutcomeUnknown
+from revstore.common.terminal import escape
+from revstore.errors import ApiError, Code, RevstoreError, Unavailable, UsageError
+from revstore.library.arguments import INT64_MAX
+from revstore.library.values import KeyValue, WatchCanceled
+
+Json = dict[str, Any]
+Revision = Annotated[int, msgspec.Meta(ge=0, le=INT64_MAX)]
+
+_STATUS_BY_CODE: dict[int, tuple[int, str]] = {
+    Code.PERMISSION_DENIED: (403, "denied"),
+    Code.UNAUTHENTICATED: (403, "denied"),
+    Code.UNAVAILABLE: (503, "unreachable"),
+    Code.DEADLINE_EXCEEDED: (503, "unreachable"),
+    Code.UNIMPLEMENTED: (501, "unsupported"),
+}
+_STATUS_BY_MESSAGE = {
+    errors.USER_EMPTY.message: (403, "denied"),
+    errors.AUTH_FAILED.message: (403, "denied"),
+    errors.COMPACTED.message: (410, "compacted"),
+    errors.FUTURE_REV.message: (400, "future"),
+}
+
+
+class Query(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Base class for the body of a request."""
+
+
+class RejectedError(RevstoreError):
+    """The console rejects a request; ``kind`` selects the heading on the page."""
+
+    def __init__(self, status: int, kind: str, message: str) -> None:
+        super().__init__(message)
+        self.status, self.kind = status, kind
+
+
+def describe_error(error: RevstoreError) -> tuple[int, Json]:
+    """Return the HTTP status and the body for an error."""
+    if isinstance(error, RejectedError):
+        status, kind = error.status, error.kind
+    elif isinstance(error, OutcomeUnknown):
+        status, kind = 504, "unknown"
+    elif isinstance(error, ApiError):
+        by_code = _STATUS_BY_CODE.get(error.code, (400, "failed"))
+        status, kind = _STATUS_BY_MESSAGE.get(error.message, by_code)
+    elif isinstance(error, WatchCanceled) and error.compact_revision:
+        status, kind = 410, "compacted"
+    elif isinstance(error, WatchCanceled) and "permission denied" in str(error):
+        status, kind = 403, "denied"
+    elif isinstance(error, Unavailable):
+        status, kind = 503, "unreachable"
+    else:
+        status, kind = (
+            (400, "invalid") if isinstance(error, UsageError) else (502, "failed")
+        )
+    message = str(getattr(error, "message", error))
+    return status, {"kind": kind, "message": message, "hint": hint(error)}
+
+
+def describe_pair(pair: KeyValue) -> Json:
+    """Return everything about a pair but its value."""
+    return {
+        "key": escape(pair.key),
+        "size": len(pair.value),
+        "create_revision": str(pair.create_revision),
+        "mod_revision": str(pair.mod_revision),
+        "version": str(pair.version),
+        "lease": format_id(pair.lease) if pair.lease else "",
+    }
+
+
+def format_id(number: int) -> str:
+    """Format the ID of a lease or a member as etcdctl does."""
+    return f"{number:016x}"

@@ -1,0 +1,83 @@
+"""Drives Chromium."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from urllib.parse import urlencode
+
+from selenium import webdriver
+from selenium.common.exceptions import StaleElementReferenceException
+from selenium.webdriver.chrome.service import Service
+
+from tests.support.process import wait_for
+
+CHROMIUM = Path("/usr/bin/chromium")
+CHROMEDRIVER = Path("/usr/bin/chromedriver")
+NO_CHROMIUM = "no Chromium (Debian: apt-get install chromium chromium-driver)"
+ARGUMENTS = (
+    "--headless=new",
+    "--no-sandbox",  # Containers run the tests as root.
+    "--disable-gpu",
+    "--disable-dev-shm-usage",
+    "--disable-background-networking",
+    "--disable-component-update",
+    "--disable-sync",
+    "--no-first-run",
+    "--no-proxy-server",
+    "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
+    "--force-prefers-reduced-motion",
+    "--window-size=1280,900",
+)
+FIND = """
+    return [...document.querySelectorAll(arguments[0])].find(
+        (each) => each.checkVisibility() && each.textContent.includes(arguments[1]));
+"""
+
+
+class Browser:
+    """One tab. Each method waits for the element that it needs."""
+
+    def __init__(self, profile):
+        options = webdriver.ChromeOptions()
+        # With both paths given, Selenium downloads nothing.
+        options.binary_location = str(CHROMIUM)
+        for argument in (*ARGUMENTS, f"--user-data-dir={profile}"):
+            options.add_argument(argument)
+        options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
+        self.driver = webdriver.Chrome(options, Service(str(CHROMEDRIVER)))
+        self.run = self.driver.execute_script
+
+    def close(self):
+        self.driver.quit()
+
+    def go(self, page, **params):
+        self.run("location.hash = arguments[0]", f"#/{page}?{urlencode(params)}")
+
+    def find(self, selector, text=""):
+        """Return a visible element that contains a text."""
+        try:
+            return wait_for(
+                lambda: self.run(FIND, selector, text), selector, poll_s=0.03
+            )
+        except TimeoutError as exc:
+            page = self.run("return document.body.innerText")[:3000]
+            raise AssertionError(f"no {selector} with {text!r} in:\n{page}") from exc
+
+    def click(self, selector, text=""):
+        def attempt():
+            try:
+                self.find(selector, text).click()
+            except StaleElementReferenceException:  # A live page has been redrawn.
+                return False
+            return True
+
+        wait_for(attempt, f"a click on {selector}")
+
+    def texts(self, selector):
+        script = "return [...document.querySelectorAll(arguments[0])].map(e => e.textContent)"
+        return self.run(script, selector)
+
+    def errors(self):
+        """Return the console's errors and warnings since the last call."""
+        entries = self.driver.get_log("browser")
+        return [e["message"] for e in entries if e["level"] in ("SEVERE", "WARNING")]
