@@ -9,17 +9,25 @@ import signal
 import socket
 import sys
 import time
-from contextlib import AsyncExitStack, ExitStack, suppress
+from collections.abc import Awaitable, Callable
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, ExitStack, suppress
+from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from typing import Protocol, runtime_checkable
 
 import click
 
 from revstore.cli import output
-from revstore.errors import ConfigError, RevstoreError
+from revstore.cli.demo_samples import make_traffic, write_samples
+from revstore.client.aio import connect
+from revstore.client.pool import cancel_all
+from revstore.errors import ConfigError, PluginError, RevstoreError
 from revstore.interfaces.channel import ChannelOptions
 from revstore.interfaces.transport import Transport
 from revstore.library.methods import STATUS
+from revstore.plugin.commands import find_commands
 from revstore.plugin.external_logs import find_driver, open_external_log
 from revstore.plugin.manager import PluginManager
 from revstore.proto import rpc_pb2
@@ -29,6 +37,25 @@ PORT_STEP = 10_000
 POLL_INTERVAL_S = 0.5
 STOP_TIMEOUT_S = 20.0
 START_TIMEOUT_S = 60.0
+
+
+@runtime_checkable
+class Console(Protocol):
+    """The ``ui`` command, which a plugin provides."""
+
+    def open_console(
+        self, endpoints: str, *, allow_writes: bool
+    ) -> AbstractAsyncContextManager[str]:
+        """Serve the console during a with block, which receives its address."""
+
+
+@dataclass(frozen=True)
+class Extras:
+    """The parts of the demo besides the members."""
+
+    samples: bool
+    console: bool
+    allow_writes: bool
 
 
 @click.command(context_settings={"show_default": True})
@@ -47,6 +74,13 @@ START_TIMEOUT_S = 60.0
     default="raft",
     help="Consensus plugin. One with an external log gets a temporary service.",
 )
+@click.option(
+    "--samples/--no-samples",
+    default=True,
+    help="Write sample keys and make light traffic, if the store is new.",
+)
+@click.option("--console/--no-console", default=True, help="Serve the web console.")
+@click.option("--allow-writes", is_flag=True, help="Allow editing keys in the console.")
 def demo(
     backends: str,
     data_dir: str | None,
@@ -54,6 +88,9 @@ def demo(
     host: str,
     peer_transport: str,
     consensus: str = "raft",
+    samples: bool = True,
+    console: bool = True,
+    allow_writes: bool = False,
 ) -> int:
     """Run a multi-member cluster on this machine until Ctrl-C.
 
@@ -92,7 +129,8 @@ def demo(
                 f"--initial-cluster={urls}",
                 "--initial-cluster-token=revstore-demo",
             ]
-        return asyncio.run(_run(members, flags, plugins))
+        extras = Extras(samples, console, allow_writes)
+        return asyncio.run(_run(members, flags, plugins, extras))
 
 
 def _start_log_service(
@@ -191,7 +229,7 @@ class DemoMember:
 
 
 async def _run(
-    members: list[DemoMember], flags: list[str], plugins: PluginManager
+    members: list[DemoMember], flags: list[str], plugins: PluginManager, extras: Extras
 ) -> int:
     stop = asyncio.Event()
     for signum in (signal.SIGINT, signal.SIGTERM):
@@ -202,10 +240,14 @@ async def _run(
             await member.start(plugins.make_transport("tcp", {}), flags)
             stack.push_async_callback(member.stop)
         stack.callback(click.echo, "stopping...")
-        return await _monitor(members, stop)
+        return await _monitor(members, stop, partial(_welcome, members, extras, stack))
 
 
-async def _monitor(members: list[DemoMember], stop: asyncio.Event) -> int:
+async def _monitor(
+    members: list[DemoMember],
+    stop: asyncio.Event,
+    on_ready: Callable[[], Awaitable[None]],
+) -> int:
     """Report startup, new leaders and exits until stopped; return the exit code."""
     deadline = time.monotonic() + START_TIMEOUT_S
     running, ready, leader = list(members), False, 0
@@ -222,7 +264,7 @@ async def _monitor(members: list[DemoMember], stop: asyncio.Event) -> int:
         statuses = {m.name: r for m, r in zip(running, responses, strict=True) if r}
         if not ready and len(statuses) == len(members):
             ready = True
-            _print_instructions(members)
+            await on_ready()
         if not ready and time.monotonic() > deadline:
             logs = ", ".join(str(member.log_path) for member in members)
             click.echo(f"the members did not start in time; see {logs}")
@@ -238,12 +280,48 @@ async def _monitor(members: list[DemoMember], stop: asyncio.Event) -> int:
     return output.OK
 
 
-def _print_instructions(members: list[DemoMember]) -> None:
+async def _welcome(
+    members: list[DemoMember], extras: Extras, stack: AsyncExitStack
+) -> None:
+    """Start the extras, and print what to try. The cluster runs even if they fail."""
+    endpoints = ",".join(member.client_url for member in members)
+    address = ""
+    try:
+        if extras.samples:
+            await _start_samples(endpoints, stack)
+    except RevstoreError as error:
+        click.echo(f"no sample data: {error}")
+    try:
+        if extras.console:
+            address = await _start_console(endpoints, extras.allow_writes, stack)
+    except RevstoreError as error:
+        click.echo(f"no console: {error}")
     for member in members:
         urls = f"{member.client_url}  {member.tcp_url}"
         click.echo(f"{member.name}  {member.backend:8}  {urls}  log {member.log_path}")
-    endpoints = ",".join(member.client_url for member in members)
+    if address:
+        click.echo(f"\nconsole: {address}")
     click.echo(f"\ntry:  export ETCDCTL_ENDPOINTS={endpoints}")
     click.echo("      revstore ctl put hello world")
     click.echo("      revstore ctl endpoint status")
     click.echo("press Ctrl-C to stop\n")
+
+
+async def _start_samples(endpoints: str, stack: AsyncExitStack) -> None:
+    client = await stack.enter_async_context(connect(endpoints))
+    if await write_samples(client):
+        traffic = asyncio.create_task(make_traffic(client))
+        stack.push_async_callback(cancel_all, [traffic])
+    else:
+        click.echo("no sample data: the store is not new")
+
+
+async def _start_console(
+    endpoints: str, allow_writes: bool, stack: AsyncExitStack
+) -> str:
+    plugin = find_commands()[0].get("ui")
+    command = plugin.load() if plugin else None
+    if not isinstance(command, Console):
+        raise PluginError("the command 'ui' is not installed")
+    console = command.open_console(endpoints, allow_writes=allow_writes)
+    return await stack.enter_async_context(console)
