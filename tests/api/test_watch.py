@@ -46,7 +46,7 @@ def test_malformed_request_ends_stream(member: FakeMember) -> None:
     assert stream.closed
     assert stream.error is not None
     assert stream.error.code == errors.Code.INVALID_ARGUMENT
-    assert not member.hub.active
+    assert member.hub.watcher_count == 0
 
 
 def test_half_close_keeps_the_watchers(member: FakeMember) -> None:
@@ -57,7 +57,7 @@ def test_half_close_keeps_the_watchers(member: FakeMember) -> None:
     member.put(b"a")
     assert len(receive(member, stream)) == 2
     stream.cancel()
-    assert not member.hub.active
+    assert member.hub.watcher_count == 0
 
 
 def test_slow_client_catches_up(member: FakeMember) -> None:
@@ -88,7 +88,7 @@ def test_unread_responses_are_bounded(
     watch(stream, b"a")
     watch(stream, b"a")
     assert stream.error == errors.TOO_MANY_REQUESTS
-    assert not member.hub.active
+    assert member.hub.watcher_count == 0
 
 
 # Permissions.
@@ -123,10 +123,10 @@ def test_watch_needs_read_permission(
     (response,) = receive(member, stream)
     assert response.cancel_reason.startswith("rpc error: code = PermissionDenied")
     assert not stream.closed
-    assert not member.hub.active
+    assert member.hub.watcher_count == 0
     watch(stream, b"k", b"l")
     assert [message.created for message in receive(member, stream)] == [True]
-    assert member.hub.active
+    assert member.hub.watcher_count > 0
 
 
 def test_permission_is_checked_only_on_create(member: FakeMember, token: str) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import product
 from random import Random
 from unittest.mock import Mock
 
@@ -11,10 +12,12 @@ from revstore import errors
 from revstore.common.steps import finish
 from revstore.proto import rpc_pb2
 from revstore.proto.lease_pb2 import Lease as LeaseRow
+from revstore.state.apply.kv import apply_put
 from revstore.state.lease import lessor as lessor_module
 from revstore.state.lease.apply import apply_checkpoint, apply_grant, apply_revoke
 from revstore.state.lease.lessor import Lessor
 from revstore.state.mvcc.tables import LEASE
+from revstore.state.plans import PutPlan
 from revstore.types import ApplyResult
 from tests.support.clock import ManualClock
 from tests.support.lease_keys import lease_keys
@@ -113,6 +116,21 @@ def test_negative_ids(leases: Leases) -> None:
     leases.revoke(-3)
     assert leases.store.get(b"a") is None
     assert not leases.store.lease_exists(-3)
+
+
+@pytest.mark.parametrize("flushes", list(product((False, True), repeat=2)))
+def test_puts_see_grants_and_revocations(leases: Leases, flushes) -> None:
+    """A put's lease must exist now, whatever earlier puts have found."""
+    request = PutPlan(b"k", lease=7)
+    for _ in range(2):
+        assert outcome(apply_put, leases.store, request) == errors.LEASE_NOT_FOUND
+        leases.grant(7, 100)
+        if flushes[0]:
+            leases.store.flush()
+        apply_put(leases.store, request)
+        if flushes[1]:
+            leases.store.flush()
+        leases.revoke(7)
 
 
 def test_rejected_grants_change_nothing(leases: Leases) -> None:

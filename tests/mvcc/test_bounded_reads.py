@@ -34,7 +34,7 @@ def test_large_revisions_are_paged_in_order(store: Store, rows: int) -> None:
             if random.random() < 0.6:
                 txn.put(key, b"")
             else:
-                txn.delete_range(key)
+                txn.delete_key(key)
         txn.commit()
     expected = [(e.revision, e.sub, e.key, e.deleted) for e in store.drain_events()]
     store.flush()
@@ -92,6 +92,6 @@ def test_lease_check_skips_permitted_keys(store: Store) -> None:
 def test_lease_check_ignores_uncommitted_deletions(store: Store) -> None:
     """A key protects its lease until the transaction that deletes it is complete."""
     put(store, b"secret", lease=1)
-    store.begin().delete_range(b"secret")
+    store.begin().delete_key(b"secret")
     store.half_applied = True
     assert has_lease_key_outside(store, 1, RangeSet([(b"a", b"b")]).next_gap)

@@ -46,6 +46,13 @@ def test_consecutive_varints(bits: int) -> None:
         assert varints(start, 1) == expected[:1]
 
 
+def test_next_version() -> None:
+    """Incrementing an encoded version carries into every later byte."""
+    for bits in range(7, 63, 7):
+        for version in range(2**bits - 128, 2**bits + 130):
+            assert records.next_version(varint(version)) == varint(version + 1)
+
+
 @given(KEY)
 def test_tombstone_contains_only_the_key(key: bytes) -> None:
     """A tombstone is a KeyValue with only the key set."""

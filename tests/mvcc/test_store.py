@@ -161,7 +161,7 @@ def test_multibyte_versions(store: Store) -> None:
 def test_empty_transaction(store: Store) -> None:
     """A transaction without changes leaves the revision alone."""
     txn = store.begin()
-    assert txn.delete_range(b"a", b"z") == []
+    assert finish(txn.delete(b"a", b"z", None)) == 0
     assert txn.delete_key(b"a") is None
     assert txn.commit() == 1
 
@@ -172,7 +172,7 @@ def test_transaction_shares_one_revision(store: Store) -> None:
     store.drain_events()
     txn = store.begin()
     txn.put(b"a", b"1")
-    txn.delete_range(b"b")
+    txn.delete_key(b"b")
     assert store.revision == 2
     assert txn.commit() == 3
     first, second = store.drain_events()
@@ -210,7 +210,7 @@ def test_abort_has_no_effect(store: Store, flushed: bool) -> None:
     txn = store.begin()
     txn.put(b"a", b"other", 8)
     txn.put(b"new", b"3", 8)
-    txn.delete_range(b"b")
+    txn.delete_key(b"b")
     txn.abort()
     assert store.range(ALL) == before
     assert store.range(RangeQuery(b"\x00", b"\x00", count_only=True)).count == 2
@@ -230,7 +230,7 @@ def test_last_change_wins(store: Store, exists: bool, puts_last: bool) -> None:
     txn = store.begin()
     for _ in range(2):
         txn.put(b"a", b"new")
-        txn.delete_range(b"", b"\x00")
+        finish(txn.delete(b"", b"\x00", None))
     if puts_last:
         txn.put(b"a", b"last")
     assert txn.commit() == 3

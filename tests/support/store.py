@@ -57,7 +57,7 @@ def put_keys(store: Store, *keys: bytes) -> int:
 
 def delete(store: Store, key: bytes, end: bytes = b"") -> int:
     txn = store.begin()
-    txn.delete_range(key, end)
+    finish(txn.delete(key, end, None))
     return txn.commit()
 
 

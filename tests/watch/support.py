@@ -35,7 +35,7 @@ class RecordingStore(Store):
         txn = self.begin()
         for key, value in ops:
             if value is None:
-                txn.delete_range(key)
+                txn.delete_key(key)
             else:
                 txn.put(key, value, 0)
         txn.commit()

@@ -286,7 +286,7 @@ class Scenario:
         for client in self.clients:
             client.finish()
             client.stream.close()
-        assert not self.member.hub.active
+        assert self.member.hub.watcher_count == 0
 
 
 @pytest.mark.parametrize("seed", range(60))

@@ -60,7 +60,7 @@ def test_empty_range_is_rejected(member: Member, end: bytes) -> None:
     stream, sink = member.open()
     assert stream.create(create(b"z", end)) is None
     assert sink.read() == ["#-1 created canceled (mvcc: watcher range is empty)"]
-    assert not member.hub.active
+    assert member.hub.watcher_count == 0
 
 
 def test_negative_start_is_rejected(member: Member) -> None:
@@ -85,7 +85,7 @@ def test_compacted_start_is_created_then_canceled(member: Member) -> None:
     member.run()
     assert sink.revisions == [6, 0]
     assert sink.read() == ["created", "canceled compacted@4"]
-    assert not member.hub.active
+    assert member.hub.watcher_count == 0
 
 
 def test_compact_revision_itself_can_be_watched(member: Member) -> None:
@@ -245,7 +245,7 @@ def test_cancel_future_watcher(member: Member) -> None:
     stream, sink = member.open()
     for _ in range(200):
         stream.cancel(stream.create(create(b"a", start=9)) or 0)
-    assert not member.hub.active
+    assert member.hub.watcher_count == 0
     stream.create(create(b"a", start=3))
     member.put(b"a", times=9)
     member.run()
@@ -280,11 +280,11 @@ def test_repeated_events_are_delivered_once(member: Member) -> None:
 
 def test_hub_without_watchers_does_nothing(member: Member) -> None:
     """Events from before the first watcher was created are not replayed to it."""
-    assert not member.hub.active
+    assert member.hub.watcher_count == 0
     member.put(b"a")
     member.store.write([(b"a", b"")])
     _, sink = member.open(create(b"a"))
-    assert member.hub.active
+    assert member.hub.watcher_count > 0
     member.notify()
     member.put(b"a")
     assert sink.read() == ["created", "a@4"]
@@ -407,7 +407,7 @@ def test_closed_stream_is_silent(member: Member) -> None:
     assert len(sink.responses) == 3
     assert other_sink.read() == ["created", "a@5"]
     other.close()
-    assert not member.hub.active
+    assert member.hub.watcher_count == 0
     assert member.hub.watcher_count == 0
 
 

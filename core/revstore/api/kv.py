@@ -24,7 +24,7 @@ from revstore.api.reads import Reader, range_response, txn_response
 from revstore.api.writes import LARGE_TXN_BYTES, Writes
 from revstore.errors import ApiError
 from revstore.interfaces.transport import Call, CallBatch, Method, MethodKind
-from revstore.proto import rpc_pb2
+from revstore.proto import rpc_pb2, tags
 from revstore.replica.replica import Replica
 from revstore.requests import Tag
 from revstore.state.apply import validate
@@ -41,7 +41,7 @@ PHYSICAL_POLL_S = 0.02
 """How often a physical compaction checks for progress."""
 
 _parse_range = rpc_pb2.RangeRequest.FromString
-_KEY_TAG = rpc_pb2.RangeRequest(key=b"k").SerializeToString()[0]
+_KEY_TAG = tags.RANGE_KEY[0]
 
 
 def methods(replica: Replica) -> list[Method]:

@@ -41,18 +41,18 @@ def make_result(store: Store, revision: int, parts: Parts) -> Applied:
     return DeferredResult(store.read(lambda _: read()))
 
 
-def field(number: int, parts: list[bytes]) -> list[bytes]:
+def field(tag: bytes, parts: list[bytes]) -> list[bytes]:
     """Encode a message, given in parts, as a field."""
-    return [b"%c%b" % (number << 3 | 2, varint(sum(map(len, parts)))), *parts]
+    return [tag + varint(sum(map(len, parts))), *parts]
 
 
-def deferred_field(number: int, parts: Parts) -> Parts:
+def deferred_field(tag: bytes, parts: Parts) -> Parts:
     """Like ``field``, for a message whose length may not be known yet."""
     if (complete := _as_complete(parts)) is not None:
-        return [*field(number, complete)]
+        return [*field(tag, complete)]
 
     def read() -> Steps[list[bytes]]:
-        return field(number, (yield from _read(parts)))
+        return field(tag, (yield from _read(parts)))
 
     return [read()]
 

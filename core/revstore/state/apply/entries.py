@@ -18,18 +18,18 @@ import msgspec
 from google.protobuf.message import DecodeError
 
 from revstore.errors import CorruptionError
+from revstore.proto import tags
 from revstore.proto.etcdserver_pb2 import Metadata
 from revstore.proto.opaque import make_opaque
 from revstore.proto.raft_internal_pb2 import InternalRaftRequest
 from revstore.proto.varint import varint, varints
 from revstore.state.auth.info import AuthInfo
 
-HEADER_TAG = varint(100 << 3 | 2)
 _SEED_MASK = (1 << 63) - (1 << 14)
 """The bits of the first request ID that come from the seed."""
 
 FIELD_TAGS: dict[int, bytes] = {
-    field.number: varint(field.number << 3 | 2)
+    field.number: tags.tag(InternalRaftRequest, field.name)
     for field in InternalRaftRequest.DESCRIPTOR.fields
     if field.message_type is not None and field.name not in ("header", "v2")
 }
@@ -80,8 +80,8 @@ class RequestEncoder:
         ids = varints(self._next_id, len(payloads))
         self._next_id += len(payloads)
         if info is not None:
-            name = info.username.encode()
-            user = b"\x12%b%b\x18%b" % (varint(len(name)), name, varint(info.revision))
+            user = tags.wrap(tags.ENTRY_USERNAME, info.username.encode())
+            user += tags.ENTRY_AUTH_REVISION + varint(info.revision)
             ids = [id + user for id in ids]
         field, join = FIELD_TAGS[tag], b"".join
         return [
@@ -93,7 +93,7 @@ class RequestEncoder:
 @lru_cache
 def _header_prefix(size: int) -> bytes:
     """Encode a header up to the ID's tag, given the size of what follows."""
-    return HEADER_TAG + varint(1 + size) + b"\x08"
+    return tags.ENTRY_HEADER + varint(1 + size) + tags.ENTRY_ID
 
 
 def decode(data: bytes) -> DecodedEntry:

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from revstore import errors
 from revstore.common.steps import Steps
-from revstore.proto import rpc_pb2
+from revstore.proto import rpc_pb2, tags
 from revstore.proto.varint import varint
 from revstore.state.apply.deferred_responses import Applied, Parts, make_result
 from revstore.state.mvcc.query import RangeQuery, range_body, totals_body
@@ -54,7 +54,7 @@ def key_body(query: RangeQuery, row: bytes | None) -> bytes:
         return _COUNT_ONE
     if query.keys_only:
         row = strip_value(row)
-    return b"\x12%b%b%b" % (varint(len(row)), row, _COUNT_ONE)
+    return b"".join((tags.RANGE_KVS, varint(len(row)), row, _COUNT_ONE))
 
 
 def apply_put(store: Store, request: PutPlan) -> ApplyResult:
@@ -68,14 +68,12 @@ def apply_put(store: Store, request: PutPlan) -> ApplyResult:
     txn = store.begin()
     if request.lease or request.ignore_value or request.ignore_lease:
         # As in etcd, a transaction checks these in the opposite order.
-        check_lease(store, request)
+        check_lease(txn, request)
         check_previous(txn, request)
-        prev = put(txn, request)
-    else:
-        prev = txn.put(request.key, request.value)
+    prev = put(txn, request)
     revision = txn.commit()
     if prev is not None and request.prev_kv:
-        return ApplyResult(revision, messages_field(2, [prev]))
+        return ApplyResult(revision, tags.wrap(tags.PUT_PREV_KV, prev))
     return ApplyResult(revision)
 
 
@@ -127,9 +125,9 @@ def make_query(request: rpc_pb2.RangeRequest) -> RangeQuery:
     )
 
 
-def check_lease(store: Store, request: PutPlan) -> None:
+def check_lease(txn: WriteTxn, request: PutPlan) -> None:
     """Raises: ApiError (LEASE_NOT_FOUND), StorageError."""
-    if request.lease and not store.lease_exists(request.lease):
+    if request.lease and not txn.has_lease(request.lease):
         raise errors.LEASE_NOT_FOUND.fresh()
 
 
@@ -147,13 +145,9 @@ def put(txn: WriteTxn, request: PutPlan) -> bytes | None:
         StorageError: the backend failed.
     """
     key, value, lease = request.key, request.value, request.lease
-    if request.ignore_value or request.ignore_lease:
-        row = txn.get(key)
-        if row is not None:
-            if request.ignore_value:
-                value = decode_kv(row).value
-            if request.ignore_lease:
-                lease = decode_lease(row)
+    if (request.ignore_value or request.ignore_lease) and (row := txn.get(key)):
+        value = decode_kv(row).value if request.ignore_value else value
+        lease = decode_lease(row) if request.ignore_lease else lease
     return txn.put(key, value, lease)
 
 
@@ -162,7 +156,8 @@ def delete_key(txn: WriteTxn, request: rpc_pb2.DeleteRangeRequest) -> bytes:
     row = txn.delete_key(request.key)
     if row is None:
         return b""
-    return _DELETED_ONE + messages_field(3, [row]) if request.prev_kv else _DELETED_ONE
+    previous = tags.wrap(tags.DELETE_PREV_KVS, row) if request.prev_kv else b""
+    return _DELETED_ONE + previous
 
 
 def delete_range(
@@ -182,7 +177,7 @@ def delete_range(
         previous.append(messages_field(3, rows))
 
     def fields(count: int) -> list[bytes]:
-        return [b"\x10" + varint(count), *previous] if count else []
+        return [tags.DELETE_DELETED + varint(count), *previous] if count else []
 
     def read_fields(before: View) -> Steps[list[bytes]]:
         query = RangeQuery(key, end, count_only=not request.prev_kv)

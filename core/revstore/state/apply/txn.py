@@ -17,16 +17,18 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Sequence
-from functools import cached_property, lru_cache
+from functools import cache, cached_property
 
 from revstore.common.steps import Steps
 from revstore.errors import ApiError
+from revstore.proto import tags
 from revstore.proto.rpc_pb2 import (
     DeleteRangeRequest,
     RangeRequest,
     TxnRequest,
     TxnResponse,
 )
+from revstore.proto.tags import TXN_RESPONSES, wrap
 from revstore.proto.varint import varint
 from revstore.state.apply.comparisons import (
     YIELD_AFTER_ROWS,
@@ -71,10 +73,6 @@ from revstore.types import ApplyResult
 STEP_TXNS = 8
 """Maximum number of nested transactions per step."""
 
-_RESPONSES = 3
-"""Field number in TxnResponse."""
-_RANGE, _PUT, _DELETE, _TXN = 1, 2, 3, 4
-"""Field numbers in ResponseOp."""
 _SUCCEEDED = TxnResponse(succeeded=True).SerializeToString()
 _EMPTY_HEADER = TxnResponse(header={}).SerializeToString()
 
@@ -98,7 +96,7 @@ def apply_txn(
         if not holds_for_key(compare, txn.get(compare.key)):
             ops, body = plan.failure, []
             break
-    _check_puts(store, txn, ops)
+    _check_puts(txn, ops)
     _check_revisions(txn, ops)
     try:
         for op in ops:
@@ -124,7 +122,7 @@ def read_txn(txn: ReadTxn, request: AnyTxn) -> Steps[list[bytes]]:
     for op in ops:
         assert type(op) is RangeRequest
         if op.range_end:
-            parts += field(_RESPONSES, (yield from _range(txn.view, txn.head, op)))
+            parts += field(TXN_RESPONSES, (yield from _range(txn.view, txn.head, op)))
         else:
             parts.append(_get(txn.view, txn.head, op))
     return parts
@@ -160,7 +158,7 @@ class _Execution:
         for first in range(0, len(selected), STEP_OPS):
             if first:
                 yield
-            _check_puts(store, txn, selected[first : first + STEP_OPS])
+            _check_puts(txn, selected[first : first + STEP_OPS])
         _check_revisions(txn, selected)
         try:
             parts = yield from self._run()
@@ -187,15 +185,19 @@ class _Execution:
         parts: Parts = [_SUCCEEDED] if succeeded else []
         for op in ops:
             if type(op) is RangeRequest and op.range_end:
-                parts += deferred_field(_RESPONSES, (yield from self._range(op)))
+                parts += deferred_field(TXN_RESPONSES, (yield from self._range(op)))
             elif type(op) is TxnRequest:
                 body = [_EMPTY_HEADER, *(yield from self._run())]
-                parts += deferred_field(_RESPONSES, deferred_field(_TXN, body))
+                parts += deferred_field(
+                    TXN_RESPONSES, deferred_field(tags.OP_TXN, body)
+                )
             elif type(op) is DeleteRangeRequest and op.range_end:
                 allowed = self._can_use_tombstone
                 body = yield from delete_range(txn, op, allow_tombstone=allowed)
                 body.insert(0, _header(txn.head))
-                parts += deferred_field(_RESPONSES, deferred_field(_DELETE, body))
+                parts += deferred_field(
+                    TXN_RESPONSES, deferred_field(tags.OP_DELETE, body)
+                )
             else:
                 parts.append(_run_on_key(txn, op))
             self._ops += 1
@@ -228,19 +230,19 @@ def _range(view: View, head: int, request: RangeRequest) -> Steps[list[bytes]]:
     parts.append(totals_body(*totals))
     if totals.keys >= YIELD_AFTER_ROWS:
         yield
-    return field(_RANGE, parts)
+    return field(tags.OP_RANGE, parts)
 
 
-def _check_puts(store: Store, txn: WriteTxn, ops: Sequence[Op]) -> None:
+def _check_puts(txn: WriteTxn, ops: Sequence[Op]) -> None:
     for op in ops:
         if type(op) is PutPlan and (op.lease or op.ignore_value or op.ignore_lease):
             check_previous(txn, op)
-            check_lease(store, op)
+            check_lease(txn, op)
 
 
 def _check_revisions(txn: WriteTxn | ReadTxn, ops: Sequence[Op]) -> None:
     for op in ops:
-        if type(op) is RangeRequest:
+        if type(op) is RangeRequest and op.revision:
             txn.check_revision(op.revision)
 
 
@@ -249,14 +251,15 @@ def _run_on_key(txn: WriteTxn, op: Op) -> bytes:
     if type(op) is PutPlan:
         prev = put(txn, op)
         if prev is None or not op.prev_kv:
-            return _put_response(txn.revision)
-        return _response(_PUT, _header(txn.revision) + messages_field(2, [prev]))
+            return _put_prefix(len(txn.main)) + txn.main
+        body = _header(txn.revision) + wrap(tags.PUT_PREV_KV, prev)
+        return wrap(TXN_RESPONSES, wrap(tags.OP_PUT, body))
     if type(op) is RangeRequest:
         return _get(txn.view, txn.head, op)
     if type(op) is DeleteRangeRequest:
         body = delete_key(txn, op)
-        return _response(_DELETE, _header(txn.head) + body)
-    return messages_field(_RESPONSES, [b""])
+        return wrap(TXN_RESPONSES, wrap(tags.OP_DELETE, _header(txn.head) + body))
+    return wrap(TXN_RESPONSES, b"")
 
 
 def _get(view: View, head: int, request: RangeRequest) -> bytes:
@@ -264,30 +267,17 @@ def _get(view: View, head: int, request: RangeRequest) -> bytes:
     query = make_query(request)
     if query.revision > 0:
         view = view.at_revision(query.revision)
-    return _response(_RANGE, _header(head) + key_body(query, view.get(query.key)))
+    body = _header(head) + key_body(query, view.get(query.key))
+    return wrap(TXN_RESPONSES, wrap(tags.OP_RANGE, body))
 
 
-@lru_cache(maxsize=1)
-def _put_response(revision: int) -> bytes:
-    """Like ``_response``, for a put that returns only a header."""
-    number = varint(revision)
-    size = len(number)
-    # ResponseOp > PutResponse > header > revision.
-    return b"\x1a%c\x12%c\x0a%c\x18%b" % (size + 5, size + 3, size + 1, number)
+@cache
+def _put_prefix(size: int) -> bytes:
+    """Encode a put's element of ``responses``, up to a revision of ``size`` bytes."""
+    header = wrap(tags.HEADER, tags.HEADER_REVISION + bytes(size))
+    return wrap(TXN_RESPONSES, wrap(tags.OP_PUT, header))[:-size]
 
 
 def _header(revision: int) -> bytes:
     """Encode a header field that has only a revision."""
-    number = varint(revision)
-    return b"\x0a%c\x18%b" % (len(number) + 1, number)
-
-
-def _response(number: int, body: bytes) -> bytes:
-    """Encode a ResponseOp as an element of ``responses``."""
-    head = b"%c%b" % (number << 3 | 2, varint(len(body)))
-    return b"%c%b%b%b" % (
-        _RESPONSES << 3 | 2,
-        varint(len(head) + len(body)),
-        head,
-        body,
-    )
+    return wrap(tags.HEADER, tags.HEADER_REVISION + varint(revision))

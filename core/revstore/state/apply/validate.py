@@ -16,6 +16,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Callable, Sequence
+from operator import attrgetter
 from typing import Any
 
 from revstore import errors
@@ -25,6 +26,7 @@ from revstore.state.plans import AnyTxn, Op, PutPlan, TxnPlan, plan_txn
 
 _ORDERS = frozenset(RangeRequest.SortOrder.values())
 _TARGETS = frozenset(RangeRequest.SortTarget.values())
+_get_key = attrgetter("key")
 
 Span = tuple[bytes, bytes]
 """A delete's key and range_end."""
@@ -81,10 +83,12 @@ def check_txn_request(request: AnyTxn, max_ops: int) -> Steps[None] | None:
     _check_compares(plan)
     for op in (*plan.success, *plan.failure):
         _CHECKS[type(op)](op)
-    for branch in (plan.success, plan.failure):
-        # A single put or delete cannot conflict.
-        if len(branch) > 1:
-            _own_changes(branch)
+    if plan.width > 1:
+        for branch in (plan.success, plan.failure):
+            # Operations on different single keys cannot conflict.
+            keys = set(map(_get_key, branch))
+            if plan.has_ranges or len(keys) < len(branch):
+                _own_changes(branch)
     return None
 
 

@@ -40,6 +40,7 @@ class Overlay:
         "fetched",
         "fresh",
         "indexed",
+        "leases",
         "moved",
         "preds",
         "records",
@@ -54,6 +55,8 @@ class Overlay:
         self.fresh: set[bytes] = set()
         self.fetched: dict[bytes, bytes | None] = {}
         """Rows from the read view, for keys in no overlay; see ``Layers.prefetch``."""
+        self.leases: set[int] = set()
+        """Leases that are known to exist; see ``WriteTxn.has_lease``."""
         self.events: list[Event] = []
         self.preds: list[bytes] = []
         """Main revision of the row that each event replaced, as a varint."""

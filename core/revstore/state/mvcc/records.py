@@ -15,7 +15,7 @@ import re
 from functools import lru_cache
 
 from revstore.errors import CorruptionError
-from revstore.proto import kv_pb2
+from revstore.proto import kv_pb2, tags
 from revstore.proto.varint import varint
 
 _NUMBER = rb"[\x80-\xff]*[\x00-\x7f]"
@@ -26,6 +26,8 @@ HEADS = 2048
 KEY_HEAD = [b"\x0a" + varint(size) if size else b"" for size in range(HEADS)]
 VALUE_HEAD = [b"\x2a" + varint(size) if size else b"" for size in range(HEADS)]
 """Precomputed tag and length prefixes for keys and values, indexed by size."""
+
+_BYTES = [bytes([number]) for number in range(256)]
 
 decode_kv = kv_pb2.KeyValue.FromString
 """Parse a row into a message. Slow; use only for sorting and filtering."""
@@ -47,13 +49,12 @@ def encode_kv(
     """Encode a row, byte for byte as protobuf does."""
     row = key_tag(len(key)) + key
     if create:
-        row += b"\x10" + varint(create)
+        row += tags.KV_CREATE + varint(create)
     if mod:
-        row += b"\x18" + varint(mod)
+        row += tags.KV_MOD + varint(mod)
     if version:
-        row += b"\x20" + varint(version)
-    row += value_tag(len(value)) + value
-    return row + b"\x30" + varint(lease) if lease else row
+        row += tags.KV_VERSION + varint(version)
+    return row + value_tag(len(value)) + value + lease_field(lease)
 
 
 def encode_tombstone(key: bytes) -> bytes:
@@ -88,10 +89,17 @@ def decode_varint(raw: bytes) -> int:
     return number
 
 
-@lru_cache(maxsize=4096)
 def next_version(raw: bytes) -> bytes:
     """Increment a varint."""
+    if raw[0] & 0x7F < 0x7F:
+        return _BYTES[raw[0] + 1] + raw[1:]
     return varint(decode_varint(raw) + 1)
+
+
+@lru_cache(maxsize=1024)
+def lease_field(lease: int) -> bytes:
+    """Encode the last field of a row. Lease IDs are long, and many puts share one."""
+    return tags.KV_LEASE + varint(lease) if lease else b""
 
 
 def fields_at(row: bytes) -> int:
@@ -145,9 +153,12 @@ def lease_at(row: bytes, position: int) -> int:
         else:
             size, position = read_varint(row, position + 1)
             position += size
-    if position >= end:
-        return 0
-    lease, _ = read_varint(row, position + 1)
+    return _decode_lease_field(row[position : position + 11]) if position < end else 0
+
+
+@lru_cache(maxsize=1024)
+def _decode_lease_field(field: bytes) -> int:
+    lease, _ = read_varint(field, 1)
     return lease - (1 << 64) if lease >> 63 else lease
 
 

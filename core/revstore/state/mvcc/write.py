@@ -17,8 +17,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from revstore import errors
-from revstore.common.steps import Steps, finish
+from revstore.common.steps import Steps
 from revstore.errors import CorruptionError
+from revstore.proto.tags import KV_CREATE, KV_MOD, KV_VERSION
 from revstore.proto.varint import varint
 from revstore.state.mvcc.changes import INDEX_EVERY
 from revstore.state.mvcc.history import BLOCK_ROWS
@@ -35,6 +36,7 @@ from revstore.state.mvcc.records import (
     fields_at,
     key_tag,
     lease_at,
+    lease_field,
     next_version,
     split_row,
     value_tag,
@@ -53,6 +55,8 @@ if TYPE_CHECKING:
     from revstore.state.mvcc.store import Store
 
 INDEX_MASK = INDEX_EVERY - 1
+_NO_REVISION = varint(0)
+_FIRST_VERSION = KV_VERSION + varint(1)
 
 _PREV_BYTES_MAX = 1 << 20
 """Maximum size of replaced rows that a range deletion keeps in its events."""
@@ -71,12 +75,12 @@ class WriteTxn:
         "_last_pause",
         "_layers",
         "_lease_keys",
-        "_main",
         "_start",
         "_store",
         "_sub_base",
         "_superseded",
         "changed",
+        "main",
         "revision",
     )
 
@@ -93,9 +97,10 @@ class WriteTxn:
         self._sub_base = self._start
         """An event's position minus its sub revision; shifts when one is superseded."""
         self._superseded: dict[bytes, bytes | None] = {}
-        self._main = varint(revision)
+        self.main = varint(revision)
+        """The same revision, encoded."""
         self._has_deletes = False
-        self._lease_keys: dict[bytes, bytes | None] | None = None
+        self._lease_keys: dict[bytes, bytes | None] = {}
         """Pending LEASE_KEY changes, which stay private until ``commit``."""
         self._last_pause = self._start
         self._frozen_events = 0
@@ -111,6 +116,13 @@ class WriteTxn:
     def get(self, key: bytes) -> bytes | None:
         """Return a key's live row, including the transaction's own changes."""
         return self._layers.get(key)
+
+    def has_lease(self, lease: int) -> bool:
+        """Return whether a lease exists. Raises: StorageError."""
+        known = self._layers.active.leases
+        if lease not in known and self._store.lease_exists(lease):
+            known.add(lease)
+        return lease in known
 
     @property
     def view(self) -> View:
@@ -146,23 +158,25 @@ class WriteTxn:
         layers = self._layers
         if layers.tombstones:
             layers.remove_hidden(key)
-        overlay, main = layers.active, self._main
+        overlay, main = layers.active, self.main
         records, events = overlay.records, overlay.events
         prev = records.get(key, MISSING)
-        if prev is MISSING and (prev := layers.stored(key)) is None:
-            overlay.fresh.add(key)
+        if prev is MISSING:
+            if (prev := overlay.fetched.get(key, MISSING)) is MISSING:
+                prev = layers.stored(key)
+            if prev is None:
+                overlay.fresh.add(key)
         size = len(value)
         value_head = VALUE_HEAD[size] if size < HEADS else value_tag(size)
-        size = len(key)
-        old_lease = 0
+        size, tail = len(key), lease_field(lease) if lease else b""
         if prev is None:
             # Only etcd-logged requests put a key after deleting it (invariant 2).
             if self._has_deletes and self._recreate(key, value, lease):
                 return None
             head = KEY_HEAD[size] if size < HEADS else key_tag(size)
-            fields = b"\x10%b\x18%b\x20\x01" % (main, main)
-            row = b"".join((head, key, fields, value_head, value))
-            pred = b"\x00"
+            fields = KV_CREATE + main + KV_MOD + main + _FIRST_VERSION
+            row = b"".join((head, key, fields, value_head, value, tail))
+            pred, old_lease = _NO_REVISION, 0
         else:
             overlay.moved += len(prev)
             # A short key's tag and length take two bytes.
@@ -178,10 +192,10 @@ class WriteTxn:
             if not version[0] & INDEX_MASK:
                 overlay.indexed.append(len(events))
             head = prev[: match.start(2)]
-            row = b"".join((head, main, b"\x20", version, value_head, value))
+            row = b"".join((head, main, KV_VERSION, version, value_head, value, tail))
             old_lease = lease_at(prev, match.end())
-        if lease or old_lease:
-            row = self._with_lease(key, row, old_lease, lease)
+        if lease != old_lease:
+            self._move_lease(key, old_lease, lease)
         records[key] = row
         sub = len(events) - self._sub_base
         events.append(Event(self.revision, sub, key, row, False, prev))
@@ -190,11 +204,6 @@ class WriteTxn:
         self.changed = True
         return prev
 
-    def _with_lease(self, key: bytes, row: bytes, old: int, new: int) -> bytes:
-        if old != new:
-            self._move_lease(key, old, new)
-        return row + b"\x30" + varint(new) if new else row
-
     def _recreate(self, key: bytes, value: bytes, lease: int) -> bool:
         """Recreate a key if this transaction deleted it; otherwise return False."""
         overlay = self._layers.active
@@ -202,8 +211,9 @@ class WriteTxn:
         if event is None or event.revision != self.revision:
             return False
         prev, pred = self._supersede(key)
-        row = encode_kv(key, self.revision, self.revision, 1, value, 0)
-        row = overlay.records[key] = self._with_lease(key, row, 0, lease)
+        row = encode_kv(key, self.revision, self.revision, 1, value, lease)
+        overlay.records[key] = row
+        self._move_lease(key, 0, lease)
         sub = len(overlay.events) - self._sub_base
         overlay.events.append(Event(self.revision, sub, key, row, False, prev))
         overlay.preds.append(pred)
@@ -224,8 +234,6 @@ class WriteTxn:
 
     def _move_lease(self, key: bytes, old: int, new: int) -> None:
         rows = self._lease_keys
-        if rows is None:
-            rows = self._lease_keys = {}
         if old:
             rows[lease_key_prefix(old) + key] = None
         if new:
@@ -238,24 +246,12 @@ class WriteTxn:
             self._delete_rows([row], True)
         return row
 
-    def delete_range(self, key: bytes, end: bytes = b"") -> list[bytes]:
-        """Delete the live keys in a range; return their rows in key order.
-
-        Raises:
-            StorageError: the backend failed.
-        """
-        removed: list[bytes] = []
-        finish(self.delete(key, end, removed.extend))
-        return removed
-
     def delete(self, key: bytes, end: bytes, emit: RowCallback | None) -> Steps[int]:
         """Incrementally delete the live keys in a range; return the count.
 
         ``emit`` receives the deleted rows in key order.
 
-        Raises:
-            ApiError: as for ``delete_range``.
-            StorageError: the backend failed.
+        Raises: StorageError.
         """
         span = bounds(key, end)
         if span is None:
@@ -301,8 +297,9 @@ class WriteTxn:
         return view
 
     def delete_lease_keys(self, lease: int) -> Steps[None]:
-        """Delete a lease's keys. This must be the transaction's only change."""
+        """Delete a revoked lease's keys. This must be the transaction's only change."""
         layers, before = self._layers, self.revision - 1
+        layers.active.leases.discard(lease)
         keys: list[bytes] = []
         read_steps = self._store.read_lease_keys(lease, keys.extend)
 
@@ -338,7 +335,7 @@ class WriteTxn:
             return
         overlay = self._layers.active
         records, events, preds = overlay.records, overlay.events, overlay.preds
-        revision, main = self.revision, self._main
+        revision, main = self.revision, self.main
         for row in rows:
             key, tombstone, pred, lease = split_row(row)
             prev: bytes | None = row
@@ -366,7 +363,7 @@ class WriteTxn:
             store.revision = self.revision
             overlay = self._layers.active
             overlay.dirty = True
-            if self._lease_keys is not None:
+            if self._lease_keys:
                 overlay.system.setdefault(LEASE_KEY, {}).update(self._lease_keys)
             if self._superseded:
                 overlay.system.setdefault(SUPERSEDED, {}).update(self._superseded)
@@ -388,4 +385,4 @@ class WriteTxn:
         for event in undone:
             overlay.records[event.key] = layers.get_at(event.key, self._store.revision)
         self.changed = False
-        self._lease_keys = None
+        self._lease_keys = {}

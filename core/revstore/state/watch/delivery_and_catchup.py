@@ -96,11 +96,6 @@ class WatchHub:
         """Called when there is new work for ``step``."""
 
     @property
-    def active(self) -> bool:
-        """True if there are watchers, in which case ``notify`` needs every event."""
-        return self.watcher_count > 0
-
-    @property
     def delivering(self) -> bool:
         """True while a large batch is being delivered in steps."""
         return self._delivery is not None

@@ -14,7 +14,8 @@ from typing import NamedTuple
 
 from revstore import errors
 from revstore.errors import ApiError
-from revstore.proto.kv_pb2 import KeyValue
+from revstore.proto import kv_pb2, tags
+from revstore.proto.rpc_pb2 import WatchResponse
 from revstore.proto.varint import varint
 from revstore.state.mvcc.store import Store
 from revstore.types import Event
@@ -22,37 +23,33 @@ from revstore.types import Event
 NO_WATCH_ID = -1
 """The watch ID for responses that are not tied to a watcher."""
 
-CREATED = b"\x18\x01"
-CANCELED = b"\x20\x01"
-FRAGMENT = b"\x38\x01"
+CREATED = WatchResponse(created=True).SerializeToString()
+CANCELED = WatchResponse(canceled=True).SerializeToString()
+FRAGMENT = WatchResponse(fragment=True).SerializeToString()
+_DELETE = kv_pb2.Event(type="DELETE").SerializeToString()
 
 
 def id_field(watch_id: int) -> bytes:
-    return b"\x10" + varint(watch_id) if watch_id else b""
+    return tags.WATCH_ID + varint(watch_id) if watch_id else b""
 
 
 def compact_revision_field(revision: int) -> bytes:
-    return b"\x28" + varint(revision)
+    return tags.WATCH_COMPACT_REVISION + varint(revision)
 
 
 def reason_field(reason: str) -> bytes:
-    text = reason.encode()
-    return b"\x32" + varint(len(text)) + text
+    return tags.wrap(tags.WATCH_CANCEL_REASON, reason.encode())
 
 
 def event_field(event: Event, previous: bytes | None) -> bytes:
     """Encode one element of ``events``: the tag, length and mvccpb.Event."""
-    pair = event.kv
+    pair, head = event.kv, tags.EVENT_KV
     if event.deleted:
-        pair += b"\x18" + varint(event.revision)
-        head = b"\x08\x01\x12" + varint(len(pair))
-    else:
-        head = b"\x12" + varint(len(pair))
-    if previous is None:
-        return b"".join((b"\x5a", varint(len(head) + len(pair)), head, pair))
-    tail = b"\x1a" + varint(len(previous))
-    size = len(head) + len(pair) + len(tail) + len(previous)
-    return b"".join((b"\x5a", varint(size), head, pair, tail, previous))
+        pair, head = pair + tags.KV_MOD + varint(event.revision), _DELETE + head
+    head += varint(len(pair))
+    tail = b"" if previous is None else tags.wrap(tags.EVENT_PREV_KV, previous)
+    size = varint(len(head) + len(pair) + len(tail))
+    return b"".join((tags.WATCH_EVENTS, size, head, pair, tail))
 
 
 class Piece(NamedTuple):
@@ -117,7 +114,7 @@ class Batch:
     def _find_previous(self, event: Event, before: int) -> bytes | None:
         """Find the previous pair for an event that does not carry it."""
         if not event.deleted:
-            created = KeyValue.FromString(event.kv).create_revision
+            created = kv_pb2.KeyValue.FromString(event.kv).create_revision
             if created == event.revision:
                 return None
         if before >= 0:
