@@ -230,7 +230,7 @@ class WriteTxn:
         row_key = log_key(event.revision, event.sub, event.deleted)
         self._superseded[row_key] = event.kv
         self._sub_base -= 1
-        return layers.get_at(key, self.revision - 1), pred
+        return layers.get(key, self.revision - 1), pred
 
     def _move_lease(self, key: bytes, old: int, new: int) -> None:
         rows = self._lease_keys
@@ -309,7 +309,7 @@ class WriteTxn:
             keys.sort()
             for first in range(0, len(keys), BLOCK_ROWS):
                 part = keys[first : first + BLOCK_ROWS]
-                yield [row for key in part if (row := layers.get_at(key, before))]
+                yield [row for key in part if (row := layers.get(key, before))]
 
         for _ in read_steps:
             if len(keys) >= PAGE_ROWS and self._can_use_tombstone():
@@ -383,6 +383,6 @@ class WriteTxn:
         while layers.tombstones and layers.tombstones[-1].revision == self.revision:
             layers.tombstones.pop()
         for event in undone:
-            overlay.records[event.key] = layers.get_at(event.key, self._store.revision)
+            overlay.records[event.key] = layers.get(event.key, self._store.revision)
         self.changed = False
         self._lease_keys = {}
