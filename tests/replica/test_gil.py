@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import count
 from unittest.mock import Mock
 
 import pytest
@@ -31,3 +32,18 @@ def test_thread_pauses_once_per_turn(monkeypatch: pytest.MonkeyPatch) -> None:
     assert [call.args for call in sleep.call_args_list] == [
         (gil.BACKGROUND_PAUSE_S,)
     ] * 3
+
+
+def test_urgent_work_pauses_briefly(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Pauses are short only while the work runs and is urgent."""
+    sleep = Mock()
+    monkeypatch.setattr(gil, "perf_counter", count().__next__)
+    monkeypatch.setattr(gil, "sleep", sleep)
+    monkeypatch.setattr(gil, "_turn", gil._Turn())
+    gil.use_long_pauses()
+    is_urgent = Mock(side_effect=[False, True, False, True, True])
+    gil.run_with_urgency(lambda: [gil.pause_if_due() for _ in range(4)], is_urgent)
+    gil.pause_if_due()
+    long, short = gil.BACKGROUND_PAUSE_S, gil.SHORT_PAUSE_S
+    pauses = [call.args[0] for call in sleep.call_args_list]
+    assert pauses == [long, short, long, short, long]

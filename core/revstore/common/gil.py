@@ -9,7 +9,7 @@ thread, which may then never force a switch. Sleeping avoids both.
 from __future__ import annotations
 
 import threading
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import chain
 from time import perf_counter, sleep
 from typing import TypeVar
@@ -27,6 +27,7 @@ BACKGROUND_PAUSE_S = 0.0005
 class _Turn(threading.local):
     ends_at = 0.0
     pause_s = SHORT_PAUSE_S
+    is_urgent: Callable[[], bool] | None = None
 
 
 _turn = _Turn()
@@ -37,10 +38,23 @@ def use_long_pauses() -> None:
     _turn.pause_s = BACKGROUND_PAUSE_S
 
 
+def run_with_urgency(work: Callable[[], T], is_urgent: Callable[[], bool]) -> T:
+    """Run ``work``, with short pauses while ``is_urgent()`` is True.
+
+    If other threads are waiting for its result, a long pause only idles the CPU.
+    """
+    _turn.is_urgent = is_urgent
+    try:
+        return work()
+    finally:
+        _turn.is_urgent = None
+
+
 def pause_if_due() -> None:
     """Sleep briefly, unless this thread did so within the last ``TURN_S``."""
     if perf_counter() >= _turn.ends_at:
-        sleep(_turn.pause_s)
+        is_urgent = _turn.is_urgent is not None and _turn.is_urgent()
+        sleep(SHORT_PAUSE_S if is_urgent else _turn.pause_s)
         _turn.ends_at = perf_counter() + TURN_S
 
 

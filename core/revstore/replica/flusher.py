@@ -7,9 +7,10 @@ are purged, because all others are replayed after a crash.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 from revstore import errors
-from revstore.common import logs
+from revstore.common import gil, logs
 from revstore.common.histogram import DISK_BOUNDS_S, Histogram
 from revstore.common.steps import Steps, advance
 from revstore.errors import ApiError, StorageError
@@ -79,7 +80,9 @@ class Flusher:
         self.started += 1
         self._job_bytes = self._log_appender.bytes
         self._job, self._covered = job, len(self._waiting)
-        replica.shell.run_in_thread(job.run, self._on_flushed)
+        # While the store is overloaded, all writes wait for this flush.
+        run = partial(gil.run_with_urgency, job.run, self._store.overloaded)
+        replica.shell.run_in_thread(run, self._on_flushed)
 
     def _on_flushed(self, result: Exception | None) -> None:
         job, self._job = self._job, None
