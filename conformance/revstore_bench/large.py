@@ -157,6 +157,7 @@ class _Store:
             return False
 
         wait_for("the promotion", promote, 0.2)
+        wait_for("the new voter", lambda: not member.status().isLearner, 0.2)
         self._check_keys(member)
 
     def back_up(self, file: Path) -> None:
