@@ -21,7 +21,7 @@ from google_crc32c import value as crc
 BYTES_MIN = 1 << 20
 BYTES_MAX = 8 << 20
 BYTES_PER_KEY = 4
-"""For a new filter. It is replaced at one byte, where it confirms about 94% of misses."""
+"""For a new filter. It is replaced at one byte, where it confirms about 90% of misses."""
 
 _PATTERNS = [sum(1 << bit for bit in bits) for bits in combinations(range(8), 3)]
 _MASKS = tuple(islice(cycle(_PATTERNS), 256))
