@@ -19,7 +19,7 @@ _FAST_ELECTION = {"heartbeat_interval": 10, "election_timeout": 100}
 def revstore_url(tmp_path_factory):
     """A revstore server."""
     directory = tmp_path_factory.mktemp("inspection") / "data"
-    with start_server("lmdb", directory, bcrypt_cost=4, **_LIMITS) as server:
+    with start_server("memory", directory, bcrypt_cost=4, **_LIMITS) as server:
         yield server.url
 
 
