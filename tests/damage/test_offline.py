@@ -162,11 +162,12 @@ def test_migration_does_not_hide_a_lost_row(data: Path) -> None:
         migrate(data, settings(data.with_name("new")), PLUGINS)
 
 
-@pytest.mark.parametrize("inside", ["member/lmdb/new", "new"])
-def test_migration_into_the_source(data: Path, inside: str) -> None:
-    """The user deletes the source afterwards, so the copy must be elsewhere."""
+def test_migration_into_the_source(data: Path) -> None:
+    """The copy may be next to the source's files, but not among them."""
     with pytest.raises(ConfigError, match="is inside"):
-        migrate(data, settings(data / inside), PLUGINS)
+        migrate(data, settings(data / "member/lmdb/new"), PLUGINS)
+    migrate(data, settings(data / "new"), PLUGINS)
+    assert (data / "new" / "revstore.json").exists()
 
 
 def test_damaged_member_does_not_become_a_cluster(tmp_path: Path) -> None:

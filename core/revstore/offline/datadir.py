@@ -71,7 +71,7 @@ def new_directory(
     ``source`` is the directory of the same member that the new one replaces.
     """
     path = settings.data_dir
-    check_is_new(path, source)
+    check_is_new(path, source and source / "member")
     directory = DataDir(
         path, settings.wal_dir, settings.backend.name, settings.wal.name
     )
