@@ -12,7 +12,8 @@ from unittest.mock import patch
 
 import pytest
 
-from revstore.errors import LockedError
+import revstore
+from revstore.errors import ConfigError, LockedError
 from revstore.offline.check import check
 from revstore.plugin.manager import PluginManager
 from revstore.replica.damage import files
@@ -144,6 +145,14 @@ def test_interrupted_at_every_step(
             break
     assert step > 5
     assert check(kept, PluginManager()).problems == []
+
+
+def test_embedded_store_does_not_start_empty(tmp_path: Path) -> None:
+    """A directory whose files were set aside is not mistaken for a new one."""
+    write(tmp_path / "data", None, b"first")
+    files.set_aside(tmp_path / "data", None, BACKEND)
+    with pytest.raises(ConfigError, match="a repair has moved it"):
+        revstore.open(tmp_path / "data")
 
 
 def test_open_directory_is_left_alone(shell: VirtualShell) -> None:

@@ -50,6 +50,7 @@ from revstore.errors import (
     UsageError,
 )
 from revstore.plugin.manager import PluginManager
+from revstore.replica.damage.files import check_in_place
 from revstore.replica.mode import EMBEDDED
 from revstore.replica.replica import Replica
 from revstore.replica.settings import MemberSettings
@@ -286,6 +287,7 @@ class EmbeddedShell:
 
     def _open_member(self) -> Replica:
         open_stores.wait_until_released(self)
+        check_in_place(self.settings.data_dir)
         until = inf if self._lock_deadline is None else self._lock_deadline
         while True:
             try:
