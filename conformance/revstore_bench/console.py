@@ -3,6 +3,7 @@
     python -m revstore_bench.console [--keys N] [--endpoints URLS]
 
 It times the requests that the Keys page makes, on a server that has just started.
+The CPU time is that of the console and, without --endpoints, of the server.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ import click
 
 import revstore
 from revstore.cli.ctl import Flags
+from revstore_bench.processes import cpu_s
 from revstore_bench.servers import Cluster
 from revstore_bench.subjects import Subject
 from revstore_console.server import open_console
@@ -54,7 +56,7 @@ def main(keys: int, backend: str, endpoints: str | None) -> None:
                 member.stop()
                 member.start()
                 cluster.leader()
-                asyncio.run(_measure(f"{keys:,} {layout} keys", url))
+                asyncio.run(_measure(f"{keys:,} {layout} keys", url, member.pid))
 
 
 def _fill(url: str, make_key: Callable[[int], bytes], keys: int) -> None:
@@ -64,7 +66,10 @@ def _fill(url: str, make_key: Callable[[int], bytes], keys: int) -> None:
             store.put_many((make_key(number), b"value") for number in numbers)
 
 
-async def _measure(title: str, endpoints: str) -> None:
+async def _measure(title: str, endpoints: str, *server_pids: int) -> None:
+    def used_s() -> float:
+        return time.process_time() + sum(map(cpu_s, server_pids))
+
     async with open_console(Flags(endpoints, command_timeout=60), port=0) as address:
         origin, token = address.split("/#token=")
         headers = {"Authorization": f"Bearer {token}"}
@@ -73,12 +78,13 @@ async def _measure(title: str, endpoints: str) -> None:
         ) as http:
 
             async def timed(step: str, route: str, **query: str) -> Any:
-                start = time.perf_counter()
+                start, start_cpu = time.perf_counter(), used_s()
                 async with http.post(f"{origin}/api/{route}", json=query) as response:
                     page = await response.json()
                 took_s = time.perf_counter() - start
                 click.echo(
-                    f"  {step:22}{took_s:6.3f} s  {len(page['entries'])} entries"
+                    f"  {step:22}{took_s:6.3f} s  {used_s() - start_cpu:5.2f} s of CPU  "
+                    f"{len(page['entries'])} entries"
                 )
                 return page
 

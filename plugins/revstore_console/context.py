@@ -12,7 +12,7 @@ import aiohttp
 
 from revstore.cli.ctl import DEFAULT_ENDPOINT, Flags
 from revstore.cli.ctl.session import credentials_for, tls_for
-from revstore.client.aio import AsyncClient, connect
+from revstore.client.aio import AsyncClient, open_client
 from revstore.client.endpoints import parse_endpoints
 from revstore.client.pool import cancel_all
 from revstore_console.members import PROBE_TIMEOUT_S, Prober
@@ -36,8 +36,8 @@ async def open_context(flags: Flags, allow_writes: bool) -> AsyncIterator[Contex
     """Connect as ``revstore ctl`` does, but without waiting for the cluster."""
     tls = tls_for(flags)
     user, password = credentials_for(flags)
-    open_client = partial(
-        connect,
+    connect = partial(
+        open_client,
         parse_endpoints(flags.endpoints or DEFAULT_ENDPOINT, secure=bool(tls)),
         user=user,
         password=password,
@@ -48,8 +48,8 @@ async def open_context(flags: Flags, allow_writes: bool) -> AsyncIterator[Contex
     )
     async with AsyncExitStack() as stack:
         enter = stack.enter_async_context
-        client = await enter(open_client())
-        probing = await enter(open_client(timeout_s=PROBE_TIMEOUT_S))
+        client = await enter(await connect())
+        probing = await enter(await connect(timeout_s=PROBE_TIMEOUT_S))
         scraper = Scraper(await enter(aiohttp.ClientSession()), tls)
         monitor = Monitor(Prober(probing, scraper))
         stack.push_async_callback(cancel_all, [asyncio.create_task(monitor.run())])

@@ -12,21 +12,19 @@ from revstore.inspection.diff import diff_prefix, diff_values
 from revstore.inspection.history import key_history
 from revstore.inspection.reading import (
     current_revision,
-    intersect,
     readable_spans,
     revision_bounds,
 )
 from revstore.library.arguments import ALL, make_span
-from revstore.library.methods import RANGE
-from revstore.proto import rpc_pb2
 from revstore_console import listing, live
 from revstore_console.context import Context
+from revstore_console.names import NameReader
 from revstore_console.wire import Json, Query, Revision, describe_pair
 
 HISTORY_VERSIONS = 20
 DIFFERENCES_MAX = 200
-DIFF_LINES_MAX = 1_000
-DIFF_COLUMNS_MAX = 2_000
+DIFF_LINES_MAX = 500
+DIFF_COLUMNS_MAX = 1_000
 
 
 class PrefixQuery(Query, frozen=True):
@@ -125,20 +123,6 @@ def watch(context: Context, query: PrefixQuery) -> AsyncGenerator[Json]:
     return live.follow(context.client, unescape(query.prefix))
 
 
-async def _make_reader(client: AsyncClient, prefix: bytes) -> listing.ReadRange:
-    """Return a function that reads the parts of a range that the user may read."""
+async def _make_reader(client: AsyncClient, prefix: bytes) -> NameReader:
     spans = await readable_spans(client, make_span(None, prefix, None, None))
-    connection = client._connection
-
-    async def read(request: rpc_pb2.RangeRequest) -> rpc_pb2.RangeResponse:
-        response = rpc_pb2.RangeResponse()
-        for part in intersect(spans, (request.key, request.range_end)):
-            if response.kvs:
-                response.more = True
-                break
-            request.key, request.range_end = part
-            # The client's ``range`` does not return the count, which sizes the window.
-            response = await connection.caller.call(RANGE, request, connection.options)
-        return response
-
-    return read
+    return NameReader(client, spans)

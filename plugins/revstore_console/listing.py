@@ -1,8 +1,9 @@
 """Pages of key names: the children of a prefix, and a search.
 
-The API counts the whole range of every request, whatever its limit. Asking for "the
-next keys up to the end of the prefix" would therefore walk a million keys each time.
-``KeyScan`` asks for a window of the key space instead, and adapts its width.
+A Range call counts its whole range, whatever its limit. On a server without RangeStream,
+asking for "the next keys up to the end of the prefix" would walk a million keys each
+time. ``KeyScan`` therefore asks for a window of the key space, which it narrows if the
+server reports a large count.
 """
 
 from __future__ import annotations
@@ -21,7 +22,9 @@ SEPARATOR = b"/"
 PAGE_ENTRIES = 200
 PAGE_TIME_S = 0.3
 """A page ends after this time, even if it is not full."""
-SEARCH_BATCH_KEYS = 2_000
+FOLDER_BATCH_KEYS = 10
+"""The keys to ask for after a request that found only one folder."""
+SEARCH_BATCH_KEYS = 5_000
 WINDOW_KEYS_MAX = 20_000
 NO_END = b"\0"
 
@@ -100,8 +103,9 @@ async def list_children(
     deadline = time.monotonic() + PAGE_TIME_S
     await scan.aim()
     children: dict[bytes, bool] = {}
+    batch = PAGE_ENTRIES
     while scan.position is not None and len(children) < PAGE_ENTRIES:
-        keys = await scan.next_keys(PAGE_ENTRIES - len(children))
+        keys = await scan.next_keys(min(batch, PAGE_ENTRIES - len(children)))
         found = dict(_child_of(prefix, key) for key in keys)
         children |= found
         if found:
@@ -109,6 +113,7 @@ async def list_children(
             if is_folder:
                 scan.skip(last)
             scan.narrow(next(iter(found)), last)
+            batch = FOLDER_BATCH_KEYS if is_folder and len(found) == 1 else PAGE_ENTRIES
         if time.monotonic() > deadline and children:
             break
     entries = [{"key": escape(key), "folder": kind} for key, kind in children.items()]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable
+from collections.abc import Collection
 
 import aiohttp
 from prometheus_client.parser import text_string_to_metric_families
@@ -45,14 +45,14 @@ class Metrics:
             for sample in family.samples:
                 self._samples.setdefault(sample.name, []).append(sample)
 
-    def total(self, name: str, methods: Iterable[str] = ()) -> float | None:
+    def total(self, name: str, methods: Collection[str] = ()) -> float | None:
         """Sum a metric, optionally for some gRPC methods; None if it is absent."""
         if name not in self._samples:
             return None
         return sum(
             sample.value
             for sample in self._samples[name]
-            if not methods or sample.labels.get("grpc_method") in methods
+            if not methods or sample.labels.get("grpc_method", "") in methods
         )
 
     def labels(self, name: str) -> dict[str, str]:

@@ -13,10 +13,12 @@ from revstore.client.aio import connect
 from revstore.client.caller import CallOptions
 from revstore.client.values import Member
 from revstore.interfaces.channel import ChannelTls
+from revstore.library.arguments import ALL
 from revstore.library.methods import ALARM
 from revstore.proto import rpc_pb2
-from revstore_console import live, monitor
+from revstore_console import listing, live, monitor
 from revstore_console.members import Probe
+from revstore_console.names import NameReader
 from revstore_console.scrape import Metrics
 from tests.console.api import open_api
 from tests.support.certificates import make_identity
@@ -86,6 +88,22 @@ async def test_browsing(target):
         }
         assert await api.error("children", 410, revision=first) == "compacted"
         assert await api.error("children", 400, revision=last + 9) == "future"
+
+
+@pytest.mark.slow
+async def test_pages_of_names(target, monkeypatch):
+    """Pages add up to a long folder, and only etcd 3.4 is made to count its keys."""
+    url, _ = target
+    monkeypatch.setattr(listing, "PAGE_ENTRIES", 25)
+    keys = [f"/p/{number:02}" for number in range(100)]
+    async with connect(url, timeout_s=60) as store, open_api(url) as api:
+        await store.put_many(dict.fromkeys(keys, ""))
+        assert await api.names(prefix="/p/") == keys
+        request = rpc_pb2.RangeRequest(key=b"/p/", range_end=b"/p0", limit=3)
+        response = await NameReader(store, [ALL])(request)
+        version = (await store.maintenance.status()).version
+        assert (len(response.kvs), response.more) == (3, True)
+        assert response.count == (100 if version.startswith("3.4.") else 0)
 
 
 @pytest.mark.slow

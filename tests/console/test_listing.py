@@ -64,6 +64,7 @@ async def test_pages_have_every_entry_once(monkeypatch, long_run):
 
         monkeypatch.setattr(listing, "WINDOW_KEYS_MAX", random.choice([0, 2, 10, 99]))
         monkeypatch.setattr(listing, "PAGE_ENTRIES", random.randint(1, 9))
+        monkeypatch.setattr(listing, "FOLDER_BATCH_KEYS", random.randint(1, 3))
         monkeypatch.setattr(listing, "SEARCH_BATCH_KEYS", random.randint(1, 9))
         monkeypatch.setattr(listing, "PAGE_TIME_S", random.choice([-1, 999]))
         store = Keys(word(1, 5) for _ in range(random.randrange(60)))

@@ -7,6 +7,8 @@ import { name, relative } from "../text.js";
 import { failure, loading } from "../widgets/states.js";
 
 const RELOAD_MS = 1000;
+// A slow server sends short pages. Below this many entries, the next one follows unasked.
+const ENTRIES_MIN = 50;
 
 export function keyRow(key, prefix, place) {
   const current = key === place.get().key && "true";
@@ -93,6 +95,7 @@ export class Level {
     fill(this.#footer, next === null ? none : moreRow("Show more", () => this.#load(next, 1)));
     if (hadFocus) this.#items.get(entries[0]?.key)?.element.firstChild.focus();
     this.select();
+    if (next !== null && this.#items.size < ENTRIES_MIN) this.#load(next, 1);
   }
 
   #keepOnly(entries) {

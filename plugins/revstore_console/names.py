@@ -1,0 +1,64 @@
+"""Reads the first few key names of a range, as cheaply as the server allows."""
+
+from __future__ import annotations
+
+import asyncio
+
+from revstore import errors
+from revstore.client.aio import AsyncClient
+from revstore.errors import ApiError, Code
+from revstore.inspection.reading import RANGE_STREAM, intersect, open_stream
+from revstore.library.arguments import Span
+from revstore.library.methods import RANGE
+from revstore.proto import rpc_pb2
+
+
+class NameReader:
+    """A ``listing.ReadRange`` that leaves out the keys that the user may not read."""
+
+    def __init__(self, client: AsyncClient, readable: list[Span]) -> None:
+        self._client, self._readable = client, readable
+        self._can_stream = True
+
+    async def __call__(self, request: rpc_pb2.RangeRequest) -> rpc_pb2.RangeResponse:
+        response = rpc_pb2.RangeResponse()
+        for part in intersect(self._readable, (request.key, request.range_end)):
+            if response.kvs:
+                response.more = True
+                break
+            request.key, request.range_end = part
+            response = await self._read(request)
+        return response
+
+    async def _read(self, request: rpc_pb2.RangeRequest) -> rpc_pb2.RangeResponse:
+        if self._can_stream:
+            try:
+                return await self._read_start_of_stream(request)
+            except ApiError as error:
+                # The plain call fails over, renews the token, or raises the same error.
+                self._can_stream = error.code != Code.UNIMPLEMENTED
+        connection = self._client._connection
+        return await connection.caller.call(RANGE, request, connection.options)
+
+    async def _read_start_of_stream(
+        self, request: rpc_pb2.RangeRequest
+    ) -> rpc_pb2.RangeResponse:
+        """Cancel a stream after ``limit`` keys, so that the server counts nothing."""
+        unlimited = rpc_pb2.RangeRequest()
+        unlimited.CopyFrom(request)
+        unlimited.limit = 0
+        body, response = unlimited.SerializeToString(), rpc_pb2.RangeResponse()
+        async with open_stream(self._client, RANGE_STREAM, body) as stream:
+            try:
+                async with asyncio.timeout(self._client._connection.options.timeout_s):
+                    while (
+                        not response.more
+                        and (data := await stream.receive()) is not None
+                    ):
+                        part = rpc_pb2.RangeStreamResponse.FromString(data)
+                        response.kvs.extend(part.range_response.kvs)
+                        response.more = len(response.kvs) >= request.limit
+            except TimeoutError:
+                raise errors.DEADLINE_EXCEEDED.fresh() from None
+        del response.kvs[request.limit :]
+        return response
