@@ -15,7 +15,7 @@ from revstore.cli.ctl.session import credentials_for, tls_for
 from revstore.client.aio import AsyncClient, open_client
 from revstore.client.endpoints import parse_endpoints
 from revstore.client.pool import cancel_all
-from revstore_console.members import PROBE_TIMEOUT_S, Prober
+from revstore_console.members import Prober
 from revstore_console.monitor import Monitor
 from revstore_console.scrape import Scraper
 
@@ -49,8 +49,8 @@ async def open_context(flags: Flags, allow_writes: bool) -> AsyncIterator[Contex
     async with AsyncExitStack() as stack:
         enter = stack.enter_async_context
         client = await enter(await connect())
-        probing = await enter(await connect(timeout_s=PROBE_TIMEOUT_S))
+        probing = await enter(await connect())
         scraper = Scraper(await enter(aiohttp.ClientSession()), tls)
-        monitor = Monitor(Prober(probing, scraper))
+        monitor = Monitor(Prober(probing, scraper, flags.dial_timeout))
         stack.push_async_callback(cancel_all, [asyncio.create_task(monitor.run())])
         yield Context(client, monitor, user, allow_writes)

@@ -17,7 +17,6 @@ from revstore.library.methods import RANGE
 from revstore.proto import rpc_pb2
 from revstore_console.scrape import Metrics, Scraper
 
-PROBE_TIMEOUT_S = 2.0
 TLS_SCHEMES = ("https:", "tcps:", "unixs:")
 HTTP_SCHEMES = ("http:", "https:")
 
@@ -43,9 +42,10 @@ class Prober:
     endpoints. Behind a tunnel, those can lead to a different cluster.
     """
 
-    def __init__(self, client: AsyncClient, scraper: Scraper) -> None:
-        self._client = client
+    def __init__(self, client: AsyncClient, scraper: Scraper, timeout_s: float) -> None:
+        self._client = client.with_options(timeout_s=timeout_s)
         self._scraper = scraper
+        self._timeout_s = timeout_s
         self._endpoints = client.endpoints
         self._members: tuple[Member, ...] = ()
         self._member_at: dict[str, int] = {}
@@ -110,7 +110,7 @@ class Prober:
     async def _time_read(self, url: str) -> float | None:
         """Read the key that 'endpoint health' reads."""
         request = rpc_pb2.RangeRequest(key=b"health", count_only=True)
-        options = CallOptions(timeout_s=PROBE_TIMEOUT_S)
+        options = CallOptions(timeout_s=self._timeout_s)
         start = time.monotonic()
         try:
             await self._client.call_endpoint(url, RANGE, request, options)
@@ -124,7 +124,7 @@ class Prober:
             each for each in (url, *member.client_urls) if each.startswith(HTTP_SCHEMES)
         ]
         with suppress(TimeoutError):
-            async with asyncio.timeout(PROBE_TIMEOUT_S):
+            async with asyncio.timeout(self._timeout_s):
                 metrics = await self._scraper.scrape(urls[0]) if urls else None
                 server = metrics.labels("etcd_server_id") if metrics else {}
                 if server.get("server_id") == f"{member.id:x}":

@@ -191,12 +191,11 @@ async def test_flood_of_changes_is_bounded(server, monkeypatch):
 
 
 @pytest.mark.slow
-async def test_silent_endpoint(monkeypatch):
+async def test_silent_endpoint():
     """An endpoint that accepts connections and never responds is reported in time."""
-    monkeypatch.setattr("revstore_console.context.PROBE_TIMEOUT_S", 0.1)
     with socket.create_server(("127.0.0.1", 0)) as silent:
         url = f"http://127.0.0.1:{silent.getsockname()[1]}"
-        async with open_api(url, command_timeout=0.1) as api:
+        async with open_api(url, command_timeout=0.1, dial_timeout=0.1) as api:
             assert await api.error("cluster", 503) == "unreachable"
             assert await api.error("children", 503) == "unreachable"
 

@@ -17,8 +17,10 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize("samples", [True, False])
-async def test_demo_serves_a_console(tmp_path, samples):
+async def test_demo_serves_a_console(tmp_path, samples, long_run):
     """The printed address leads to a read-only console, with samples unless declined."""
+    if not (samples or long_run):
+        pytest.skip("runs with --long")
     command = [REVSTORE, "demo", f"--host={free_host()}", "--backends=memory"]
     command += [f"--data-dir={tmp_path / 'data'}"] + ["--no-samples"] * (not samples)
     with LoggingProcess(command, tmp_path / "log", None) as demo:

@@ -55,8 +55,9 @@ def store(server):
 @pytest.fixture(scope="module")
 def console(server, store, tmp_path_factory):
     command = [REVSTORE, "ui", "--port=0", "--allow-writes", "--command-timeout=60s"]
+    command += ["--dial-timeout=60s", f"--endpoints={server.url}"]
     log = tmp_path_factory.mktemp("ui") / "log"
-    with LoggingProcess([*command, f"--endpoints={server.url}"], log, None) as process:
+    with LoggingProcess(command, log, None) as process:
         process.spawn()
         address = process.wait_for_log(lambda text: re.search(r"(http://\S+)\n", text))[
             1
