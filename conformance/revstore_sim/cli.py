@@ -25,6 +25,8 @@ BAR_CELLS = 30
 def run_seed(
     seed: int, profile: Profile, mutant: str, trace: Callable[[str], None] | None = None
 ) -> Outcome:
+    if mutant:  # A mutant's known seeds catch it only in the profile's own mode.
+        profile = replace(profile, server_seeds=0.0)
     with MUTANTS[mutant].applied() if mutant else nullcontext():
         return Run(seed, profile, trace).run()
 

@@ -6,7 +6,11 @@ disables the event. Probabilities apply per event.
 
 from __future__ import annotations
 
+from random import Random
+
 import msgspec
+
+CALL_BATCH_S = 0.05
 
 
 class Profile(msgspec.Struct, frozen=True, kw_only=True):
@@ -19,6 +23,9 @@ class Profile(msgspec.Struct, frozen=True, kw_only=True):
     call_batch_s: float = 0.0
     """With ``batching``: serve the calls that arrive within this time as one batch, and
     sync a lone request on the loop, as a server with the default transport does."""
+    server_seeds: float = 0.75
+    """Without ``batching``: the share of seeds that run with it, and with batches of
+    calls. The others pump at once, which orders events differently."""
     fault_phase_s: float = 30.0
     """Minimum duration of the fault phase."""
     operations_min: int = 1_000
@@ -104,6 +111,12 @@ class Profile(msgspec.Struct, frozen=True, kw_only=True):
     segment_bytes: int = 8 * 1024
     compaction_batch_limit: int = 50
 
+    def for_seed(self, seed: int) -> Profile:
+        """Return the profile with the mode that this seed runs in."""
+        if self.batching or Random(f"{seed}/mode").random() >= self.server_seeds:
+            return self
+        return msgspec.structs.replace(self, batching=True, call_batch_s=CALL_BATCH_S)
+
 
 STANDARD = Profile(name="standard")
 
@@ -176,7 +189,7 @@ FRAMED = Profile(name="framed", framings=("tcp", "grpc"))
 BATCHED = Profile(
     name="batched", sizes=(1, 3, 3, 5), batching=True, call_batch_s=0.1, kv_clients=16
 )
-"""The standard faults; members run in a server's mode, and get calls in batches."""
+"""The standard faults; more clients and larger batches of calls, with every seed."""
 
 LOSSES = Profile(name="losses", lost_disk_every_s=3.0, membership_every_s=1.5)
 """The standard faults plus permanent disk loss."""

@@ -45,7 +45,7 @@ class Run:
         profile: Profile = STANDARD,
         write_line: Callable[[str], None] | None = None,
     ) -> None:
-        self.world = World(seed, profile, write_line)
+        self.world = World(seed, profile.for_seed(seed), write_line)
         self.cluster = cluster = SimCluster(self.world)
         self.faults = Faults(cluster, "faults")
         self.damages = Damages(cluster, "damage")

@@ -47,6 +47,13 @@ def test_profile(name: str, seed: int) -> None:
     assert outcome.counters[counter] > 0
 
 
+@pytest.mark.parametrize("name", PROFILES)
+def test_most_seeds_run_in_a_servers_mode(name: str) -> None:
+    """Every profile gives its members a server's mode for most seeds."""
+    worlds = [Run(seed, PROFILES[name]).world for seed in range(12)]
+    assert sum(world.profile.batching for world in worlds) > 6
+
+
 def test_range_tombstones(monkeypatch: pytest.MonkeyPatch, long_run: bool) -> None:
     """The guarantees also hold if every lease expiry creates a range tombstone."""
     created = Mock(wraps=RangeTombstone)
