@@ -43,7 +43,7 @@ UNTIMED = ("Lock", "Campaign", "Snapshot")
 """These methods take long by design."""
 CANCELED = "context canceled"
 
-_Outcome = tuple[Call, bytes, bytes, int, float, str]
+_Outcome = tuple[Call | tuple[CallBatch, int], bytes, bytes, int, float, str]
 """A call, its request, its last response, the bytes sent, the duration and an error."""
 
 
@@ -189,7 +189,7 @@ class Meter:
         """Record calls that succeeded together, as ``record`` would."""
 
         def outcome(index: int) -> _Outcome:
-            call, response = calls.split()[index], responses[index]
+            call, response = (calls, index), responses[index]
             return call, requests[index], response, len(response), seconds, ""
 
         count = len(requests)
@@ -229,14 +229,18 @@ class Meter:
         """Report a call that was picked with this probability, or 0 if not by lot."""
         call, request, response, sent, seconds, error = outcome
         try:
+            if isinstance(call, tuple):
+                metadata, peer = call[0].metadata(), call[0].peer(call[1])
+            else:
+                metadata, peer = call.metadata(), call.peer()
             finished = Finished(
                 path=self.path,
                 request=request,
                 response_bytes=sent,
                 seconds=seconds,
                 error=show_name(error),
-                user=user_name(self._auth, call.metadata()),
-                address=show_name(call.peer()),
+                user=user_name(self._auth, metadata),
+                address=show_name(peer),
             )
             if log:
                 self._log.add(finished, response)

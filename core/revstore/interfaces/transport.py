@@ -93,6 +93,10 @@ class CallBatch(ABC):
         Raises: nothing.
         """
 
+    def peer(self, index: int) -> str:
+        """See ``Call.peer``. Override this to avoid the split. Raises: nothing."""
+        return self.split()[index].peer()
+
 
 class Stream(Call):
     """A streaming call, which responds with ``send`` instead of ``reply``."""
