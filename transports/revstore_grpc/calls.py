@@ -121,6 +121,9 @@ class UnaryBatch(msgspec.Struct, CallBatch, eq=False, metaclass=_AbstractStructM
     def metadata(self) -> Mapping[str, str]:
         return self.link.call_metadata(self.requests[0].head)
 
+    def peer(self, index: int) -> str:
+        return self.link.peer_name
+
     def reply(self, messages: Sequence[bytes]) -> None:
         if self.done or max(map(len, messages)) > SMALL_MESSAGE_BYTES:
             for call, message in zip(self.split(), messages, strict=True):
