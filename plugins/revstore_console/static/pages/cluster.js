@@ -77,7 +77,7 @@ function warnings({ alarms, members: all }) {
     problems(member).length > 0 &&
     notice(
       "warn",
-      [nameOf(member.id), member.error ? " has no status" : " reports a problem"],
+      [nameOf(member.id), member.error ? " did not report its status" : " reports a problem"],
       problems(member).map((text) => h("p", {}, visible(text))),
     );
   return [alarms.map(alarm), all.map(trouble)];
