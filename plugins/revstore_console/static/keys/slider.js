@@ -17,7 +17,7 @@ export function revisionSlider(place, signal) {
     isMoving = false;
     choose(rev);
   }, DRAG_MS, signal);
-  const range = h("input", { type: "range", "aria-label": "Revision slider", min: 0, disabled: true, oninput: drag });
+  const range = h("input", { type: "range", "aria-label": "Revision slider", min: 0, value: 100, disabled: true, oninput: drag });
   const field = h("input", { id: "revision", inputmode: "numeric", pattern: "[0-9]*", autocomplete: "off", onchange: type });
   const latest = button("Latest", () => choose(""));
   const element = h("div", { class: "slider" }, h("label", { for: "revision" }, "Revision"), range, field, latest);

@@ -32,7 +32,7 @@ export function loadPage(root, { params, signal }) {
 
   function draw() {
     if (!report) return;
-    content.hidden = false;
+    content.hidden = pause.hidden = false;
     refresh(summary, missingMembers(report), overview(report), watchers(report.watchers));
     refresh(rows, heaviest(report, by, order));
     refresh(details, slowest(report.slowest));
@@ -66,7 +66,7 @@ export function loadPage(root, { params, signal }) {
   }
 
   function fail(error) {
-    [report, content.hidden] = [null, true];
+    [report, content.hidden, pause.hidden] = [null, true, !isPaused];
     refresh(summary, failure(error), error.kind === "unsupported" && alternatives());
   }
 
