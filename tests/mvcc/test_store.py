@@ -28,7 +28,7 @@ from revstore import errors
 from revstore.common.steps import finish
 from revstore.errors import CorruptionError, FormatError, StorageError
 from revstore.interfaces.backend import Backend
-from revstore.state.mvcc import counts
+from revstore.state.mvcc import counts, history
 from revstore.state.mvcc.changes import ChangeReader
 from revstore.state.mvcc.changes_reader import read_page
 from revstore.state.mvcc.flush import FlushJob
@@ -121,6 +121,35 @@ def test_cached_counts(backend: Backend, monkeypatch: pytest.MonkeyPatch) -> Non
         snapshot.reset_mock()
         store.range(RangeQuery(keys[1], keys[-1], count_only=True))
         assert snapshot.count_some.call_count <= 2, "only the two ends are rescanned"
+
+
+@pytest.mark.parametrize("changes_max", [5, 1000])
+def test_counts_at_old_revisions(
+    store: Store, monkeypatch: pytest.MonkeyPatch, changes_max: int
+) -> None:
+    """An old count is exact, and reads no rows unless too much has changed since."""
+    monkeypatch.setattr(counts, "UNDO_CHANGES_MAX", changes_max)
+    random, live, states = Random(2), set(), {}
+    keys = [b"%d" % number for number in range(8)]
+    for step in range(30):
+        lo, hi = sorted(random.sample(keys, 2))
+        if random.random() < 0.3:
+            delete(store, lo, hi)
+            live = {key for key in live if not lo <= key < hi}
+        else:
+            put_keys(store, lo, hi)
+            live = live | {lo, hi}
+        states[store.revision] = live
+        if step == 25:
+            compact(store, 5)
+            store.flush()
+    with patch.object(history, "live_page", wraps=history.live_page) as read_rows:
+        for revision in range(5, store.revision + 1):
+            for lo, hi in combinations(keys, 2):
+                query = RangeQuery(lo, hi, revision=revision, count_only=True)
+                expected = sum(lo <= key < hi for key in states[revision])
+                assert store.range(query).count == expected
+    assert read_rows.called == (changes_max == 5)
 
 
 def test_overlay_sorts_its_keys() -> None:

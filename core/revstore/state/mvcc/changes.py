@@ -99,7 +99,7 @@ class ChangeReader:
             return [], None
         if not sub and main != self._main:
             lo, hi = revision_prefix(main, False), revision_prefix(end, False)
-            changes = _scan(snapshot, lo, hi, rows)
+            changes = scan_changes(snapshot, lo, hi, rows)
             if len(changes) < rows:
                 return sorted(changes), None
             # The last revision may be incomplete.
@@ -118,7 +118,7 @@ class ChangeReader:
             self._index_from = revision_prefix(main, False)
         if self._index_from is not None:
             hi, limit = revision_prefix(main, True), 2 * rows
-            puts = _scan(snapshot, self._index_from, hi, limit)
+            puts = scan_changes(snapshot, self._index_from, hi, limit)
             keys = {put.sub: put.key for put in puts}
             self._put_keys |= keys
             self._puts_end = max(self._puts_end, max(keys, default=-1) + 1)
@@ -134,10 +134,10 @@ class ChangeReader:
         main, stop = self._main, sub + rows
         lo = deletion_key(main, sub)
         if sub >= self._puts_end:
-            changes = _scan(snapshot, lo, revision_prefix(main + 1, False), rows)
+            changes = scan_changes(snapshot, lo, revision_prefix(main + 1, False), rows)
             is_last = len(changes) < rows
             return changes, (main + 1, 0) if is_last else (main, changes[-1].sub + 1)
-        changes = _scan(snapshot, lo, deletion_key(main, stop), rows)
+        changes = scan_changes(snapshot, lo, deletion_key(main, stop), rows)
         prefix, keys = put_key(main, b""), self._put_keys
         row_keys = [prefix + keys[n] for n in range(sub, stop) if n in keys]
         # Read the rows again, because compaction may have deleted some of them.
@@ -149,7 +149,8 @@ class ChangeReader:
         return sorted(changes), (main, stop)
 
 
-def _scan(snapshot: Snapshot, lo: bytes, hi: bytes, limit: int) -> list[Change]:
+def scan_changes(snapshot: Snapshot, lo: bytes, hi: bytes, limit: int) -> list[Change]:
+    """Return the first ``limit`` changes in a range of row keys."""
     chunk = min(limit, 1000)
     return [
         decode_change(row_key, value)

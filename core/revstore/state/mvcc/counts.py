@@ -9,10 +9,14 @@ from __future__ import annotations
 from bisect import bisect_right
 
 from revstore.interfaces.backend import Snapshot
-from revstore.state.mvcc.tables import CURRENT
+from revstore.state.mvcc.changes import Change, scan_changes
+from revstore.state.mvcc.tables import CURRENT, revision_prefix
 
 BLOCK_KEYS = 256
 CACHE_BYTES_MAX = 2 << 20
+UNDO_CHANGES_MAX = 2048
+UNDO_REVISIONS_MAX = 16
+"""Limits for deriving the count at an older revision from the changes since then."""
 _BLOCK_OVERHEAD_BYTES = 200
 
 
@@ -25,6 +29,18 @@ class CountCache:
         """Maps each block's start key to its key count and exclusive end."""
         self._starts: list[bytes] = []
         self._bytes = 0
+        self._since: dict[int, list[Change] | None] = {}
+
+    def created_or_deleted(self, after: int, upto: int) -> list[Change] | None:
+        """Return the changes that have altered a count, or None if there are too many."""
+        if after not in self._since:
+            if len(self._since) == UNDO_REVISIONS_MAX:
+                self._since.clear()
+            lo, hi = revision_prefix(after + 1, False), revision_prefix(upto + 1, False)
+            changes = scan_changes(self.snapshot, lo, hi, UNDO_CHANGES_MAX)
+            found = [c for c in changes if c.deleted == bool(c.replaced)]
+            self._since[after] = found if len(changes) < UNDO_CHANGES_MAX else None
+        return self._since[after]
 
     def count_some(
         self, lo: bytes, hi: bytes | None, budget: int

@@ -20,6 +20,7 @@ from operator import itemgetter
 
 from revstore.interfaces.backend import Pair, Snapshot
 from revstore.state.mvcc import history
+from revstore.state.mvcc.changes import Change
 from revstore.state.mvcc.counts import CountCache
 from revstore.state.mvcc.history import BLOCK_ROWS, PAGE_BYTES
 from revstore.state.mvcc.overlay import Overlay
@@ -105,8 +106,6 @@ class Layers:
         else:
             row = self.snapshot.get(CURRENT, key)
         return None if self.tombstones and self._is_hidden(row, revision) else row
-
-    get_at = get
 
     def _last_change(self, key: bytes, revision: int) -> Event | None:
         """Return a key's latest change in the overlays, up to a revision."""
@@ -197,15 +196,20 @@ class Layers:
         self, lo: bytes, hi: bytes | None, revision: int | None
     ) -> tuple[int, bytes | None]:
         """Count a bounded number of live keys in [lo, hi); also return a resume key."""
-        is_old = revision is not None and revision < self.base
-        if is_old or self.has_tombstones(revision):
+        if self._counts.snapshot is not self.snapshot:
+            self._reset_caches()
+        later: list[Change] | None = []
+        if revision is not None and revision < self.base:
+            later = self._counts.created_or_deleted(revision, self.base)
+        if later is None or self.has_tombstones(revision):
             rows, resume = self.page(lo, hi, revision, PAGE_ROWS)
             return len(rows), resume
         stop = self._clamp_end(lo, hi, COUNT_KEYS)
-        if self._counts.snapshot is not self.snapshot:
-            self._reset_caches()
         total, resume = self._counts.count_some(lo, stop, COUNT_KEYS)
         end = stop if resume is None else resume
+        for change in later:
+            if lo <= change.key and (end is None or change.key < end):
+                total += 1 if change.deleted else -1
         if revision is None:
             total += self.active.count_delta(lo, end)
             if self.flushing is not None:
