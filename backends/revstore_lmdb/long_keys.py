@@ -281,12 +281,45 @@ def walk(
                 raise CorruptedError("a marker points to an invalid layer")
             path += row[skip:-1]
             inner = level.bound if level.bound_continues_in(row) else None
+            layer = _skip_chain(txn, space.layers, value, inner, path, get_check)
             stack.append(
-                _enter(txn, space.layers, value, inner, len(path), reverse, get_check)
+                _enter(txn, space.layers, layer, inner, len(path), reverse, get_check)
             )
             break
         else:
             stack.pop()
+
+
+def _skip_chain(
+    txn: Transaction[bytes],
+    layers: _Database,
+    first: bytes,
+    bound: bytes | None,
+    path: bytearray,
+    get_check: GetCheck,
+) -> bytes:
+    """Add adjacent layers that hold only a marker to ``path``; return the next layer.
+
+    Nearly all of a huge key is such a chain, which needs only one seek and one check.
+    """
+    layer, skipped = first, 0
+    cursor = txn.cursor(layers)
+    cursor.set_range(layer)
+    row = cursor.key()
+    while len(row) == MARKER_BYTES and row[:ID_BYTES] == layer:
+        if bound is not None and row != row_bound(layer, bound, len(path)):
+            break
+        piece, child = row[ID_BYTES:-1], cursor.value()
+        if child <= layer or not cursor.next():
+            break
+        row = cursor.key()
+        if row[:ID_BYTES] != child:
+            break
+        path += piece
+        layer, skipped = child, skipped + 1
+    if skipped and (check := get_check(layers)):
+        check.confirm(first, layer, skipped)
+    return layer
 
 
 def _enter(

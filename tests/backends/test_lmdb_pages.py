@@ -20,6 +20,7 @@ from revstore.state.mvcc.checked_view import AUDIT_ROWS_MAX
 from revstore.state.mvcc.tables import CURRENT, KEYSPACES
 from revstore_lmdb.page_map import PageMap
 from revstore_lmdb.pages import HEADER_BYTES, PageFile, decode_tree
+from revstore_lmdb.tree_check import TreeCheck
 
 pytestmark = pytest.mark.slow
 PLUGINS = PluginManager()
@@ -205,3 +206,68 @@ def test_intact_pages_are_never_rejected(tmp_path, engine, long_run):
                 assert view.get_many(CURRENT, keys) == list(batch.values())
                 found = [row for part in view.scan(CURRENT, b"", None) for row in part]
                 assert found == sorted(rows.items())
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+def test_a_huge_key_is_not_checked_layer_by_layer(tmp_path, reverse):
+    """Each flush reads the last key, so a check per layer once stalled it for seconds."""
+    key = b"k" * 1_500_000
+    with closing(open_backend(tmp_path, "0.9")) as backend:
+        write(backend, {key: b"value"})
+        spy = mock.patch.object(
+            TreeCheck, "confirm", autospec=True, side_effect=TreeCheck.confirm
+        )
+        with backend.engine.snapshot() as view, spy as confirm:
+            (rows,) = view.scan(CURRENT, key, key + b"\0", reverse=reverse)
+    assert [row[0] for row in rows] == [key]
+    assert confirm.call_count < 20
+
+
+def test_keys_that_branch_off_a_chain_of_layers(tmp_path):
+    """Scans are exact wherever their bounds and other keys leave a long shared prefix."""
+    random, rows = Random(4), {}
+
+    def make_key():
+        size = 510 + 502 * random.randrange(9) + random.choice((-1, 0, 1, 250))
+        tail = random.choice((b"", b"\0", b"a", b"z")) * random.choice((1, 1600))
+        return b"m" * size + tail
+
+    with closing(open_backend(tmp_path, "0.9")) as backend:
+        for _ in range(40):
+            batch = dict.fromkeys(random.sample(list(rows), len(rows) // 3))
+            batch[make_key()] = random.randbytes(4)
+            write(backend, batch)
+            rows = {k: v for k, v in (rows | batch).items() if v is not None}
+            with backend.snapshot() as view:
+                for reverse in (False, True) * 4:
+                    lo, hi = sorted((make_key(), make_key()))
+                    parts = view.scan(CURRENT, lo, hi, reverse=reverse)
+                    found = [row for part in parts for row in part]
+                    expected = [row for row in rows.items() if lo <= row[0] < hi]
+                    assert found == sorted(expected, reverse=reverse)
+
+
+def test_a_key_hidden_beside_a_chain_of_layers(tmp_path):
+    """Losing the last row of a page cannot make a layer look like part of a chain."""
+    path, hidden = tmp_path / "data.mdb", 0
+    with closing(open_backend(tmp_path, "0.9")) as backend:
+        write(backend, {b"m" * 502 * 100: b""})
+        for layer in range(35, 70):
+            write(backend, {(key := b"m" * (600 + 502 * layer) + b"z"): b""})
+            with PageFile(path, "0.9") as file:
+                trees = dict(file.all_rows(file.metas[0].main))
+                numbers = [decode_tree(trees[b"l:current"]).root]
+                while not file.page(numbers[0]).is_leaf:
+                    numbers = [x.size for n in numbers for x in file.page(n).nodes]
+                leaves = {number: file.page(number).nodes for number in numbers}
+            for number, nodes in leaves.items():
+                if nodes[-1].key.endswith(b"z"):
+                    start, hidden = number * file.page_bytes, hidden + 1
+                    lower = HEADER_BYTES["0.9"] + 2 * len(nodes)
+                    overwrite(path, start + 12, pack("=H", lower - 2))
+                    view = backend.engine.snapshot()
+                    with view, pytest.raises(CorruptionError):
+                        list(view.scan(CURRENT, b"", None))
+                    overwrite(path, start + 12, pack("=H", lower))
+            write(backend, {key: None})
+    assert hidden
