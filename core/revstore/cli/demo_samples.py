@@ -28,15 +28,14 @@ async def write_samples(client: AsyncClient) -> bool:
         limits = {"requests_per_second": 250 * replicas, "body_bytes": 1 << 20}
         api = {"replicas": replicas, "log_level": level, "tls": True, "limits": limits}
         await client.put("/config/api", json.dumps(api))
-    await client.put_many(
-        {
-            "/config/database": "host = db.internal\nport = 5432\npool = 20\n",
-            "/config/features/dark-mode": "on",
-            "/config/features/new-checkout": "10%",
-            "/assets/icon.bin": random.randbytes(6_000),
-            "/assets/model.bin": random.randbytes(40_000),
-        }
-    )
+    samples: dict[str, bytes | str] = {
+        "/config/database": "host = db.internal\nport = 5432\npool = 20\n",
+        "/config/features/dark-mode": "on",
+        "/config/features/new-checkout": "10%",
+        "/assets/icon.bin": random.randbytes(6_000),
+        "/assets/model.bin": random.randbytes(40_000),
+    }
+    await client.put_many(samples)
     for region, users in (("eu", 120), ("us", 90), ("asia", 50)):
         await client.put_many(
             (f"/users/{region}/{number:04}", _make_user(random, number))
