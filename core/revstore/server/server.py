@@ -288,7 +288,9 @@ def _log_ready(node: AsyncNode, urls: list[str], config: ServerConfig) -> None:
         security = "securely" if url.startswith(TLS_SCHEMES) else "insecurely"
         LOG.info(f"serving client traffic {security}", address=url)
     # A log collector expects only JSON, even from a terminal (docker run -t).
-    if urls and sys.stdout.isatty() and config.log_format != "json":
+    shows_logs = sys.stderr.isatty() or "stdout" in config.log_outputs
+    shows_json = shows_logs and config.log_format == "json"
+    if urls and sys.stdout.isatty() and not shows_json:
         endpoint = next((url for url in urls if url.startswith("http")), urls[0])
         sys.stdout.write(
             f"\nrevstore is listening on {', '.join(urls)}\n"
