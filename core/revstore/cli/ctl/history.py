@@ -77,6 +77,8 @@ async def history(
         session.print(None, *output.table(header, (_row(pair, show) for pair in shown)))
     if note := _ending(found, shown):
         click.echo(note)
+    if not shown and key.endswith(b"/"):
+        click.echo("for the keys under a prefix, use 'diff PREFIX --from REV'")
 
 
 @command(None, "diff", unbounded=True)
@@ -156,7 +158,9 @@ def _ending(found: KeyHistory, shown: list[KeyValue]) -> str:
         return f"there are older versions: use --rev {before}, or a higher --limit"
     compacted = f"history before revision {found.oldest_revision} was compacted"
     if found.oldest_revision == 1:
-        return "" if shown else "the key was never written"
+        return (
+            "" if shown else f"the key has no versions up to revision {found.revision}"
+        )
     if not shown:
         return f"the key has no versions; {compacted}"
     if (lost := shown[-1].version - 1) > 0:
