@@ -9,9 +9,10 @@ import pytest
 
 import revstore
 from revstore import aio, errors
+from revstore.cli.ctl.history import _ending
 from revstore.inspection import events, reading, usage
 from revstore.inspection.diff import diff_prefix
-from revstore.inspection.history import key_history
+from revstore.inspection.history import KeyHistory, key_history
 from revstore.inspection.stored_usage import measure_stored_usage
 from revstore.inspection.usage import measure_usage
 from revstore.library.arguments import ALL
@@ -94,6 +95,20 @@ async def test_answers_match_a_model_of_the_history(store, any_url, tmp_path):
                 (d.key, d.old and d.old.value, d.new and d.new.value)
                 async for d in diff_prefix(client, b"", first, current)
             ] == [(k, old.get(k), new.get(k)) for k in KEYS if old.get(k) != new.get(k)]
+
+
+def test_progress_requests_skip_no_event(store):
+    """etcd 3.4.23 reports progress early, and 3.7 never beside a compacted watch."""
+    revisions = [store.put("k", "v").revision for _ in range(5)]
+    last = store.put("other", "v").revision
+    with store.watch("k", start_revision=revisions[0]) as watcher:
+        assert [event.revision for event in store.history("k")] == revisions
+        seen = []
+        while watcher.revision < last:
+            watcher.request_progress()
+            if batch := watcher.next_batch(0.05):
+                seen += (event.revision for event in batch.events)
+    assert seen == revisions
 
 
 @pytest.mark.parametrize("backend", ["lmdb", "rocksdb"])
@@ -241,6 +256,14 @@ def test_the_text_output_names_the_culprit(own_store, revstore_url, cli):
     assert ctl.json(f"diff / --from {revisions[2]}")["old"]["value"] == '{"n":2}'
     readable = f"revisions {revisions[2]} to {revisions[5]} can be read"
     assert readable in ctl.error("diff / --from 1")
+
+
+def test_an_empty_history_says_where_to_look(own_store, revstore_url, cli):
+    """A key that is newer than --rev is not called unwritten, and a prefix gets a hint."""
+    found = KeyHistory(b"k", revision=7, oldest_revision=1, versions=[], more=False)
+    assert _ending(found, []) == "the key has no versions up to revision 7"
+    own_store.put("/a/1", "v")
+    assert "diff PREFIX" in cli.ctl(revstore_url).out("history /a/")
 
 
 def test_no_command_sends_control_characters_to_a_terminal(

@@ -8,6 +8,7 @@ from contextlib import suppress
 from copy import copy
 
 from revstore.client.caller import Caller, CallOptions
+from revstore.client.progress import ProgressFilter
 from revstore.client.reconnecting_stream import ReconnectingStream, StreamTask
 from revstore.client.watch_session import ClientWatch, WatchSession
 from revstore.errors import ApiError, RevstoreError, Unavailable
@@ -21,6 +22,9 @@ from revstore.proto import rpc_pb2
 
 class WatchStream(ReconnectingStream):
     """The stream shared by watches with the same options. It is closed when unused."""
+
+    _filter: ProgressFilter
+    """Replaced for each connection, because members may run different releases."""
 
     def __init__(self, caller: Caller, options: CallOptions) -> None:
         super().__init__(WATCH, caller, options)
@@ -55,12 +59,14 @@ class WatchStream(ReconnectingStream):
             while True:
                 await stream.send((await outgoing.get()).SerializeToString())
 
-        self.session.handle_connect(outgoing.put_nowait)
+        self._filter = ProgressFilter(outgoing.put_nowait, self._caller.has_credentials)
+        self.session.handle_connect(self._filter.send)
         return [write()]
 
     def _on_message(self, message: bytes) -> bool:
-        response = rpc_pb2.WatchResponse.FromString(message)
-        made_progress = self.session.handle_response(response)
+        made_progress = False
+        for response in self._filter.receive(rpc_pb2.WatchResponse.FromString(message)):
+            made_progress |= self.session.handle_response(response)
         if not self.session.watches:
             self._disconnect(None)
         return made_progress

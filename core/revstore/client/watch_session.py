@@ -138,6 +138,9 @@ class WatchSession:
         if (watch := self._active.get(response.watch_id)) is None:
             return False
         if response.canceled:
+            if response.compact_revision:
+                # Until then, etcd counts it as lagging, and reports no progress.
+                self._cancel(watch)
             self._handle_canceled(watch, response)
             return False
         if not response.events and not response.fragment:

@@ -2,9 +2,7 @@
 
 The last revision need not change a watched key, so the server has to say when the watch
 has caught up. A progress notification does that, except on older releases of etcd 3.4
-and 3.5, which send it at once. Those releases also accept a watch at a negative
-revision, and cancel it in their next pass over the lagging watches. If two such probes
-in a row are canceled with no event between them, a whole pass found nothing to send.
+and 3.5, which send it at once. There, two probes do; see ``client.progress``.
 """
 
 from __future__ import annotations
@@ -16,6 +14,7 @@ from contextlib import AsyncExitStack, aclosing, suppress
 
 from revstore import errors
 from revstore.client.aio import AsyncClient
+from revstore.client.progress import PROBE_REVISION
 from revstore.client.retry import TOKEN_ERRORS
 from revstore.errors import ApiError
 from revstore.inspection.reading import open_stream, recover
@@ -27,8 +26,6 @@ from revstore.proto import kv_pb2, rpc_pb2
 
 PROGRESS_INTERVAL_S = 0.1
 """etcd drops a progress request while a watch is behind, so it is repeated."""
-_PROBE_REVISION = -2
-"""Below the compaction revision of a store that was never compacted, which is -1."""
 _QUIET_PROBES = 2
 
 Events = Sequence[kv_pb2.Event]
@@ -75,7 +72,7 @@ def _revision(event: kv_pb2.Event) -> int:
 async def _watch(
     client: AsyncClient, request: rpc_pb2.WatchCreateRequest, last: int
 ) -> AsyncGenerator[Events, None]:
-    probe = rpc_pb2.WatchCreateRequest(key=request.key, start_revision=_PROBE_REVISION)
+    probe = rpc_pb2.WatchCreateRequest(key=request.key, start_revision=PROBE_REVISION)
     async with open_stream(client, WATCH) as stream, AsyncExitStack() as stack:
         await _create(stream, request)
         watch_id = _check(await _receive(stream)).watch_id
