@@ -16,6 +16,7 @@ from rich.console import Console
 import revstore
 from revstore import aio
 from revstore.cli.activity_view import ReportView
+from revstore.inspection import activity
 from revstore.inspection.activity import (
     LaggingWatcher,
     Load,
@@ -126,6 +127,22 @@ def test_members_are_merged(servers):
     assert [member.name for member in report.members] == ["a", "b"]
     assert [row.label for row in report.keys] == ["/other/\\x1b"]
     wait_for(lambda: not any(map(viewers, servers)), "the sampling to stop")
+
+
+@pytest.mark.slow
+def test_a_secure_viewer_polls_no_plain_url(servers, monkeypatch):
+    """Root's token must not leave TLS because a member advertises another scheme."""
+    monkeypatch.setattr(activity, "TLS_SCHEMES", ("tcp",))
+
+    async def run():
+        async with (
+            aio.connect(servers[0].tcp_url, timeout_s=60) as viewer,
+            aclosing(watch_activity(viewer, interval_s=0.1)) as reports,
+        ):
+            return await anext(reports)
+
+    monkeypatch.setattr(activity, "preferred_urls", lambda *_: (servers[1].url,))
+    assert "has no TLS" in asyncio.run(run()).members[1].error
 
 
 @pytest.mark.slow

@@ -38,6 +38,7 @@ from revstore.client.caller import Caller, CallOptions
 from revstore.client.endpoints import preferred_urls
 from revstore.client.values import Member
 from revstore.common.terminal import escape
+from revstore.config.formats import TLS_SCHEMES
 from revstore.errors import ApiError, Code, RevstoreError, Unavailable, UsageError
 from revstore.library.methods import Method, RetryPolicy
 
@@ -224,6 +225,10 @@ class _Sources:
     ) -> MemberReport:
         url, options = source.url, CallOptions(timeout_s=timeout_s)
         if source.caller is None:
+            wants_tls = all(u.startswith(TLS_SCHEMES) for u in self._caller.pool.urls)
+            if wants_tls and not url.startswith(TLS_SCHEMES):
+                # A poll carries root's token, and its response names keys.
+                raise Unavailable(f"{url} has no TLS; add it to --endpoints to poll it")
             # It keeps the client's login, but leaves the client's endpoints alone.
             pool = self._caller.pool.with_urls([url])
             source.caller = copy(self._caller)
