@@ -130,3 +130,11 @@ def test_json_is_compared_by_field_without_hiding_any_change():
     assert diff_values(b"a", b"a\n") == ["@@ -1 +1,2 @@", " a", "+"]
     assert diff_values(b"[" * 100_000, b"a")[-1] == "+a"
     assert diff_values(b"a", b"\xff") is diff_values(b"\0", b"a") is None
+
+
+@pytest.mark.parametrize("head", [b"", b'"\\"%s",' % (b"]" * 200)])
+def test_deep_json_is_not_indented_without_bound(head, monkeypatch):
+    """A value of 1.5 MB could grow to over a gigabyte; strings cannot hide the depth."""
+    monkeypatch.setattr(diff, "INDENTATION_BYTES_MAX", 10_000)
+    value = b"[" + head + b"[" * 100 + b"1," * 100 + b"1" + b"]" * 101
+    assert diff_values(b"", value)[1:] == [f"+{value.decode()}"]

@@ -6,6 +6,7 @@ import difflib
 import re
 from collections.abc import AsyncGenerator
 from contextlib import aclosing, suppress
+from itertools import accumulate
 
 import msgspec
 
@@ -18,6 +19,10 @@ from revstore.proto import kv_pb2
 CONTEXT_LINES = 3
 MATCHED_LINES_MAX = 4000
 """Matching takes quadratic time, so a longer change is shown as one replacement."""
+INDENTATION_BYTES_MAX = 32 << 20
+"""Deep nesting can make JSON a thousand times larger; such a value is not indented."""
+_JSON_STRING = re.compile(rb'"[^"\\]*+(?:\\.[^"\\]*+)*+"')
+_NOT_BRACKETS = bytes(set(range(256)) - set(b"[]{}"))
 _HUNK_START = re.compile(r"(?<=[-+])\d+")
 
 
@@ -79,7 +84,7 @@ def diff_values(old: bytes, new: bytes) -> list[str] | None:
     if not (_is_text(old) and _is_text(new)):
         return None
     with suppress(msgspec.DecodeError, RecursionError):
-        indented = [value and msgspec.json.format(value) for value in (old, new)]
+        indented = [value and _indent(value) for value in (old, new)]
         if indented[0] != indented[1]:
             old, new = indented
     before, after = (
@@ -88,6 +93,16 @@ def diff_values(old: bytes, new: bytes) -> list[str] | None:
     if before[-1:] in ([], [""]) and after[-1:] in ([], [""]):
         before, after = before[:-1], after[:-1]  # Both end in a line feed.
     return _unified(before, after) if before != after else []
+
+
+def _indent(value: bytes) -> bytes:
+    """Indent JSON, unless it would grow too much. Raises: DecodeError."""
+    bare = _JSON_STRING.sub(b"", msgspec.json.format(value, indent=-1))
+    brackets = bare.translate(None, _NOT_BRACKETS)
+    depth = max(accumulate(1 if each in b"[{" else -1 for each in brackets), default=0)
+    lines = len(brackets) + bare.count(b",")
+    fits = 2 * depth * lines <= INDENTATION_BYTES_MAX
+    return msgspec.json.format(value) if fits else value
 
 
 def _is_text(value: bytes) -> bool:
