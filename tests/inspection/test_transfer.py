@@ -7,9 +7,11 @@ import signal
 import sys
 from pathlib import Path
 
+import pyarrow
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from pyarrow import parquet
 
 from revstore.common import text_files
 from revstore.errors import ConfigError
@@ -188,3 +190,20 @@ def test_a_failed_export_leaves_the_old_file(own_store, revstore_url, cli, tmp_p
     }
     assert "cannot be written" in ctl.error("export missing/out")
     assert json.loads(ctl.out("export -"))["value"] == "1"
+
+
+def test_a_parquet_file_is_rejected_in_plain_text():
+    """One of two value columns was dropped, and a damaged byte reached the terminal."""
+    file = io.BytesIO()
+    columns = [["k"], ["1"], ["2"]]
+    parquet.write_table(pyarrow.table(columns, names=["key", "value", "value"]), file)
+    whole = file.getvalue()
+    footer = int.from_bytes(whole[-8:-4], "little")
+    damaged = whole[: -8 - footer] + b"\x0e" * footer + whole[-8:]
+    for content, problem in ((whole, "two columns"), (damaged, "not a valid Parquet")):
+        with (
+            pytest.raises(ConfigError, match=problem) as caught,
+            stage_file(io.BytesIO(content), "in"),
+        ):
+            pass
+        assert str(caught.value).isprintable()

@@ -7,6 +7,7 @@ from contextlib import contextmanager
 from typing import IO
 
 from revstore.common.extras import install_hint
+from revstore.common.terminal import escape
 from revstore.errors import ConfigError, PluginError
 from revstore.inspection.reading import Pairs
 from revstore.inspection.records import Record, make_record
@@ -55,6 +56,8 @@ def read_records(file: IO[bytes], source: str) -> Iterator[Record]:
     number = 0
     try:
         reader = parquet.ParquetFile(file, page_checksum_verification=True)
+        if len(set(names := reader.schema_arrow.names)) < len(names):
+            raise ConfigError(f"{source} has two columns with the same name")
         for group in range(reader.num_row_groups):
             for batch in reader.iter_batches(
                 _BATCH_ROWS_MAX, [group], use_threads=False
@@ -64,6 +67,7 @@ def read_records(file: IO[bytes], source: str) -> Iterator[Record]:
                     fields.pop("__index_level_0__", None)  # pandas adds it.
                     yield make_record(number, fields)
     except (arrow.ArrowException, OSError) as exc:
-        raise ConfigError(f"{source} is not a valid Parquet file: {exc}") from exc
+        reason = escape(str(exc).strip())  # It may quote the file's bytes.
+        raise ConfigError(f"{source} is not a valid Parquet file: {reason}") from exc
     except ValueError as exc:
         raise ConfigError(f"{source}, row {number}: {exc}") from exc
