@@ -57,7 +57,7 @@ def make_shell(
     check_embedded(settings.listener_flags)
     if temporary:
         directory = tempfile.mkdtemp(prefix="revstore-")
-        settings = msgspec.structs.replace(settings, data_dir=directory)
+        settings = msgspec.structs.replace(settings, data_dir=Path(directory))
     shell = EmbeddedShell(settings, plugins, caller_location(), deadline)
     shell.temporary = temporary
     return shell
