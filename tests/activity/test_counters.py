@@ -4,6 +4,7 @@ from random import Random
 
 import pytest
 
+from revstore.common.steps import finish
 from revstore.proto import rpc_pb2 as pb
 from revstore.state.mvcc.key_count import count_keys
 from revstore.state.mvcc.query import RangeQuery
@@ -20,7 +21,7 @@ def test_key_count():
         if choice < 0.6:
             txn.put(key, b"")
         else:
-            txn.delete_range(key, key + b"5" if choice < 0.7 else b"")
+            finish(txn.delete(key, key + b"5" if choice < 0.7 else b"", None))
         txn.commit()
         if random.random() < 0.1:
             if job:

@@ -17,6 +17,8 @@ FLUSH_BYTES = 128 << 10
 def test_writes_wait_behind_a_stuck_flush(keys, value_bytes):
     """While a flush is stuck, the store accepts only a few flush sizes of memory."""
     store = memory_store(flush_bytes=FLUSH_BYTES, flush_events=FLUSH_BYTES // 640)
+    put(store, b"allocates the key filter, whose size is fixed")
+    store.flush()
     job, count = None, 0
     tracemalloc.start()
     try:
