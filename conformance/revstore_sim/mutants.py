@@ -154,7 +154,7 @@ def joint_one_half() -> Sequence[Patch]:
     ]
 
 
-@mutant(seeds=(13,))
+@mutant("elections", seeds=(11,))
 def transfer_drops_entries() -> Sequence[Patch]:
     """The target of a leadership transfer is elected even if its log is incomplete."""
     original = election.handle_vote_request
@@ -283,7 +283,7 @@ def stale_leader_reads() -> Sequence[Patch]:
     return [(reads, "index_now", index_now)]
 
 
-@mutant(seeds=(169,))
+@mutant("elections", seeds=(4,))
 def one_response_confirms() -> Sequence[Patch]:
     """A single heartbeat response, however old, confirms all reads."""
 

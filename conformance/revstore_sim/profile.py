@@ -212,7 +212,28 @@ STALLS = msgspec.structs.replace(
 )
 """Disks that hang or crawl, and pauses, while a client keeps renewing its lease."""
 
+ELECTIONS = msgspec.structs.replace(
+    CALM,
+    name="elections",
+    sizes=(5,),
+    partition_every_s=2.0,
+    partition_s=2.0,
+    transfer_every_s=3.0,
+    clock_skew=0.2,
+    fault_phase_s=20.0,
+    operations_min=500,
+    groups=2,
+    think_s=0.1,
+    client_timeout_s=0.4,
+    watch_clients=0,
+    lease_clients=0,
+)
+"""Frequent partitions and transfers, so that deposed leaders still get requests."""
+
 PROFILES = {
     p.name: p
-    for p in (STANDARD, HARSH, CALM, SOLO, FRAMED, LOSSES, DAMAGE, BATCHED, STALLS)
+    for p in (
+        *(STANDARD, HARSH, CALM, SOLO, FRAMED),
+        *(LOSSES, DAMAGE, BATCHED, STALLS, ELECTIONS),
+    )
 }

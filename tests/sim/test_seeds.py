@@ -30,6 +30,7 @@ RUNS: dict[str, tuple[range, dict[str, float], str]] = {
         {"fault_phase_s": 60.0, "stall_s": 5.0},
         "checked: handovers",
     ),
+    "elections": (range(1), {}, "leadership transfers"),
     "solo": (range(3), {"fault_phase_s": 15.0}, "checked: operations"),
 }
 SHORT = {"fault_phase_s": 20.0, "operations_min": 200, "fault_phase_max_s": 30.0}
