@@ -133,7 +133,10 @@ def test_two_stores_at_one_url(any_url, tmp_path, capsys):
         states[0] = state_of(a)
     with pytest.raises(ConfigError, match=r"different stores.*--timeline"):
         revstore.restore(any_url, tmp_path / "new")
-    rows = json.loads(run(capsys, "archive", "list", any_url, "--json"))
+    output = run(capsys, "archive", "list", any_url, "--json")
+    listing, _, warning = output.partition("warning: ")
+    assert "different stores" in warning
+    rows = json.loads(listing)
     assert rows[0]["from_revision"] == 1
     for row, state in zip(rows, states, strict=True):
         assert restored_state(any_url, tmp_path, timeline=row["timeline"][-8:]) == state
