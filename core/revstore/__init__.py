@@ -23,10 +23,10 @@ from revstore.lazy import lazy_names
 if TYPE_CHECKING:
     from revstore import aio, client, codecs, errors, recipes
     from revstore.client.sync import connect
+    from revstore.common.prefixes import prefix_end
     from revstore.embedded.sync import EmbeddedStore
     from revstore.embedded.sync import open_store as open
     from revstore.errors import ApiError, RevstoreError
-    from revstore.library.arguments import prefix_end
     from revstore.library.rows import Rows
     from revstore.library.sync.lease import Lease
     from revstore.library.sync.store import Store, TypedStore, View
@@ -100,7 +100,7 @@ __getattr__, __dir__ = lazy_names(
         "embedded.sync": "EmbeddedStore open=open_store",
         "errors": "errors= ApiError RevstoreError",
         "library.rows": "Rows",
-        "library.arguments": "prefix_end",
+        "common.prefixes": "prefix_end",
         "library.sync.lease": "Lease",
         "library.sync.store": "Store TypedStore View",
         "library.sync.watch": "Watcher",

@@ -10,7 +10,7 @@ from __future__ import annotations
 from random import Random
 from typing import Any
 
-from revstore.library.arguments import prefix_end
+from revstore.common.prefixes import prefix_end
 from revstore.proto import rpc_pb2 as rpc
 from tests.differential.differences import REVISION_FILTERS
 from tests.differential.ops import (

@@ -10,8 +10,8 @@ import msgspec
 from google.protobuf.message import DecodeError, Message
 from google.protobuf.message_factory import GetMessageClass
 
+from revstore.common.prefixes import prefix_end
 from revstore.errors import ApiError
-from revstore.library.arguments import prefix_end
 from revstore.proto import rpc_pb2
 from revstore.proto._pool import POOL
 from revstore.replica.request_text import SHOWN_BYTES_MAX, show, show_name

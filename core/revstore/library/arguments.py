@@ -7,6 +7,7 @@ from operator import index
 from threading import TIMEOUT_MAX
 from typing import SupportsIndex
 
+from revstore.common.prefixes import prefix_end
 from revstore.errors import UsageError
 from revstore.library.values import Key, to_bytes, to_key
 
@@ -45,14 +46,6 @@ def deadline_after(timeout_s: float | None, name: str = "timeout_s") -> float | 
 def time_left(deadline: float | None) -> float | None:
     """Return the seconds left until a deadline, or 0 if it has passed."""
     return None if deadline is None else max(0.0, deadline - time.monotonic())
-
-
-def prefix_end(prefix: bytes) -> bytes:
-    """Return the ``range_end`` that selects all keys with a prefix."""
-    stripped = prefix.rstrip(b"\xff")
-    if not stripped:
-        return b"\x00"
-    return stripped[:-1] + bytes([stripped[-1] + 1])
 
 
 def make_span(

@@ -10,8 +10,8 @@ from collections.abc import Iterator, Sequence
 from revstore.cli.ctl.session import display
 from revstore.client.values import Member, Permission
 from revstore.common.durations import NANOSECONDS, format_duration
+from revstore.common.prefixes import prefix_end
 from revstore.common.quantities import format_decimal_size
-from revstore.library.arguments import prefix_end
 from revstore.proto import rpc_pb2
 
 _OPEN_END = b"\x00"
