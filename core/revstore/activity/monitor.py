@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from heapq import nlargest
 from random import Random
+from typing import TYPE_CHECKING
 
 import msgspec
 from google.protobuf.message import DecodeError
@@ -35,13 +36,15 @@ from revstore.activity.reports import (
     SlowRequest,
 )
 from revstore.activity.slow_log import SlowLog
-from revstore.activity.windows import Window
 from revstore.errors import ApiError, Code
 from revstore.interfaces.transport import Call, Method, MethodKind, Stream
 from revstore.replica.request_text import show_name
 from revstore.replica.shared_state import ReplicaView
 from revstore.state.watch.stream import WatchStream
 from revstore.state.watch.watcher import Watcher, WatcherState
+
+if TYPE_CHECKING:
+    from revstore.activity.windows import Window
 
 VIEWERS_MAX = 16
 SLOWEST_MAX = 20
@@ -102,6 +105,8 @@ class Activity:
         if poll.interval_s:
             if len(self.viewers) >= VIEWERS_MAX:
                 raise TOO_MANY_VIEWERS.fresh()
+            from revstore.activity.windows import Window  # Not needed at startup.
+
             self.viewers[poll.viewer] = Window(poll, now, totals)
         self._switch_sampling(was_sampling)
         report = MemberReport(
