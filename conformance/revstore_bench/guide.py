@@ -60,7 +60,7 @@ SERVERS = {
 
 A server is bound by one thread's CPU time, which `python -m revstore_bench.budget`
 breaks down. Most of these workloads use 16 clients; see [performance](performance.md)
-for other levels of concurrency.
+for each request shape.
 """,
     CLUSTER: "## As a three-member cluster\n",
 }
