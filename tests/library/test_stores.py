@@ -189,6 +189,40 @@ async def test_transactions_run_one_branch(store: AsyncStore) -> None:
         await store.txn(success=["put"])  # type: ignore[list-item]
 
 
+async def test_subclasses_of_bytes_count_as_bytes(store: AsyncStore) -> None:
+    """Such a key in ``put_many`` once stopped an embedded store that had kernels."""
+
+    class Label(bytes):
+        def __bytes__(self):
+            return b"not its content"
+
+    await store.put_many({Label(b"a"): Label(b"1"), Label(b"b"): Label(b"2")})
+    await store.put(Label(b"c"), Label(b"3"))
+    pairs = [(pair.key, pair.value) async for pair in store.range(start=Label(b"a"))]
+    assert pairs == [(b"a", b"1"), (b"b", b"2"), (b"c", b"3")]
+    assert (await store.get(Label(b"b"))).value == b"2"
+
+
+async def test_codec_may_reuse_its_buffer(store: AsyncStore) -> None:
+    """Each result is copied at once, and one that is not a buffer is a CodecError."""
+
+    class Reusing(Text):
+        buffer = bytearray()
+
+        def encode(self, value):
+            if value is None:
+                return None
+            self.buffer[:] = value.encode()
+            return self.buffer
+
+    typed: Any = store.with_codec(Reusing())
+    await typed.put_many({"a": "1", "b": "2"})
+    await typed.put("c", "3")
+    with pytest.raises(errors.CodecError, match="NoneType"):
+        await typed.put_many({"d": None})
+    assert [pair.value async for pair in typed.range()] == ["1", "2", "3"]
+
+
 async def test_codecs_convert_all_values(store: AsyncStore) -> None:
     """The codec applies to every value, in both arguments and results."""
     for codec, old, new in (

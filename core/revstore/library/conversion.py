@@ -48,7 +48,7 @@ class CodecConverter(Converter[T]):
 
     def dump(self, value: Any) -> bytes:
         try:
-            return self.codec.encode(value)
+            return to_bytes(self.codec.encode(value), "codec's result")
         except Exception as exc:
             raise CodecError(f"{self.codec!r} cannot encode this value: {exc}") from exc
 

@@ -37,13 +37,14 @@ Key = bytes | str
 
 
 def to_bytes(text: Key, name: str = "key") -> bytes:
-    """Convert a key or value to bytes. Raises: UsageError."""
-    if isinstance(text, bytes):
+    """Convert a key or value to bytes, and never to a subclass. Raises: UsageError."""
+    if type(text) is bytes:
         return text
     if isinstance(text, str):
         return text.encode()
-    if isinstance(text, bytearray | memoryview):
-        return bytes(text)
+    # An embedded store keeps this very object, and its kernels reject subclasses.
+    if isinstance(text, bytes | bytearray | memoryview):
+        return memoryview(text).tobytes()
     raise UsageError(f"a {name} must be bytes or str, not {type(text).__name__}")
 
 
