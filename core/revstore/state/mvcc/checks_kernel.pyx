@@ -12,7 +12,7 @@ cdef enum:
     NEIGHBOR_BYTES_MAX = 1024
 
 
-def split(list pairs, uint32_t seed, bytes lo, bytes hi):
+def split(pairs, uint32_t seed, bytes lo, bytes hi):
     """Verify a forward scan's chunk; return its keys and its values."""
     cdef list keys = [], values = []
     cdef bytes key, value, last = lo

@@ -36,14 +36,14 @@ cdef class Rows:
         self.pairs = []
         for index, pair in enumerate(pairs):
             pause(index)
-            self.pairs.append(pair)
+            self.pairs.append(tuple(pair))
         self.rows = <Row*>calloc(len(self.pairs) + 1, sizeof(Row))
         if self.rows == NULL:
             raise MemoryError
         self.count = len(self.pairs)
         for index in range(self.count):
             pause(index)
-            key, value = <tuple?>self.pairs[index]
+            key, value = <tuple>self.pairs[index]
             self.rows[index].key, self.rows[index].value = span_of(key), span_of(value)
             self.rows[index].position = index
 
