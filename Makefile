@@ -134,4 +134,4 @@ build: $(STAMP) ## build the sdist and a wheel with the kernels into dist/, and 
 
 clean: ## remove the virtual environment, build output and caches; keeps the data directory
 	rm -rf $(VENV) dist .mypy_cache .ruff_cache .pytest_cache .hypothesis
-	find core plugins backends transports -name '*.so' -delete
+	find core plugins backends transports -name '*_kernel.*.so*' -delete

@@ -19,6 +19,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
+from zlib import crc32
 
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
@@ -70,14 +71,22 @@ def build(output: Path | None, flags: Sequence[str] = OPTIMIZED) -> list[Path]:
     """Compile the outdated kernels below ``output``, or beside their sources."""
     sources = _sources(output)
     shared = [path for folder in FOLDERS for path in folder.rglob("*.pxd")]
-    changed_at = max(map(_changed_at, [*shared, *HEADERS.glob("*.h"), Path(__file__)]))
+    shared += [*HEADERS.glob("*.h"), Path(__file__).resolve()]
+    # ``kernels.status`` compares this list with the sources. Wheels have neither.
+    record = (output or FOLDERS[0]) / f"revstore/common/spans_kernel{SUFFIX}.sources"
+    lines = {path: _describe(path, record) for path in [*shared, *sources.values()]}
+    built = set(record.read_bytes().splitlines() if record.exists() else ())
     outdated = [
         module
         for module, source in sources.items()
-        if _changed_at(module) < max(changed_at, _changed_at(source))
+        if not (module.exists() and built >= {lines[p] for p in (source, *shared)})
     ]
-    with ThreadPoolExecutor(os.cpu_count()) as pool:
-        list(pool.map(lambda m: _compile(sources[m], m, flags), outdated))
+    if outdated:
+        record.parent.mkdir(parents=True, exist_ok=True)
+        record.write_bytes(b"unfinished build")
+        with ThreadPoolExecutor(os.cpu_count()) as pool:
+            list(pool.map(lambda m: _compile(sources[m], m, flags), outdated))
+    record.write_bytes(b"\n".join(lines.values()))
     return list(sources)
 
 
@@ -90,8 +99,10 @@ def _sources(output: Path | None) -> dict[Path, Path]:
     }
 
 
-def _changed_at(path: Path) -> float:
-    return path.stat().st_mtime if path.exists() else 0.0
+def _describe(source: Path, record: Path) -> bytes:
+    """Return a source's CRC, and its path relative to the record's directory."""
+    name = os.fsencode(os.path.relpath(source, record.parent))
+    return b"%d %b" % (crc32(source.read_bytes()), name)
 
 
 def _compile(source: Path, module: Path, flags: Sequence[str]) -> None:

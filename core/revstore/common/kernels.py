@@ -11,7 +11,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import cache
 from importlib import import_module
+from pathlib import Path
 from typing import Any
+from zlib import crc32
 
 VARIABLE = "REVSTORE_KERNELS"
 IN_USE = "compiled"
@@ -47,11 +49,13 @@ def status() -> str:
     if os.environ.get(VARIABLE, "").lower() in _OFF:
         return f"none (switched off by {VARIABLE})"
     try:
-        import_module("revstore.common.spans_kernel")
+        module = import_module("revstore.common.spans_kernel")
     except ModuleNotFoundError:
         return "none (not compiled for this Python)"
     except ImportError as error:
         return f"none ({error})"
+    if _is_outdated(Path(f"{module.__file__}.sources")):
+        return "none (outdated; run 'make setup', or install revstore again)"
     return IN_USE
 
 
@@ -66,16 +70,27 @@ def suspended() -> Iterator[None]:
         _suspend(was_suspended)
 
 
+def _is_outdated(record: Path) -> bool:
+    """Return whether a clone's sources differ from those in its build's record."""
+    if not record.exists():
+        return False
+    for line in record.read_bytes().split(b"\n"):
+        checksum, _, name = line.partition(b" ")
+        source = record.parent / os.fsdecode(name)
+        if not source.is_file() or checksum != b"%d" % crc32(source.read_bytes()):
+            return True
+    return False
+
+
 def _load(path: str) -> object:
     try:
         return import_module(path)
-    except ModuleNotFoundError as error:
-        if error.name == path:
-            # The others are then outdated too, so falling back for this one is unsafe.
-            error.add_note(
-                "The kernels are older than the source. Install revstore again, run "
-                f"'make setup' in its clone, or set {VARIABLE}=0."
-            )
+    except ImportError as error:
+        # Other kernels may already be in use, and they rely on this one.
+        error.add_note(
+            "The kernels are outdated or damaged. Install revstore again, run "
+            f"'make setup' in its clone, or set {VARIABLE}=0."
+        )
         raise
 
 
