@@ -105,9 +105,8 @@ def test_api_server(tmp_path: Path, long_run: bool) -> None:
         assert list_in_pages(api, exact) == names
         with opener.open(f"http://127.0.0.1:{probe_port}/metrics") as response:
             metrics = response.read().decode()
-        for kernel in ("decode", "entries", "apply"):
-            name = f'revstore_kernel_declines_total{{kernel="{kernel}"'
-            assert total(metrics, name) < total(metrics, "grpc_server_handled") / 100
+        declines = total(metrics, "revstore_kernel_declines_total")
+        assert declines < total(metrics, "grpc_server_handled") / 100
 
         store.restart(kill=True)
         api.wait_ready()

@@ -9,6 +9,7 @@ import hpack
 import pytest
 from msgspec.structs import replace
 
+from revstore.common import kernels
 from revstore_http2 import ClientConnection, Limits, ServerConnection
 from revstore_http2.codes import PREFACE
 from revstore_http2.events import (
@@ -21,7 +22,6 @@ from revstore_http2.events import (
 )
 from revstore_http2.heads import ParsedHead
 from revstore_http2.hpack import Headers
-from revstore_http2.receiver import Receiver
 from tests.http2.traffic import client_traffic
 from tests.http2.wire import (
     ACK,
@@ -155,11 +155,11 @@ def _stream_log(seed: int) -> list[object]:
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_stream_fast_path_matches_reassembly(seed, monkeypatch) -> None:
+def test_stream_fast_path_matches_reassembly(seed) -> None:
     """Events, errors and window updates are identical if every frame is reassembled."""
     expected = _stream_log(seed)
-    monkeypatch.setattr(Receiver, "maybe_deliver", lambda *_: False)
-    assert _stream_log(seed) == expected
+    with kernels.suspended():
+        assert _stream_log(seed) == expected
 
 
 def _client_events(pieces: list[bytes]) -> list[object]:

@@ -1,4 +1,4 @@
-"""The HTTP/2 kernel: the same input gives the same events and the same output."""
+"""The HTTP/2 kernels: the same input gives the same events, tables and output."""
 
 import random
 
@@ -8,7 +8,9 @@ import msgspec
 from revstore.common import kernels
 from revstore_http2 import Limits, ServerConnection
 from revstore_http2.codes import PREFACE, Setting
+from revstore_http2.errors import HeaderListTooLargeError, HpackError
 from revstore_http2.events import Request
+from revstore_http2.hpack import Decoder
 from tests.http2.traffic import client_traffic
 from tests.http2.wire import (
     ACK,
@@ -28,9 +30,10 @@ from tests.http2.wire import (
 
 CALLS = 120
 LONG_CASES = 1_000_000
+TIMEOUTS = ("5S", "7m", "0n", "soon", "", "S", "12", "123456789u", "1:2H", "99999999H")
 EXTRA_FIELDS = (
     *[()] * 8,
-    *([("grpc-timeout", value)] for value in ("5S", "7m", "0n", "soon")),
+    *([("grpc-timeout", value)] for value in TIMEOUTS),
     *([("content-length", value)] for value in ("5", "8", "45")),
     [("token", "a")],
 )
@@ -54,16 +57,55 @@ def routine_traffic(rng):
     return pieces + bodies
 
 
+def deadline_traffic(rng):
+    """Return calls and streams as grpc-go sends them: each block changes the table."""
+    encoder = hpack.Encoder()
+    pieces = [PREFACE, settings(), frame(4, ACK, 0), window(0, 10**6)]
+    token = ("token", rng.randbytes(rng.choice((8, 400))).hex())
+    for stream_id in range(1, 2 * CALLS, 2):
+        timeout = f"{rng.randrange(10 ** rng.randint(1, 8)) + 1}{rng.choice('numSMH')}"
+        extra = [token, ("grpc-timeout", timeout, rng.random() < 0.1)]
+        if rng.random() < 0.1:
+            # Every Huffman code but those that make a value invalid.
+            text = bytes(rng.choices(range(256), k=rng.choice((0, 9, 9, 200, 4100))))
+            extra.append(
+                ("any", text.translate(None, b"\0\r\n \t"), rng.random() < 0.5)
+            )
+        if rng.random() < 0.03:
+            extra += rng.choice(EXTRA_FIELDS)
+        if rng.random() < 0.01:
+            encoder.header_table_size = rng.choice((0, 100, 1000, 4096))
+        path = rng.choice((UNARY, UNARY, STREAM))
+        block = encoder.encode(call_fields(path, *extra), huffman=rng.random() < 0.9)
+        pieces.append(frame(1, 4, stream_id, block))
+        sizes = rng.choices((0, 9, 41), k=rng.randrange(4) if path == STREAM else 0)
+        pieces += [data(stream_id, message(bytes(size))) for size in sizes]
+        last = message(bytes(rng.choice((4, 25, 40))))
+        last = last if path == UNARY or rng.random() < 0.2 else b""
+        for _ in range(rng.choice((0, 0, 1, 3))):
+            cut = rng.randint(0, len(last))
+            pieces.append(data(stream_id, last[:cut]))
+            last = last[cut:]
+        pieces.append(data(stream_id, last, END))
+    return pieces
+
+
 def damage(rng, pieces):
-    """Change a byte near the start of some frames, or repeat a frame."""
+    """Change a bit of some frames, mostly near their start, or repeat a frame."""
     for _ in range(rng.choice((1, 1, 4))):
         at = rng.randrange(4, len(pieces))
         piece = bytearray(pieces[at])
         if rng.random() < 0.2:
             pieces.insert(rng.randrange(at, len(pieces)), pieces[at])
         else:
-            piece[rng.randrange(min(len(piece), 15))] ^= 1 << rng.randrange(8)
+            offset = rng.randrange(min(len(piece), rng.choice((15, 15, 999))))
+            piece[offset] ^= 1 << rng.randrange(8)
             pieces[at] = bytes(piece)
+
+
+def table(server):
+    decoder = server._blocks.decoder
+    return [msgspec.structs.astuple(field) for field in decoder._entries], decoder._size
 
 
 def serve(chunks, limits, seed):
@@ -79,24 +121,55 @@ def serve(chunks, limits, seed):
             requests.clear()
         fields = [(type(event), *msgspec.structs.astuple(event)) for event in events]
         state = server.open_streams, server._opened, server._receiver.received
-        trace.append((repr(fields), flush(server), state, server._sender.window))
+        state += server._sender.window, None if server.closed else table(server)
+        trace.append((repr(fields), flush(server), state))
     return trace
 
 
-def compare(seed):
-    rng = random.Random(seed)
-    pieces = routine_traffic(rng) if seed % 4 < 3 else client_traffic(seed, CALLS, True)
+def compare_blocks(rng):
+    """The kernel reads a block as Python does, or else declines it."""
+    from revstore_http2.hpack_kernel import read_block
+
+    for _ in range(40):
+        text = bytearray(hpack.Encoder().huffman_coder.encode(rng.randbytes(3)))
+        text[-1] ^= rng.choice((0, 0, 1, 4))
+        text += b"\xff" * rng.choice((0, 0, 0, 1, 4))
+        block = b"\x40\x01a" + bytes([0x80 | len(text)]) + text
+        block += bytes(rng.choices(b"\0\1\x0f\x2f\x7e\x7f\x80\xbe\xbf\xff", k=5))
+        block = block[: len(block) - rng.choice((0, 1, 2, 3, 4, 5, 5, 5, 6))]
+        ours = read_block(Decoder(100), block)
+        try:
+            expected = Decoder(100).decode(block).pairs()
+        except (HpackError, HeaderListTooLargeError):
+            expected = None
+        assert (ours and ours.headers.pairs()) == expected, block
+
+
+def compare_traffic(rng, pieces, seed):
     if seed % 2:
         damage(rng, pieces)
     chunks = split(b"".join(pieces), rng.choice((50, 700, 9000, 10**6)))
     limits = Limits()
     if seed % 5 == 4:
-        limits = Limits(streams_max=rng.choice((3, 20)), message_bytes_max=40)
+        limits = Limits(
+            streams_max=rng.choice((3, 20, 999)),
+            message_bytes_max=40,
+            stream_window_bytes=rng.choice((60, 65535)),
+            header_list_bytes_max=rng.choice((500, 65535)),
+        )
     declined = kernels.declines["unary", "headers"]
     compiled = serve(chunks, limits, seed)
     if seed == 0:
-        assert kernels.declines["unary", "headers"] - declined < CALLS / 4
+        assert kernels.declines["unary", "headers"] - declined < CALLS / 20
     with kernels.suspended():
         for step, expected in zip(compiled, serve(chunks, limits, seed), strict=True):
             assert step == expected
-    return CALLS
+
+
+def compare(seed):
+    rng = random.Random(seed)
+    pieces = routine_traffic(rng) if seed % 4 < 3 else client_traffic(seed, CALLS, True)
+    compare_traffic(rng, pieces, seed)
+    compare_traffic(rng, deadline_traffic(rng), seed)
+    compare_blocks(rng)
+    return 2 * CALLS

@@ -242,19 +242,25 @@ class Decoder:
                 self.timeout = field.value
                 field = _TIMEOUT_PLACEHOLDER
             fields.append(field)
-        headers = self._intern_list(tuple(fields))
-        if not changed and end <= BLOCK_BYTES_MAX and headers.size <= LIST_BYTES_MAX:
+        headers = self._intern_list(tuple(fields), self.timeout)
+        if not changed:
+            self._remember(block, headers, self.timeout, dynamic)
+        return headers
+
+    def _remember(
+        self, block: bytes, headers: Headers, timeout: bytes | None, dynamic: bool
+    ) -> None:
+        if len(block) <= BLOCK_BYTES_MAX and headers.size <= LIST_BYTES_MAX:
             blocks = self._dynamic_blocks if dynamic else self._static_blocks
             if len(blocks) >= BLOCKS_MAX:
                 blocks.clear()
-            blocks[block] = headers, self.timeout
-        return headers
+            blocks[block] = headers, timeout
 
-    def _intern_list(self, fields: tuple[Field, ...]) -> Headers:
+    def _intern_list(self, fields: tuple[Field, ...], timeout: bytes | None) -> Headers:
         headers = self._lists.get(fields)
         if headers is None:
             headers = Headers(fields, sum([field.size for field in fields]))
-            size = headers.size + len(self.timeout or b"")
+            size = headers.size + len(timeout or b"")
             if size > self.header_list_max:
                 raise HeaderListTooLargeError(
                     f"header list is {size} bytes; the limit is {self.header_list_max}"
@@ -280,6 +286,9 @@ class Decoder:
         if name == b"grpc-timeout":
             size = ENTRY_OVERHEAD_BYTES + len(name) + len(value)
             return Field(name, value, size, True), position
+        return self._intern_field(name, value), position
+
+    def _intern_field(self, name: bytes, value: bytes) -> Field:
         field = self._literals.get((name, value))
         if field is None:
             field = _make_field(name, value)
@@ -287,7 +296,7 @@ class Decoder:
                 if len(self._literals) >= FIELDS_MAX:
                     self._literals.clear()
                 self._literals[name, value] = field
-        return field, position
+        return field
 
     def _table_changed(self) -> None:
         if self._dynamic_blocks:

@@ -19,7 +19,7 @@ from dataclasses import dataclass, field
 from struct import Struct
 
 from revstore_http2 import frames
-from revstore_http2.codes import MESSAGE_PREFIX_BYTES, Flag, Status
+from revstore_http2.codes import MESSAGE_PREFIX_BYTES, Status
 from revstore_http2.errors import CallError, StreamError, flow_control_error
 from revstore_http2.events import Event, HalfClosed, MessageReceived
 from revstore_http2.limits import Limits
@@ -27,7 +27,6 @@ from revstore_http2.sender import Sender
 from revstore_http2.stream import EMPTY, Stream
 
 _PREFIX = Struct(">BI")
-_END_STREAM = int(Flag.END_STREAM)
 _GZIP = zlib.MAX_WBITS | 16
 
 
@@ -45,41 +44,6 @@ class Receiver:
     """DATA bytes received since the last connection-level WINDOW_UPDATE."""
     waiters: OrderedDict[int, Stream] = field(default_factory=OrderedDict)
     """Streams waiting for extra credit, oldest first."""
-
-    def maybe_deliver(
-        self, stream_id: int, flags: int, data: bytes, start: int, end: int
-    ) -> bool:
-        """Handle a server stream's DATA frame, ``data[start:end]``, if it is routine.
-
-        It is routine if it holds one whole message or only ends the stream, and needs
-        no flow control. Otherwise nothing changes, and ``on_data`` must handle it.
-        """
-        stream, size = self.streams.get(stream_id), end - start
-        if (
-            stream is None
-            or not stream.active
-            or stream.remote_closed
-            or stream.on_hold
-            or stream.body
-            or stream.content_remaining is not None
-        ):
-            return False
-        if not size and flags == _END_STREAM:
-            stream.remote_closed = True
-            self.events.append(HalfClosed(stream_id))
-            return True
-        length, limits = size - MESSAGE_PREFIX_BYTES, self.limits
-        if (
-            flags
-            or not 0 <= length <= limits.message_bytes_max
-            or stream.credit - size <= limits.stream_window_bytes // 2
-            or _PREFIX.unpack_from(data, start) != (0, length)
-        ):
-            return False
-        stream.credit -= size
-        self.received += size
-        self.events.append(MessageReceived(stream_id, data[end - length : end]))
-        return True
 
     def on_data(self, stream: Stream, data: bytes, end: bool) -> None:
         """Process a DATA payload. May raise ``CallError`` or ``StreamError``."""

@@ -3,7 +3,6 @@
 Nearly all calls consist of one message in one frame. They take a fast path that
 allocates one event and no ``Stream`` object; ``_read_frames`` is deliberately one long
 function, for speed. All other calls take the slow path, which produces the same events.
-On a stream, a frame with one whole message skips reassembly (``maybe_deliver``).
 """
 
 from __future__ import annotations
@@ -138,7 +137,7 @@ class ServerConnection(Connection):
         size, frame_max = len(data), self.limits.frame_bytes_max
         decoder, pending = self._blocks.decoder, self.pending
         streams, waiting = self._streams.open, self._awaiting_body
-        maybe_deliver, kernel = self._receiver.maybe_deliver, UNARY.code
+        kernel = UNARY.code
         while (start := position + FRAME_HEADER_BYTES) <= size:
             word, flags, stream_id = _unpack_header(data, position)
             length, kind = word >> 8, word & 0xFF
@@ -147,11 +146,12 @@ class ServerConnection(Connection):
                 check_length(length, frame_max)
                 break
             stream_id &= STREAM_ID_MAX
-            if kernel is not None and (kind == _HEADERS or stream_id in waiting):
+            if kernel is not None and (kind <= _HEADERS or stream_id in waiting):
                 before, position = position, kernel.read_calls(self, data, position)
                 if position > before:
                     continue
-                UNARY.decline("headers" if kind == _HEADERS else "body")
+                if kind == _HEADERS or stream_id in waiting:  # Once per call.
+                    UNARY.decline("headers" if kind == _HEADERS else "body")
             position = end
             if stream_id in waiting:
                 parsed, timeout = waiting.pop(stream_id)
@@ -196,8 +196,6 @@ class ServerConnection(Connection):
                         self._start(stream_id, parsed, timeout)
                 else:
                     self._open(stream_id, parsed, False)
-                continue
-            elif kind == _DATA and maybe_deliver(stream_id, flags, data, start, end):
                 continue
             self._dispatch_frame(kind, flags, stream_id, data[start:end])
             if self._blocks.stream_id:

@@ -1,13 +1,16 @@
-"""Reads and writes the frames of routine unary calls, a run at a time.
+"""Reads the frames of routine calls, and writes unary responses, a run at a time.
 
 Each function stops at the first frame or response that is not routine, and leaves it to
 ``server`` or ``responses``.
 """
 
+cimport cython
+
 from revstore.common.spans cimport *
 
-from revstore_http2.events import Request
-from revstore_http2.metadata import decode_timeout
+from revstore_http2.events import HalfClosed, MessageReceived, Request
+from revstore_http2.hpack_kernel import read_block
+from revstore_http2.metadata import _UNITS, TIMEOUT_DIGITS_MAX
 
 cdef enum:
     FRAME_HEADER_BYTES = 9
@@ -26,49 +29,117 @@ cdef struct Frame:
 
 def read_calls(connection, bytes data, size_t position):
     """Handle the frames from ``position`` on; return the position of the first other."""
-    limits, decoder = connection.limits, connection._blocks.decoder
-    cdef size_t frame_max = limits.frame_bytes_max, message_max = limits.message_bytes_max
-    cdef Py_ssize_t streams_max = min(connection._streams_max, STREAM_ID_MAX)
-    cdef dict streams = connection._streams.open, waiting = connection._awaiting_body
-    cdef list pending = connection.pending
-    cdef uint32_t last_stream = connection._last_stream
-    cdef size_t received = 0, opened = 0
-    cdef Span block = missing(), message
+    cdef size_t frame_max = connection.limits.frame_bytes_max
+    cdef Calls calls = Calls(connection)
+    cdef Span unread = rest(span_of(data), position), after = unread
     cdef Frame frame
-    cdef tuple call = None, awaited
-    while read_frame(rest(span_of(data), position), frame_max, &frame):
-        stream_id = frame.stream_id
-        if frame.kind == DATA and frame.flags == END_STREAM:
-            awaited, message = waiting.get(stream_id), whole_message(frame.payload)
-            if awaited is None or is_missing(message) or message.size > message_max:
-                break
-            parsed, timeout = awaited
-            length = parsed.content_length
-            if length is not None and length != frame.payload.size:
-                break
-            pending.append(Request(stream_id, parsed.head, timeout, bytes_of(message)))
-            del waiting[stream_id]
-            streams[stream_id] = None
-            received += frame.payload.size
-        elif frame.kind == HEADERS and frame.flags == END_HEADERS:
-            if frame.stream_id <= last_stream or not frame.stream_id & 1:
-                break
-            if call is None or not equals(block, frame.payload):
-                block, call = frame.payload, known_call(decoder, bytes_of(frame.payload))
-            if call is None or len(streams) + len(waiting) >= streams_max:
-                break
-            waiting[stream_id] = call
-            last_stream = frame.stream_id
-            opened += 1
-        else:
+    while take_frame(&after, frame_max, &frame):
+        if frame.kind == DATA and not frame.flags and frame.stream_id in calls.waiting:
+            body = join_data(&after, frame_max, calls.limits.stream_window_bytes // 2, frame)
+            frame.flags, frame.payload = END_STREAM, span_of(body)
+        if frame.kind == DATA and calls.on_data(frame):
+            calls.received += frame.payload.size
+        elif frame.kind != HEADERS or not calls.on_headers(frame):
             break
-        position += FRAME_HEADER_BYTES + frame.payload.size
-    if opened:
-        connection._last_stream = last_stream
-        connection._opened += opened
-    if received:
-        connection._receiver.received += received
-    return position
+        unread = after
+    if calls.opened:
+        connection._last_stream = calls.last_stream
+        connection._opened += calls.opened
+    if calls.received:
+        connection._receiver.received += calls.received
+    return len(data) - unread.size
+
+
+@cython.final
+cdef class Calls:
+    """A run of frames. A method that returns False has changed nothing."""
+
+    cdef object connection, limits
+    cdef dict streams, waiting
+    cdef list pending
+    cdef size_t message_max, received, opened
+    cdef Py_ssize_t streams_max
+    cdef uint32_t last_stream
+    cdef Span block  # The last header block.
+    cdef tuple call  # Its head and timeout, or None if it has changed the dynamic table.
+
+    def __cinit__(self, connection):
+        self.connection, self.limits = connection, connection.limits
+        self.streams, self.waiting = connection._streams.open, connection._awaiting_body
+        self.pending, self.last_stream = connection.pending, connection._last_stream
+        self.message_max = self.limits.message_bytes_max
+        self.streams_max = min(connection._streams_max, STREAM_ID_MAX)
+
+    cdef bint on_headers(self, Frame frame) except -1:
+        if frame.flags != END_HEADERS or len(self.streams) + len(self.waiting) >= self.streams_max:
+            return False
+        if frame.stream_id <= self.last_stream or not frame.stream_id & 1:
+            return False
+        cdef tuple call = self.call
+        if call is None or not equals(self.block, frame.payload):
+            if (call := self.decode(frame.payload)) is None:
+                return False
+        if call[0].fast:
+            self.waiting[frame.stream_id] = call
+        else:
+            self.connection._start(frame.stream_id, call[0], call[1])
+        self.last_stream = frame.stream_id
+        self.opened += 1
+        return True
+
+    cdef tuple decode(self, Span payload):
+        """Return a call's head and timeout, or None if the server would reject it."""
+        decoder, data, block = self.connection._blocks.decoder, bytes_of(payload), None
+        if cached := decoder._dynamic_blocks.get(data) or decoder._static_blocks.get(data):
+            headers, raw_timeout = cached
+        elif (block := read_block(decoder, data)) is not None:
+            headers, raw_timeout = block.headers, block.timeout
+        else:
+            return None
+        parsed = headers.memo or self.connection._parse_head(headers)
+        timeout = None if raw_timeout is None else seconds(span_of(raw_timeout))
+        if parsed.head is None or timeout == 0:
+            return None
+        call = parsed, timeout
+        self.block, self.call = payload, None if block is not None and block.accept() else call
+        return call
+
+    cdef bint on_data(self, Frame frame) except -1:
+        cdef Span message = whole_message(frame.payload)
+        cdef bint is_whole = not is_missing(message) and message.size <= self.message_max
+        cdef object stream_id = frame.stream_id
+        cdef tuple call = self.waiting.get(stream_id)
+        if call is None:
+            return self.on_stream_data(frame, message if is_whole else missing())
+        parsed, timeout = call
+        length = parsed.content_length
+        if frame.flags != END_STREAM or not is_whole:
+            return False
+        if length is not None and length != frame.payload.size:
+            return False
+        self.pending.append(Request(stream_id, parsed.head, timeout, bytes_of(message)))
+        del self.waiting[stream_id]
+        self.streams[stream_id] = None
+        return True
+
+    cdef bint on_stream_data(self, Frame frame, Span message) except -1:
+        """Handle one whole message that needs no flow control, or the end of a stream."""
+        stream = self.streams.get(frame.stream_id)
+        if stream is None or not stream.active or stream.remote_closed or stream.on_hold:
+            return False
+        if stream.body or stream.content_remaining is not None:
+            return False
+        if frame.flags == END_STREAM and not frame.payload.size:
+            stream.remote_closed = True
+            self.pending.append(HalfClosed(stream.stream_id))
+            return True
+        cdef long long credit = stream.credit, window = self.limits.stream_window_bytes
+        credit -= frame.payload.size
+        if frame.flags or is_missing(message) or credit <= window // 2:
+            return False
+        self.pending.append(MessageReceived(stream.stream_id, bytes_of(message)))
+        stream.credit = credit
+        return True
 
 
 def write_replies(sender, dict streams, stream_ids, messages, bytes head, bytes trailers):
@@ -108,12 +179,34 @@ def write_replies(sender, dict streams, stream_ids, messages, bytes head, bytes 
     return len(replies)
 
 
-cdef bint read_frame(Span data, size_t frame_max, Frame* frame) noexcept:
+cdef bint take_frame(Span* data, size_t frame_max, Frame* frame) noexcept:
     """Return False unless ``data`` begins with a whole frame of a legal size."""
-    frame.payload = part(data, FRAME_HEADER_BYTES, big_endian(data, 0, 3))
-    frame.kind, frame.flags = byte_at(data, 3), byte_at(data, 4)
-    frame.stream_id = big_endian(data, 5, 4) & STREAM_ID_MAX
-    return not is_missing(frame.payload) and frame.payload.size <= frame_max
+    cdef Span header
+    if not take(data, FRAME_HEADER_BYTES, &header):
+        return False
+    frame.kind, frame.flags = byte_at(header, 3), byte_at(header, 4)
+    frame.stream_id = big_endian(header, 5, 4) & STREAM_ID_MAX
+    return take(data, big_endian(header, 0, 3), &frame.payload) and frame.payload.size <= frame_max
+
+
+cdef bytes join_data(Span* data, size_t frame_max, size_t bytes_max, Frame frame):
+    """Join a DATA frame with the next ones, if they end its stream; else return None.
+
+    Below ``bytes_max``, a stream needs no more credit.
+    """
+    cdef uint32_t stream_id = frame.stream_id
+    cdef size_t size = 0
+    cdef list pieces = []
+    while frame.kind == DATA and frame.stream_id == stream_id and frame.flags <= END_STREAM:
+        size += frame.payload.size
+        if size >= bytes_max or not (frame.payload.size or frame.flags):
+            break
+        pieces.append(bytes_of(frame.payload))
+        if frame.flags:
+            return b"".join(pieces)
+        if not take_frame(data, frame_max, &frame):
+            break
+    return None
 
 
 cdef Span whole_message(Span payload) noexcept:
@@ -124,17 +217,18 @@ cdef Span whole_message(Span payload) noexcept:
     return message if size == message.size else missing()
 
 
-cdef tuple known_call(decoder, bytes block):
-    """Return the head and timeout of a unary call, if the decoder has seen this block."""
-    cached = decoder._dynamic_blocks.get(block) or decoder._static_blocks.get(block)
-    if cached is None:
-        return None
-    headers, raw_timeout = cached
-    parsed = headers.memo
-    if parsed is None or parsed.head is None or not parsed.fast:
-        return None
-    timeout = None if raw_timeout is None else decode_timeout(raw_timeout)
-    return (parsed, timeout) if timeout is None or timeout > 0 else None
+cdef double seconds(Span timeout) except -1:
+    """See ``metadata.decode_timeout``. Return 0 if it is malformed."""
+    cdef size_t at, number = 0, digits = timeout.size - 1
+    cdef uint8_t digit
+    if timeout.size < 2 or digits > TIMEOUT_DIGITS_MAX:
+        return 0
+    for at in range(digits):
+        digit = byte_at(timeout, at) - ord("0")
+        if digit > 9:
+            return 0
+        number = 10 * number + digit
+    return number * <double>_UNITS.get(bytes_of(rest(timeout, digits)), 0.0)
 
 
 cdef void put_frame_header(
