@@ -98,6 +98,9 @@ class Member:
         self.hub = WatchHub(self.store, self.clock, settings, random=Random(seed))
         self.wakeups = 0
         self.hub.on_work = self._wake
+        self.pauses: list[float] = []
+        if "pause_responses" in options:
+            self.hub.on_pause = self.pauses.append
 
     def _wake(self) -> None:
         self.wakeups += 1
@@ -121,6 +124,7 @@ class Member:
     def run(self) -> int:
         """Let the hub catch up, and return the number of steps it took."""
         steps = 1
+        self.hub.end_pause()
         while self.hub.step():
             steps += 1
             assert steps < 10_000, "the hub did not finish"

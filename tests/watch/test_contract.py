@@ -180,6 +180,8 @@ class Scenario:
             piece_bytes=random.choice((1, 300, 1 << 20)),
             fragment_bytes=random.choice((60, 400, 1 << 20)),
             notify_interval_s=10.0,
+            pause_responses=(1, 3, 200)[seed % 3],
+            queued_events_max=4 if seed % 5 == 4 else 1000,
         )
         self.clients: list[Client] = []
         self.repeated: set[int] = set()
@@ -276,7 +278,7 @@ class Scenario:
     def run(self, steps: int) -> None:
         actions: list[Callable[[], object]] = [self.write] * 8
         actions += [self.member.hub.step, self.read] * 6
-        actions += [self.create] * 3 + [self.progress] * 2
+        actions += [self.create] * 3 + [self.progress, self.member.hub.end_pause] * 2
         actions += [self.open, self.cancel, self.close]
         actions += [self.compact, self.jump, self.tick]
         for _ in range(steps):

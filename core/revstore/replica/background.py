@@ -10,10 +10,10 @@ from revstore.replica.shared_state import ReplicaView
 
 @dataclass
 class BackgroundTask:
-    """Calls ``step`` until it returns False, yielding to the loop in between."""
+    """Calls ``step`` while it returns True, yielding to the loop in between."""
 
     replica: ReplicaView
-    step: Callable[[], bool]
+    step: Callable[[], bool | None]
     pause_s: float = 0.0
     _scheduled: bool = False
 

@@ -103,6 +103,8 @@ class Replica(ReplicaView):
         self.lessor.clock.gap_max_s = outage_min_s(settings)
         self.watches = BackgroundTask(self, self.hub.step)
         self.hub.on_work = self.watches.schedule
+        if self.mode.uses_steps:
+            self.hub.on_pause = BackgroundTask(self, self.hub.end_pause).schedule
         self.membership = Membership(
             self, self.flusher.sync_soon, self.update_membership
         )

@@ -9,6 +9,8 @@ Invariants:
 3. ``notify`` serves only live watchers. ``step`` does a bounded amount of work for
    lagging watchers and for batches too large for ``notify``.
 4. Progress is reported for a revision only after all events up to it have been sent.
+5. A delivery of many responses starts a short pause. The events that arrive during it
+   share one response per watcher, which costs both sides far less than one each.
 """
 
 from __future__ import annotations
@@ -56,7 +58,12 @@ class WatchOptions(msgspec.Struct, frozen=True, kw_only=True):
     step_events: int = 2048
     """Events matched or encoded per step."""
     queued_events_max: int = 200_000
-    """Maximum number of events queued behind a large batch."""
+    """Maximum number of events queued behind a large batch or a pause."""
+    pause_responses: int = 200
+    """A delivery of this many responses starts a pause."""
+    pause_per_response_s: float = 20e-6
+    """About twice the CPU time of a response, in the server and the client."""
+    pause_max_s: float = 0.02
 
 
 class WatchHub:
@@ -85,6 +92,7 @@ class WatchHub:
         self._delivery: Steps[None] | None = None
         """Delivers a large batch, followed by ``_queued``."""
         self._queued: list[Event] = []
+        self._is_paused = False
         self._received = 0
         """The newest revision that ``notify`` has accepted."""
         self._progress: dict[WatchStream, None] = {}
@@ -94,11 +102,13 @@ class WatchHub:
         self.watcher_count = 0
         self.on_work: Callable[[], None] | None = None
         """Called when there is new work for ``step``."""
+        self.on_pause: Callable[[float], None] | None = None
+        """Must call ``end_pause`` within this many seconds. If None, there is no pause."""
 
     @property
     def delivering(self) -> bool:
-        """True while a large batch is being delivered in steps."""
-        return self._delivery is not None
+        """True while events wait, for the steps of a large batch or during a pause."""
+        return self._delivery is not None or bool(self._queued)
 
     @property
     def slow_watcher_count(self) -> int:
@@ -117,7 +127,7 @@ class WatchHub:
         """
         if self.watcher_count == 0 or not events:
             return
-        last = self._head if self._delivery is None else self._received
+        last = self._received if self.delivering else self._head
         if events[0].revision <= last:
             events = events[bisect_left(events, last + 1, key=lambda e: e.revision) :]
             if not events:
@@ -126,10 +136,12 @@ class WatchHub:
             self.resync()
             return
         self._received = events[-1].revision
-        if self._delivery is not None:
+        if self._delivery is not None or self._is_paused:
             self._queued += events
             if len(self._queued) > self._options.queued_events_max:
-                finish(self._delivery)
+                if self._delivery is not None:
+                    finish(self._delivery)
+                self.end_pause()
             return
         if self._live and len(events) > self._options.step_events:
             self._delivery = self._deliver_in_steps(events)
@@ -138,10 +150,25 @@ class WatchHub:
         self._head = self._received
         hits = self._live.match(events) if self._live else None
         if hits:
+            self._maybe_pause(sum([len(selection.watchers) for selection in hits]))
             batch = Batch(events, self.store)
             for selection, positions in hits.items():
                 self._deliver(selection, positions, batch)
         self._on_delivered()
+
+    def _maybe_pause(self, responses: int) -> None:
+        options = self._options
+        if responses >= options.pause_responses and self.on_pause is not None:
+            self._is_paused = True
+            pause_s = responses * options.pause_per_response_s
+            self.on_pause(min(pause_s, options.pause_max_s))
+
+    def end_pause(self) -> None:
+        """Deliver the events that arrived during a pause. This may start another."""
+        if self._is_paused:
+            queued, self._queued, self._is_paused = self._queued, [], False
+            self.notify(queued)
+            self.tick()
 
     def _deliver_in_steps(self, events: Sequence[Event]) -> Steps[None]:
         """Deliver a large batch. Watchers that go live midway start after it."""
@@ -345,7 +372,7 @@ class WatchHub:
     def resync(self) -> None:
         """Catch live watchers up from history after a snapshot or other gap."""
         self._chunk = self._catching_up = self._delivery = None
-        self._queued = []
+        self._queued, self._is_paused = [], False
         for watcher in self._live.watchers():
             self._detach(watcher)
             watcher.next_revision = max(watcher.next_revision, self._head + 1)
@@ -442,6 +469,8 @@ class WatchHub:
 
     def tick(self) -> None:
         """Send any progress notifications that are due."""
+        if self._is_paused and self._queued:
+            return  # No watcher is synced until ``end_pause``, which calls this again.
         now = self._clock.now()
         due = self._notify_due
         while due and due[0][0] <= now:
