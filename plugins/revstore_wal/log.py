@@ -5,10 +5,10 @@ Invariants:
 1. ``append`` validates and encodes entries on the caller's thread, and queues the
    bytes. The log's thread, or ``sync``, writes them in order. All bytes that are queued
    for a segment become one batch, which takes one write and one sync, after which the
-   callbacks run.
+   callbacks run. If the thread sleeps, ``append`` also posts the batch to the syncer.
 2. ``_lock`` protects the queue and the index, and is never held during I/O.
    ``_read_lock`` protects the reader. ``_drain_lock`` is held while the queue is being
-   drained.
+   drained, or its first item is being posted.
 3. A batch that only changes the commit index is written without a sync, and becomes
    durable with the next sync. Its callbacks run after the write. The batch is safe to
    lose in a crash, because consensus recovers the commit index.
@@ -55,6 +55,7 @@ from revstore_wal.options import SegmentOptions
 from revstore_wal.reader import Reader
 from revstore_wal.scan import Scanner
 from revstore_wal.segments import LOCK_NAME, Segment, list_segments, read_witness
+from revstore_wal.syncer import Syncer, make_syncer
 from revstore_wal.writer import (
     BatchWriter,
     Item,
@@ -97,11 +98,10 @@ class SegmentWal(Wal):
         self._queue: list[Item] = []
         self._poison: BaseException | None = None
         self._closed = False
+        self._syncer = make_syncer(self._files, threaded=threaded)
         with self._storage_errors("open"):
             self._open(metadata)
         self._thread: threading.Thread | None = None
-        self._wake = threading.Lock()
-        self._wake.acquire()
         self._closing = False
         self._busy = False
         if threaded:
@@ -127,15 +127,14 @@ class SegmentWal(Wal):
         directory = self._directory
         witness = read_witness(files, directory)
         self._segments = list_segments(files, directory, witness)
-        is_new = not self._segments
+        is_new, size = not self._segments, self._options.segment_bytes
         if is_new:
-            size = self._options.segment_bytes
             self._segments = [create_log(files, directory, metadata, size)]
         scanner = Scanner(files, directory, self._index, self._options, witness)
         end = scanner.run(self._segments)
         self._recovery = scanner.recovery(end)
         self._writer = SegmentWriter(
-            files, directory, self._segments[-1], end, self._options.segment_bytes
+            files, self._syncer, directory, self._segments[-1], end, size
         )
         try:
             self._writer.make_durable(scanner.synced)
@@ -174,8 +173,18 @@ class SegmentWal(Wal):
         on_durable: OnDurable | None = None,
     ) -> None:
         self._enqueue(hard_state, entries, on_durable)
-        if self._thread is not None:
-            self._wake_thread()
+        if self._thread is None:
+            return
+        # Only the compiled syncer can use a head start.
+        if type(self._syncer) is not Syncer and self._drain_lock.acquire(
+            blocking=False
+        ):
+            try:
+                if self._queue and self._poison is None:
+                    self._batches.start_early(self._queue[0])
+            finally:
+                self._drain_lock.release()
+        self._syncer.wake()
 
     def append_here(
         self,
@@ -195,7 +204,7 @@ class SegmentWal(Wal):
                 return
         # The writer thread is either busy or needs to prepare a segment. It checks the
         # queue before it sleeps.
-        self._wake_thread()
+        self._syncer.wake()
 
     def _enqueue(
         self,
@@ -279,7 +288,7 @@ class SegmentWal(Wal):
                 continue
             if closing:
                 return
-            self._wake.acquire()
+            self._syncer.wait()
 
     def _drain(self) -> bool:
         """Write queued items and run their callbacks; return False if there are none.
@@ -330,14 +339,10 @@ class SegmentWal(Wal):
                     return
                 done = threading.Event()
                 self._queue.append(Item(on_durable=lambda _error: done.set()))
-            self._wake_thread()
+            self._syncer.wake()
             done.wait()
         if self._poison is not None:
             raise self._wrap(self._poison)
-
-    def _wake_thread(self) -> None:
-        if self._wake.locked():
-            self._wake.release()
 
     # Snapshot markers and purging.
 
@@ -352,7 +357,7 @@ class SegmentWal(Wal):
             item.resets_log = index.mark_snapshot(meta)
             self._queue.append(item)
         if self._thread is not None:
-            self._wake_thread()
+            self._syncer.wake()
         self.sync()
 
     def _encode_marker(self, meta: SnapshotMeta) -> Item:
@@ -467,7 +472,7 @@ class SegmentWal(Wal):
         if self._thread is not None:
             with self._lock:
                 self._closing = True
-            self._wake_thread()
+            self._syncer.wake()
             self._thread.join()
         else:
             with self._drain_lock:

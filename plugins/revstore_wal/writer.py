@@ -10,7 +10,6 @@ import threading
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from time import perf_counter
 
 import msgspec
 
@@ -28,8 +27,11 @@ from revstore_wal.encode import (
 from revstore_wal.files import Files
 from revstore_wal.index import LogIndex, Sample
 from revstore_wal.segments import PREPARED_NAME, Segment
+from revstore_wal.syncer import Syncer
 
 REPAIR_CHUNK_BYTES = 1 << 20
+EARLY_BYTES_MAX = 1 << 20
+"""Limit for ``BatchWriter.start_early``, whose caller copies the records."""
 
 
 class Item(msgspec.Struct, eq=False):
@@ -57,9 +59,30 @@ class BatchWriter:
     _lock: threading.Lock
     _sample_bytes: int
     _sampled_at: int | None = None
+    _early_offset: int | None = None
+    """Where the next item's records are being written, after ``start_early``."""
+
+    def start_early(self, item: Item) -> None:
+        """Post the next item as a batch of its own, unless that needs I/O first."""
+        encoded = item.encoded
+        if (
+            self._early_offset is None
+            and item.must_sync
+            and encoded is not None
+            and encoded.size <= EARLY_BYTES_MAX
+            and self._writer.has_begun
+        ):
+            self._early_offset = self._writer.post(
+                encoded.pieces, encoded.size, encoded.start_crc
+            )
 
     def write(self, items: list[Item]) -> None:
         """Write ``items`` and run their callbacks, stopping at the first exception."""
+        if (offset := self._early_offset) is not None:
+            self._early_offset = None
+            self._writer.finish()
+            self._complete(items[:1], offset)
+            items = items[1:]
         start = 0
         for position, item in enumerate(items):
             if item.cut is not None:
@@ -83,13 +106,16 @@ class BatchWriter:
                 pieces += encoded.pieces
                 size += encoded.size
                 must_sync = must_sync or item.must_sync
-        if crc is not None:
-            offset = self._writer.write(pieces, size, crc, must_sync)
-            with self._lock:
-                for item in items:
-                    if item.encoded is not None:
-                        self._sample(item, item.encoded, offset)
-                        offset += item.encoded.size
+        offset = 0 if crc is None else self._writer.write(pieces, size, crc, must_sync)
+        self._complete(items, offset)
+
+    def _complete(self, items: list[Item], offset: int) -> None:
+        """Index a batch whose records start at ``offset``, and run its callbacks."""
+        with self._lock:
+            for item in items:
+                if item.encoded is not None:
+                    self._sample(item, item.encoded, offset)
+                    offset += item.encoded.size
         # Run callbacks without the lock. Clear each one first, so that after a failure
         # only the remaining ones receive the error.
         for item in items:
@@ -127,6 +153,7 @@ class SegmentWriter:
     def __init__(
         self,
         files: Files,
+        syncer: Syncer,
         directory: Path,
         segment: Segment,
         offset: int,
@@ -139,6 +166,7 @@ class SegmentWriter:
         """Durable length of the segment."""
         self.syncs = Histogram(DISK_BOUNDS_S)
         self._files = files
+        self._syncer = syncer
         self._directory = directory
         self._segment_bytes = segment_bytes
         self._prepared_handle: int | None = None
@@ -166,6 +194,10 @@ class SegmentWriter:
         """Return True if ``begin`` would not change the segment's length."""
         return self._files.size(self._handle) == max(self._segment_bytes, self.offset)
 
+    @property
+    def has_begun(self) -> bool:
+        return self._witness_handle is not None
+
     def begin(self) -> None:
         """Prepare for writing: discard anything after the tail, and open the witness."""
         files = self._files
@@ -176,16 +208,15 @@ class SegmentWriter:
         is_new = WITNESS_NAME not in files.listdir(self._directory)
         self._witness_handle = files.open(self._directory / WITNESS_NAME, is_new)
         if is_new:
-            self._write_witness(sync=True)
+            self._sync_witness()
             files.fsync_dir(self._directory)
 
-    def _write_witness(self, *, sync: bool) -> None:
+    def _sync_witness(self) -> None:
         assert self._witness_handle is not None
         data = encode_witness(self.segment.sequence, self.synced)
         self._files.pwrite(self._witness_handle, data, 0)
-        if sync:
-            self._files.fdatasync(self._witness_handle)
-        self._witness_is_synced = sync
+        self._files.fdatasync(self._witness_handle)
+        self._witness_is_synced = True
 
     def write(
         self, pieces: list[bytes | memoryview], size: int, crc: int, must_sync: bool
@@ -197,21 +228,37 @@ class SegmentWriter:
         if self._witness_handle is None:
             self.begin()
         if must_sync:
-            header = encode_batch_header(self.synced, self.offset, size, crc)
-            pieces.insert(0, header)
+            start = self.post(pieces, size, crc)
+            self.finish()
         else:
-            header = b""
-        start = self.offset + len(header)
+            start = self._reserve(size)
+            self._files.pwrite(self._handle, b"".join(pieces), start)
+        return start
+
+    def post(self, pieces: list[bytes | memoryview], size: int, crc: int) -> int:
+        """Pass a batch to the syncer, and return the offset of its records.
+
+        This does no I/O. Call it after ``begin``, and call ``finish`` next.
+        """
+        assert self._witness_handle is not None
+        header = encode_batch_header(self.synced, self.offset, size, crc)
+        data = b"".join([header, *pieces])
+        offset = self._reserve(len(data))
+        witness = encode_witness(self.segment.sequence, self.offset)
+        self._syncer.post(self._handle, data, offset, self._witness_handle, witness)
+        return offset + len(header)
+
+    def finish(self) -> None:
+        """Wait until the posted batch is durable."""
+        self.syncs.observe(self._syncer.finish())
+        self.synced = self.offset
+        self._witness_is_synced = False
+
+    def _reserve(self, size: int) -> int:
+        start = self.offset
         if start + size > OFFSET_MAX:
             raise StorageError(f"a batch of {size} bytes is too large for the log")
-        self._files.pwrite(self._handle, b"".join(pieces), self.offset)
-        self.offset = start + size
-        if must_sync:
-            started_at = perf_counter()
-            self._files.fdatasync(self._handle)
-            self.syncs.observe(perf_counter() - started_at)
-            self.synced = self.offset
-            self._write_witness(sync=False)
+        self.offset += size
         return start
 
     def sync(self) -> None:
@@ -220,7 +267,7 @@ class SegmentWriter:
             self._files.fdatasync(self._handle)
             self.synced = self.offset
         if not self._witness_is_synced:
-            self._write_witness(sync=True)
+            self._sync_witness()
 
     def cut(self, segment: Segment, preamble: bytes) -> None:
         """Switch to a new segment that starts with ``preamble``."""
@@ -236,7 +283,7 @@ class SegmentWriter:
         publish(self._files, self._directory, handle, segment, preamble)
         self.segment = segment
         self.offset = self.synced = len(preamble)
-        self._write_witness(sync=True)
+        self._sync_witness()
 
     def needs_next_segment(self) -> bool:
         if self._prepared_handle is not None or self.offset == self._opened_at:

@@ -50,12 +50,17 @@ def run_with_urgency(work: Callable[[], T], is_urgent: Callable[[], bool]) -> T:
         _turn.is_urgent = None
 
 
+def begin_turn() -> None:
+    """Put off this thread's next pause by ``TURN_S``."""
+    _turn.ends_at = perf_counter() + TURN_S
+
+
 def pause_if_due() -> None:
     """Sleep briefly, unless this thread did so within the last ``TURN_S``."""
     if perf_counter() >= _turn.ends_at:
         is_urgent = _turn.is_urgent is not None and _turn.is_urgent()
         sleep(SHORT_PAUSE_S if is_urgent else _turn.pause_s)
-        _turn.ends_at = perf_counter() + TURN_S
+        begin_turn()
 
 
 def chunks(

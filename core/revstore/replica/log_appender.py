@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from functools import partial
 
+from revstore.common import gil
 from revstore.errors import StorageError
 from revstore.interfaces.consensus import Persist
 from revstore.interfaces.wal import Wal
@@ -92,6 +93,9 @@ class LogAppender:
             and now >= self._loop_sync_paused_until
         )
         self.synced_on_loop = on_loop
+        if self.idle:
+            # The loop pauses for the log's thread only if the sync outlasts a turn.
+            gil.begin_turn()
         self._appended = persist.sequence
         on_durable = partial(self._on_synced, persist.sequence)
         if not on_loop:

@@ -1,0 +1,63 @@
+"""The three calls that make a batch durable: write, sync, and update the witness.
+
+In Python, the log's thread needs the GIL before each call, while the loop holds it to
+apply the previous batch. The kernel makes all three as soon as the thread wakes.
+"""
+
+from __future__ import annotations
+
+import sys
+import threading
+from time import perf_counter
+
+from revstore.common.kernels import Kernel
+from revstore_wal.files import Files, OsFiles
+
+_KERNEL = Kernel("revstore_wal", "syncer")
+
+
+class Syncer:
+    """Holds one posted write, and lets the log's thread sleep until there is work.
+
+    One thread at a time may post or finish, and only one thread may wait.
+    """
+
+    def __init__(self, files: Files) -> None:
+        self._files = files
+        self._write: tuple[int, bytes, int, int, bytes] | None = None
+        self._bell = threading.Lock()
+        self._bell.acquire()
+
+    def post(
+        self, handle: int, data: bytes, offset: int, witness_handle: int, witness: bytes
+    ) -> None:
+        """Store a write, which may begin at any time before ``finish`` returns."""
+        self._write = handle, data, offset, witness_handle, witness
+
+    def finish(self) -> float:
+        """Complete the posted write; return how long its sync took. Raises: OSError."""
+        assert self._write is not None
+        (handle, data, offset, witness_handle, witness), self._write = self._write, None
+        self._files.pwrite(handle, data, offset)
+        started_at = perf_counter()
+        self._files.fdatasync(handle)
+        sync_s = perf_counter() - started_at
+        self._files.pwrite(witness_handle, witness, 0)
+        return sync_s
+
+    def wake(self) -> None:
+        """End the current or the next ``wait``."""
+        if self._bell.locked():
+            self._bell.release()
+
+    def wait(self) -> None:
+        self._bell.acquire()
+
+
+def make_syncer(files: Files, *, threaded: bool) -> Syncer:
+    """Return the kernel's syncer if a thread writes real files on Linux."""
+    is_real = type(files) is OsFiles and sys.platform == "linux"
+    if _KERNEL.code is None or not is_real or not threaded:
+        return Syncer(files)
+    compiled: Syncer = _KERNEL.code.Syncer()
+    return compiled
