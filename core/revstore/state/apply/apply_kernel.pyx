@@ -27,6 +27,7 @@ cdef enum:
     RESPONSE_HEADER = 0x0A
     HEADER_REVISION = 0x18
     PUT_PREV_KV = 0x12
+    RANGE_KVS = 0x12
     DELETE_PREV_KVS = 0x1A
     TXN_RESPONSES = 0x1A
     OP_RANGE = 0x0A
@@ -51,6 +52,7 @@ cdef struct Row:
 
 cdef bytes SUCCEEDED = b"\x10\x01"
 cdef bytes DELETED_ONE = b"\x10\x01"
+cdef bytes COUNT_ONE = b"\x20\x01"
 cdef uint64_t INDEX_MASK = INDEX_EVERY - 1
 cdef object ABSENT = object()
 
@@ -233,7 +235,7 @@ cdef class Writes:
         elif type(op) is DeleteRangeRequest:
             tag, body = OP_DELETE, self.delete(op, key, row)
         else:
-            tag, body = OP_RANGE, key_body(make_query(op), self.records.get(key, row))
+            tag, body = OP_RANGE, get_body(op, self.records.get(key, row))
         return op_response(tag, self.main if self.changes else self.main - 1, body)
 
     cdef bytes put(self, op, bytes key, bytes prev):
@@ -298,6 +300,16 @@ cdef class Writes:
         self.main += 1
         self.boxed_main = self.main
         return revision
+
+
+cdef bytes get_body(op, bytes row):
+    """Return the response to a get, without its header."""
+    if row is None:
+        return b""
+    # Any field beside the key makes the message longer.
+    if <size_t>op.ByteSize() != field_size(len(op.key)):
+        return key_body(make_query(op), row)
+    return field_of(RANGE_KVS, row) + COUNT_ONE
 
 
 cdef object apply_grant(store, lessor, request):
