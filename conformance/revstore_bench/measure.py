@@ -66,6 +66,7 @@ class Task(msgspec.Struct):
     paced: Sequence[Operation] = ()
     """Run at ``rate`` operations per second."""
     rate: float = 0.0
+    token: str = ""
 
 
 class EmbeddedDriver:
@@ -149,11 +150,12 @@ class ServerDriver(Clients):
     open_ms = 0.0
 
     def __init__(self, task: Task) -> None:
-        super().__init__(task.port, task.workload.clients, task.ca_file)
+        clients = task.workload.clients
+        super().__init__(task.port, clients, task.ca_file, token=task.token)
         self._rows = task.workload.rows
         self._revision = self.revision()
         if task.workload.watchers:
-            watch_all(task.port, task.workload.watchers)
+            watch_all(task.port, task.workload.watchers, task.ca_file, task.token)
 
     def prepare(self, operations: Sequence[Operation]) -> list[tuple[str, bytes]]:
         return [make_request(op, self._rows, self._revision) for op in operations]

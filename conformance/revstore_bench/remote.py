@@ -173,9 +173,9 @@ class Clients:
         return [key.data for key, _ in ready]
 
 
-def watch_all(port: int, count: int) -> None:
+def watch_all(port: int, count: int, ca_file: str = "", token: str = "") -> None:
     """Open ``count`` watches on all keys and drain them on a daemon thread."""
-    connection = Connection(port)
+    connection = Connection(port, ca_file, token)
     create = rpc_pb2.WatchCreateRequest(key=b"\0", range_end=b"\0")
     message = rpc_pb2.WatchRequest(create_request=create).SerializeToString()
     for _ in range(count):

@@ -11,6 +11,8 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
+from msgspec.structs import replace
+
 from revstore.proto import rpc_pb2
 from revstore_bench.comparisons import Benchmark, WorkloadBenchmark, wait_for_flush
 from revstore_bench.connection import Connection
@@ -29,7 +31,14 @@ from revstore_bench.remote import (
 from revstore_bench.results import Comparison
 from revstore_bench.runner import Entry
 from revstore_bench.servers import Cluster, disk_mb
-from revstore_bench.shapes import KV_SHAPES, LOADS, BaselineBenchmark, ShapesBenchmark
+from revstore_bench.shapes import (
+    KV_SHAPES,
+    LOADS,
+    WRITE_SHAPES,
+    BaselineBenchmark,
+    SecureWorkloadBenchmark,
+    ShapesBenchmark,
+)
 from revstore_bench.subjects import CLUSTER, ETCD, SERVER, Subject
 from revstore_bench.tables import Target
 from revstore_bench.tools import parse_summary, require_tool, run_tool
@@ -133,11 +142,19 @@ def suite(flags: tuple[str, ...], small: bool) -> list[Entry]:
     benchmarks.append(IdleBenchmark(1000 if small else 10_000))
     subjects = [Subject("revstore", "lmdb", extra_flags=flags), Subject(ETCD, ETCD)]
     scale = 0.1 if small else 1.0
+    kubernetes = builtin_workloads()["kubernetes"]
+
+    def variant(name: str, title: str) -> Workload:
+        return replace(kubernetes, name=name, title=f"{title}: Kubernetes")
+
     benchmarks += [
-        WorkloadBenchmark(builtin_workloads()["kubernetes"], SERVER),
+        WorkloadBenchmark(kubernetes, SERVER),
         StartBenchmark(),
         ShapesBenchmark("shapes", "request shapes", LOADS, scale),
         ShapesBenchmark("auth", "TLS and auth", KV_SHAPES, scale, secure=True),
+        SecureWorkloadBenchmark(variant("auth-kubernetes", "TLS and auth")),
+        ShapesBenchmark("three", "three members", WRITE_SHAPES, scale, level=CLUSTER),
+        WorkloadBenchmark(variant("three-kubernetes", "three members"), CLUSTER),
     ]
     entries: list[Entry] = [(bench, subjects) for bench in benchmarks]
     if program := os.environ.get(BASELINE_VARIABLE):
