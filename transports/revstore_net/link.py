@@ -62,7 +62,8 @@ class BaseLink(asyncio.Protocol):
             self.peer_host = source_host(peer)
             self.peer_name = host_port(self.peer_host, peer[1])
         else:
-            self.peer_name = f"unix:{peer or ''}"
+            # A socket that was reset at once has no peer any more.
+            self.peer_name = "unknown" if peer is None else f"unix:{peer or ''}"
         self.on_connect()
 
     def connection_lost(self, exc: Exception | None) -> None:
