@@ -1,4 +1,4 @@
-"""The log's kernels: the same entries give the same records, and the same files."""
+"""The kernels for logs and peers: the same records, files and messages."""
 
 import os
 import random
@@ -7,7 +7,9 @@ import threading
 from contextlib import ExitStack
 
 from revstore.common import kernels
-from revstore.errors import InvariantViolation
+from revstore.errors import InvariantViolation, TransportError
+from revstore.interfaces.consensus import Message, MessageType, Snapshot
+from revstore.replica.peers.codec import SENT_TYPES, decode_message, encode_message
 from revstore.types import Entry, EntryType
 from revstore_wal.encode import encode_entries
 from revstore_wal.files import OsFiles
@@ -38,6 +40,48 @@ def outcome(*arguments):
     assert len(records) == encoded.size
     fields = encoded.start_crc, encoded.crc, encoded.data_bytes
     return records, fields, encoded.samples, encoded.terms
+
+
+def message(rng, batch):
+    numbers = [rng.choice(NUMBERS) for _ in range(8)]
+    return Message(
+        rng.choice([*MessageType]),
+        *numbers[:5],
+        tuple(batch),
+        *numbers[5:7],
+        Snapshot() if rng.random() < 0.05 else None,
+        rng.random() < 0.2,
+        numbers[7],
+        rng.randbytes(rng.choice((0, 0, 8, 200))),
+    )
+
+
+def damaged(rng, payload):
+    """Change a message near one of its ends, where its tags and lengths are."""
+    at = rng.randrange(min(len(payload), 90))
+    at = rng.choice((at, len(payload) - 1 - at))
+    new = rng.choice((b"", rng.randbytes(1), b"\x80\0", b"\x08\x03", b"\x50\x02"))
+    return payload[:at] + new + payload[at + rng.choice((0, 1, 1, 2, 1 << 30)) :]
+
+
+def received(payload):
+    try:
+        return repr(decode_message(payload))
+    except TransportError as error:
+        return str(error)
+
+
+def compare_messages(rng, batch):
+    sent, declined = message(rng, batch), kernels.declines["codec", "unusual"]
+    payload = encode_message(sent)
+    if sent.type in SENT_TYPES and sent.snapshot is None:
+        assert decode_message(payload) == sent
+        assert declined == kernels.declines["codec", "unusual"]
+    payloads = [payload, *(damaged(rng, payload) for _ in range(3))]
+    compiled = [*map(received, payloads)]
+    with kernels.suspended():
+        assert payload == encode_message(sent)
+        assert compiled == [*map(received, payloads)]
 
 
 def synced_files(seed):
@@ -90,5 +134,6 @@ def compare(seed):
         assert was_handled or isinstance(compiled, str)
         with kernels.suspended():
             assert compiled == outcome(*arguments)
+        compare_messages(rng, batch[:3])
         cases += len(batch)
     return cases

@@ -12,6 +12,7 @@ from google.protobuf.message import DecodeError
 from google.protobuf.unknown_fields import UnknownFieldSet
 from msgspec.structs import asdict
 
+from revstore.common.kernels import Kernel
 from revstore.errors import TransportError
 from revstore.interfaces.consensus import Message, MessageType, Snapshot
 from revstore.interfaces.peers import Lane
@@ -51,6 +52,7 @@ PREFIXES_MAX = 1024
 _NOT_REJECTED = b"\x50\x00\x58\x00"
 """reject=false and rejectHint=0, the common case."""
 _NO_VOTE = b"\x68\x00"
+_KERNEL = Kernel("revstore.replica.peers", "codec")
 _parse = raft_pb2.Message.FromString
 
 
@@ -134,6 +136,11 @@ def encode_message(message: Message) -> bytes:
 
 def encode_entries(entries: Sequence[Entry]) -> bytes:
     """Encode entries as the repeated field 7 of raftpb.Message."""
+    if _KERNEL.code is not None:
+        encoded: bytes | None = _KERNEL.code.encode_entries(entries)
+        if encoded is not None:
+            return encoded
+        _KERNEL.decline("unusual")
     parts: list[bytes] = []
     term = kind = -1
     prefix = b""
@@ -159,6 +166,11 @@ def _encode_snapshot(snapshot: Snapshot) -> bytes:
 
 def decode_message(payload: bytes) -> Message:
     """Decode and validate an untrusted message. Raises: TransportError."""
+    if _KERNEL.code is not None:
+        message: Message | None = _KERNEL.code.decode_message(payload, _SENT)
+        if message is not None:
+            return message
+        _KERNEL.decline("unusual")
     try:
         return _convert_message(_parse(payload))
     except DecodeError as exc:
