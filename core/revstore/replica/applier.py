@@ -37,7 +37,7 @@ from revstore.state.apply.dispatch import (
     StateMachine,
     decode_entry,
 )
-from revstore.state.apply.entries import FIELD_TAGS
+from revstore.state.apply.entries import FIELD_TAGS, DecodedRun, maybe_decode_run
 from revstore.state.auth.info import AuthInfo
 from revstore.state.plans import STEP_OPS, TxnPlan, is_small, keys_to_fetch
 from revstore.types import ApplyResult, Entry, EntryType
@@ -120,6 +120,11 @@ class Applier:
             if self._incremental and self._must_wait(entries[0]):
                 break
             started_at = perf_counter()
+            if logged := self._maybe_decode_run():
+                count += len(logged.requests)
+                if not self._apply_logged(logged, started_at):
+                    break
+                continue
             if entries[0].index > fetched_until:
                 fetched_until = self._look_ahead()
             if group := self._pending.pop_group(entries):
@@ -177,6 +182,19 @@ class Applier:
         self._replica.store.layers.prefetch(keys)
         return entry.index + max(len(own) - 1, 0)
 
+    def _maybe_decode_run(self) -> DecodedRun | None:
+        """Decode the next entries together, if they can only be known from the log."""
+        if self._decoded or self._pending.has_indexed:
+            return None
+        return maybe_decode_run(self.entries, AHEAD_KEYS, AHEAD_BYTES)
+
+    def _apply_logged(self, run: DecodedRun, started_at: float) -> bool:
+        self._replica.store.layers.prefetch(keys_to_fetch(run.requests))
+        proposals = list(map(self._pending.pop_forwarded, run.request_ids))
+        info = AuthInfo(run.username, run.auth_revision) if run.username else None
+        results = self._apply_all(run.tag, run.requests, info)
+        return self._complete_all(proposals, results, started_at)
+
     def _apply_group(self, group: ProposalGroup, started_at: float) -> bool:
         """Apply a group's entries, then report their results; False after a fault."""
         replica = self._replica
@@ -219,6 +237,14 @@ class Applier:
                 proposals.append(pending.pop_forwarded(item.request_id))
         requests = [item.request for item in run]
         results = self._apply_all(run[0].tag, requests, run[0].info)
+        return self._complete_all(proposals, results, started_at)
+
+    def _complete_all(
+        self,
+        proposals: list[Proposal | None],
+        results: list[ApplyResult | ApiError],
+        started_at: float,
+    ) -> bool:
         for proposal, result in zip(proposals, results, strict=True):
             if proposal is not None:
                 _complete(proposal, result)

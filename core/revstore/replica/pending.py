@@ -88,6 +88,11 @@ class Proposals:
     def __len__(self) -> int:
         return len(self._by_index) + self._grouped + len(self._forwarded)
 
+    @property
+    def has_indexed(self) -> bool:
+        """True if some proposals are known by their index, as a leader's are."""
+        return bool(self._by_index or self._groups)
+
     def add(
         self,
         term: int,

@@ -11,7 +11,8 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from typing import Any
 
 import msgspec
 from google.protobuf.message import DecodeError
@@ -24,6 +25,7 @@ from revstore.proto.opaque import make_opaque
 from revstore.proto.raft_internal_pb2 import InternalRaftRequest
 from revstore.proto.varint import varint
 from revstore.state.auth.info import AuthInfo
+from revstore.types import Entry
 
 _KERNEL = Kernel("revstore.state.apply", "entries")
 _SEED_MASK = (1 << 63) - (1 << 14)
@@ -56,6 +58,16 @@ class DecodedEntry(msgspec.Struct, gc=False):
     """Field number in InternalRaftRequest, or 0 for an unknown kind."""
     request: bytes
     request_id: int
+    username: str
+    auth_revision: int
+
+
+class DecodedRun(msgspec.Struct, gc=False):
+    """Consecutive entries with small, valid writes of one kind and one user."""
+
+    request_ids: list[int]
+    requests: list[Any]
+    tag: int
     username: str
     auth_revision: int
 
@@ -117,6 +129,18 @@ def decode(data: bytes) -> DecodedEntry:
         header.username,
         header.auth_revision,
     )
+
+
+def maybe_decode_run(
+    entries: Iterable[Entry], ops_wanted: int, bytes_max: int
+) -> DecodedRun | None:
+    """Let the kernel decode the first entries together; None leaves them to ``decode``.
+
+    It stops once it has ``ops_wanted`` operations. ``bytes_max`` must be too small for
+    a ``size_error``.
+    """
+    found = _KERNEL.code and _KERNEL.code.decode_run(entries, ops_wanted, bytes_max)
+    return DecodedRun(*found) if found else None
 
 
 def encode_metadata(member_id: int, cluster_id: int, log_id: int = 0) -> bytes:

@@ -4,6 +4,9 @@ from revstore.common.spans cimport *
 
 from revstore.proto.raft_internal_pb2 import InternalRaftRequest
 from revstore.proto.tags import ENTRY_HEADER
+from revstore.state.apply.decode_kernel import decode
+from revstore.state.plans import STEP_OPS, TxnPlan
+from revstore.types import EntryType
 
 cdef enum:
     LENGTH_DELIMITED = 2
@@ -12,6 +15,7 @@ cdef enum:
     HEADER_AUTH_REVISION = 0x18
 
 cdef bytes HEADER_TAG = ENTRY_HEADER
+cdef object NORMAL = EntryType.NORMAL
 cdef frozenset REQUEST_FIELDS = frozenset(
     [
         field.number
@@ -47,7 +51,36 @@ def wrap_all(bytes field not None, payloads, uint64_t request_id, bytes user not
     return entries
 
 
-def unwrap(entry):
+def decode_run(entries, Py_ssize_t ops_wanted, Py_ssize_t bytes_max):
+    """Decode the first entries, as far as they are small writes of one kind and user.
+
+    Returns their IDs, their plans, and their tag, user name and auth revision; or None.
+    """
+    cdef list request_ids = [], plans = []
+    cdef Py_ssize_t ops = 0
+    cdef tuple fields, shared = None
+    for entry in entries:
+        data = entry.data
+        bytes_max -= len(data)
+        if ops >= ops_wanted or bytes_max < 0 or entry.type is not NORMAL:
+            break
+        fields = unwrap(data)
+        if fields is None:
+            break
+        tag, request, request_id, username, auth_revision = fields
+        if shared is not None and shared != (tag, username, auth_revision):
+            break
+        plan = decode(tag, request, STEP_OPS)
+        ops += max(1, plan.width) if type(plan) is TxnPlan else 1
+        if type(plan) is str or ops > STEP_OPS:
+            break
+        shared = tag, username, auth_revision
+        request_ids.append(request_id)
+        plans.append(plan)
+    return (request_ids, plans, *shared) if plans else None
+
+
+cpdef tuple unwrap(entry):
     """Return the fields of a ``DecodedEntry``, or None for an unusual encoding."""
     cdef Span data, request, header, name
     cdef uint64_t tag, header_tag, request_id, auth_revision
