@@ -69,9 +69,12 @@ def load(tmp_path):
     ],
 )
 def test_list_of_empty_items(load, name, source, value):
-    """A list that names nothing is an error with TLS, and harmless without it."""
-    with pytest.raises(ConfigError, match=f"{name} has only empty items"):
-        load(source, TLS | {name: value})
+    """An empty allow list is an error with TLS; no cipher suites mean the defaults."""
+    if name == "cipher-suites":
+        assert load(source, TLS | {name: value}).config.cipher_suites == ()
+    else:
+        with pytest.raises(ConfigError, match=f"{name} has only empty items"):
+            load(source, TLS | {name: value})
     assert load(source, {name: value}).config.get(name) == ()
 
 

@@ -423,7 +423,7 @@ class ServerConfig:
         usual=(1, 100),
     )
     cipher_suites: tuple[str, ...] = _security(
-        (), "TLS 1.2 cipher suites, named as in etcd; unset means the defaults."
+        (), "TLS 1.2 cipher suites, named as in etcd; empty means the defaults."
     )
     tls_min_version: str = _security(
         "TLS1.2", "Minimum TLS version.", choices=("TLS1.2", "TLS1.3", "")

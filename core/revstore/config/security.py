@@ -18,9 +18,9 @@ def drop_empty_items(config: ConfigBuilder) -> None:
     """Remove empty items from the allow lists; reject a list that has no others.
 
     A template with a missing variable produces such a list. It is harmless only where
-    nothing uses TLS.
+    nothing uses TLS. Without cipher suites, the defaults apply, which etcd allows too.
     """
-    in_use = {"cipher-suites": any(_uses_tls(config, side) for side in LISTENERS)}
+    in_use = {"cipher-suites": False}
     for side, prefix in _PREFIXES.items():
         for name in _allow_lists(side):
             in_use[name] = _uses_tls(config, side) or config[f"{prefix}trusted-ca-file"]

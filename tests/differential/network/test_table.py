@@ -157,7 +157,7 @@ TABLE: dict[str, tuple[set[str], p.Probe]] = {
     "localhost for 127.0.0.1": (REVSTORE, p.starts(initial_cluster=PEER("localhost"))),
     "plain URL with client-cert-auth": (ETCD, p.starts(
         tls=True, client_cert_auth=True, listen_client_urls="https://127.0.0.1:{client},unix://{path}/c")),
-    "empty cipher-suites": (NEITHER, p.starts(
+    "empty cipher-suites": (REVSTORE, p.starts(
         tls=True, cipher_suites="", listen_client_urls="https://127.0.0.1:{client}")),
     "duration as revision retention": (ETCD, p.starts(
         auto_compaction_mode="revision", auto_compaction_retention="5m")),
