@@ -422,6 +422,8 @@ class RocksdbBackend(Backend):
             try:
                 path.parent.mkdir(parents=True, exist_ok=True)
                 rocksdict.Checkpoint(self._db).create_checkpoint(str(path))
+            except OSError as exc:  # The driver raises none, so this is not damage.
+                raise StorageError(f"{path} cannot be created: {exc}") from exc
             except Exception as exc:
                 shutil.rmtree(path, ignore_errors=True)
                 raise storage_error(

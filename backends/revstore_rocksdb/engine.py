@@ -46,18 +46,24 @@ METADATA_BLOCK_BYTES = 64 * 1024
 MEMTABLE_BLOOM_RATIO = 0.03
 """Bloom filter size as a fraction of the memtable: about 30 bits per row."""
 _DAMAGE = re.compile(r"Corruption: |No such file or directory|While (pread|reading)")
+_DAMAGE_CODES = ("EIO", "ENOENT", "EISDIR", "EBADMSG", "EILSEQ", "ENODATA", "EUCLEAN")
+"""A lost file, a bad sector, or a failed check in the device or the file system."""
 _NOT_DAMAGE = (
-    errno.EACCES,
-    errno.EAGAIN,
-    errno.EDQUOT,
-    errno.EMFILE,
-    errno.ENFILE,
-    errno.ENOMEM,
-    errno.ENOSPC,
-    errno.EPERM,
-    errno.ETIMEDOUT,
+    *(
+        os.strerror(n)
+        for n in errno.errorcode
+        if errno.errorcode[n] not in _DAMAGE_CODES
+    ),
+    "Stale file handle",
+    "Memory limit reached",
+    "Space limit reached",
+    "IO fenced off",
 )
 """Causes outside the files. RocksDB sometimes wraps them in a corruption status."""
+_LOCKED = re.compile(
+    "IO error: (lock hold by current process|While lock file: .*: "
+    f"({os.strerror(errno.EAGAIN)}|{os.strerror(errno.EACCES)})$)"
+)
 
 
 def open_database(
@@ -83,11 +89,10 @@ def open_database(
             access_type=kinds.read_only(False) if read_only else kinds.read_write(),
         )
     except Exception as exc:
-        text = str(exc)
-        if "LOCK" in text and ("lock" in text.lower()):
+        if _LOCKED.match(str(exc)):
             raise LockedError(
                 f"{directory} is open in another process or by another backend; "
-                f"close that one first ({text})"
+                f"close that one first ({exc})"
             ) from exc
         raise storage_error(directory, "cannot be opened", exc) from exc
 
@@ -135,7 +140,7 @@ def is_not_found(exc: Exception) -> bool:
 
 def is_stall(exc: Exception) -> bool:
     """Return True if a write was rejected only because of a write stall."""
-    return "Write stall" in str(exc)
+    return str(exc).startswith("Result incomplete: Write stall")
 
 
 def is_damage(directory: Path, cause: object) -> bool:
@@ -143,8 +148,8 @@ def is_damage(directory: Path, cause: object) -> bool:
 
     docs/design/engine-errors.md explains each status.
     """
-    text = str(cause).replace(f"{directory}/", "")
-    is_outside = any(f": {os.strerror(code)}" in text for code in _NOT_DAMAGE)
+    text = str(cause).replace(f"{directory}/", "").replace(f": {directory}: ", ": ")
+    is_outside = any(f": {reason}" in text for reason in _NOT_DAMAGE)
     return _DAMAGE.search(text) is not None and not is_outside
 
 

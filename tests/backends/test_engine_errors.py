@@ -7,11 +7,13 @@ from unittest import mock
 import lmdb
 import pytest
 from tests.backends.test_lmdb import open_lmdb
+from tests.backends.test_rocksdb import open_rocksdb
 
-from revstore.errors import CorruptionError, StorageError
+from revstore.errors import CorruptionError, LockedError, StorageError
 from revstore_conformance.backend.harness import write_pairs
 from revstore_lmdb import backend as backend_module
-from revstore_rocksdb.engine import is_damage
+from revstore_rocksdb.engine import is_damage, is_stall, open_database
+from revstore_rocksdb.plugin import RocksdbOptions
 
 UNEXPLAINED = [
     lmdb.PageFullError("put", -30786),
@@ -57,6 +59,15 @@ def test_unexplained_lmdb_error_is_judged_by_the_pages(tmp_path, error, is_damag
         ("IO error: No space left on device: While appending to file: {}/4.log", False),
         ("IO error: While fsync: {}/4.log: Input/output error", False),
         ("Invalid argument: {}/CURRENT: value is too large", False),
+        ("IO error: While pread offset 0 len 9: {}/9.sst: Bad message", True),
+        ("IO error: While pread offset 0 len 9: {}/9.sst: Host is down", False),
+        ("IO error: While pread offset 0 len 9: {}/9.sst: Invalid argument", False),
+        ("Corruption: Can't access /9.sst: IO error: Stale file handle", False),
+        ("Corruption: Can't access /9.sst: IO error: IO fenced off", False),
+        ("IO error: While open directory: {}: Input/output error", False),
+        ("IO error: Space limit reached: Max allowed space was reached", False),
+        ("Operation aborted: Memory limit reached", False),
+        ("Not implemented: {}/9.sst: unsupported compression type", False),
     ],
 )
 @pytest.mark.parametrize("name", ["data", "Corruption: test", "x: Permission denied"])
@@ -64,3 +75,37 @@ def test_rocksdb_status(status, expected, name):
     """The cause decides, whatever the directory is called."""
     directory = Path("/srv", name)
     assert is_damage(directory, Exception(status.format(directory))) == expected
+
+
+def test_rocksdb_failure_is_not_taken_for_a_stall():
+    """A write that has failed is not repeated, whatever the directory is called."""
+    assert is_stall(Exception("Result incomplete: Write stall"))
+    assert not is_stall(Exception("IO error: While fsync: /Write stall/4.log: failed"))
+
+
+@pytest.mark.parametrize("name", ["data", "BLOCKS"])
+def test_rocksdb_is_locked_only_if_it_is_open(tmp_path, name):
+    """Neither damage nor an unusable lock file is blamed on another process."""
+    directory, options = tmp_path / name, RocksdbOptions()
+    with closing(open_database(directory, options)), pytest.raises(LockedError):
+        open_database(directory, options)
+    (directory / "CURRENT").write_text("garbage")
+    with pytest.raises(CorruptionError):
+        open_database(directory, options)
+    (directory / "LOCK").unlink()
+    (directory / "LOCK").mkdir()
+    with pytest.raises(StorageError) as caught:
+        open_database(directory, options)
+    assert type(caught.value) is StorageError
+
+
+def test_bad_checkpoint_path_is_not_damage(tmp_path):
+    """Some file systems, such as /proc, refuse a new directory with ENOENT."""
+    error = FileNotFoundError(2, "No such file or directory")
+    with (
+        closing(open_rocksdb(tmp_path)) as backend,
+        mock.patch.object(Path, "mkdir", side_effect=error),
+        pytest.raises(StorageError) as caught,
+    ):
+        backend.checkpoint(tmp_path / "new" / "copy")
+    assert type(caught.value) is StorageError
