@@ -14,7 +14,7 @@ CAMPAIGN_TRANSFER = b"CampaignTransfer"
 """Marks a vote request as part of a leadership transfer, overriding ``in_lease``."""
 
 _LAST_COMMITTED = struct.Struct(">QQ")
-"""Index and term of the voter's last committed entry, sent with a rejection."""
+"""Index and term of the voter's last committed entry, sent with its response."""
 
 
 class Campaign(Enum):
@@ -86,12 +86,18 @@ def handle_vote_request(raft: Raft, message: Message) -> None:
         or (raft.vote == NONE and raft.leader == NONE)
         or (is_pre_vote and message.term > raft.term)
     )
+    # Include our last committed entry. A candidate that does not know of a committed
+    # membership change may wait for the votes of removed members forever, while those
+    # who know cannot win against its longer log, or are the removed ones. etcd has no
+    # field for this, so we use ``context``, which it ignores here.
+    log = raft.log
+    committed = _LAST_COMMITTED.pack(log.committed, log.term(log.committed) or 0)
     # If the candidate's log is less up to date than ours, it may lack committed entries
     # (paper, section 5.4.1).
-    if may_vote and raft.log.up_to_date(message.log_term, message.index):
+    if may_vote and log.up_to_date(message.log_term, message.index):
         # Respond with the request's term. For a pre-vote, that is a future term, and
         # the candidate would ignore a response with our current one.
-        raft.send(response, message.sender, term=message.term)
+        raft.send(response, message.sender, term=message.term, context=committed)
         # A pre-vote is not a promise, so it leaves the vote and timer alone
         # (thesis, section 9.6).
         if not is_pre_vote:
@@ -100,19 +106,13 @@ def handle_vote_request(raft: Raft, message: Message) -> None:
             raft.election_elapsed = 0
             raft.vote = message.sender
     else:
-        log = raft.log
-        # Include our last committed entry. Without it, a change that leaves a single
-        # voter can deadlock: the removed members know it is committed but cannot lead,
-        # and they reject the remaining voter because their logs are longer. etcd has no
-        # field for this, so we use ``context``, which it ignores here.
-        committed = _LAST_COMMITTED.pack(log.committed, log.term(log.committed) or 0)
         raft.send(
             response, message.sender, term=raft.term, reject=True, context=committed
         )
 
 
 def _adopt_commit_index(raft: Raft, message: Message) -> bool:
-    """Adopt the commit index carried by a rejection.
+    """Adopt the commit index carried by a response.
 
     If the log has the same entry at that index, all earlier entries match too (log
     matching) and are therefore committed. Returns True if there is now a committed
@@ -133,7 +133,7 @@ def handle_vote_response(raft: Raft, message: Message) -> None:
     if message.type is not expected:
         return
     # Stop campaigning if our membership turns out to be stale.
-    if message.reject and _adopt_commit_index(raft, message):
+    if _adopt_commit_index(raft, message):
         roles.become_follower(raft, raft.term, NONE)
         return
     tracker = raft.tracker
