@@ -17,6 +17,12 @@ from msgspec.structs import replace
 
 from revstore.config.flags import ServerConfig
 from revstore.errors import CorruptionError, OutdatedError, StorageError
+from revstore.interfaces.consensus import (
+    ConfChange,
+    ConfChangeSingle,
+    ConfChangeTransition,
+    ConfChangeType,
+)
 from revstore.interfaces.peers import Lane, PeerHandler, PeerOptions
 from revstore.offline.check import check
 from revstore.plugin.manager import PluginManager
@@ -32,8 +38,12 @@ from revstore.replica.startup.bootstrap import RejoinInfo
 from revstore.server import repair as server_repair
 from revstore.server.repair import Repairs
 from revstore.state.snapshot.writer import describe
-from tests.replica.cluster import UNSYNCED_LOG, VirtualCluster, VirtualMember
-from tests.replica.test_rebuild import announced, value
+from tests.replica.cluster import (
+    UNSYNCED_LOG,
+    VirtualCluster,
+    VirtualMember,
+)
+from tests.replica.test_rebuild import announced, replace_files, value
 from tests.replica.test_set_aside import Killed, dying_at
 from tests.support.damage import digest, flip_pattern
 
@@ -287,6 +297,35 @@ def test_working_cluster_is_not_called_lost(
     outcome = repair_from(cluster["a"], settings)
     assert reason in outcome
     assert "--force-new-cluster" not in outcome
+
+
+def test_member_that_never_served_is_told_so(tmp_path: Path) -> None:
+    """Regression: the error said that no peer had responded."""
+    with VirtualCluster(tmp_path, 3, {"c": "lmdb"}, wal=LOG) as cluster:
+        cluster.settle()
+        outcome = repair_from(cluster.elect("a"), close(cluster["c"]))
+    assert "has never seen it serving; remove the member" in outcome
+
+
+@pytest.mark.parametrize("has_new_log", [False, True])
+def test_outgoing_voter_copies_a_backend(
+    cluster: VirtualCluster, has_new_log: bool
+) -> None:
+    """Joint consensus needs its vote, which an unfinished rebuild still rules out."""
+    member, leader = cluster["c"], cluster["a"]
+    if has_new_log:
+        replace_files(member)
+    settings = close(member)
+    removal = (ConfChangeSingle(ConfChangeType.REMOVE_NODE, member.id),)
+    change = ConfChange(removal, ConfChangeTransition.JOINT_EXPLICIT)
+    leader.replica.consensus.propose_conf_change(change)
+    cluster.advance(0.5)
+    assert leader.replica.cluster.leaving()
+    cluster["b"].crash()
+    assert repair_from(leader, settings) == "copied"
+    member.start()
+    assert member.replica.rebuild.active == has_new_log
+    assert member.replica.cluster.leaving()
 
 
 def test_damaged_snapshot_stays_until_a_peer_offers_one(

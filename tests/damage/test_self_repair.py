@@ -93,6 +93,30 @@ def test_two_of_three(tmp_path: Path, long_run: bool, has_lost_log: bool) -> Non
             assert (victim.data_dir / "damaged/member/lmdb/data.mdb").exists()
 
 
+@pytest.mark.etcd
+def test_member_that_is_removed_while_it_is_empty_exits(tmp_path: Path) -> None:
+    """No leader contacts it any more, so it must connect to its peers by itself."""
+    with Cluster(tmp_path, ("lmdb",) * 3, FLAGS) as cluster:
+        cluster.start()
+        a, b, c = cluster.members.values()
+        members.put(a, DATA)
+        member_id = c.member_id
+        assert c.stop() == 0
+        for file in (c.data_dir / "member" / "wal").glob("*.wal"):
+            file.unlink()
+        # The peers can answer its questions, but no leader can reach its new log.
+        command = list(c.command)
+        c.command.append(f"--listen-peer-urls=http://{c.host}:2381")
+        c.spawn()
+        c.wait_for_log(lambda line: "starting empty" in line)
+        cluster.ctl("member", "remove", member_id, on=[a, b])
+        assert c.wait() == 0
+        c.command = command
+        c.spawn()
+        assert c.wait() == 0
+        assert "was removed from the cluster" in c.run_log_text
+
+
 def test_damage_does_not_spread(tmp_path: Path) -> None:
     """A damaged leader sends no snapshot; without a healthy quorum it keeps its files."""
     flags = (*FLAGS, "--set=segment.segment_bytes=65536")

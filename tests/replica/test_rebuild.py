@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from revstore.errors import ConfigError
+from revstore.errors import UNHEALTHY, ConfigError
 from revstore.interfaces.consensus import Message, MessageType
 from revstore.proto import membership_pb2, rpc_pb2
 from revstore.replica import ids
@@ -14,7 +14,7 @@ from revstore.replica import repair_files as files
 from revstore.replica.health import decode_health, describe_health, encode_health
 from revstore.replica.peers.codec import decode_message
 from revstore.replica.startup.bootstrap import RejoinInfo, announce
-from revstore.requests import Tag
+from revstore.requests import MemberChange, MemberChangeKind, Tag
 from tests.replica.cluster import MakeCluster, VirtualCluster, VirtualMember
 
 pytestmark = pytest.mark.slow
@@ -204,6 +204,61 @@ def test_removal_does_not_restart_the_rebuild(cluster: VirtualCluster) -> None:
     member.close()
     member.start()
     assert not member.replica.rebuild.active
+
+
+def test_removal_is_known_only_to_the_shorter_log(tmp_path: Path) -> None:
+    """The two healthy voters are a quorum, but the electable one does not know that."""
+    with VirtualCluster(tmp_path, count=4) as cluster:
+        cluster.settle()
+        cluster.elect("a")
+        announced(cluster)
+        a, b, c, d = (cluster[name] for name in "abcd")
+        cluster.advance(6)
+        removal_index = a.replica.applied + 1
+
+        def is_dropped(sender: int, to: int, data: bytes) -> bool:
+            if data[0] == 0:
+                return False
+            message = decode_message(data)
+            if to == b.id:  # It gets every entry, but not the news of their commit.
+                return message.commit >= removal_index
+            return any(entry.index > removal_index for entry in message.entries)
+
+        cluster.should_drop = is_dropped
+        removal = MemberChange(kind=MemberChangeKind.REMOVE, member_id=d.id)
+        a.replica.change_members(removal, lambda error: None)
+        a.replica.pump()
+        a.call("KV/Put", rpc_pb2.PutRequest(key=b"x"))
+        a.replica.pump()
+        cluster.advance(0.3)
+        assert [m.replica.cluster.is_removed(d.id) for m in (b, c)] == [False, True]
+        assert b.replica.wal.last_index() > c.replica.wal.last_index()
+        a.crash()
+        d.crash()
+        cluster.stop_dropping()
+        cluster.until(cluster.leaders)
+
+
+def test_member_that_cannot_vote_is_not_made_necessary(cluster: VirtualCluster) -> None:
+    """Regression: it answered heartbeats, so the only other voter could be removed."""
+    member = cluster["c"]
+    replace_files(member)
+
+    def is_append(sender: int, to: int, data: bytes) -> bool:
+        is_raft = to == member.id and data[0] != 0
+        return is_raft and decode_message(data).type is MessageType.APP
+
+    def remove() -> object:
+        request = rpc_pb2.MemberRemoveRequest(ID=cluster["b"].id)
+        return cluster.wait(cluster["a"].call("Cluster/MemberRemove", request))
+
+    cluster.should_drop = is_append
+    cluster.advance(6.5)
+    assert member.replica.rebuild.active
+    assert remove() == UNHEALTHY
+    cluster.stop_dropping()
+    cluster.advance(6.5)
+    assert isinstance(remove(), bytes)
 
 
 @pytest.mark.parametrize("name", ["b", "c"])

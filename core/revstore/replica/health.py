@@ -47,6 +47,18 @@ class PeerHealth(msgspec.Struct, frozen=True):
         )
 
 
+def known_members(replica: Replica) -> tuple[KnownMember, ...]:
+    """Return the members, and the removed voters that joint consensus still needs."""
+    return tuple(
+        KnownMember(
+            member.ID,
+            tuple(member.raft_attributes.peer_urls),
+            bool(member.member_attributes.client_urls),
+        )
+        for member in (*replica.cluster.members(), *replica.cluster.leaving())
+    )
+
+
 def describe_health(replica: Replica) -> PeerHealth | None:
     """Return this member's response, or None if it cannot help with a repair."""
     if replica.stopped or not replica.consensus.capabilities.rebuild:
@@ -57,10 +69,7 @@ def describe_health(replica: Replica) -> PeerHealth | None:
     return PeerHealth(
         replica.member_id,
         replica.cluster_id,
-        tuple(
-            KnownMember(member.ID, tuple(member.peerURLs), bool(member.clientURLs))
-            for member in replica.members()
-        ),
+        known_members(replica),
         tuple(voters for voters in (conf.voters, conf.voters_outgoing) if voters),
         frozenset({replica.member_id, *active} if replica.is_leader else ()),
         replica.settings.backend.name,

@@ -23,6 +23,7 @@ from revstore.interfaces.consensus import (
     ConfChangeSingle,
     ConfChangeType,
     ProposalDropped,
+    Status,
 )
 from revstore.proto import membership_pb2
 from revstore.replica import ids
@@ -156,6 +157,7 @@ class Membership:
             # know which links are open.
             is_reachable = replica.is_reachable or (lambda member: True)
             active = {member.ID for member in voters if is_reachable(member.ID)}
+        active -= self._catching_up(status) - {request.member_id}
         active.add(replica.member_id)
         if request.kind == MemberChangeKind.PROMOTE and replica.is_leader:
             rows = {row.id: row.match for row in status.progress}
@@ -168,6 +170,19 @@ class Membership:
         connected = active & voter_ids
         steady = self._link_ages.steady(connected)
         return quorum_error(request, voter_ids, started, connected, steady)
+
+    def _catching_up(self, status: Status) -> set[int]:
+        """Return the members that follow this leader, but may be unable to vote.
+
+        If a change made one of them necessary, no leader could ever be elected again.
+        """
+        new_logs = {
+            member.ID
+            for member in self._replica.cluster.members()
+            if ids.is_replacement(member.member_attributes.log_id)
+        }
+        needed = LEARNER_READY_RATIO * status.last_index
+        return new_logs & {row.id for row in status.progress if row.match < needed}
 
     # ----- applying
 

@@ -76,12 +76,13 @@ def check_log_not_lost(cluster: Cluster, member_id: int, log_id: int) -> None:
 
 def is_rebuilding(cluster: Cluster, member_id: int, log_id: int) -> bool:
     """Return whether the log replaces a damaged one and has not caught up yet."""
-    # A removed member may still be needed as a voter. Its removal follows the entry
-    # that published the ID, because a leader accepts new logs only from members.
-    if not is_replacement(log_id) or cluster.is_removed(member_id):
+    if not is_replacement(log_id):
         return False
-    member = cluster.member(member_id)
-    return member is None or member.member_attributes.log_id != log_id
+    if (member := _find_peer(cluster, member_id)) is not None:
+        return member.member_attributes.log_id != log_id
+    # A removed member may still be needed as a voter. Its removal follows the entry
+    # that published the ID, because only peers are sent entries or snapshots.
+    return not cluster.is_removed(member_id)
 
 
 def has_published(wal: Wal, applied: int, log_id: int) -> bool:
@@ -160,8 +161,7 @@ class Rebuild:
             LOG.warn(
                 "the repair is waiting for a leader that has a quorum without this "
                 "member; start the other members, or if a majority has lost its data, "
-                "start a healthy one with --force-new-cluster. If they do have a "
-                "leader, 'member list' shows whether this member was removed"
+                "start a healthy one with --force-new-cluster"
             )
 
     def clear_alarm(self) -> None:
@@ -231,7 +231,7 @@ class RebuildService:
     def _serve_copy(self, sender: int, body: bytes, respond: OnResponse) -> None:
         replica = self._replica
         send, is_reachable = replica.send, replica.is_reachable
-        if replica.cluster.member(sender) is None:
+        if _find_peer(replica.cluster, sender) is None:
             respond(errors.MEMBER_NOT_FOUND)
         elif replica.installing:
             respond(errors.INSTALLING)
@@ -269,6 +269,13 @@ class RebuildService:
         else:
             replica.consensus.report_new_log(sender)
             respond(_NUMBER.pack(replica.term) + _NUMBER.pack(replica.commit))
+
+
+def _find_peer(cluster: Cluster, member_id: int) -> membership_pb2.Member | None:
+    """Return a member, or a removed voter that joint consensus still needs."""
+    if (member := cluster.member(member_id)) is not None:
+        return member
+    return next((voter for voter in cluster.leaving() if member_id == voter.ID), None)
 
 
 def _matches_published(cluster: Cluster, member_id: int, log_id: int) -> bool:

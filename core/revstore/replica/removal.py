@@ -55,7 +55,7 @@ class Removal:
             return
         voters = replica.consensus.status().conf_state.voters
         rejections = self._rejections
-        if replica.member_id not in voters:
+        if replica.cluster.is_removed(replica.member_id):
             # This member has applied its removal, so it knows the new voters. Only
             # their rejections count.
             rejections = rejections.intersection(voters)

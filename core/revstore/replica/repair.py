@@ -11,7 +11,7 @@ The server and the simulator supply ``Files`` and ``Host``. The rules:
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import AbstractContextManager, ExitStack, closing, suppress
 from pathlib import Path
 from typing import NamedTuple, Protocol, TypeVar
@@ -28,10 +28,11 @@ from revstore.errors import (
     StorageError,
 )
 from revstore.interfaces.backend import Backend
+from revstore.interfaces.peers import PeerHandler
 from revstore.interfaces.ports import Clock
 from revstore.interfaces.wal import Wal
 from revstore.replica.backend_copy import BackendCopy
-from revstore.replica.health import PeerHealth
+from revstore.replica.health import KnownMember, PeerHealth, known_members
 from revstore.replica.replica import Replica
 from revstore.replica.settings import MemberSettings
 from revstore.replica.snapshot_inbox import Inbox
@@ -65,6 +66,8 @@ class Contacts(msgspec.Struct, frozen=True):
     member_id: int
     cluster_id: int
     peer_urls: tuple[str, ...]
+    peers: dict[int, tuple[str, ...]] = {}
+    """The same URLs by member ID; older releases did not save them."""
 
 
 class History(msgspec.Struct, frozen=True):
@@ -113,9 +116,29 @@ class Host(Protocol):
 
 def encode_contacts(replica: Replica) -> bytes:
     """Return the note with the peers' URLs, for when the member list is unreadable."""
-    others = [member for member in replica.members() if replica.member_id != member.ID]
-    urls = tuple(url for member in others for url in member.peerURLs)
-    return msgspec.json.encode(Contacts(replica.member_id, replica.cluster_id, urls))
+    return _encode_contacts(
+        replica.member_id, replica.cluster_id, known_members(replica)
+    )
+
+
+def _encode_contacts(
+    member_id: int, cluster_id: int, members: Iterable[KnownMember]
+) -> bytes:
+    peers = {
+        member.id: member.peer_urls for member in members if member.id != member_id
+    }
+    urls = tuple(url for urls in peers.values() for url in urls)
+    return msgspec.json.encode(Contacts(member_id, cluster_id, urls, peers))
+
+
+def connect_to_contacts(files: Files, replica: Replica, handler: PeerHandler) -> None:
+    """Link a member that starts empty to its peers, which reject it once it is removed.
+
+    No leader contacts a removed member, so it could not find that out otherwise.
+    """
+    if replica.rebuild.active and (contacts := read_note(files, CONTACTS, Contacts)):
+        for member_id, urls in contacts.peers.items():
+            handler.on_introduced(member_id, urls)
 
 
 def read_note(files: Files, name: str, kind: type[T]) -> T | None:
@@ -290,8 +313,11 @@ class Repair:
                 elif obstacle := self.lack_of_room(size, keep_log=copy is not None):
                     break
                 elif copy is None:
+                    ids = member_id, source.cluster_id
+                    contacts = _encode_contacts(*ids, source.members)
+                    try_note(self._files, CONTACTS, contacts)
                     self.replace_all(size)
-                    return member_id, source.cluster_id
+                    return ids
                 elif not (obstacle := await self._fetch(source, copy)):
                     self._replace_backend(copy, size)
                     return None
@@ -336,6 +362,11 @@ class Repair:
             if member is not None and member != health.find(self._settings.peer_urls):
                 flag = f"--initial-advertise-peer-urls={','.join(member.peer_urls)}"
                 return f"the cluster has other URLs for it; start it with {flag}"
+            if member is not None and not member.has_started and health.active:
+                return (
+                    "the cluster has never seen it serving; remove the member, and add "
+                    "it again with an empty data directory"
+                )
         return "no healthy peer that knows it responded"
 
     def lack_of_room(self, size: int, *, keep_log: bool) -> str:

@@ -64,6 +64,10 @@ LINGER_HEARTBEATS = 2
 POLL_S = 0.005
 
 
+class RemovedError(Unavailable):
+    """The member was removed from the cluster before its rebuild had finished."""
+
+
 class AsyncNode:
     """A member that runs on an event loop; created by ``AsyncNode.open``."""
 
@@ -172,6 +176,7 @@ class AsyncNode:
         if peers is not None:
             joiner = self._external or peering_class(peers.transport)
             self.peering = await joiner.join(replica, peers, random)
+            repair.connect_to_contacts(self._files, replica, self.peering)
         self._tick()
         await self._wait_until_ready()
         if replica.settings.initial_corrupt_check:
@@ -209,6 +214,8 @@ class AsyncNode:
             if error is None:
                 return
             if self.replica.stopped:
+                if is_rebuilding and self.replica.removed and not self.replica.failure:
+                    raise RemovedError("the member was removed during its repair")
                 raise Unavailable(f"the member stopped while starting: {error}")
             await asyncio.sleep(self.replica.settings.heartbeat_s)
 

@@ -32,7 +32,7 @@ from revstore.plugin.manager import PluginManager
 from revstore.replica.link_ages import HEALTH_INTERVAL_S
 from revstore.replica.peers.peering import PeerSettings
 from revstore.replica.settings import FLUSH_INTERVAL_S, MemberSettings
-from revstore.server.asyncio_shell import AsyncNode
+from revstore.server.asyncio_shell import AsyncNode, RemovedError
 from revstore.server.hash_thread import run_hash
 from revstore.server.listeners import Listener, listen, make_listeners
 from revstore.server.plugin_choices import plugin_choice
@@ -229,7 +229,7 @@ async def _serve_until(loaded: LoadedConfig, stop: asyncio.Event) -> int:
 async def _open_node(
     opening: Coroutine[Any, Any, AsyncNode], stop: asyncio.Event
 ) -> AsyncNode | None:
-    """Wait for the node to open, or return None if a signal arrives first.
+    """Wait for the node to open, or return None after a signal or its removal.
 
     Opening blocks until there is a leader, which may never happen.
     """
@@ -242,7 +242,7 @@ async def _open_node(
         await asyncio.wait({task})
         if task.cancelled():
             return None
-    return task.result()
+    return None if isinstance(task.exception(), RemovedError) else task.result()
 
 
 async def _serve(
