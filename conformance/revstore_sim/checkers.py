@@ -85,6 +85,8 @@ class Observations:
         """The last index that a leader may still count for a log that was set aside."""
         self.on_install: Callable[[int], None] = lambda member: None
         """Called when a member starts installing a snapshot."""
+        self.on_change: Callable[[int, ConfChange], None] = lambda index, change: None
+        """Called with a proposed change and its index. May raise ProposalDropped."""
 
     def forget(self, name: str, member: int) -> None:
         """Record that a member has set its log aside, and with it its promises."""
@@ -159,6 +161,11 @@ class MemberChecker:
     def _hook_consensus(self) -> None:
         consensus = self._replica.consensus
         ready, apply_conf_change = consensus.ready, consensus.apply_conf_change
+        propose_conf_change = consensus.propose_conf_change
+
+        def reported_proposal(change: ConfChange) -> None:
+            self._seen.on_change(self._status().last_index + 1, change)
+            propose_conf_change(change)
 
         def checked_ready() -> Ready:
             result = ready()
@@ -175,6 +182,7 @@ class MemberChecker:
             self._world.counters["membership changes applied"] += 1
             return self._new_membership
 
+        consensus.propose_conf_change = reported_proposal  # type: ignore[method-assign] # hook
         consensus.ready = checked_ready  # type: ignore[method-assign] # hook
         consensus.apply_conf_change = checked_change  # type: ignore[method-assign] # hook
 

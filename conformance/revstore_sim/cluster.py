@@ -41,7 +41,9 @@ class SimCluster:
     def join(self, member_id: int, number: int) -> Node:
         """Start a member that has been added to the running cluster."""
         joining = JoinInfo(member_id, self.cluster_id)
-        node = Node(self.network, self.observations, number, {}, joining)
+        urls = {node.name: (node.url,) for node in self.nodes if not node.retired}
+        urls[f"m{number}"] = (f"http://m{number}:2380",)
+        node = Node(self.network, self.observations, number, urls, joining)
         self._add(node)
         return node
 

@@ -13,6 +13,7 @@ from revstore.state.mvcc.scrub import check_view
 from revstore.state.mvcc.tables import CHANGES, CURRENT, LEASE
 from revstore_conformance.simulated_disk import SimulatedFiles
 from revstore_memory.backend import MemorySnapshot, Tables
+from revstore_sim.budget import FaultBudget
 from revstore_sim.cluster import Actor
 from revstore_sim.disk import COPY_BYTES, LARGE_DISK_BYTES, damage_wal
 from revstore_sim.node import Node
@@ -53,10 +54,11 @@ class Damages(Actor):
     """
 
     _is_preparing = False
-    _known_from = 0
-    """An index at which the member list shows that the voters have started."""
+    _budget: FaultBudget | None = None
 
     def start(self) -> None:
+        if self.profile.overlapping_damage:
+            self._budget = FaultBudget(self.cluster)
         self.every(self.profile.damage_every_s, self._maybe_damage)
 
     def leave_dormant_damage(self) -> None:
@@ -75,8 +77,6 @@ class Damages(Actor):
         if not (members := self._healthy_voters()):
             self._maybe_overlap()
             return
-        if not self._known_from and len(members) == len(self.cluster.nodes):
-            self._known_from = max(node.replica.applied for node in members)
         for _ in range(3):  # Most repairs are over within a second or two.
             self.loop.after(random.expovariate(1.0), self._maybe_overlap)
         victim, draw = random.choice(members), random.random()
@@ -110,7 +110,13 @@ class Damages(Actor):
         started = {
             member.ID for member in leader.replica.members() if member.clientURLs
         }
-        return [node for node in nodes if node.member_id in started & set(conf.voters)]
+        voters = [
+            node for node in nodes if node.member_id in started & set(conf.voters)
+        ]
+        budget = self._budget
+        if budget and not all(budget.allows(node, loses_log=True) for node in voters):
+            return []
+        return voters
 
     def _damaged(self) -> list[Node]:
         return [
@@ -126,14 +132,14 @@ class Damages(Actor):
 
     def _maybe_overlap(self) -> None:
         """Add a fault to those that are being repaired, if the cluster can survive it."""
-        nodes, damaged = self.cluster.nodes, self._damaged()
-        if self._is_preparing or not (self.world.faults_enabled and self._known_from):
+        nodes = [n for n in self.cluster.nodes if n.announced_at and not n.retired]
+        damaged, budget = self._damaged(), self._budget
+        if self._is_preparing or not (self.world.faults_enabled and budget and nodes):
             return
         if not damaged or self.random.random() >= self.profile.overlapping_damage:
             return
         node, is_log = self.random.choice(nodes), self.random.random() < 0.4
         victims = [*(other for other in damaged if other is not node), node]
-        lost_logs = [v for v in victims if v.has_bad_log or v.is_rebuilding]
         # An old log is recognized only by its backend, until the member has noted that.
         if (
             len(victims) > 2
@@ -141,12 +147,7 @@ class Damages(Actor):
             or node.has_old_log > node.knows_old_log
         ):
             return
-        if is_log and (node.has_bad_log or len({node, *lost_logs}) > len(nodes) // 2):
-            return
-        # A healthy backend must know the victims, and reach the logs that they keep.
-        needed = max(self._known_from, *(v.wal.first_index() for v in victims))
-        healthy = [other for other in nodes if other not in victims]
-        if all(other.replica.store.durable_index < needed for other in healthy):
+        if (is_log and node.has_bad_log) or not budget.allows(node, loses_log=is_log):
             return
         if is_log:
             self._damage_log(node)

@@ -34,6 +34,7 @@ from revstore.replica.startup.bootstrap import (
     JoinInfo,
     MemberStorage,
     announce,
+    is_announced,
     open_replica,
 )
 from revstore.types import ConfState
@@ -96,6 +97,8 @@ class Node:
     is_repairing = is_rebuilding = False
     """The process runs a ``Repair``; its new log has not durably caught up."""
     rebuilt_at = 0
+    announced_at = 0
+    """An index at which the member list shows that this member has started."""
     process: RepairProcess
     on_repaired: Callable[[Node, JoinInfo | None], None]
     machines: Sequence[Node] = ()
@@ -109,7 +112,7 @@ class Node:
         urls: Mapping[str, tuple[str, ...]],
         joining: JoinInfo | None = None,
     ) -> None:
-        """``urls`` holds the initial cluster's peer URLs; it is empty when joining."""
+        """``urls`` is ``--initial-cluster``: the peer URLs by member name."""
         self.world = world = network.world
         self.number = number
         self.name = f"m{number}"
@@ -237,6 +240,7 @@ class Node:
         assert isinstance(self.replica.wal, SimulatedWal)
         self.wal = self.replica.wal
         self.peers = SimulatedPeers(self)
+        repair.connect_to_contacts(self.files, self.replica, self.peers.peering)
         self.table = build_table(self.replica)
         self.checker = MemberChecker(self.observations, self.name, self.replica)
         self.up = True
@@ -250,7 +254,7 @@ class Node:
         def on_read(error: ApiError | None) -> None:
             if error is None:
                 self.serving = True
-                announce(self.replica, lambda: None)
+                self._announce()
                 self.replica.on_members = self._save_contacts
                 self._save_contacts()
             elif not self.replica.stopped:
@@ -261,6 +265,20 @@ class Node:
         else:
             self.replica.read(on_read)
         self.request_pump()
+
+    def _announce(self) -> None:
+        def on_result() -> None:
+            if self.replica.stopped:
+                return
+            if self.replica.installing or not is_announced(self.replica):
+                self.schedule(self._announce, self.settings.heartbeat_s)
+            else:
+                self.announced_at = self.announced_at or self.replica.applied
+
+        if self.replica.installing:
+            on_result()
+        else:
+            announce(self.replica, on_result)
 
     def _save_contacts(self) -> None:
         self.disk.notes[repair.CONTACTS] = repair.encode_contacts(self.replica)

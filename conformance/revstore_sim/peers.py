@@ -155,7 +155,7 @@ class SimulatedPeers(Peers):
         """
         if self._stopped:
             return
-        if self._replica.removed:
+        if self._replica.removed or self._replica.rebuild.active:
             now = self._replica.clock.now()
             for member in sorted(self._links):
                 self.peering.introduce(member, now)

@@ -105,6 +105,8 @@ class Profile(msgspec.Struct, frozen=True, kw_only=True):
     # Operators.
     transfer_every_s: float = 8.0
     membership_every_s: float = 3.0
+    membership_seeds: float = 1.0
+    """The share of seeds in which the membership changes."""
     compaction_every_s: float = 6.0
 
     # Member settings; small values make rare events frequent.
@@ -120,9 +122,14 @@ class Profile(msgspec.Struct, frozen=True, kw_only=True):
 
     def for_seed(self, seed: int) -> Profile:
         """Return the profile with the mode that this seed runs in."""
+        profile = self
+        if Random(f"{seed}/membership").random() >= self.membership_seeds:
+            profile = msgspec.structs.replace(profile, membership_every_s=0.0)
         if self.batching or Random(f"{seed}/mode").random() >= self.server_seeds:
-            return self
-        return msgspec.structs.replace(self, batching=True, call_batch_s=CALL_BATCH_S)
+            return profile
+        return msgspec.structs.replace(
+            profile, batching=True, call_batch_s=CALL_BATCH_S
+        )
 
 
 STANDARD = Profile(name="standard")
@@ -218,13 +225,12 @@ REPAIRS = msgspec.structs.replace(
     crash_every_s=10.0,
     overlapping_damage=0.2,
     crash_during_repair=0.2,
-    membership_every_s=0.0,
+    membership_seeds=0.5,
     operations_min=500,
     fault_phase_s=60.0,
     kv_clients=6,
 )
-"""Damage to two members at a time. The membership is fixed, so that the simulator can
-tell which faults a cluster must survive."""
+"""Damage to two members at a time, within the limits of ``budget.py``."""
 
 STALLS = msgspec.structs.replace(
     CALM,

@@ -20,6 +20,7 @@ EXERCISED = (
     "fault: overlapping damage on two members",
     "fault: crash during a repair",
     "fault: rolled-back directory",
+    "changes during a repair",
 )
 CHECKERS = {
     "outdated-mark-in-backend": "vote restrictions",
