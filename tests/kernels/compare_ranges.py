@@ -6,9 +6,11 @@ from importlib.util import find_spec
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from types import SimpleNamespace
+from unittest.mock import patch
 
 from msgspec.structs import replace
 
+from revstore.api.range_stream import RangeStreamer
 from revstore.api.reads import range_response
 from revstore.common import kernels
 from revstore.common.steps import finish
@@ -58,6 +60,34 @@ def make_request(store, rng, keys):
     return request
 
 
+def stream(store, request):
+    """Return the messages of a RangeStream, or its error."""
+    sent, steps = [], []
+    replica = SimpleNamespace(
+        store=store,
+        auth=SimpleNamespace(revision=0, check_range=lambda *_: None),
+        authenticate=lambda _: None,
+        header=lambda _: b"header",
+        max_request_bytes=300 * len(request.key) ** 2,
+        read=lambda begin: begin(None),
+        schedule=steps.append,
+    )
+    call = SimpleNamespace(
+        metadata=dict,
+        writable=lambda: True,
+        send=sent.append,
+        fail=lambda error: sent.append(str(error)),
+        finish=lambda: sent.append(None),
+    )
+    # The modes end a page at different rows only if values are huge or most are deleted.
+    page_rows = 32 if records.RANGES.code else 7
+    with patch("revstore.api.range_stream.STREAM_READ_ROWS", page_rows):
+        RangeStreamer(replica, call).on_message(request.SerializeToString())
+    while steps:
+        steps.pop()()
+    return sent
+
+
 def read(store, request, keys):
     """Return what the ways of reading make of a request."""
     replica = SimpleNamespace(store=store, auth=SimpleNamespace(revision=0))
@@ -73,7 +103,8 @@ def read(store, request, keys):
     span = request.key, request.range_end or None
     chunks = view.scan(CURRENT, *span, limit=max(request.limit, 0), chunk=50)
     pairs = [pair for chunk in chunks for pair in chunk]
-    return response, b"".join(parts), pairs, view.get_many(CURRENT, keys)
+    messages = stream(store, request)
+    return response, b"".join(parts), messages, pairs, view.get_many(CURRENT, keys)
 
 
 def compare_reads(store, rng, keys):

@@ -7,6 +7,7 @@ Invariants:
    one message.
 3. Permissions are checked before the first chunk. If users or roles change mid-stream,
    the call fails with AUTH_OLD_REVISION.
+4. The rows alone decide where a message ends, however the store divides them into pages.
 """
 
 from __future__ import annotations
