@@ -521,3 +521,16 @@ def test_close_is_idempotent(store: Store) -> None:
     """A closed store can be closed again."""
     store.close()
     store.close()
+
+
+def test_long_count_fragments_are_cached(store: Store) -> None:
+    """A count that starts inside a block shortens the scans of later ones."""
+    keys = [b"%04d" % number for number in range(600)]
+    put_keys(store, *keys)
+    store.flush()
+    snapshot = store.layers.snapshot = Mock(wraps=store.layers.snapshot)
+    for first in (0, 100, 90):
+        snapshot.reset_mock()
+        query = RangeQuery(keys[first], b"1", count_only=True)
+        assert store.range(query).count == 600 - first
+    assert snapshot.count_some.call_args.args[1:3] == (keys[90], keys[100])

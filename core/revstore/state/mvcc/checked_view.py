@@ -105,7 +105,7 @@ class CheckedView(Snapshot):
         self._audited = audited
         self._get = engine.get
         lend_rows = getattr(type(engine), "lend_rows", Snapshot.lend_rows)
-        self._may_lend = lend_rows is not Snapshot.lend_rows
+        self.may_lend = lend_rows is not Snapshot.lend_rows
         self._sealed = ledger.sealed
         self._seeds: dict[str, int] = {}
         """The results of ``_seed``."""
@@ -174,8 +174,20 @@ class CheckedView(Snapshot):
         chunk: int = 1000,
     ) -> Iterator[list[Pair]]:
         """See ``Snapshot.scan``."""
-        for keys, values in self._scan(keyspace, lo, hi, reverse, limit, chunk):
-            yield list(zip(keys, values, strict=True))
+        if self._sealed or reverse or not limit:
+            for keys, values in self._scan(keyspace, lo, hi, reverse, limit, chunk):
+                yield list(zip(keys, values, strict=True))
+            return
+        # The engine has verified these rows, so only their order remains to be checked.
+        try:
+            for pairs in self.engine.scan(keyspace, lo, hi, limit=limit, chunk=chunk):
+                if not (CHECKS.code and CHECKS.code.ascend(pairs, lo, hi)):
+                    self._split(keyspace, pairs, lo, hi, reverse)
+                lo = pairs[-1][0] + b"\0"
+                yield pairs
+        except Exception as exc:
+            handle_error(exc, self.report)
+            raise
 
     def scan_values(
         self,
@@ -235,7 +247,7 @@ class CheckedView(Snapshot):
 
         It gets the seed, the arguments of ``Snapshot.lend_rows`` and the lent rows.
         """
-        if not self._may_lend or b"" in starts:
+        if not self.may_lend or b"" in starts:
             return None
         try:
             seed = self._seeds.get(keyspace) or self._seed(keyspace)

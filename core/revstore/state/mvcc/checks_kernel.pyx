@@ -28,6 +28,18 @@ def split(pairs, uint32_t seed, bytes lo, bytes hi):
     return is_below(span_of(last), span_of(hi)) and (keys, values)
 
 
+def ascend(list pairs, bytes lo, bytes hi):
+    """Verify that a chunk's keys ascend within the bounds."""
+    cdef Span key, last = span_of(lo)
+    cdef int order_min = 0
+    for pair in pairs:
+        key = span_of((<tuple?>pair)[0])
+        if is_missing(key) or compare(key, last) < order_min:
+            return False
+        last, order_min = key, 1
+    return is_below(last, span_of(hi))
+
+
 def scan(size_t bytes_max, uint32_t seed, list starts, bytes hi, size_t limit, data, list runs):
     """Return the keys and values of all lent rows but the last, and a resume key."""
     cdef list keys = [], values = []

@@ -13,6 +13,7 @@ from revstore.interfaces.backend import Snapshot
 from revstore.state.mvcc.tables import CURRENT
 
 BLOCK_KEYS = 256
+FRAGMENT_KEYS_MIN = 32
 FRAGMENT_COST = 2048
 """The cost, in keys, of a block that ends at a bound. Its values may be large."""
 CACHE_BYTES_MAX = 2 << 20
@@ -61,12 +62,21 @@ class CountCache:
         """
         starts = self._starts
         index = bisect_right(starts, lo)
-        if index < len(starts) and (hi is None or starts[index] < hi):
+        is_inner = index < len(starts) and (hi is None or starts[index] < hi)
+        if is_inner:
             hi = starts[index]
         count, resume = self.snapshot.count_some(CURRENT, lo, hi, BLOCK_KEYS)
         end = hi if resume is None else resume
-        # Don't cache the fragment before the first known block; it varies by range.
-        is_new = (follows_block or resume is not None) and lo not in self._blocks
+        # The fragment before the first known block varies by range. A long one is still
+        # worth some memory, because it shortens the next fragment in that block.
+        is_useful = follows_block or resume is not None
+        if (
+            is_inner
+            and count >= FRAGMENT_KEYS_MIN
+            and self._bytes < CACHE_BYTES_MAX / 4
+        ):
+            is_useful = True
+        is_new = is_useful and lo not in self._blocks
         if is_new and end is not None and self._bytes < CACHE_BYTES_MAX:
             self._blocks[lo] = count, end
             starts.insert(index, lo)

@@ -16,9 +16,9 @@ Invariants:
 
 from __future__ import annotations
 
-from operator import itemgetter
+from bisect import bisect_left, bisect_right
 
-from revstore.interfaces.backend import Pair, Snapshot
+from revstore.interfaces.backend import Snapshot
 from revstore.state.mvcc import history
 from revstore.state.mvcc.checked_view import CheckedView
 from revstore.state.mvcc.counts import CountCache
@@ -42,8 +42,6 @@ PAGE_ROWS = 512
 """Default limit on the rows read and returned per page."""
 COUNT_KEYS = 4096
 """Number of keys to count per step."""
-
-_row = itemgetter(1)
 
 
 class Layers:
@@ -233,50 +231,49 @@ class Layers:
         """Merge up to ``limit`` CURRENT rows with about as many changes."""
         snapshot, overlays = self.snapshot, self._overlays()
         if RANGES.code is not None:
-            merged: _Merged | None = None
             changes = [layer.for_merge(revision) for layer in overlays]
             setup = changes, lo, revision, limit, PAGE_BYTES, keys_only
-            if isinstance(snapshot, CheckedView):
+            merged: _Merged | None = None
+            if isinstance(snapshot, CheckedView) and snapshot.may_lend:
                 read = RANGES.code.Merge(*setup).lent
                 merged = snapshot.read_lent(CURRENT, [lo], hi, limit + 1, read)
+            if not merged:
+                chunks = snapshot.scan(CURRENT, lo, hi, limit=limit, chunk=BLOCK_ROWS)
+                merged = RANGES.code.Merge(*setup).scanned(chunks, hi)
             if merged:
                 return merged
-            pairs, resume = self._scan(lo, hi, limit)
-            if merged := RANGES.code.Merge(*setup).scanned(pairs, resume or hi):
-                return merged[0], merged[1] or resume, merged[2]
             RANGES.decline("damage")
-        end = hi
+        rows, end, size = self._merge_in_python(overlays, lo, hi, revision, limit)
+        rows = strip_values(rows) if keys_only else rows
+        return rows, None if end == hi else end, size
+
+    def _merge_in_python(
+        self,
+        overlays: list[Overlay],
+        lo: bytes,
+        hi: bytes | None,
+        revision: int | None,
+        limit: int,
+    ) -> _Merged:
+        """Return the rows, the end of the range that they cover, and their size."""
         for layer in overlays:
-            end = layer.cut(lo, end, limit)
-        pairs, resume = self._scan(lo, end, limit)
-        end = resume or end
+            hi = layer.cut(lo, hi, limit)
         changed: dict[bytes, bytes | None] = {}
         for layer in overlays:
-            changed.update(layer.changes(lo, end, revision))
+            changed.update(layer.changes(lo, hi, revision))
+        rows: list[bytes] = []
+        size, scan = 0, self.snapshot.scan_values
+        for last, values in scan(CURRENT, lo, hi, limit=limit, chunk=BLOCK_ROWS):
+            rows += values
+            size += sum(map(len, values))
+            if size >= PAGE_BYTES or len(rows) == limit:
+                hi = last + b"\x00"
+                changed = {key: row for key, row in changed.items() if key < hi}
+                break
         if changed:
-            ordered = sorted({**dict(pairs), **changed}.items())
-            rows = [row for _, row in ordered if row is not None]
-        else:
-            rows = list(map(_row, pairs))
-        size = sum(map(len, rows))
-        return (
-            strip_values(rows) if keys_only else rows,
-            None if end == hi else end,
-            size,
-        )
-
-    def _scan(
-        self, lo: bytes, hi: bytes | None, limit: int
-    ) -> tuple[list[Pair], bytes | None]:
-        """Like ``page``, for the read view alone."""
-        pairs: list[Pair] = []
-        size, chunk = 0, min(limit, BLOCK_ROWS)
-        for block in self.snapshot.scan(CURRENT, lo, hi, limit=limit, chunk=chunk):
-            pairs += block
-            size += sum(map(len, map(_row, block)))
-            if size >= PAGE_BYTES or len(pairs) == limit:
-                return pairs, block[-1][0] + b"\x00"
-        return pairs, None
+            rows = _apply_changes(rows, changed)
+            size = sum(map(len, rows))
+        return rows, hi, size
 
     def _page_below_base(
         self, lo: bytes, hi: bytes | None, revision: int, limit: int
@@ -289,6 +286,17 @@ class Layers:
             resume = old_pairs[limit][0]
             del old_pairs[limit:]
         return [row for _, row in old_pairs], resume
+
+
+def _apply_changes(
+    rows: list[bytes], changed: dict[bytes, bytes | None]
+) -> list[bytes]:
+    """Return sorted rows with these changes; None deletes a key."""
+    start = bisect_left(rows, min(changed), key=decode_key)
+    end = bisect_right(rows, max(changed), start, key=decode_key)
+    merged = {decode_key(row): row for row in rows[start:end]} | changed
+    rows[start:end] = [row for _, row in sorted(merged.items()) if row is not None]
+    return rows
 
 
 def _count_within(rows: list[bytes], bytes_max: int) -> int:

@@ -1,7 +1,8 @@
 """Merges, sifts and frames the rows of a range; see ``layers``.
 
-A merge keeps the GIL, runs no Python code and allocates no container, so neither the
-overlays nor the lent rows can change under it. It returns False for a damaged row.
+A merge of lent rows keeps the GIL, runs no Python code and allocates no container, so
+they cannot change under it. Only the merging thread changes the overlays. A merge
+returns False for a damaged row.
 """
 
 cimport cython
@@ -62,8 +63,9 @@ cdef class Changes:
 cdef class Merge:
     """One page. ``lent`` and ``scanned`` return its rows, a resume key and its size."""
 
-    cdef list overlays, pairs, rows
-    cdef object revision
+    cdef list overlays, rows
+    cdef list pairs, earlier_pairs  # A scan's chunks. The last key may be in the earlier.
+    cdef object revision, chunks
     cdef size_t limit, bytes_max, size
     cdef bint keys_only
     cdef bytes resume
@@ -80,7 +82,7 @@ cdef class Merge:
         cdef bytes lo = starts[0], places = runs[0]
         cdef Py_buffer view
         self.run.places, self.run.hi, self.run.seed = span_of(places), span_of(hi), seed
-        self.pairs, self.run.data = None, borrow(data, &view)
+        self.run.data = borrow(data, &view)
         try:
             if not begin(&self.run, span_of(lo), limit) or not self.fill():
                 return False
@@ -88,16 +90,20 @@ cdef class Merge:
             PyBuffer_Release(&view)
         return self.rows, self.resume, self.size
 
-    def scanned(self, list pairs not None, bytes hi):
-        """Merge verified pairs, which are all the stored rows below ``hi``."""
-        self.pairs, self.run.hi, self.run.index = pairs, span_of(hi), 0
-        self.run.is_cut, self.rows, self.size = False, [], 0
+    def scanned(self, chunks, bytes hi):
+        """Merge the verified chunks of a scan that has the same limit."""
+        self.chunks, self.pairs, self.run.hi, self.run.stop = chunks, [], span_of(hi), self.limit
         self.load_pair()
         return self.fill() and (self.rows, self.resume, self.size)
 
     cdef int load_pair(self) except -1:
         self.run.row = Row(missing(), missing())
-        if self.run.index < <size_t>len(self.pairs):
+        if self.run.index == <size_t>len(self.pairs):
+            self.run.stop -= self.run.index
+            self.run.index, self.run.is_cut = 0, self.run.stop == 0
+            self.earlier_pairs = self.pairs
+            self.pairs = [] if self.run.is_cut else next(self.chunks, [])
+        if self.pairs:
             pair = <tuple?>self.pairs[self.run.index]
             self.run.row = Row(span_of(pair[0]), span_of(pair[1]))
         return 0
