@@ -9,7 +9,7 @@ from revstore.common import kernels
 from revstore_http2 import Limits, ServerConnection
 from revstore_http2.codes import PREFACE, Setting
 from revstore_http2.errors import HeaderListTooLargeError, HpackError
-from revstore_http2.events import Request
+from revstore_http2.events import MessageReceived, Request
 from revstore_http2.hpack import Decoder
 from tests.http2.traffic import client_traffic
 from tests.http2.wire import (
@@ -60,7 +60,9 @@ def routine_traffic(rng):
 def deadline_traffic(rng):
     """Return calls and streams as grpc-go sends them: each block changes the table."""
     encoder = hpack.Encoder()
-    pieces = [PREFACE, settings(), frame(4, ACK, 0), window(0, 10**6)]
+    credit = Setting.INITIAL_WINDOW_SIZE, rng.choice((100, 65535, 65535))
+    pieces = [PREFACE, settings(credit), frame(4, ACK, 0)]
+    pieces.append(window(0, rng.choice((1, 10**6))))
     token = ("token", rng.randbytes(rng.choice((8, 400))).hex())
     for stream_id in range(1, 2 * CALLS, 2):
         timeout = f"{rng.randrange(10 ** rng.randint(1, 8)) + 1}{rng.choice('numSMH')}"
@@ -87,6 +89,9 @@ def deadline_traffic(rng):
             pieces.append(data(stream_id, last[:cut]))
             last = last[cut:]
         pieces.append(data(stream_id, last, END))
+        if rng.random() < 0.7:
+            code = rng.choice((8, 8, 2**32 - 1)).to_bytes(4)
+            pieces.append(frame(3, 0, max(1, stream_id - rng.choice((0, 2, 20))), code))
     return pieces
 
 
@@ -115,6 +120,15 @@ def serve(chunks, limits, seed):
     for chunk in chunks:
         events = server.receive(chunk, 0.0)
         requests += [event for event in events if type(event) is Request]
+        queued = [
+            server.send(event.stream_id, event.message * rng.choice((1, 1, 1, 300)))
+            for event in events
+            if type(event) is MessageReceived
+        ]
+        if rng.random() < 0.1 and events and type(events[0]) is MessageReceived:
+            rng.choice((server.hold, server.finish))(events[0].stream_id)
+        if rng.random() < 0.002:
+            server.drain(0.0)
         if rng.random() < 0.7:
             replies = [r.message * rng.choice((1, 1, 1, 1, 30)) for r in requests]
             server.reply_all([r.stream_id for r in requests], replies)
@@ -122,7 +136,13 @@ def serve(chunks, limits, seed):
         fields = [(type(event), *msgspec.structs.astuple(event)) for event in events]
         state = server.open_streams, server._opened, server._receiver.received
         state += server._sender.window, None if server.closed else table(server)
-        trace.append((repr(fields), flush(server), state))
+        state += queued, server._sender.budget, server._rates._resets.used
+        state += server.buffered_bytes, server.queued_bytes
+        streams = [
+            s and (s.credit, s.send_window, s.active, s.head_sent, s.remote_closed)
+            for s in server._streams.open.values()
+        ]
+        trace.append((repr(fields), flush(server), state, streams))
     return trace
 
 
@@ -154,6 +174,7 @@ def compare_traffic(rng, pieces, seed):
         limits = Limits(
             streams_max=rng.choice((3, 20, 999)),
             message_bytes_max=40,
+            resets_burst=rng.choice((5, 999)),
             stream_window_bytes=rng.choice((60, 65535)),
             header_list_bytes_max=rng.choice((500, 65535)),
         )

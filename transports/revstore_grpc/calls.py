@@ -181,7 +181,8 @@ class GrpcStream(ServerStream):
         self._burst_bytes = 0
 
     def metadata(self) -> Mapping[str, str]:
-        return self.link.call_metadata(self._head)
+        link, head = self.link, self._head
+        return link.call_metadata(head) if link.client_name else head.metadata
 
     def peer(self) -> str:
         return self.link.peer_name
@@ -241,7 +242,10 @@ class GrpcStream(ServerStream):
             if len(message) > UNREAD_MESSAGE_BYTES_MAX:
                 self._deliver_unread(force=True)
             return
-        self.notify("on_message", message)
+        try:
+            self.handler.on_message(message)
+        except Exception:
+            self.handler_failed("on_message")
         if self._queued and not self.writable():
             self._paused = True
             self.link.connection.hold(self.id)
@@ -293,11 +297,13 @@ class GrpcStream(ServerStream):
             self._send_status(error)
 
     def _send_status(self, error: ApiError | None) -> None:
-        self._send_burst()
+        if self._burst:
+            self._send_burst()
         if error is None:
             self._head.route.counts.succeeded += 1
             self.link.connection.finish(self.id)
         else:
             self._head.route.counts.fail(error.code)
             self.link.connection.fail(self.id, error.code, error.message)
-        self.link.schedule_flush()
+        if not self.link.flush_scheduled:
+            self.link.schedule_flush()

@@ -223,21 +223,7 @@ class ServerLink(Link):
         self.traffic.received += len(data)
         now = self._time()
         self.flush_scheduled = True
-        batch: list[Request] = []
-        for event in self.connection.receive(data, now):
-            if batch and (
-                type(event) is not Request
-                or event.head is not batch[0].head
-                or len(batch) == BATCH_CALLS_MAX
-            ):
-                self._serve(batch, now)
-                batch = []
-            if type(event) is Request:
-                batch.append(event)
-            else:
-                self.on_event(event)
-        if batch:
-            self._serve(batch, now)
+        self._on_events(self.connection.receive(data, now), now)
         if self._preface_bytes_left > 0:
             self._preface_bytes_left -= len(data)
             if self._preface_bytes_left > 0:
@@ -255,6 +241,39 @@ class ServerLink(Link):
             or self.connection.buffered_bytes > SMALL_MESSAGE_BYTES
         ):
             self.track_partial(self.connection.buffered_bytes)
+
+    def _on_events(self, events: list[Event], now: float) -> None:
+        batch: list[Request] = []
+        for event in events:
+            if batch and (
+                type(event) is not Request
+                or event.head is not batch[0].head
+                or len(batch) == BATCH_CALLS_MAX
+            ):
+                self._serve(batch, now)
+                batch = []
+            # The last four occur once per short stream, and class patterns are slow.
+            if type(event) is Request:
+                batch.append(event)
+            elif type(event) is MessageReceived:
+                if stream := self.streams.get(event.stream_id):
+                    stream.on_message(event.message)
+            elif type(event) is StreamStarted:
+                self._open(event.stream_id, event.head, event.timeout_s, None)
+            elif type(event) is HalfClosed:
+                if stream := self.streams.get(event.stream_id):
+                    stream.on_half_close()
+            elif type(event) is Cancelled:
+                if self.batches:
+                    self._split_batches()
+                stream_id = event.stream_id
+                call = self.streams.get(stream_id) or self.calls.get(stream_id)
+                if cancelled := call or self.responses.get(stream_id):
+                    cancelled.cancel()
+            else:
+                self._on_rare_event(event)
+        if batch:
+            self._serve(batch, now)
 
     def write_output(self) -> None:
         while self.senders:
@@ -388,23 +407,7 @@ class ServerLink(Link):
         return {**head.metadata, CLIENT_NAME_KEY: self.client_name}
 
     def on_event(self, event: Event) -> None:
-        # These four occur once per short stream, and class patterns are slow.
-        if type(event) is MessageReceived:
-            if stream := self.streams.get(event.stream_id):
-                stream.on_message(event.message)
-        elif type(event) is StreamStarted:
-            self._open(event.stream_id, event.head, event.timeout_s, None)
-        elif type(event) is HalfClosed:
-            if stream := self.streams.get(event.stream_id):
-                stream.on_half_close()
-        elif type(event) is Cancelled:
-            if self.batches:
-                self._split_batches()
-            for calls in (self.calls, self.streams, self.responses):
-                if event.stream_id in calls:
-                    calls[event.stream_id].cancel()
-        else:
-            self._on_rare_event(event)
+        self._on_events([event], self._time())
 
     def _on_rare_event(self, event: Event) -> None:
         match event:

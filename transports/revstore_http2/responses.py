@@ -73,7 +73,7 @@ class Responder:
         sender, streams = self._sender, self._open
         if UNARY.code is not None:
             sent = UNARY.code.write_replies(
-                sender, streams, stream_ids, messages, self._head_block, self._ok_block
+                sender, streams, stream_ids, messages, self.head_block, self._ok_block
             )
             if sent == len(messages):
                 return
@@ -95,7 +95,7 @@ class Responder:
                 self._pack_reply(
                     self._head_frame,
                     stream_id,
-                    self._head_block,
+                    self.head_block,
                     size << 8,
                     0,
                     stream_id,
@@ -187,7 +187,7 @@ class Responder:
 
     def write_head(self, stream: Stream, fields: Fields | None = None) -> None:
         stream.head_sent = True
-        block = self._head_block
+        block = self.head_block
         if self._table_entries is not None:
             block = _HEAD_BLOCKS[self._table_entries]
             self._table_entries = self._table_entries or 1
@@ -208,7 +208,7 @@ class Responder:
         self._sender.update_fast_path()
 
     def _precompute(self, head_block: bytes, ok_block: bytes) -> None:
-        self._head_block = head_block
+        self.head_block = head_block
         self._head_frame = len(head_block).to_bytes(3, "big") + b"\x01\x04"
         self._ok_block = ok_block
         self._ok_frame = len(ok_block).to_bytes(3, "big") + b"\x01\x05"

@@ -54,6 +54,7 @@ from revstore_http2.stream import Stream
 _unpack_header = frames.HEADER.unpack_from
 _unpack_prefix = frames.PREFIX.unpack_from
 _DATA, _HEADERS = int(FrameType.DATA), int(FrameType.HEADERS)
+_RST_STREAM = int(FrameType.RST_STREAM)
 _END_STREAM, _END_HEADERS = int(Flag.END_STREAM), int(Flag.END_HEADERS)
 _CANCELLED = int(Status.CANCELLED)
 _HEAD_TOO_LARGE = Rejection(431, Status.RESOURCE_EXHAUSTED, "header list is too large")
@@ -97,6 +98,16 @@ class ServerConnection(Connection):
         if limits.advertise_streams_max:
             settings.append((Setting.MAX_CONCURRENT_STREAMS, limits.streams_max))
         self._control.write_settings(settings)
+
+    def send(self, stream_id: int, message: bytes) -> int:
+        if (kernel := UNARY.code) is not None and kernel.write_message(
+            self._sender,
+            self._streams.open.get(stream_id),
+            message,
+            self._responder.head_block,
+        ):
+            return 0
+        return super().send(stream_id, message)
 
     def drain(self, now: float) -> None:
         """Shut down gracefully, using two GOAWAYs so that no in-flight call is lost.
@@ -146,7 +157,7 @@ class ServerConnection(Connection):
                 check_length(length, frame_max)
                 break
             stream_id &= STREAM_ID_MAX
-            if kernel is not None and (kind <= _HEADERS or stream_id in waiting):
+            if kernel is not None and (kind <= _RST_STREAM or stream_id in waiting):
                 before, position = position, kernel.read_calls(self, data, position)
                 if position > before:
                     continue

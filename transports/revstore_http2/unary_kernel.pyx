@@ -1,4 +1,4 @@
-"""Reads the frames of routine calls, and writes unary responses, a run at a time.
+"""Reads and writes the frames of routine calls, a run at a time.
 
 Each function stops at the first frame or response that is not routine, and leaves it to
 ``server`` or ``responses``.
@@ -8,7 +8,7 @@ cimport cython
 
 from revstore.common.spans cimport *
 
-from revstore_http2.events import HalfClosed, MessageReceived, Request
+from revstore_http2.events import Cancelled, HalfClosed, MessageReceived, Request
 from revstore_http2.hpack_kernel import read_block
 from revstore_http2.metadata import _UNITS, TIMEOUT_DIGITS_MAX
 
@@ -17,6 +17,7 @@ cdef enum:
     MESSAGE_PREFIX_BYTES = 5
     DATA = 0
     HEADERS = 1
+    RST_STREAM = 3
     END_STREAM = 1
     END_HEADERS = 4
     STREAM_ID_MAX = 0x7FFFFFFF
@@ -29,25 +30,15 @@ cdef struct Frame:
 
 def read_calls(connection, bytes data, size_t position):
     """Handle the frames from ``position`` on; return the position of the first other."""
-    cdef size_t frame_max = connection.limits.frame_bytes_max
     cdef Calls calls = Calls(connection)
-    cdef Span unread = rest(span_of(data), position), after = unread
-    cdef Frame frame
-    while take_frame(&after, frame_max, &frame):
-        if frame.kind == DATA and not frame.flags and frame.stream_id in calls.waiting:
-            body = join_data(&after, frame_max, calls.limits.stream_window_bytes // 2, frame)
-            frame.flags, frame.payload = END_STREAM, span_of(body)
-        if frame.kind == DATA and calls.on_data(frame):
-            calls.received += frame.payload.size
-        elif frame.kind != HEADERS or not calls.on_headers(frame):
-            break
-        unread = after
-    if calls.opened:
-        connection._last_stream = calls.last_stream
-        connection._opened += calls.opened
-    if calls.received:
-        connection._receiver.received += calls.received
-    return len(data) - unread.size
+    try:
+        return len(data) - calls.read(rest(span_of(data), position))
+    finally:
+        if calls.opened:
+            connection._last_stream = calls.last_stream
+            connection._opened += calls.opened
+        if calls.received:
+            connection._receiver.received += calls.received
 
 
 @cython.final
@@ -70,6 +61,24 @@ cdef class Calls:
         self.message_max = self.limits.message_bytes_max
         self.streams_max = min(connection._streams_max, STREAM_ID_MAX)
 
+    cdef Py_ssize_t read(self, Span unread) except -1:
+        """Return the number of bytes that remain."""
+        cdef size_t frame_max = self.limits.frame_bytes_max
+        cdef Span after = unread
+        cdef Frame frame
+        while take_frame(&after, frame_max, &frame):
+            if frame.kind == DATA and not frame.flags and frame.stream_id in self.waiting:
+                body = join_data(&after, frame_max, self.limits.stream_window_bytes // 2, frame)
+                frame.flags, frame.payload = END_STREAM, span_of(body)
+            if frame.kind == DATA and self.on_data(frame):
+                self.received += frame.payload.size
+            elif frame.kind == HEADERS and self.on_headers(frame):
+                self.opened += 1
+            elif frame.kind != RST_STREAM or not self.on_reset(frame):
+                break
+            unread = after
+        return unread.size
+
     cdef bint on_headers(self, Frame frame) except -1:
         if frame.flags != END_HEADERS or len(self.streams) + len(self.waiting) >= self.streams_max:
             return False
@@ -84,7 +93,6 @@ cdef class Calls:
         else:
             self.connection._start(frame.stream_id, call[0], call[1])
         self.last_stream = frame.stream_id
-        self.opened += 1
         return True
 
     cdef tuple decode(self, Span payload):
@@ -141,6 +149,48 @@ cdef class Calls:
         stream.credit = credit
         return True
 
+    cdef bint on_reset(self, Frame frame) except -1:
+        """Close an answered stream that holds nothing, as clients do after a renewal."""
+        stream, connection = self.streams.get(frame.stream_id), self.connection
+        if stream is None or frame.payload.size != 4 or connection._responder.draining:
+            return False
+        if not stream.head_sent or not stream.active or stream.queued:
+            return False
+        if stream.reserved or stream.wanted or stream.buffered_bytes:
+            return False
+        cdef Py_ssize_t closed = connection._opened
+        closed += self.opened - len(self.streams) - len(self.waiting)
+        # If this fails the connection, it does so at the same point as without a kernel.
+        connection._rates.count_reset(closed, is_unanswered=False)
+        code = big_endian(frame.payload, 0, 4)
+        self.pending.append(Cancelled(stream.stream_id, code, "stream reset by client"))
+        del self.streams[stream.stream_id]
+        stream.active, stream.local_closed = False, True
+        return True
+
+
+def write_message(sender, stream, message, bytes head):
+    """Send a stream's message, after its headers if it is the first; return if it was."""
+    if stream is None or type(message) is not bytes or stream.trailers is not None:
+        return False
+    cdef Py_ssize_t size = len(<bytes>message) + MESSAGE_PREFIX_BYTES
+    cdef Py_ssize_t window = sender.window, budget = sender.budget, credit = stream.send_window
+    if stream.queued or size > min(window, budget, credit, <Py_ssize_t>sender.fast_bytes_max):
+        return False
+    cdef size_t head_bytes = 0 if stream.head_sent else FRAME_HEADER_BYTES + len(head)
+    cdef uint32_t stream_id = stream.stream_id
+    cdef Writer writer
+    cdef bytes frames = blank(head_bytes + FRAME_HEADER_BYTES + size, &writer)
+    if head_bytes:
+        put_frame_header(&writer, len(head), HEADERS, END_HEADERS, stream_id)
+        put_span(&writer, span_of(head))
+    put_message(&writer, span_of(message), stream_id)
+    finish(&writer)
+    sender.out.append(frames)
+    sender.window, sender.budget, sender.sent_since_ping = window - size, budget - size, True
+    stream.send_window, stream.head_sent = credit - size, True
+    return True
+
 
 def write_replies(sender, dict streams, stream_ids, messages, bytes head, bytes trailers):
     """Send the first responses, as far as they need no ``Stream``; return their number."""
@@ -168,9 +218,7 @@ def write_replies(sender, dict streams, stream_ids, messages, bytes head, bytes 
     for number, body in replies:
         put_frame_header(&writer, len(head), HEADERS, END_HEADERS, number)
         put_span(&writer, span_of(head))
-        put_frame_header(&writer, MESSAGE_PREFIX_BYTES + len(body), DATA, 0, number)
-        put_big_endian(&writer, len(body), MESSAGE_PREFIX_BYTES)
-        put_span(&writer, span_of(body))
+        put_message(&writer, span_of(body), number)
         put_frame_header(&writer, len(trailers), HEADERS, END_HEADERS | END_STREAM, number)
         put_span(&writer, span_of(trailers))
     finish(&writer)
@@ -229,6 +277,12 @@ cdef double seconds(Span timeout) except -1:
             return 0
         number = 10 * number + digit
     return number * <double>_UNITS.get(bytes_of(rest(timeout, digits)), 0.0)
+
+
+cdef void put_message(Writer* writer, Span message, uint32_t stream_id) noexcept:
+    put_frame_header(writer, MESSAGE_PREFIX_BYTES + message.size, DATA, 0, stream_id)
+    put_big_endian(writer, message.size, MESSAGE_PREFIX_BYTES)
+    put_span(writer, message)
 
 
 cdef void put_frame_header(

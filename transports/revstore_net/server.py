@@ -132,8 +132,12 @@ class ServerStream(Stream):
         try:
             getattr(self.handler, callback)(*args)
         except Exception:
-            _log.exception("unhandled exception in a stream handler", callback=callback)
-            self._end(INTERNAL_ERROR)
+            self.handler_failed(callback)
+
+    def handler_failed(self, callback: str) -> None:
+        """Log the current exception, and fail the call."""
+        _log.exception("unhandled exception in a stream handler", callback=callback)
+        self._end(INTERNAL_ERROR)
 
     @abstractmethod
     def _end(self, error: ApiError | None) -> None:

@@ -169,7 +169,8 @@ class KeepAliveHandler(StreamHandler):
             self._fail(exc)
             return
         self._unread = 0 if self._stream.writable() else self._unread + 1
-        if max(self._unread, len(self._waiting)) > PENDING_RENEWALS_MAX:
+        limit = PENDING_RENEWALS_MAX
+        if self._unread > limit or len(self._waiting) > limit:
             self._fail(errors.TOO_MANY_REQUESTS)
             return
         if replica.is_leader and not self._waiting:
@@ -177,6 +178,10 @@ class KeepAliveHandler(StreamHandler):
             if renewed is not None:
                 self._stream.send(replica.header() + renewed)
                 return
+        self._renew_later(request.ID, message)
+
+    def _renew_later(self, lease_id: int, message: bytes) -> None:
+        replica = self._replica
         slot = [replica.header()]
         self._waiting.append(slot)
 
@@ -189,7 +194,7 @@ class KeepAliveHandler(StreamHandler):
             slot.append(response)
             self._flush()
 
-        renew = partial(replica.leases.renew, request.ID)
+        renew = partial(replica.leases.renew, lease_id)
         _run_on_leader(replica, "LeaseKeepAlive", message, renew, on_response)
 
     def on_half_close(self) -> None:

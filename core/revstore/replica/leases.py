@@ -172,13 +172,12 @@ class Leases:
             and self._reads.can_serve_now()
             and not lessor.must_checkpoint(lease_id)
         ):
-            lessor.clock.confirm()
-            return self._renewal_response(lease_id)
+            return self._renewal_response(lease_id, lessor.clock.confirm())
         return None
 
-    def _renewal_response(self, lease_id: int) -> bytes:
+    def _renewal_response(self, lease_id: int, now: float | None = None) -> bytes:
         response = self._response
-        response.ID, response.TTL = lease_id, self._replica.lessor.renew(lease_id)
+        response.ID, response.TTL = lease_id, self._replica.lessor.renew(lease_id, now)
         return response.SerializeToString()
 
     def time_to_live(

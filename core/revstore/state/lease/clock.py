@@ -35,16 +35,18 @@ class LeaseClock:
         """Return the time since the last confirmation."""
         return self._clock.now() - self._confirmed_at
 
-    def confirm(self) -> None:
-        """Record that a renewal could be served at this moment."""
+    def confirm(self) -> float:
+        """Record that a renewal could be served at this moment; return the time."""
         now = self._clock.now()
         gap_s, time = now - self._confirmed_at, self._time_at(now)
         if gap_s > self.gap_max_s:
             if self._confirmed_at >= self._recovering_until:
                 self.hold()
             self._recovering_until = now + self.gap_max_s
-        self.uncounted_s += max(0.0, gap_s - (time - self._time))
+        if (uncounted_s := gap_s - (time - self._time)) > 0:
+            self.uncounted_s += uncounted_s
         self._time, self._confirmed_at = time, now
+        return time
 
     def hold(self) -> None:
         """Stand still for a grace period from now, even if confirmations arrive."""
@@ -56,7 +58,10 @@ class LeaseClock:
         self._stopped_until = self._recovering_until = -inf
 
     def _time_at(self, now: float) -> float:
-        counted_s = max(0.0, now - max(self._confirmed_at, self._stopped_until))
+        # Every renewal runs this, and ``max`` is slow.
+        confirmed_at, stopped_until = self._confirmed_at, self._stopped_until
+        since = confirmed_at if confirmed_at > stopped_until else stopped_until
+        counted_s = now - since if now > since else 0.0
         if now - self._confirmed_at <= self.gap_max_s:
             return self._time + counted_s
         if self._confirmed_at < self._recovering_until:

@@ -210,16 +210,17 @@ class Lessor:
             if lease_id and lease_id not in self._leases:
                 return lease_id
 
-    def renew(self, lease_id: int) -> int:
+    def renew(self, lease_id: int, now: float | None = None) -> int:
         """Renew a lease and return its TTL.
 
         The result is 0 if the lease is unknown, has expired or is being revoked, or if
-        this member is not primary. Call ``must_checkpoint`` first.
+        this member is not primary. Call ``must_checkpoint`` first. ``now`` is a reading
+        of ``clock`` that was taken after the request arrived.
         """
         lease = self._leases.get(lease_id)
         if lease is None or not self.is_primary:
             return 0
-        now = self.clock.now()
+        now = self.clock.now() if now is None else now
         if lease.deadline <= now or lease.revoking:
             return 0
         # After ``promote`` the deadline may be later than a full TTL from now.
