@@ -105,7 +105,7 @@ def half_is_quorum() -> Sequence[Patch]:
     ]
 
 
-@mutant(seeds=(8,))
+@mutant(seeds=(2,))
 def joint_one_half() -> Sequence[Patch]:
     """During joint consensus, only the new configuration's quorum is required."""
     vote, committed = tracker.majority_vote, tracker.majority_committed
@@ -232,7 +232,7 @@ def purges_too_much() -> Sequence[Patch]:
 # ----- reads
 
 
-@mutant(seeds=(3,))
+@mutant(seeds=(21,))
 def reads_before_first_commit() -> Sequence[Patch]:
     """A leader serves reads before it has committed in its term."""
     return [(reads, "committed_in_term", lambda raft: True)]
