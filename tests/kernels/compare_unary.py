@@ -125,8 +125,15 @@ def serve(chunks, limits, seed):
             for event in events
             if type(event) is MessageReceived
         ]
+        queued += [
+            server.send_all(event.stream_id, [event.message] * rng.choice((1, 3, 500)))
+            for event in events
+            if type(event) is MessageReceived and rng.random() < 0.3
+        ]
         if rng.random() < 0.1 and events and type(events[0]) is MessageReceived:
             rng.choice((server.hold, server.finish))(events[0].stream_id)
+        if rng.random() < 0.1:
+            rng.choice((server.pause, server.resume, server.resume))()
         if rng.random() < 0.002:
             server.drain(0.0)
         if rng.random() < 0.7:
@@ -174,6 +181,9 @@ def compare_traffic(rng, pieces, seed):
         limits = Limits(
             streams_max=rng.choice((3, 20, 999)),
             message_bytes_max=40,
+            stream_high_bytes=rng.choice((100, 10**6)),
+            stream_low_bytes=50,
+            output_bytes_max=rng.choice((300, 10**6)),
             resets_burst=rng.choice((5, 999)),
             stream_window_bytes=rng.choice((60, 65535)),
             header_list_bytes_max=rng.choice((500, 65535)),

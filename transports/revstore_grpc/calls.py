@@ -262,7 +262,10 @@ class GrpcStream(ServerStream):
     def on_half_close(self) -> None:
         # The connection repeats this event when a paused stream resumes.
         if not self._paused:
-            self.notify("on_half_close")
+            try:
+                self.handler.on_half_close()
+            except Exception:
+                self.handler_failed("on_half_close")
 
     def on_writable(self) -> None:
         if self.done:

@@ -7,7 +7,7 @@ function, for speed. All other calls take the slow path, which produces the same
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from math import inf
 
 from msgspec.structs import replace
@@ -100,14 +100,22 @@ class ServerConnection(Connection):
         self._control.write_settings(settings)
 
     def send(self, stream_id: int, message: bytes) -> int:
-        if (kernel := UNARY.code) is not None and kernel.write_message(
-            self._sender,
-            self._streams.open.get(stream_id),
-            message,
-            self._responder.head_block,
-        ):
+        stream, head = self._streams.open.get(stream_id), self._responder.head_block
+        kernel = UNARY.code
+        if kernel and kernel.write_messages(self._sender, stream, (message,), head):
             return 0
         return super().send(stream_id, message)
+
+    def send_all(self, stream_id: int, messages: Sequence[bytes]) -> int:
+        stream, kernel = self._streams.open.get(stream_id), UNARY.code
+        if (
+            kernel
+            and stream
+            and stream.head_sent
+            and kernel.write_messages(self._sender, stream, messages, b"")
+        ):
+            return 0
+        return super().send_all(stream_id, messages)
 
     def drain(self, now: float) -> None:
         """Shut down gracefully, using two GOAWAYs so that no in-flight call is lost.

@@ -169,22 +169,32 @@ cdef class Calls:
         return True
 
 
-def write_message(sender, stream, message, bytes head):
-    """Send a stream's message, after its headers if it is the first; return if it was."""
-    if stream is None or type(message) is not bytes or stream.trailers is not None:
+def write_messages(sender, stream, messages, bytes head):
+    """Send messages in one frame, after the headers if necessary; return True if sent."""
+    if stream is None or stream.trailers is not None or sender.queued_bytes or sender.paused:
         return False
-    cdef Py_ssize_t size = len(<bytes>message) + MESSAGE_PREFIX_BYTES
+    cdef Py_ssize_t size = 0
+    for message in messages:
+        if type(message) is not bytes:
+            return False
+        size += MESSAGE_PREFIX_BYTES + len(<bytes>message)
     cdef Py_ssize_t window = sender.window, budget = sender.budget, credit = stream.send_window
-    if stream.queued or size > min(window, budget, credit, <Py_ssize_t>sender.fast_bytes_max):
-        return False
     cdef size_t head_bytes = 0 if stream.head_sent else FRAME_HEADER_BYTES + len(head)
+    # ``head`` is valid only while the fast path is available.
+    cdef Py_ssize_t size_max = sender.fast_bytes_max if head_bytes else sender.peer_frame_max
+    if not 0 < size <= min(window, budget, credit, size_max):
+        return False
+    if size >= sender.limits.stream_high_bytes:
+        return False
     cdef uint32_t stream_id = stream.stream_id
     cdef Writer writer
     cdef bytes frames = blank(head_bytes + FRAME_HEADER_BYTES + size, &writer)
     if head_bytes:
         put_frame_header(&writer, len(head), HEADERS, END_HEADERS, stream_id)
         put_span(&writer, span_of(head))
-    put_message(&writer, span_of(message), stream_id)
+    put_frame_header(&writer, size, DATA, 0, stream_id)
+    for message in messages:
+        put_message(&writer, span_of(message))
     finish(&writer)
     sender.out.append(frames)
     sender.window, sender.budget, sender.sent_since_ping = window - size, budget - size, True
@@ -218,7 +228,8 @@ def write_replies(sender, dict streams, stream_ids, messages, bytes head, bytes 
     for number, body in replies:
         put_frame_header(&writer, len(head), HEADERS, END_HEADERS, number)
         put_span(&writer, span_of(head))
-        put_message(&writer, span_of(body), number)
+        put_frame_header(&writer, MESSAGE_PREFIX_BYTES + len(body), DATA, 0, number)
+        put_message(&writer, span_of(body))
         put_frame_header(&writer, len(trailers), HEADERS, END_HEADERS | END_STREAM, number)
         put_span(&writer, span_of(trailers))
     finish(&writer)
@@ -279,8 +290,7 @@ cdef double seconds(Span timeout) except -1:
     return number * <double>_UNITS.get(bytes_of(rest(timeout, digits)), 0.0)
 
 
-cdef void put_message(Writer* writer, Span message, uint32_t stream_id) noexcept:
-    put_frame_header(writer, MESSAGE_PREFIX_BYTES + message.size, DATA, 0, stream_id)
+cdef void put_message(Writer* writer, Span message) noexcept:
     put_big_endian(writer, message.size, MESSAGE_PREFIX_BYTES)
     put_span(writer, message)
 

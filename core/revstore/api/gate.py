@@ -242,6 +242,8 @@ def _guard_stream(
 ) -> StreamFunction:
     def guarded(stream: Stream) -> StreamHandler:
         metadata = stream.metadata()
+        if "hasleader" not in metadata and _is_routine(replica, metadata):
+            return open_stream(stream)
         rejection = _rejection(replica, metadata, path == SNAPSHOT)
         if rejection is not None:
             stream.fail(rejection)
