@@ -78,7 +78,10 @@ def deadline_traffic(rng):
         if rng.random() < 0.01:
             encoder.header_table_size = rng.choice((0, 100, 1000, 4096))
         path = rng.choice((UNARY, UNARY, STREAM))
-        block = encoder.encode(call_fields(path, *extra), huffman=rng.random() < 0.9)
+        # The last calls repeat a block, whose indexes then refer to other fields.
+        if stream_id < 2 * CALLS - 4:
+            fields = call_fields(path, *extra)
+            block = encoder.encode(fields, huffman=rng.random() < 0.9)
         pieces.append(frame(1, 4, stream_id, block))
         sizes = rng.choices((0, 9, 41), k=rng.randrange(4) if path == STREAM else 0)
         pieces += [data(stream_id, message(bytes(size))) for size in sizes]
