@@ -181,10 +181,12 @@ class CheckedView(Snapshot):
         # The engine has verified these rows, so only their order remains to be checked.
         try:
             for pairs in self.engine.scan(keyspace, lo, hi, limit=limit, chunk=chunk):
+                checked = pairs
                 if not (CHECKS.code and CHECKS.code.ascend(pairs, lo, hi)):
-                    self._split(keyspace, pairs, lo, hi, reverse)
-                lo = pairs[-1][0] + b"\0"
-                yield pairs
+                    columns = self._split(keyspace, pairs, lo, hi, reverse)
+                    checked = list(zip(*columns, strict=True))
+                lo = checked[-1][0] + b"\0"
+                yield checked
         except Exception as exc:
             handle_error(exc, self.report)
             raise

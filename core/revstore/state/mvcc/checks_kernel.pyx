@@ -28,12 +28,14 @@ def split(pairs, uint32_t seed, bytes lo, bytes hi):
     return is_below(span_of(last), span_of(hi)) and (keys, values)
 
 
-def ascend(list pairs, bytes lo, bytes hi):
-    """Verify that a chunk's keys ascend within the bounds."""
+def ascend(pairs, bytes lo, bytes hi):
+    """Verify that a chunk is a list of tuples, whose keys ascend within the bounds."""
     cdef Span key, last = span_of(lo)
     cdef int order_min = 0
+    if type(pairs) is not list:
+        return False
     for pair in pairs:
-        key = span_of((<tuple?>pair)[0])
+        key = span_of((<tuple>pair)[0]) if type(pair) is tuple else missing()
         if is_missing(key) or compare(key, last) < order_min:
             return False
         last, order_min = key, 1
