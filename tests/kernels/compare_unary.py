@@ -39,7 +39,7 @@ EXTRA_FIELDS = (
 )
 
 
-def routine_traffic(rng):
+def routine_traffic(rng, has_credits):
     """Return runs of calls with repeated headers, as real clients send them."""
     encoder, bodies = hpack.Encoder(), []
     pieces = [PREFACE, settings((Setting.INITIAL_WINDOW_SIZE, rng.choice((40, 65535))))]
@@ -48,6 +48,8 @@ def routine_traffic(rng):
     for stream_id in range(1, 2 * CALLS, 2):
         fields = rng.choice(kinds) if rng.random() < 0.98 else call_fields(STREAM)
         pieces.append(frame(1, 4, stream_id, encoder.encode(fields)))
+        for _ in range(rng.choice((0, 1, 1, 2)) if has_credits else 0):
+            pieces.append(window(stream_id, rng.choice((5, 5, 5, 5, 0, 2**31 - 41))))
         body = message(rng.randbytes(rng.choice((0, 3, 40, 41, 2000))))
         bodies.append(data(stream_id, body, END))
         if rng.random() < 0.4:
@@ -147,7 +149,7 @@ def serve(chunks, limits, seed):
         state = server.open_streams, server._opened, server._receiver.received
         state += server._sender.window, None if server.closed else table(server)
         state += queued, server._sender.budget, server._rates._resets.used
-        state += server.buffered_bytes, server.queued_bytes
+        state += server.buffered_bytes, server.queued_bytes, {**server._streams.credits}
         streams = [
             s and (s.credit, s.send_window, s.active, s.head_sent, s.remote_closed)
             for s in server._streams.open.values()
@@ -202,7 +204,10 @@ def compare_traffic(rng, pieces, seed):
 
 def compare(seed):
     rng = random.Random(seed)
-    pieces = routine_traffic(rng) if seed % 4 < 3 else client_traffic(seed, CALLS, True)
+    if seed % 4 < 3:
+        pieces = routine_traffic(rng, has_credits=seed % 3 == 2)
+    else:
+        pieces = client_traffic(seed, CALLS, True)
     compare_traffic(rng, pieces, seed)
     compare_traffic(rng, deadline_traffic(rng), seed)
     compare_blocks(rng)

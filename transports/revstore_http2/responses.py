@@ -73,7 +73,7 @@ class Responder:
         sender, streams = self._sender, self._open
         if UNARY.code is not None:
             sent = UNARY.code.write_replies(
-                sender, streams, stream_ids, messages, self.head_block, self._ok_block
+                self._streams, stream_ids, messages, self.head_block, self._ok_block
             )
             if sent == len(messages):
                 return
@@ -89,6 +89,7 @@ class Responder:
                 self._reply_on_stream(stream_id, message)
                 continue
             del streams[stream_id]
+            self._streams.credits.pop(stream_id, None)
             sender.window -= size
             sender.sent_since_ping = True
             sender.out += (

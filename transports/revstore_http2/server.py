@@ -18,6 +18,7 @@ from revstore_http2.codes import (
     MESSAGE_PREFIX_BYTES,
     PREFACE,
     STREAM_ID_MAX,
+    WINDOW_MAX,
     ErrorCode,
     Flag,
     FrameType,
@@ -54,7 +55,7 @@ from revstore_http2.stream import Stream
 _unpack_header = frames.HEADER.unpack_from
 _unpack_prefix = frames.PREFIX.unpack_from
 _DATA, _HEADERS = int(FrameType.DATA), int(FrameType.HEADERS)
-_RST_STREAM = int(FrameType.RST_STREAM)
+_RST_STREAM, _WINDOW_UPDATE = int(FrameType.RST_STREAM), int(FrameType.WINDOW_UPDATE)
 _END_STREAM, _END_HEADERS = int(Flag.END_STREAM), int(Flag.END_HEADERS)
 _CANCELLED = int(Status.CANCELLED)
 _HEAD_TOO_LARGE = Rejection(431, Status.RESOURCE_EXHAUSTED, "header list is too large")
@@ -173,6 +174,10 @@ class ServerConnection(Connection):
                     UNARY.decline("headers" if kind == _HEADERS else "body")
             position = end
             if stream_id in waiting:
+                if kind == _WINDOW_UPDATE and self._keep_credit(
+                    stream_id, data[start:end]
+                ):
+                    continue
                 parsed, timeout = waiting.pop(stream_id)
                 message_bytes = length - MESSAGE_PREFIX_BYTES
                 if (
@@ -220,6 +225,15 @@ class ServerConnection(Connection):
             if self._blocks.stream_id:
                 break
         return position
+
+    def _keep_credit(self, stream_id: int, payload: bytes) -> bool:
+        """Remember a call's first WINDOW_UPDATE if it is valid; return whether it was."""
+        credits, increment = self._streams.credits, int.from_bytes(payload)
+        room = WINDOW_MAX - self._sender.peer_window
+        if len(payload) != 4 or not 0 < increment <= room or stream_id in credits:
+            return False
+        credits[stream_id] = increment
+        return True
 
     def _parse_head(self, headers: Headers) -> ParsedHead:
         parsed = parse_head(headers.pairs(), self._route, self.limits.plain_http)
@@ -288,7 +302,8 @@ class ServerConnection(Connection):
     ) -> Stream:
         """Create a call's ``Stream``, and report it if it is a streaming call."""
         credit = self.limits.stream_window_bytes
-        stream = Stream(stream_id, self._sender.peer_window, credit, parsed, timeout)
+        window = self._streams.take_window(stream_id)
+        stream = Stream(stream_id, window, credit, parsed, timeout)
         stream.content_remaining = parsed.content_length
         self._streams.open[stream_id] = stream
         head = parsed.head

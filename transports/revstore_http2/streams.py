@@ -27,18 +27,25 @@ class Streams:
     """Emits ``Cancelled`` on a server, or ``CallEnded`` on a client."""
     recent_resets: dict[int, None] = field(default_factory=dict)
     """Streams that we recently reset, oldest first. Their late frames are ignored."""
+    credits: dict[int, int] = field(default_factory=dict)
+    """Extra window for calls without a ``Stream``. gRPC's C core sends some with each."""
+
+    def take_window(self, stream_id: int) -> int:
+        """Return the send window for a call's new ``Stream``."""
+        return self.sender.peer_window + self.credits.pop(stream_id, 0)
 
     def find(self, stream_id: int) -> Stream | None:
         """Return an open stream's state, creating it if necessary."""
         stream = self.open.get(stream_id)
         if stream is None and stream_id in self.open:
-            window = self.sender.peer_window
+            window = self.take_window(stream_id)
             stream = Stream(stream_id, window, 0, active=True, remote_closed=True)
             self.open[stream_id] = stream
         return stream
 
     def remove(self, stream_id: int) -> None:
         stream = self.open.pop(stream_id)
+        self.credits.pop(stream_id, None)
         if stream is not None:
             self.sender.remove(stream)
             stream.active = False

@@ -18,6 +18,7 @@ cdef enum:
     DATA = 0
     HEADERS = 1
     RST_STREAM = 3
+    WINDOW_UPDATE = 8
     END_STREAM = 1
     END_HEADERS = 4
     STREAM_ID_MAX = 0x7FFFFFFF
@@ -74,6 +75,9 @@ cdef class Calls:
                 self.received += frame.payload.size
             elif frame.kind == HEADERS and self.on_headers(frame):
                 self.opened += 1
+            elif frame.kind == WINDOW_UPDATE and frame.stream_id in self.waiting:
+                if not self.connection._keep_credit(frame.stream_id, bytes_of(frame.payload)):
+                    break
             elif frame.kind != RST_STREAM or not self.on_reset(frame):
                 break
             unread = after
@@ -202,8 +206,10 @@ def write_messages(sender, stream, messages, bytes head):
     return True
 
 
-def write_replies(sender, dict streams, stream_ids, messages, bytes head, bytes trailers):
+def write_replies(table, stream_ids, messages, bytes head, bytes trailers):
     """Send the first responses, as far as they need no ``Stream``; return their number."""
+    sender = table.sender
+    cdef dict streams = table.open, credits = table.credits
     cdef Py_ssize_t window = sender.window, size_max = sender.fast_bytes_max
     cdef Py_ssize_t size, total = 0
     cdef list replies = []
@@ -220,6 +226,7 @@ def write_replies(sender, dict streams, stream_ids, messages, bytes head, bytes 
             break
         total += size
         del streams[stream_id]
+        credits.pop(stream_id, None)
         replies.append((stream_id, message))
     if not replies:
         return 0
