@@ -115,6 +115,30 @@ def test_intact_rows_that_do_not_add_up(engine, kind):
     assert named == (set() if kind == "returned" else {key})
 
 
+@pytest.mark.usefixtures("large")
+@pytest.mark.parametrize("others", [[], [b"\0"], [b""], [b"m" * 600]])
+def test_whole_scans_of_lent_rows_add_up(tmp_path, others):
+    """A whole scan on LMDB returns every row, and fails if any is lost or outdated."""
+    keys = sorted([*others, b"a", b"b", b"c", b"x", b"y", b"z"])
+
+    def scan():
+        with checked_view.checked_view(engine.snapshot()) as view:
+            return [key for run, _ in view.scan_columns(CURRENT, 2) for key in run]
+
+    with closing(open_backend("lmdb", tmp_path)) as engine:
+        backend = checked(engine)
+        write_pairs(backend, CURRENT, [(key, b"old") for key in keys])
+        old = dict(contents(engine, (CURRENT,))[CURRENT])
+        write_pairs(backend, CURRENT, [(key, b"new") for key in keys])
+        for key, stored in contents(engine, (CURRENT,))[CURRENT]:
+            assert scan() == keys
+            for wrong in (None, old[key]):
+                set_row(engine, CURRENT, key, wrong)
+                with pytest.raises(CorruptionError):
+                    scan()
+            set_row(engine, CURRENT, key, stored)
+
+
 def test_damaged_value_fails_only_its_key(engine):
     """Other keys stay readable, and the owner is told once which key is damaged."""
     (key, stored), (other, _) = contents(engine, (CURRENT,))[CURRENT][:2]

@@ -44,7 +44,11 @@ HEADER = SnapshotHeader(
 
 
 def encode(rows: dict[str, Sequence[Pair]], compression: str | None) -> bytes:
-    return b"".join(writer.write_rows(lambda n: [rows.get(n, ())], HEADER, compression))
+    def read(name):
+        pairs = rows.get(name, ())
+        return [([key for key, _ in pairs], [value for _, value in pairs])]
+
+    return b"".join(writer.write_rows(read, HEADER, compression))
 
 
 def decode(data: bytes) -> dict[str, list[Pair]]:
@@ -99,6 +103,23 @@ def test_readable_as_plain_arrow() -> None:
     with pa.ipc.open_stream(BytesIO(data)) as stream:
         table = stream.read_all()
     assert table.to_pydict() == {"keyspace": [0], "key": [b"k"], "value": [b"v"]}
+
+
+def test_batches_end_at_the_first_row_that_fills_them(monkeypatch) -> None:
+    """However rows are read, a batch is full only with its last row, and none is lost."""
+    monkeypatch.setattr(layout, "BATCH_BYTES", 50)
+    random = Random(1)
+    keys = [b"%03d" % number for number in range(300)]
+    values = [bytes(random.choice((0, 7, 22, 120))) for _ in keys]
+    for step in (1, 7, 300):
+        runs = [(keys[n : n + step], values[n : n + step]) for n in range(0, 300, step)]
+        read = {name: runs * (name == CURRENT) for name in KEYSPACES}.get
+        data = b"".join(writer.write_rows(read, HEADER, None))
+        assert decode(data)[CURRENT] == list(zip(keys, values, strict=True))
+        with pa.ipc.open_stream(BytesIO(data)) as stream:
+            sizes = [[3 + len(v) for v in b["value"].to_pylist()] for b in stream]
+        assert all(sum(batch[:-1]) < 50 for batch in sizes)
+        assert all(sum(batch) >= 50 for batch in sizes[:-1])
 
 
 def test_memory_is_bounded_by_a_batch() -> None:
@@ -158,7 +179,7 @@ def encode_batches(batches: list[tuple[int, list[bytes], bytes]]) -> bytes:
     sink = BytesIO()
     with pa.ipc.new_stream(sink, schema) as stream:
         for number, keys, checksum in batches:
-            batch = writer.make_batch(schema, number, [(key, key) for key in keys])
+            batch = writer.make_batch(schema, number, keys, keys)
             checksum = checksum or writer.batch_checksum(batch)
             stream.write_batch(batch, custom_metadata={layout.CHECKSUM: checksum})
     return with_footer(sink.getvalue(), sum(len(keys) for _, keys, _ in batches))

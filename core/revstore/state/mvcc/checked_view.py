@@ -28,7 +28,14 @@ from revstore.common.kernels import Kernel
 from revstore.errors import CorruptionError, RevstoreError, StorageError
 from revstore.interfaces.backend import Pair, Snapshot
 from revstore.state.mvcc import findings
-from revstore.state.mvcc.checksums import CHECKSUM_BYTES, EMPTY, Ledger, seed_of, unseal
+from revstore.state.mvcc.checksums import (
+    CHECKSUM_BYTES,
+    EMPTY,
+    Ledger,
+    Tally,
+    seed_of,
+    unseal,
+)
 from revstore.state.mvcc.findings import Finding, row_finding, tally_finding
 from revstore.state.mvcc.key_filter import KeyFilter
 from revstore.state.mvcc.meta_row import read_ledger
@@ -50,6 +57,8 @@ _FILTER_CHUNK = 128
 _VALUE = slice(None, -CHECKSUM_BYTES)
 
 Report = Callable[[CorruptionError], None]
+Columns = tuple[list[bytes], list[bytes]]
+"""The keys and the values of consecutive rows."""
 
 
 def checked_view(snapshot: Snapshot) -> CheckedView:
@@ -190,6 +199,10 @@ class CheckedView(Snapshot):
         except Exception as exc:
             handle_error(exc, self.report)
             raise
+
+    def scan_columns(self, keyspace: str, chunk: int) -> Iterator[Columns]:
+        """Like a ``scan`` of the whole keyspace, without a tuple for each row."""
+        return self._scan(keyspace, b"", None, False, 0, chunk)
 
     def scan_values(
         self,
@@ -363,6 +376,12 @@ class CheckedView(Snapshot):
         chunk: int,
     ) -> Iterator[tuple[list[bytes], list[bytes]]]:
         """Yield each chunk's keys and values. [lo, hi) is what remains to be read."""
+        ledger, count, found = self.ledger, 0, EMPTY
+        is_whole = not lo and hi is None and not limit and keyspace != META
+        # No engine lends the empty key. If it was lost, the tally shows that.
+        skips_empty_key = is_whole and self._sealed and self.may_lend and not reverse
+        if skips_empty_key and CHECKS.code and self.get(keyspace, b"") is None:
+            lo = b"\0"
         while (code := CHECKS.code) and not reverse and (hi is None or lo < hi):
             wanted, read = (
                 min(limit or chunk, chunk),
@@ -370,14 +389,17 @@ class CheckedView(Snapshot):
             )
             if not (lent := self.read_lent(keyspace, [lo], hi, wanted + 1, read)):
                 break
-            keys, values, lo = lent
+            keys, values, lo, checksum_sum = lent
+            found = Tally(found.rows + len(keys), found.checksum_sum + checksum_sum)
             if keys:
                 yield keys, values
+            if lo is None and is_whole and found != ledger.tally(keyspace):
+                raise damaged(
+                    self, tally_finding(keyspace, found, ledger.tally(keyspace))
+                )
             if lo is None or len(keys) == limit:
                 return
             limit = limit and limit - len(keys)
-        ledger, count, found = self.ledger, 0, EMPTY
-        is_whole = not lo and hi is None and not limit and keyspace != META
         try:
             for pairs in self.engine.scan(
                 keyspace, lo, hi, reverse=reverse, limit=limit, chunk=chunk

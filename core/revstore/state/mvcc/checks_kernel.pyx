@@ -43,10 +43,14 @@ def ascend(pairs, bytes lo, bytes hi):
 
 
 def scan(size_t bytes_max, uint32_t seed, list starts, bytes hi, size_t limit, data, list runs):
-    """Return the keys and values of all lent rows but the last, and a resume key."""
+    """Return the keys and values of all lent rows but the last, and a resume key.
+
+    Also returns the sum of their checksums, if they are sealed.
+    """
     cdef list keys = [], values = []
     cdef bytes lo = starts[0], places = runs[0], resume = None
     cdef size_t size = 0
+    cdef uint64_t checksum_sum = 0
     cdef Py_buffer view
     cdef Run run
     run.places, run.hi, run.seed = span_of(places), span_of(hi), seed
@@ -61,11 +65,15 @@ def scan(size_t bytes_max, uint32_t seed, list starts, bytes hi, size_t limit, d
             keys.append(bytes_of(run.row.key))
             values.append(bytes_of(run.row.value))
             size += run.row.value.size
+            if seed:
+                checksum_sum += little_endian(
+                    row_at(&run, run.index).value, run.row.value.size, CHECKSUM_BYTES
+                )
             if not advance(&run):
                 return False
     finally:
         PyBuffer_Release(&view)
-    return keys, values, resume
+    return keys, values, resume, checksum_sum
 
 
 def count(uint32_t seed, list starts, bytes hi, size_t limit, data, list runs):

@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from array import array
+from collections.abc import Callable, Iterable, Iterator
 from io import BytesIO
+from itertools import accumulate
 from typing import Any
 
 import google_crc32c
 
-from revstore.interfaces.backend import Pair
 from revstore.interfaces.backend import Snapshot as Reader
 from revstore.state.apply.cluster import CONF, decode_conf_state
-from revstore.state.mvcc.checked_view import checked_view
+from revstore.state.mvcc.checked_view import Columns, checked_view
 from revstore.state.mvcc.meta_row import (
     STATE_KEY,
     StoreState,
@@ -58,17 +59,16 @@ def write_snapshot(
     """
     view = checked_view(reader)
 
-    def read(keyspace: str) -> Iterator[list[Pair]]:
-        for pairs in view.scan(keyspace, b"", None, chunk=SCAN_ROWS):
+    def read(keyspace: str) -> Iterator[Columns]:
+        for keys, values in view.scan_columns(keyspace, SCAN_ROWS):
             # Rows are sent without checksums, so that older members can install them.
-            is_meta = keyspace == META
-            yield [(key, plain_state(row)) for key, row in pairs] if is_meta else pairs
+            yield keys, list(map(plain_state, values)) if keyspace == META else values
 
     yield from write_rows(read, header, compression)
 
 
 def write_rows(
-    read: Callable[[str], Iterable[list[Pair]]],
+    read: Callable[[str], Iterable[Columns]],
     header: SnapshotHeader,
     compression: str | None,
 ) -> Iterator[bytes]:
@@ -79,9 +79,9 @@ def write_rows(
     crc = rows = 0
     with pa.ipc.new_stream(sink, schema, options=options) as stream:
         for number, name in enumerate(header.keyspaces):
-            for pairs in _batches(read(name)):
-                rows += len(pairs)
-                batch = make_batch(schema, number, pairs)
+            for keys, values in _batches(read(name)):
+                rows += len(keys)
+                batch = make_batch(schema, number, keys, values)
                 stream.write_batch(batch, {layout.CHECKSUM: batch_checksum(batch)})
                 chunk = sink.getvalue()
                 sink.seek(0)
@@ -92,19 +92,25 @@ def write_rows(
     yield chunk + layout.footer(rows, google_crc32c.extend(crc, chunk))
 
 
-def _batches(chunks: Iterable[list[Pair]]) -> Iterator[list[Pair]]:
-    """Yield lists of rows that exceed ``BATCH_BYTES`` by at most one row."""
-    batch: list[Pair] = []
+def _batches(chunks: Iterable[Columns]) -> Iterator[Columns]:
+    """Yield runs of rows that exceed ``BATCH_BYTES`` by at most one row."""
+    keys: list[bytes] = []
+    values: list[bytes] = []
     size = 0
-    for pairs in chunks:
-        for pair in pairs:
-            batch.append(pair)
-            size += len(pair[0]) + len(pair[1])
-            if size >= layout.BATCH_BYTES:
-                yield batch
-                batch, size = [], 0
-    if batch:
-        yield batch
+    for more_keys, more_values in chunks:
+        keys += more_keys
+        values += more_values
+        size += sum(map(len, more_keys)) + sum(map(len, more_values))
+        while size >= layout.BATCH_BYTES:
+            end, taken = len(keys), size
+            while (
+                less := taken - len(keys[end - 1]) - len(values[end - 1])
+            ) >= layout.BATCH_BYTES:
+                end, taken = end - 1, less
+            yield keys[:end], values[:end]
+            keys, values, size = keys[end:], values[end:], size - taken
+    if keys:
+        yield keys, values
 
 
 def make_schema(header: SnapshotHeader) -> Any:
@@ -118,14 +124,23 @@ def make_schema(header: SnapshotHeader) -> Any:
     return pa.schema(fields, metadata={layout.METADATA: layout.encode_header(header)})
 
 
-def make_batch(schema: Any, keyspace: int, pairs: Sequence[Pair]) -> Any:
+def make_batch(
+    schema: Any, keyspace: int, keys: list[bytes], values: list[bytes]
+) -> Any:
     """Build a record batch for one keyspace."""
     pa = layout.arrow()
-    buffer = pa.py_buffer(bytes((keyspace,)) * len(pairs))
-    keyspaces = pa.Array.from_buffers(pa.uint8(), len(pairs), [None, buffer])
-    keys = pa.array([key for key, _ in pairs], pa.binary())
-    values = pa.array([value for _, value in pairs], pa.binary())
-    return pa.record_batch([keyspaces, keys, values], schema=schema)
+    buffer = pa.py_buffer(bytes((keyspace,)) * len(keys))
+    keyspaces = pa.Array.from_buffers(pa.uint8(), len(keys), [None, buffer])
+    columns = [keyspaces, _binary_column(keys), _binary_column(values)]
+    return pa.record_batch(columns, schema=schema)
+
+
+def _binary_column(items: list[bytes]) -> Any:
+    """Like ``pyarrow.array``, which copies the data again whenever its buffer grows."""
+    pa = layout.arrow()
+    offsets = array("i", accumulate(map(len, items), initial=0))
+    buffers = [None, pa.py_buffer(offsets), pa.py_buffer(b"".join(items))]
+    return pa.Array.from_buffers(pa.binary(), len(items), buffers)
 
 
 def batch_checksum(batch: Any) -> bytes:
