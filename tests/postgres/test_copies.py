@@ -14,7 +14,7 @@ from threading import Event
 
 import pytest
 
-from revstore.errors import ApiError
+from revstore.errors import ApiError, Unavailable
 from revstore.replica.external import origin
 from revstore_postgres.temporary import find_programs
 from tests.postgres.support import (
@@ -142,7 +142,7 @@ def test_rolling_upgrade(cluster: PostgresCluster, old_program):
                 try:
                     client.put(key := f"{member.name}/{number}", "value")
                     acknowledged.append(key.encode())
-                except ApiError:
+                except (ApiError, Unavailable):  # Its member may be down for long.
                     pass
 
     def check_all_serve() -> None:
