@@ -24,7 +24,7 @@ from revstore.interfaces.external_log import (
     LogBatch,
     LogHead,
     LogSnapshot,
-    find_loss,
+    find_reason_to_stop,
 )
 from revstore_postgres import statements as sql
 from revstore_postgres.connection import Connection
@@ -136,11 +136,7 @@ class PostgresLog(ExternalLog):
 
         def is_intact() -> bool:
             nonlocal reason
-            head, batches = self.read(index, 1)
-            if head is None or head.cluster_id != cluster_id:
-                reason = DELETED
-            else:
-                reason = head.lost or find_loss(index, term, head, batches)
+            reason = find_reason_to_stop(cluster_id, index, term, *self.read(index, 1))
             return not reason
 
         self._connection.choose(is_intact)  # Invariant 4.

@@ -57,7 +57,7 @@ from revstore.interfaces.external_log import (
     LogBatch,
     LogHead,
     LostEntriesError,
-    find_loss,
+    find_reason_to_stop,
 )
 from revstore.types import ConfState, Entry, EntryType
 from revstore_postgres.batches import encode_change
@@ -117,6 +117,8 @@ class SharedLogConsensus(Consensus):
         self._sequence = self._persisted = 0
         self._calling = self._backing_off = False
         self._poll_due = True
+        self._is_fed = False
+        """True if a push since the last poll has left this member up to date."""
         self._failure: Exception | None = None
         self._reads: dict[bytes, int] = {}
         """This member's unconfirmed reads, with the tick when each was last sent."""
@@ -161,8 +163,10 @@ class SharedLogConsensus(Consensus):
         # Entries may arrive during the call, and the result need not contain those.
         index, term = committed.index, committed.term
         is_blocked = committed.is_full or self._snapshot_needed_at == index
-        bytes_max = 0 if is_blocked else READ_BYTES
-        on_result = partial(self._on_polled, index, term, is_blocked)
+        # Newer batches are probably on their way too. If not, the next poll reads them.
+        is_head_only, self._is_fed = is_blocked or self._is_fed, False
+        bytes_max = 0 if is_head_only else READ_BYTES
+        on_result = partial(self._on_polled, index, term, is_head_only)
         self._call(lambda log: log.read(index, bytes_max), on_result)
 
     def _on_polled(
@@ -174,17 +178,12 @@ class SharedLogConsensus(Consensus):
     ) -> None:
         head, batches = result
         cluster_id = self._log.cluster_id
-        is_gone = head is None or head.cluster_id != cluster_id
-        if (
-            head is None
-            or is_gone
-            or head.lost
-            or find_loss(index, term, head, batches)
-        ):
+        if find_reason_to_stop(cluster_id, index, term, head, batches):
             self._call(
                 lambda log: log.confirm_loss(cluster_id, index, term), self._on_verdict
             )
             return
+        assert head is not None
         if self._leading is not None:
             if head.term <= self._leading.term:
                 return
@@ -268,6 +267,7 @@ class SharedLogConsensus(Consensus):
         position = message.term, message.log_term, message.index, message.commit
         with suppress(CorruptionError):
             committed.add(LogBatch(*position, message.context))
+        self._is_fed = committed.index == message.commit
         self._poll_due |= committed.index < message.commit
 
     def _on_snapshot(self, snapshot: Snapshot) -> None:
@@ -427,7 +427,7 @@ class SharedLogConsensus(Consensus):
         elif (message.term, sender) == (witness.term, witness.leader):
             self._on_leader_message(message)
         elif message.term > witness.term:
-            self._poll_due = True
+            self._poll_due, self._is_fed = True, False
             if sender in self._followers:  # It has been elected, so the log works.
                 self._suspend_if_overdue()
 
@@ -492,7 +492,7 @@ class SharedLogConsensus(Consensus):
         if self._leading is None and is_current:
             ticks = max(1, self._timeout_ticks // 2)
             self._campaign_until, self._predecessor = self._witness.ticks + ticks, 0
-            self._poll_due = True
+            self._poll_due, self._is_fed = True, False
 
     def report_unreachable(self, member: int) -> None:
         """Do nothing: the member reads what it has missed from the log."""

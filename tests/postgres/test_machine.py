@@ -99,6 +99,31 @@ def test_followers_without_links_follow_the_log(members: ExternalCluster) -> Non
     assert members.elect() is first
 
 
+def test_pushed_batches_are_not_read_too(members: ExternalCluster, monkeypatch) -> None:
+    """Followers poll only the head while pushes arrive, and the log once they stop."""
+    first = members.elect()
+    members.tick(2)
+    sizes, read = [], MemoryLog.read
+
+    def record(log, after, bytes_max):
+        sizes.append(bytes_max)
+        return read(log, after, bytes_max)
+
+    monkeypatch.setattr(MemoryLog, "read", record)
+    for number in range(3):
+        first.propose(b"pushed %d" % number)
+        members.settle()
+        members.tick(1)
+    assert set(sizes) == {0}
+    first.propose(b"pushed")
+    members.settle()
+    members.message_loss = 1.0
+    first.propose(b"missed")
+    members.settle()
+    members.tick(3)
+    assert all(member.has(b"missed") for member in members.members.values())
+
+
 def test_twin_process_stops_the_older_one(members: ExternalCluster) -> None:
     """Two processes with one member ID do not fight over the term."""
     older = members.elect()

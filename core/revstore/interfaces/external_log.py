@@ -91,6 +91,19 @@ class LogSnapshot(msgspec.Struct, frozen=True):
     chunks: Iterable[bytes]
 
 
+def find_reason_to_stop(
+    cluster_id: int,
+    index: int,
+    term: int,
+    head: LogHead | None,
+    batches: Sequence[LogBatch],
+) -> str:
+    """Like ``find_loss``, but also report a store that is gone or marked as lost."""
+    if head is None or head.cluster_id != cluster_id:
+        return DELETED
+    return head.lost or find_loss(index, term, head, batches)
+
+
 def find_loss(index: int, term: int, head: LogHead, batches: Sequence[LogBatch]) -> str:
     """Describe how the log contradicts a committed position, or return "".
 
@@ -172,10 +185,8 @@ class ExternalLog(ABC):
         The store is gone, or it is now durably marked as lost. Override this to check
         and mark in one transaction if reads can be stale. Raises: see above.
         """
-        head, batches = self.read(index, 1)
-        if head is None or head.cluster_id != cluster_id:
-            return DELETED
-        if reason := head.lost or find_loss(index, term, head, batches):
+        reason = find_reason_to_stop(cluster_id, index, term, *self.read(index, 1))
+        if reason not in ("", DELETED):
             self.mark_lost(reason)
         return reason
 
