@@ -155,9 +155,8 @@ class ServerConnection(Connection):
 
     def _read_frames(self, data: bytes, position: int) -> int:
         size, frame_max = len(data), self.limits.frame_bytes_max
-        decoder, pending = self._blocks.decoder, self.pending
+        decoder, pending, kernel = self._blocks.decoder, self.pending, UNARY.code
         streams, waiting = self._streams.open, self._awaiting_body
-        kernel = UNARY.code
         while (start := position + FRAME_HEADER_BYTES) <= size:
             word, flags, stream_id = _unpack_header(data, position)
             length, kind = word >> 8, word & 0xFF
@@ -173,11 +172,9 @@ class ServerConnection(Connection):
                 if kind == _HEADERS or stream_id in waiting:  # Once per call.
                     UNARY.decline("headers" if kind == _HEADERS else "body")
             position = end
+            if kind == _WINDOW_UPDATE and self._keep_credit(stream_id, data[start:end]):
+                continue
             if stream_id in waiting:
-                if kind == _WINDOW_UPDATE and self._keep_credit(
-                    stream_id, data[start:end]
-                ):
-                    continue
                 parsed, timeout = waiting.pop(stream_id)
                 message_bytes = length - MESSAGE_PREFIX_BYTES
                 if (
@@ -227,7 +224,9 @@ class ServerConnection(Connection):
         return position
 
     def _keep_credit(self, stream_id: int, payload: bytes) -> bool:
-        """Remember a call's first WINDOW_UPDATE if it is valid; return whether it was."""
+        """Remember a valid WINDOW_UPDATE if it is the first before a call's message."""
+        if stream_id not in self._awaiting_body:
+            return False
         credits, increment = self._streams.credits, int.from_bytes(payload)
         room = WINDOW_MAX - self._sender.peer_window
         if len(payload) != 4 or not 0 < increment <= room or stream_id in credits:
