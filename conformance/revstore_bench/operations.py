@@ -86,6 +86,10 @@ class Generator:
             numbers = range(number, number + batch)
             pairs = (self._pair(self._first + offset % live) for offset in numbers)
             return Operation("put", b"", tuple(pairs))
+        if kind == "update" and "take" in self._workload.mix:
+            # A server may reorder it with the key's recent insertion or coming removal.
+            margin = live // 10
+            number = self._first + margin + (number - self._first) % (live - 2 * margin)
         if kind in ("put", "update"):
             return Operation(kind, b"", (self._pair(number),))
         return Operation(kind, self.key(number))
