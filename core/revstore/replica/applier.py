@@ -148,6 +148,8 @@ class Applier:
             replica.has_background_work = True
             replica.hub.notify(store.drain_events())
         if entries and self._partial is None and not store.overloaded():
+            if entries[0].data.startswith(_COMPACTION):
+                replica.hub.end_pause()  # Or all later writes would wait for its timer.
             replica.shell.request_pump()
 
     def _must_wait(self, entry: Entry) -> bool:
