@@ -5,11 +5,12 @@ import pytest
 
 from revstore.common import kernels
 from revstore_http2 import Limits, ServerConnection
-from revstore_http2.codes import PREFACE, Setting
+from revstore_http2.codes import PREFACE, WINDOW_MAX, ErrorCode, Setting
 from tests.http2.wire import (
     ACK,
     END,
     UNARY,
+    ServerWire,
     call_fields,
     data,
     flush,
@@ -40,3 +41,16 @@ def test_credit_is_kept_until_the_response(size, is_split):
     flush(server)
     assert server.open_streams == (size + 5 > WINDOW + CREDIT)
     assert not server._streams.credits
+
+
+@pytest.mark.parametrize("has_body", [False, True])
+def test_settings_may_not_overflow_the_credit(has_body):
+    """The credit counts towards the largest window (RFC 9113, section 6.9.2)."""
+    wire = ServerWire()
+    wire.feed(window(wire.start(UNARY), CREDIT))
+    if has_body:
+        wire.feed(data(1, message(b"request"), END))
+    wire.feed(settings((Setting.INITIAL_WINDOW_SIZE, WINDOW_MAX - CREDIT)))
+    assert not wire.connection.closed
+    too_large = settings((Setting.INITIAL_WINDOW_SIZE, WINDOW_MAX - CREDIT + 1))
+    wire.must_fail(ErrorCode.FLOW_CONTROL_ERROR, too_large)

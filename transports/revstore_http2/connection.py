@@ -88,7 +88,13 @@ class Connection(Role, ABC):
             self._report_abort,
         )
         self._control = Control(
-            limits, table, self._sender, self._rates, self.pending, self
+            limits,
+            table,
+            self._sender,
+            self._rates,
+            self.pending,
+            self,
+            credits=self._streams.credits,
         )
         self._reader = FrameReader()
         self._blocks = HeaderBlocks(limits)

@@ -62,6 +62,8 @@ class Control:
     role: Role
     settings_acked: bool = False
     unacked_pings: list[bytes] = field(default_factory=list)
+    credits: dict[int, int] = field(default_factory=dict)
+    """See ``Streams.credits``."""
 
     def write_settings(self, settings: list[tuple[int, int]]) -> None:
         """Write the initial SETTINGS, starting with the role-specific ones."""
@@ -111,7 +113,9 @@ class Control:
         """Apply a new initial window to all streams (6.9.2)."""
         delta = value - self.sender.peer_window
         streams = [stream for stream in self.streams.values() if stream is not None]
-        if delta > 0 and any(s.send_window + delta > WINDOW_MAX for s in streams):
+        windows = [stream.send_window + delta for stream in streams]
+        windows += [value + credit for credit in self.credits.values()]
+        if max(windows, default=0) > WINDOW_MAX:
             raise flow_control_error("stream window overflow (6.9.2)")
         self.sender.peer_window = value
         for stream in streams:
