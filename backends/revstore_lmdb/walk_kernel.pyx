@@ -102,6 +102,9 @@ cdef class Tree:
             return DOUBT
         cdef Outcome outcome = AT_END if is_exact else self.step(-1)
         if outcome == FOUND:
+            # After a damaged separator, this row would pass for the first of the range.
+            if compare(key_at(leaf, leaf.index), start) >= 0:
+                return DOUBT
             outcome = self.write_place(writer)
             if outcome == FOUND:
                 outcome = self.step(1)

@@ -263,6 +263,8 @@ class Snapshot(Closing):
         there is none or the key itself exists. Up to ``limit`` rows from the key on
         follow, ending early after the first at or beyond ``hi``. The empty key is never
         in ``starts`` or in a run. ``data`` need only stay valid until ``use`` returns.
+        Return None if the row that should lie before a key does not, as after damage to
+        an index: the store would take it for the first of the range.
         Raises: same as ``get``.
         """
         return None

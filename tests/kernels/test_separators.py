@@ -1,0 +1,47 @@
+"""A damaged separator in a branch page sends a search to the wrong leaf."""
+
+import os
+from contextlib import closing
+from functools import partial
+
+import pytest
+
+from revstore.interfaces.backend import Durability, WriteBatch
+from revstore.plugin.manager import PluginManager
+from revstore.state.mvcc.checked import checked
+from revstore.state.mvcc.checked_view import CHECKS
+from revstore.state.mvcc.tables import CURRENT, KEYSPACES
+from revstore_lmdb.pages import PageFile
+from tests.kernels.comparisons import needs_kernels
+
+KEYS = [b"%04d" % number for number in range(24)]
+
+
+@needs_kernels
+@pytest.mark.parametrize("version", ["0.9", "1.0"])
+def test_no_separator_hides_rows(tmp_path, version):
+    """With any key as any separator, each scan and count is declined or complete."""
+    backend = checked(
+        PluginManager().make_backend("lmdb", tmp_path, KEYSPACES, {"engine": version})
+    )
+    batch, path, answers = WriteBatch(), tmp_path / "data.mdb", 0
+    batch.keyspace(CURRENT).puts += [(key, bytes(600)) for key in KEYS]
+    backend.write(batch, Durability.ORDERED)
+    with closing(backend), backend.snapshot() as view, path.open("r+b") as handle:
+        assert view.get(CURRENT, KEYS[0])
+        root = view.engine._check(CURRENT, view.engine._rows[CURRENT]).tree.root
+        with PageFile(path, version) as file:
+            page, start = file.page(root), root * file.page_bytes
+        for node in page.nodes[1:]:
+            for separator in [*KEYS, node.key]:
+                os.pwrite(handle.fileno(), separator, start + node.value_at - 4)
+                view.engine._trees.clear()
+                for at, lo in enumerate(KEYS):
+                    lend = partial(view.read_lent, CURRENT, [lo], None, 100)
+                    if scanned := lend(partial(CHECKS.code.scan, 1 << 20)):
+                        assert scanned[0] == KEYS[at:], (node.key, separator, lo)
+                        answers += 1
+                    if counted := lend(CHECKS.code.count):
+                        assert counted[0] == len(KEYS) - at
+    assert len(page.nodes) > 2
+    assert answers >= len(KEYS) * (len(page.nodes) - 1), "intact pages were declined"
