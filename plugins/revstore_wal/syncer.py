@@ -6,6 +6,7 @@ apply the previous batch. The kernel makes all three as soon as the thread wakes
 
 from __future__ import annotations
 
+import os
 import sys
 import threading
 from time import perf_counter
@@ -56,8 +57,12 @@ class Syncer:
 
 def make_syncer(files: Files, *, threaded: bool) -> Syncer:
     """Return the kernel's syncer if a thread writes real files on Linux."""
-    is_real = type(files) is OsFiles and sys.platform == "linux"
-    if _KERNEL.code is None or not is_real or not threaded:
+    is_linux = sys.platform == "linux" and hasattr(os, "fdatasync")
+    if (
+        _KERNEL.code is None
+        or type(files) is not OsFiles
+        or not (threaded and is_linux)
+    ):
         return Syncer(files)
     compiled: Syncer = _KERNEL.code.Syncer()
     return compiled

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import errno
 import os
+import re
+from contextlib import suppress
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -167,28 +169,38 @@ def test_backend_failure(tmpfs_path: Path, engine: str) -> None:
         run.check_recovery()
 
 
-@pytest.mark.parametrize("call", ["fdatasync", "pwrite"])
+def handle_of(path: Path) -> int:
+    """Return this process's descriptor for a file."""
+    for handle in map(int, os.listdir("/dev/fd")):
+        with suppress(OSError):
+            if os.path.samestat(os.fstat(handle), path.stat()):
+                return handle
+    raise AssertionError(f"{path} is not open")
+
+
+@pytest.mark.parametrize("flags", [os.O_WRONLY, os.O_RDONLY], ids=["sync", "write"])
 def test_embedded_store_reports_failure_to_every_caller(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, call: str
+    tmp_path: Path, flags: int
 ) -> None:
     """The first call raises the disk error, later ones PoisonedError; close() works."""
-    attempts: list[int] = []
-
-    def fail(*_: object) -> int:
-        attempts.append(1)
-        raise OSError(errno.EIO, "the disk is gone")
-
     store = revstore.open(tmp_path / "data", backend="lmdb")
     assert store.put(b"kept", b"1").revision == 2
-    with monkeypatch.context() as patch:
-        patch.setattr(os, call, fail)
-        with pytest.raises(StorageError, match="the disk is gone"):
-            store.put(b"lost", b"1")
+    (segment,) = tmp_path.rglob("*.wal")
+    handle, content = handle_of(segment), segment.read_bytes()
+    # The null device cannot be synced, and a read-only descriptor cannot be written.
+    working, broken = os.dup(handle), os.open(os.devnull, flags)
+    os.dup2(broken, handle)
+    with pytest.raises(StorageError, match=r"\[Errno \d+\]") as failure:
+        store.put(b"lost", b"1")
+    os.dup2(working, handle)
+    os.close(working)
+    os.close(broken)
+    (cause,) = set(re.findall(r"Errno \d+", str(failure.value)))
     for _ in range(2):
-        with pytest.raises(PoisonedError, match="the disk is gone"):
+        with pytest.raises(PoisonedError, match=cause):
             store.put(b"rejected", b"1")
-    assert len(attempts) == 1
     store.close()
+    assert segment.read_bytes() == content, "the log was written after the failure"
     with revstore.open(tmp_path / "data") as store:
         assert store.get(b"kept") is not None
         assert store.get(b"rejected") is None
