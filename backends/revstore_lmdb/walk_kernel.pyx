@@ -186,6 +186,7 @@ cdef class Tree:
             return (
                 is_tiled(&self.layout, page, LEAF)
                 and self.is_in_place(key_at(page, 0))
+                and self.is_in_place(key_at(page, page.count - 1))
                 and (self.is_lookup or is_sorted(page, 0))
             )
         # The CRC reveals damage that arrives after the page was checked.
