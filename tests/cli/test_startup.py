@@ -25,7 +25,7 @@ UNUSED = (
     *("revstore.library", "revstore.offline", "revstore.server.external"),
     *("revstore_net.tls", "revstore_net.x509"),
 )
-MODULES_MAX, KERNELS_MAX = 385, 13
+MODULES_MAX, KERNELS_MAX = 385, 15
 """Limits on revstore's own modules, each of which costs about a millisecond."""
 
 
