@@ -5,7 +5,7 @@ Invariants:
 1. ``append`` validates and encodes entries on the caller's thread, and queues the
    bytes. The log's thread, or ``sync``, writes them in order. All bytes that are queued
    for a segment become one batch, which takes one write and one sync, after which the
-   callbacks run. If the thread sleeps, ``append`` also posts the batch to the syncer.
+   callbacks run. With the kernel, ``append`` may post a first batch by itself.
 2. ``_lock`` protects the queue and the index, and is never held during I/O.
    ``_read_lock`` protects the reader. ``_drain_lock`` is held while the queue is being
    drained, or its first item is being posted.
@@ -55,7 +55,7 @@ from revstore_wal.options import SegmentOptions
 from revstore_wal.reader import Reader
 from revstore_wal.scan import Scanner
 from revstore_wal.segments import LOCK_NAME, Segment, list_segments, read_witness
-from revstore_wal.syncer import Syncer, make_syncer
+from revstore_wal.syncer import make_syncer
 from revstore_wal.writer import (
     BatchWriter,
     Item,
@@ -173,18 +173,20 @@ class SegmentWal(Wal):
         on_durable: OnDurable | None = None,
     ) -> None:
         self._enqueue(hard_state, entries, on_durable)
-        if self._thread is None:
+        if self._thread is not None:
+            if self._syncer.writes_on_wake:
+                self._start_early()
+            self._syncer.wake()
+
+    def _start_early(self) -> None:
+        """Post the first queued item, unless the queue is being drained."""
+        if not self._drain_lock.acquire(blocking=False):
             return
-        # Only the compiled syncer can use a head start.
-        if type(self._syncer) is not Syncer and self._drain_lock.acquire(
-            blocking=False
-        ):
-            try:
-                if self._queue and self._poison is None:
-                    self._batches.start_early(self._queue[0])
-            finally:
-                self._drain_lock.release()
-        self._syncer.wake()
+        try:
+            if self._queue and self._poison is None:
+                self._batches.start_early(self._queue[0])
+        finally:
+            self._drain_lock.release()
 
     def append_here(
         self,

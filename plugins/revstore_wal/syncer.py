@@ -23,11 +23,14 @@ class Syncer:
     One thread at a time may post or finish, and only one thread may wait.
     """
 
+    writes_on_wake = False
+    """True if ``wait`` performs a posted write, so that posting early saves time."""
+
     def __init__(self, files: Files) -> None:
         self._files = files
         self._write: tuple[int, bytes, int, int, bytes] | None = None
-        self._bell = threading.Lock()
-        self._bell.acquire()
+        self._wake_lock = threading.Lock()
+        self._wake_lock.acquire()
 
     def post(
         self, handle: int, data: bytes, offset: int, witness_handle: int, witness: bytes
@@ -48,11 +51,11 @@ class Syncer:
 
     def wake(self) -> None:
         """End the current or the next ``wait``."""
-        if self._bell.locked():
-            self._bell.release()
+        if self._wake_lock.locked():
+            self._wake_lock.release()
 
     def wait(self) -> None:
-        self._bell.acquire()
+        self._wake_lock.acquire()
 
 
 def make_syncer(files: Files, *, threaded: bool) -> Syncer:

@@ -1,7 +1,8 @@
 """Writes and syncs a batch without the GIL; see ``syncer``.
 
-Invariant: ``is_due``, and the result while it is set, belong to the holder of ``turn``.
-The spans point into ``write``, which is kept until ``finish`` has held ``turn``.
+Invariant: ``is_due``, and the result while it is set, belong to the holder of
+``write_lock``. The spans point into ``write``, which is kept until ``finish`` has held
+that lock.
 """
 
 cimport cython
@@ -27,25 +28,27 @@ cdef extern from "unistd.h" nogil:
 cdef class Syncer:
     """See ``syncer.Syncer``. ``wait`` performs a posted write before it returns."""
 
-    cdef PyThread_type_lock turn, bell
+    writes_on_wake = True
+
+    cdef PyThread_type_lock write_lock, wake_lock
     cdef object write
-    cdef bint is_due, has_rung
+    cdef bint is_due, is_woken
     cdef int handle, witness_handle, error
     cdef uint64_t offset
     cdef Span data, witness
     cdef double sync_s
 
     def __cinit__(self):
-        self.turn, self.bell = PyThread_allocate_lock(), PyThread_allocate_lock()
-        if self.turn == NULL or self.bell == NULL:
+        self.write_lock, self.wake_lock = PyThread_allocate_lock(), PyThread_allocate_lock()
+        if self.write_lock == NULL or self.wake_lock == NULL:
             raise MemoryError
-        PyThread_acquire_lock(self.bell, WAIT_LOCK)
+        PyThread_acquire_lock(self.wake_lock, WAIT_LOCK)
 
     def __dealloc__(self):
-        if self.turn != NULL:
-            PyThread_free_lock(self.turn)
-        if self.bell != NULL:
-            PyThread_free_lock(self.bell)
+        if self.write_lock != NULL:
+            PyThread_free_lock(self.write_lock)
+        if self.wake_lock != NULL:
+            PyThread_free_lock(self.wake_lock)
 
     def post(self, int handle, bytes data, uint64_t offset, int witness_handle, bytes witness):
         if self.write is not None:
@@ -54,9 +57,9 @@ cdef class Syncer:
         self.data, self.witness = span_of(data), span_of(witness)
         self.handle, self.offset, self.witness_handle = handle, offset, witness_handle
         # Nothing is due, so the other holder can only be looking.
-        PyThread_acquire_lock(self.turn, WAIT_LOCK)
+        PyThread_acquire_lock(self.write_lock, WAIT_LOCK)
         self.is_due = True
-        PyThread_release_lock(self.turn)
+        PyThread_release_lock(self.write_lock)
 
     def finish(self):
         with nogil:
@@ -67,19 +70,19 @@ cdef class Syncer:
         return self.sync_s
 
     def wake(self):
-        if not self.has_rung:
-            self.has_rung = True
-            PyThread_release_lock(self.bell)
+        if not self.is_woken:
+            self.is_woken = True
+            PyThread_release_lock(self.wake_lock)
 
     def wait(self):
         with nogil:
-            PyThread_acquire_lock(self.bell, WAIT_LOCK)
+            PyThread_acquire_lock(self.wake_lock, WAIT_LOCK)
             self.perform()
-        self.has_rung = False
+        self.is_woken = False
 
     cdef void perform(self) noexcept nogil:
         cdef double started_at
-        PyThread_acquire_lock(self.turn, WAIT_LOCK)
+        PyThread_acquire_lock(self.write_lock, WAIT_LOCK)
         if self.is_due:
             self.error = write_all(self.handle, self.data, self.offset)
             started_at = now()
@@ -87,7 +90,7 @@ cdef class Syncer:
             self.sync_s = now() - started_at
             self.error = self.error or write_all(self.witness_handle, self.witness, 0)
             self.is_due = False
-        PyThread_release_lock(self.turn)
+        PyThread_release_lock(self.write_lock)
 
 
 cdef int write_all(int handle, Span data, uint64_t offset) noexcept nogil:
