@@ -120,9 +120,9 @@ class Applier:
             if self._incremental and self._must_wait(entries[0]):
                 break
             started_at = perf_counter()
-            if logged := self._maybe_decode_run():
-                count += len(logged.requests)
-                if not self._apply_logged(logged, started_at):
+            if decoded := self._maybe_decode_run():
+                count += len(decoded.requests)
+                if not self._apply_decoded(decoded, started_at):
                     break
                 continue
             if entries[0].index > fetched_until:
@@ -185,12 +185,13 @@ class Applier:
         return entry.index + max(len(own) - 1, 0)
 
     def _maybe_decode_run(self) -> DecodedRun | None:
-        """Decode the next entries together, if they can only be known from the log."""
+        """Decode the next entries together, unless some were proposed or decoded here."""
         if self._decoded or self._pending.has_indexed:
             return None
         return maybe_decode_run(self.entries, AHEAD_KEYS, AHEAD_BYTES)
 
-    def _apply_logged(self, run: DecodedRun, started_at: float) -> bool:
+    def _apply_decoded(self, run: DecodedRun, started_at: float) -> bool:
+        """Like ``_apply_run``, for entries that the kernel has decoded together."""
         self._replica.store.layers.prefetch(keys_to_fetch(run.requests))
         proposals = list(map(self._pending.pop_forwarded, run.request_ids))
         info = AuthInfo(run.username, run.auth_revision) if run.username else None
@@ -247,6 +248,7 @@ class Applier:
         results: list[ApplyResult | ApiError],
         started_at: float,
     ) -> bool:
+        """Report a run's results to this member's clients; False after a fault."""
         for proposal, result in zip(proposals, results, strict=True):
             if proposal is not None:
                 _complete(proposal, result)
