@@ -69,13 +69,9 @@ class CountCache:
         end = hi if resume is None else resume
         # The fragment before the first known block varies by range. A long one is still
         # worth some memory, because it shortens the next fragment in that block.
-        is_useful = follows_block or resume is not None
-        if (
-            is_inner
-            and count >= FRAGMENT_KEYS_MIN
-            and self._bytes < CACHE_BYTES_MAX / 4
-        ):
-            is_useful = True
+        is_long = is_inner and count >= FRAGMENT_KEYS_MIN
+        has_room = self._bytes < CACHE_BYTES_MAX / 4
+        is_useful = follows_block or resume is not None or (is_long and has_room)
         is_new = is_useful and lo not in self._blocks
         if is_new and end is not None and self._bytes < CACHE_BYTES_MAX:
             self._blocks[lo] = count, end
