@@ -92,7 +92,8 @@ class NodeFiles:
         if not disk.is_set_aside:
             self.drop_damaged()
             self._check_move(keep_log)
-            disk.damaged_bytes = disk.backend_bytes()
+            moved = self.sizes()
+            disk.damaged_bytes = moved.backend + (0 if keep_log else moved.snapshot)
         if keep_log:
             disk.is_unreadable = True  # Some of the files have moved.
             disk.before()

@@ -366,11 +366,14 @@ def test_limit_holds_across_restarts(
 
 
 @pytest.mark.parametrize("loses_log", [False, True])
-@pytest.mark.parametrize("copies", [1.5, 2.1, 5])
+@pytest.mark.parametrize(
+    ("copies", "leftovers"), [(1.5, 0), (2.1, 0), (5, 0), (2.1, 1), (5, 1)]
+)
 def test_space(
     cluster: VirtualCluster,
     monkeypatch: pytest.MonkeyPatch,
     copies: float,
+    leftovers: int,
     loses_log: bool,
 ) -> None:
     """Two copies suffice. With less nothing moves, and with more the old one is kept."""
@@ -389,6 +392,9 @@ def test_space(
         return Mock(free=capacity - used())
 
     capacity = int(copies * used())
+    if leftovers:  # A snapshot that the member had not installed yet.
+        size = RepairFiles.of(settings).sizes().backend
+        (member.path / "member" / "snapshot.in").write_bytes(bytes(size))
     monkeypatch.setattr(shutil, "disk_usage", free_space)
     monkeypatch.setattr(FileInbox, "clear", checked(FileInbox.clear, free_space))
     if loses_log:

@@ -374,10 +374,8 @@ class Repair:
         if self._files.is_set_aside():
             return ""
         own = self._files.sizes()
-        # The new backend can take the place of the old one; see ``make_room``.
-        growth = max(size - own.backend, 0)
-        # A copy first empties the inbox. A rebuild sets it aside, and adds a log.
-        received = max(size - own.snapshot, 0) if keep_log else size
+        # Each new part can take the place of the old one; see ``make_room``.
+        received, growth = max(size - own.snapshot, 0), max(size - own.backend, 0)
         needs = Sizes(received, growth, 0 if keep_log else own.log)
         missing = self._files.missing_bytes(needs, keep_damaged=False)
         return f"its disk needs {missing} more free bytes" if missing else ""
