@@ -44,6 +44,10 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
     """
     detect_divergence: bool = False
     """Stop if the leader's log contradicts ours; see ``divergence.py``."""
+    skip_repeats: bool = False
+    """Omit empty appends and responses that only matter after a message was lost, as
+    long as a later one repairs the loss. etcd's library sends them all.
+    """
 
     log_id: int = 0
     """See ``ConsensusStart``."""

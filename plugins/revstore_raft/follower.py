@@ -20,9 +20,17 @@ def handle_append(raft: Raft, message: Message) -> None:
     if index < log.committed:
         raft.send(MessageType.APP_RESP, sender, index=log.committed)
         return
+    is_commit_notice = not message.entries and message.commit > log.committed
     last = log.maybe_append(message.log_term, index, message.entries, message.commit)
     if last is not None:
-        raft.send(MessageType.APP_RESP, sender, index=last)
+        position = raft.term, last
+        is_repeat = is_commit_notice and raft.acknowledged == position
+        if is_repeat and raft.config.skip_repeats:
+            # The earlier response may have been lost, so never skip two in a row.
+            raft.acknowledged = None
+        else:
+            raft.acknowledged = position
+            raft.send(MessageType.APP_RESP, sender, index=last)
         return
     # The logs differ at ``index``. Skip back over entries with a later term than the
     # leader's entry, since they cannot match.

@@ -82,6 +82,7 @@ class RaftConsensus(Consensus):
             log_id=start.log_id,
             respond_to_stale_candidates=True,
             detect_divergence=True,
+            skip_repeats=True,
             **msgspec.structs.asdict(options or RaftOptions()),
         )
         self._raft = make_raft(

@@ -89,6 +89,8 @@ class Progress:
     """True if appends must wait for a response; valid in PROBE and REPLICATE."""
     sent_commit: int = 0
     """Last commit index sent. Lowered when messages may have been lost."""
+    checked_at: int = -1
+    """The tick at which a heartbeat response last caused an append."""
 
     def reset(self, next: int) -> None:
         """Reset everything except ``learner``, for a new term or a new log."""

@@ -90,7 +90,11 @@ def handle_heartbeat_response(raft: Raft, message: Message) -> None:
     # Allow one more append, so lost messages cannot stall the follower forever.
     progress.flow_paused = False
     if progress.match < raft.log.last_index or progress.state is _PROBE:
-        maybe_send_append(raft, message.sender, progress, send_if_empty=True)
+        # An empty append reveals a loss. Reads cause many heartbeats in each tick.
+        is_repeat = progress.state is _REPLICATE and progress.checked_at == raft.ticks
+        send_if_empty = not (is_repeat and raft.config.skip_repeats)
+        progress.checked_at = raft.ticks
+        maybe_send_append(raft, message.sender, progress, send_if_empty=send_if_empty)
     reads.handle_confirmation(raft, message)
 
 

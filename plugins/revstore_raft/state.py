@@ -80,6 +80,8 @@ class Raft:
     randomized_election_ticks: int = 0
     no_vote_until: int = 0
     """Tick at which the promise not to vote expires; see ``reads.py``."""
+    acknowledged: tuple[int, int] | None = None
+    """The term and index of the latest accepted append, if it got a response."""
 
     # Volatile state on leaders.
     term_first_index: int = 0
