@@ -144,7 +144,8 @@ def read_plain(
         rows, position = view.page(position, hi, wanted, query.keys_only)
         emitted += len(rows)
         emit(rows)
-        if position is not None:
+        # The count begins with the last page, before writes make its revision old.
+        if position is not None and emitted != limit:
             yield
     remaining = yield from _count(view, position, hi)
     return Totals(remaining.keys > 0, emitted + remaining.keys)
