@@ -31,6 +31,8 @@ UNARY = Kernel("revstore_http2", "unary")
 
 STATUS_CHARS_MAX = 2048
 """Status messages are truncated, because some clients accept only 8 KB of trailers."""
+COPIED_BYTES_MAX = 128 * 1024
+"""A larger response skips the kernel, which would copy it."""
 
 CONTENT_TYPE = (b"content-type", b"application/grpc")
 _HEAD = ((b":status", b"200"), CONTENT_TYPE)
@@ -71,7 +73,8 @@ class Responder:
     def reply_all(self, stream_ids: Sequence[int], messages: Sequence[bytes]) -> None:
         """Like ``reply``, for several calls."""
         sender, streams = self._sender, self._open
-        if UNARY.code is not None:
+        is_large = len(messages) == 1 and len(messages[0]) > COPIED_BYTES_MAX
+        if UNARY.code is not None and not is_large:
             sent = UNARY.code.write_replies(
                 self._streams, stream_ids, messages, self.head_block, self._ok_block
             )
