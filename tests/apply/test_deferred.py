@@ -24,6 +24,7 @@ from revstore.state.mvcc import layers, system, write
 from revstore.state.mvcc import store as store_module
 from revstore.state.mvcc.flush import FlushJob
 from revstore.state.mvcc.hash_steps import hash_kv
+from revstore.state.plans import plan_compare
 from revstore.state.watch.delivery_and_catchup import WatchHub, WatchOptions
 
 LEASES = (7, -3)
@@ -206,7 +207,7 @@ def test_prescans_agree_with_scans(seed: int, monkeypatch: pytest.MonkeyPatch) -
             machine.apply(Tag.COMPACTION, request, None)
         if random.random() < 0.5:
             store.flush()
-        for compare in compares:
+        for compare in map(plan_compare, compares):
             decision = finish(machine.prescans.decide(store.view(), compare))
             expected = finish(comparisons.all_hold(store.view(), [compare]))
             assert decision in (None, expected)

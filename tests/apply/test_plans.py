@@ -8,7 +8,7 @@ import pytest
 from google.protobuf.message import DecodeError
 from hypothesis import given
 from hypothesis import strategies as st
-from msgspec.structs import asdict
+from msgspec.structs import asdict, astuple
 from tests.api.member import FakeMember
 from tests.apply import ops
 from tests.fuzz.wire import RequestGenerator
@@ -29,16 +29,13 @@ from revstore.proto.rpc_pb2 import (
 from revstore.requests import Tag
 from revstore.state import plans
 from revstore.state.apply import txn
-from revstore.state.apply.kv import make_query
 from revstore.state.apply.requests import PARSERS, parse_txn
 from revstore.state.apply.validate import check_range_request
-from revstore.state.plans import PutPlan, plan_txn
+from revstore.state.plans import PutPlan, make_query, plan_txn
 
-FIELDS = {
-    RangeRequest: "request_range",
-    DeleteRangeRequest: "request_delete_range",
-    TxnRequest: "request_txn",
-}
+FIELDS = {DeleteRangeRequest: "request_delete_range", TxnRequest: "request_txn"}
+COMPARE_FIELDS = "key", "range_end", "target", "result"
+OPERANDS = "version", "create_revision", "mod_revision", "value", "lease"
 
 
 def to_op(op):
@@ -87,10 +84,17 @@ def test_transactions():
         message.DiscardUnknownFields()
         plan = plan_txn(message)
         wrapped = [*message.success, *message.failure]
-        assert plan.compares == (list(message.compare) or ())
+        for compare, expected in zip(plan.compares, message.compare, strict=True):
+            *fields, operand = astuple(compare)
+            assert fields == [getattr(expected, name) for name in COMPARE_FIELDS]
+            operands = [getattr(expected, name) for name in OPERANDS]
+            assert operand == dict(enumerate(operands)).get(expected.target, 0)
         assert len(plan.success) == len(message.success)
         for op, expected in zip((*plan.success, *plan.failure), wrapped, strict=True):
-            assert op == expected.request_txn or to_op(op) == expected, data
+            if expected.HasField("request_range"):
+                assert op == make_query(expected.request_range), data
+            else:
+                assert op == expected.request_txn or to_op(op) == expected, data
         kinds = {op.WhichOneof("request") for op in wrapped}
         assert plan.is_read_only == (kinds <= {"request_range"})
         assert plan.is_nested == ("request_txn" in kinds)

@@ -17,12 +17,12 @@ from revstore.common.steps import finish
 from revstore.errors import ApiError
 from revstore.plugin.manager import PluginManager
 from revstore.proto import rpc_pb2
-from revstore.state.apply.kv import make_query
 from revstore.state.apply.txn import read_txn
 from revstore.state.mvcc import records
 from revstore.state.mvcc.counts import CountCache
 from revstore.state.mvcc.store import Store
 from revstore.state.mvcc.tables import CURRENT, KEYSPACES
+from revstore.state.plans import make_query
 
 LONG_CASES = 1_000_000
 ENGINES = [("lmdb", {"engine": "0.9"}), ("lmdb", {"engine": "1.0"}), ("memory", {})]

@@ -29,12 +29,11 @@ from revstore.replica.replica import Replica
 from revstore.requests import Tag
 from revstore.state.apply import validate
 from revstore.state.apply.comparisons import compares_ranges
-from revstore.state.apply.kv import make_query
 from revstore.state.apply.requests import parse_txn
 from revstore.state.apply.txn import is_serializable
 from revstore.state.auth.info import AuthInfo
 from revstore.state.mvcc.query import RangeQuery
-from revstore.state.plans import STEP_OPS, TxnPlan, plan_txn
+from revstore.state.plans import STEP_OPS, TxnPlan, make_query, plan_txn
 from revstore.types import ApplyResult
 
 PHYSICAL_POLL_S = 0.02
@@ -65,9 +64,9 @@ def decode_range(message: bytes) -> RangeQuery:
     # message would take a sixth of their time.
     if 0 < size < 128 and message[1] == size and message[0] == _KEY_TAG:
         return RangeQuery(message[2:])
-    request = _parse_range(message)
-    validate.check_range_request(request)
-    return make_query(request)
+    query = make_query(_parse_range(message))
+    validate.check_query(query)
+    return query
 
 
 class Ranges:

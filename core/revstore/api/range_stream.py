@@ -25,12 +25,12 @@ from revstore.proto import rpc_pb2
 from revstore.proto.varint import varint
 from revstore.replica.replica import Replica
 from revstore.requests import parse
-from revstore.state.apply.kv import make_query
 from revstore.state.apply.validate import check_range_request
 from revstore.state.auth.info import AuthInfo
 from revstore.state.mvcc.query import RangeQuery, totals_body
 from revstore.state.mvcc.ranges import read_range
 from revstore.state.mvcc.records import messages_field
+from revstore.state.plans import make_query
 
 INITIAL_BATCH_ROWS = 10
 """Row count for the first message. Later batches adapt to the target size."""

@@ -26,9 +26,18 @@ from revstore.proto.rpc_pb2 import (
     RequestOp,
     TxnRequest,
 )
+from revstore.state.mvcc.query import RangeQuery
 
 STEP_OPS = 130
 """Maximum number of a transaction's operations per step."""
+COMPARED_FIELDS: dict[int, str] = {
+    Compare.VERSION: "version",
+    Compare.CREATE: "create_revision",
+    Compare.MOD: "mod_revision",
+    Compare.VALUE: "value",
+    Compare.LEASE: "lease",
+}
+"""The name of each target's field, which is the same in KeyValue and in Compare."""
 
 
 class PutPlan(msgspec.Struct, gc=False):
@@ -42,14 +51,24 @@ class PutPlan(msgspec.Struct, gc=False):
     ignore_lease: bool = False
 
 
-Op = PutPlan | RangeRequest | DeleteRangeRequest | TxnRequest | None
+class ComparePlan(msgspec.Struct, frozen=True, gc=False):
+    """The fields of a Compare that affect its outcome."""
+
+    key: bytes
+    range_end: bytes
+    target: int
+    result: int
+    operand: int | bytes
+
+
+Op = PutPlan | RangeQuery | DeleteRangeRequest | TxnRequest | None
 """An operation in a transaction; None if it is empty."""
 
 
 class TxnPlan(msgspec.Struct, gc=False):
     """One level of a transaction."""
 
-    compares: Sequence[Compare]
+    compares: Sequence[ComparePlan]
     success: Sequence[Op]
     failure: Sequence[Op]
     width: int
@@ -70,6 +89,30 @@ def plan_put(put: PutRequest) -> PutPlan:
     )
 
 
+def plan_compare(compare: Compare) -> ComparePlan:
+    name = COMPARED_FIELDS.get(target := compare.target)
+    operand = getattr(compare, name) if name else 0
+    return ComparePlan(compare.key, compare.range_end, target, compare.result, operand)
+
+
+def make_query(request: RangeRequest) -> RangeQuery:
+    return RangeQuery(
+        request.key,
+        request.range_end,
+        request.limit,
+        request.revision,
+        request.sort_order,
+        request.sort_target,
+        request.keys_only,
+        request.count_only,
+        request.min_mod_revision,
+        request.max_mod_revision,
+        request.min_create_revision,
+        request.max_create_revision,
+        request.serializable,
+    )
+
+
 def plan_txn(txn: AnyTxn, width_max: int = maxsize) -> TxnPlan:
     """Return the plan for a transaction's top level; a plan is returned unchanged.
 
@@ -84,8 +127,10 @@ def plan_txn(txn: AnyTxn, width_max: int = maxsize) -> TxnPlan:
     width = max(len(compares), len(success), len(failure))
     if width > width_max:
         raise errors.TOO_MANY_OPS.fresh()
+    plan = TxnPlan((), (), (), width, True)
     # Slicing a repeated field is faster than iterating over it.
-    plan = TxnPlan(compares[:] if compares else (), (), (), width, True)
+    if compares:
+        plan.compares = list(map(plan_compare, compares[:]))
     for compare in plan.compares:
         if compare.range_end:
             plan.has_ranges = True
@@ -104,6 +149,9 @@ def _plan_branch(plan: TxnPlan, branch: list[RequestOp]) -> list[Op]:
         kind = wrapped.WhichOneof("request")
         if kind == "request_put":
             op = plan_put(wrapped.request_put)
+        elif kind == "request_range":
+            op = make_query(wrapped.request_range)
+            plan.has_ranges |= bool(op.end)
         elif kind == "request_txn":
             op, plan.is_nested = wrapped.request_txn, True
         elif (op := kind and getattr(wrapped, kind)) is not None and op.range_end:

@@ -9,10 +9,11 @@ from libc.stdint cimport INT64_MAX, int64_t
 
 from revstore.common.spans cimport *
 
-from revstore.proto.rpc_pb2 import DeleteRangeRequest, LeaseGrantRequest, RangeRequest
-from revstore.state.apply.kv import key_body, make_query
+from revstore.proto.rpc_pb2 import DeleteRangeRequest, LeaseGrantRequest
+from revstore.state.apply.kv import key_body
 from revstore.state.lease.lessor import TTL_MAX_S
 from revstore.state.mvcc.changes import INDEX_EVERY
+from revstore.state.mvcc.query import RangeQuery
 from revstore.state.mvcc.tables import LEASE, LEASE_KEY
 from revstore.state.plans import STEP_OPS, PutPlan, TxnPlan
 from revstore.types import ApplyResult, Event
@@ -148,7 +149,7 @@ cdef class Writes:
             if type(row) is str:
                 return row
             # Entries that etcd has logged may change a key twice.
-            if changed is not None and type(op) is not RangeRequest:
+            if changed is not None and type(op) is not RangeQuery:
                 if key in changed:
                     return REPEATED_KEY
                 changed.add(key)
@@ -180,24 +181,23 @@ cdef class Writes:
         cdef Row fields
         cdef int order
         cdef long target = comparison.target, relation = comparison.result
-        row = self.find(comparison.key, &fields)
+        row, operand = self.find(comparison.key, &fields), comparison.operand
         if type(row) is str:
             return row
         if target == MOD:
-            order = compare_numbers(fields.mod, comparison.mod_revision)
+            order = compare_numbers(fields.mod, operand)
         elif target == VERSION:
-            order = compare_numbers(fields.version, comparison.version)
+            order = compare_numbers(fields.version, operand)
         elif target == CREATE:
-            order = compare_numbers(fields.create, comparison.create_revision)
+            order = compare_numbers(fields.create, operand)
         elif target == LEASE_ID:
-            order = compare_numbers(fields.lease, comparison.lease)
+            order = compare_numbers(fields.lease, operand)
         elif target != VALUE:
             return UNUSUAL
         elif row is None:
             return False
         else:
-            value = comparison.value
-            order = compare(fields.value, span_of(value))
+            order = compare(fields.value, span_of(operand))
         if relation == EQUAL or relation == NOT_EQUAL:
             return (order == 0) == (relation == EQUAL)
         if relation == GREATER or relation == LESS:
@@ -218,7 +218,7 @@ cdef class Writes:
                 if not self.store.lease_exists(lease):
                     return ERROR
                 self.overlay.leases.add(lease)
-        elif type(op) is RangeRequest:
+        elif type(op) is RangeQuery:
             if op.revision:
                 return PAST_REVISION
         elif type(op) is not DeleteRangeRequest:
@@ -306,9 +306,8 @@ cdef bytes get_body(op, bytes row):
     """Return the response to a get, without its header."""
     if row is None:
         return b""
-    # Any field beside the key makes the message longer.
-    if <size_t>op.ByteSize() != field_size(len(op.key)):
-        return key_body(make_query(op), row)
+    if op != RangeQuery(op.key):
+        return key_body(op, row)
     return field_of(RANGE_KVS, row) + COUNT_ONE
 
 

@@ -20,7 +20,7 @@ from revstore.state.mvcc.query import bounds, contains
 from revstore.state.mvcc.records import decode_key, decode_kv
 from revstore.state.mvcc.store import Store
 from revstore.state.mvcc.view import ReadTxn, View
-from revstore.state.plans import TxnPlan, levels
+from revstore.state.plans import COMPARED_FIELDS, ComparePlan, TxnPlan, levels
 
 YIELD_AFTER_ROWS = 64
 """Yield after a range with this many rows, as a transaction may have 100 ranges."""
@@ -31,14 +31,6 @@ _RESCAN_THRESHOLDS = 20 * PAGE_ROWS, 1 << 20
 """Rescan the range if the changes since the prescan exceed (revisions, bytes)."""
 
 _Compare = rpc_pb2.Compare
-_TARGETS = {
-    _Compare.VERSION: "version",
-    _Compare.CREATE: "create_revision",
-    _Compare.MOD: "mod_revision",
-    _Compare.VALUE: "value",
-    _Compare.LEASE: "lease",
-}
-"""Name of the compared field, which is the same in KeyValue and in Compare."""
 _RESULTS: dict[int, Callable[[Any, Any], bool]] = {
     _Compare.EQUAL: eq,
     _Compare.GREATER: gt,
@@ -52,8 +44,8 @@ class Prescans:
 
     def __init__(self, store: Store) -> None:
         self._store = store
-        self._results: dict[bytes, tuple[int, bytes, bool]] = {}
-        """Maps a serialized comparison to its revision and ``_scan`` result."""
+        self._results: dict[ComparePlan, tuple[int, bytes, bool]] = {}
+        """Maps a comparison to its revision and ``_scan`` result."""
 
     def scan(self, request: TxnPlan, txn: ReadTxn) -> Steps[None]:
         """Scan the ranges of a transaction that is about to be proposed."""
@@ -61,18 +53,16 @@ class Prescans:
             if plan is not request:
                 yield
             for compare in plan.compares:
-                name = compare.SerializeToString()
-                if compare.range_end and len(name) <= _COMPARE_BYTES_MAX:
+                if compare.range_end and _size(compare) <= _COMPARE_BYTES_MAX:
                     witness, holds = yield from _scan(txn.view, compare)
-                    self._results[name] = txn.head, witness, holds
+                    self._results[compare] = txn.head, witness, holds
                     if len(self._results) > PRESCANS_MAX:
                         del self._results[next(iter(self._results))]
 
-    def decide(self, view: View, compare: rpc_pb2.Compare) -> Steps[bool | None]:
+    def decide(self, view: View, compare: ComparePlan) -> Steps[bool | None]:
         """Evaluate at the current revision; return None if a scan is needed."""
         store, span = self._store, bounds(compare.key, compare.range_end)
-        name = compare.SerializeToString()
-        revision, witness, held = self._results.get(name, (0, b"", False))
+        revision, witness, held = self._results.get(compare, (0, b"", False))
         row = view.get(witness) if witness else None
         if row is None or span is None:
             return None
@@ -87,25 +77,30 @@ class Prescans:
         return _holds_for(compare, (e.kv for e in newest.values() if not e.deleted))
 
 
+def _size(compare: ComparePlan) -> int:
+    value = compare.operand if isinstance(compare.operand, bytes) else b""
+    return len(compare.key) + len(compare.range_end) + len(value)
+
+
 def compares_ranges(request: TxnPlan) -> bool:
     """Return whether a transaction, or one nested in it, has a range comparison."""
     return any(c.range_end for plan in levels(request) for c in plan.compares)
 
 
-def holds_for_key(compare: rpc_pb2.Compare, row: bytes | None) -> bool:
+def holds_for_key(compare: ComparePlan, row: bytes | None) -> bool:
     """Evaluate a comparison for one key. A missing key has no value, and all its other
     fields are 0. As in etcd, an unknown operator always holds."""
-    name = _TARGETS.get(compare.target)
+    name = COMPARED_FIELDS.get(compare.target)
     if row is None and name == "value":
         return False
     result = _RESULTS.get(compare.result)
     if result is None or name is None:
         return result is None or result(0, 0)
-    return result(getattr(decode_kv(row), name) if row else 0, getattr(compare, name))
+    return result(getattr(decode_kv(row), name) if row else 0, compare.operand)
 
 
 def all_hold(
-    view: View, compares: Iterable[rpc_pb2.Compare], prescans: Prescans | None = None
+    view: View, compares: Iterable[ComparePlan], prescans: Prescans | None = None
 ) -> Steps[bool]:
     """Return whether all comparisons hold. Raises: StorageError."""
     for compare in compares:
@@ -121,7 +116,7 @@ def all_hold(
     return True
 
 
-def _scan(view: View, compare: rpc_pb2.Compare) -> Steps[tuple[bytes, bool]]:
+def _scan(view: View, compare: ComparePlan) -> Steps[tuple[bytes, bool]]:
     """Return a witness, and whether the comparison holds for all keys in its range.
 
     The witness is a key that fails the comparison or, if all pass, any key in the
@@ -140,10 +135,10 @@ def _scan(view: View, compare: rpc_pb2.Compare) -> Steps[tuple[bytes, bool]]:
     return (decode_key(last), True) if last else (b"", holds_for_key(compare, None))
 
 
-def _holds_for(compare: rpc_pb2.Compare, rows: Iterable[bytes]) -> bool:
+def _holds_for(compare: ComparePlan, rows: Iterable[bytes]) -> bool:
     """Like ``holds_for_key``, for many rows."""
-    result, name = _RESULTS.get(compare.result), _TARGETS.get(compare.target)
+    result, name = _RESULTS.get(compare.result), COMPARED_FIELDS.get(compare.target)
     if result is None or name is None:
         return all(holds_for_key(compare, row) for row in rows)
     values = map(attrgetter(name), map(decode_kv, rows))
-    return all(map(result, values, repeat(getattr(compare, name))))
+    return all(map(result, values, repeat(compare.operand)))

@@ -2,14 +2,15 @@
 
 Only the usual encoding is accepted: known fields, in order, once each, with the shortest
 varints. Every function returns a plan that equals Python's, or the reason for declining.
-Comparisons, gets and deletions are checked here, and then parsed by protobuf.
+Deletions are checked here, and then parsed by protobuf.
 """
 
 from revstore.common.spans cimport *
 
-from revstore.proto.rpc_pb2 import Compare, DeleteRangeRequest, RangeRequest
+from revstore.proto.rpc_pb2 import DeleteRangeRequest
 from revstore.requests import Tag
-from revstore.state.plans import STEP_OPS, PutPlan, TxnPlan
+from revstore.state.mvcc.query import RangeQuery
+from revstore.state.plans import STEP_OPS, ComparePlan, PutPlan, TxnPlan
 
 cdef enum:
     PUT_KEY = 0x0A
@@ -30,11 +31,11 @@ cdef enum:
     COMPARE_RESULT = 0x08
     COMPARE_TARGET = 0x10
     COMPARE_KEY = 0x1A
-    COMPARE_VERSION = 0x20
-    COMPARE_CREATE = 0x28
-    COMPARE_MOD = 0x30
+    COMPARE_VERSION = 0x20  # The other targets' fields follow, in the targets' order.
     COMPARE_VALUE = 0x3A
-    COMPARE_LEASE = 0x40
+    TARGET_VALUE = 3
+    TARGET_MAX = 4
+    RESULT_MAX = 3
     COMPARE_END_FIRST_BYTE = 0x82
     OP_RANGE = 0x0A
     OP_PUT = 0x12
@@ -51,9 +52,7 @@ cdef str WIDE = "wide"
 cdef str REPEATED_KEY = "repeated_key"
 
 cdef long PUT_TAG = Tag.PUT, DELETE_TAG = Tag.DELETE_RANGE, TXN_TAG = Tag.TXN
-cdef object parse_compare = Compare.FromString
 cdef object parse_delete = DeleteRangeRequest.FromString
-cdef object parse_range = RangeRequest.FromString
 
 
 cpdef object decode(long tag, object message, object ops_max):
@@ -114,34 +113,46 @@ cdef object decode_delete(Span message, Span* key):
     return parse_delete(bytes_of(message))
 
 
-cdef object decode_get(Span message):
-    cdef Span data = message, key
-    cdef uint64_t ignored
+cdef object decode_get(Span data):
+    cdef Span key
+    cdef uint64_t limit, revision, serializable, keys_only, count_only
     take_field(&data, RANGE_KEY, &key)
-    take_number(&data, RANGE_LIMIT, &ignored)
-    take_number(&data, RANGE_REVISION, &ignored)
-    take_number(&data, RANGE_SERIALIZABLE, &ignored)
-    take_number(&data, RANGE_KEYS_ONLY, &ignored)
-    take_number(&data, RANGE_COUNT_ONLY, &ignored)
-    if data.size or not key.size:
+    take_number(&data, RANGE_LIMIT, &limit)
+    take_number(&data, RANGE_REVISION, &revision)
+    take_number(&data, RANGE_SERIALIZABLE, &serializable)
+    take_number(&data, RANGE_KEYS_ONLY, &keys_only)
+    take_number(&data, RANGE_COUNT_ONLY, &count_only)
+    if data.size or not key.size or (serializable | keys_only | count_only) > 1:
         return RANGE if byte_at(data, 0) == RANGE_END else UNUSUAL
-    return parse_range(bytes_of(message))
+    if not (limit | revision | serializable | keys_only | count_only):
+        return RangeQuery(bytes_of(key))
+    return RangeQuery(
+        bytes_of(key),
+        limit=<long long>limit,
+        revision=<long long>revision,
+        keys_only=keys_only == 1,
+        count_only=count_only == 1,
+        serializable=serializable == 1,
+    )
 
 
-cdef object decode_compare(Span message):
-    cdef Span data = message, key, value
-    cdef uint64_t ignored
-    take_number(&data, COMPARE_RESULT, &ignored)
-    take_number(&data, COMPARE_TARGET, &ignored)
+cdef object decode_compare(Span data):
+    cdef Span key, value
+    cdef uint64_t result, target, number
+    take_number(&data, COMPARE_RESULT, &result)
+    take_number(&data, COMPARE_TARGET, &target)
     take_field(&data, COMPARE_KEY, &key)
-    take_number(&data, COMPARE_VERSION, &ignored)
-    take_number(&data, COMPARE_CREATE, &ignored)
-    take_number(&data, COMPARE_MOD, &ignored)
-    take_field(&data, COMPARE_VALUE, &value)
-    take_number(&data, COMPARE_LEASE, &ignored)
+    if result > RESULT_MAX or target > TARGET_MAX:
+        return UNUSUAL
+    if target == TARGET_VALUE:
+        take_field(&data, COMPARE_VALUE, &value)
+        operand = bytes_of(value) if value.size else b""
+    else:
+        take_number(&data, COMPARE_VERSION + 8 * target, &number)
+        operand = <long long>number
     if data.size or not key.size:
         return RANGE if byte_at(data, 0) == COMPARE_END_FIRST_BYTE else UNUSUAL
-    return parse_compare(bytes_of(message))
+    return ComparePlan(bytes_of(key), b"", target, result, operand)
 
 
 cdef object decode_branch(Span* data, uint8_t tag, Py_ssize_t width_max, bint* has_writes):

@@ -27,7 +27,7 @@ from revstore.state.mvcc.records import (
 from revstore.state.mvcc.store import Store
 from revstore.state.mvcc.view import View
 from revstore.state.mvcc.write import WriteTxn
-from revstore.state.plans import PutPlan
+from revstore.state.plans import PutPlan, make_query
 from revstore.types import ApplyResult
 
 _COUNT_ONE = totals_body(False, 1)
@@ -105,24 +105,6 @@ def apply_compaction(store: Store, request: rpc_pb2.CompactionRequest) -> ApplyR
     """
     store.compact(request.revision)
     return ApplyResult(store.revision)
-
-
-def make_query(request: rpc_pb2.RangeRequest) -> RangeQuery:
-    return RangeQuery(
-        request.key,
-        request.range_end,
-        request.limit,
-        request.revision,
-        request.sort_order,
-        request.sort_target,
-        request.keys_only,
-        request.count_only,
-        request.min_mod_revision,
-        request.max_mod_revision,
-        request.min_create_revision,
-        request.max_create_revision,
-        request.serializable,
-    )
 
 
 def check_lease(txn: WriteTxn, request: PutPlan) -> None:

@@ -24,7 +24,6 @@ from revstore.errors import ApiError
 from revstore.proto import tags
 from revstore.proto.rpc_pb2 import (
     DeleteRangeRequest,
-    RangeRequest,
     TxnRequest,
     TxnResponse,
 )
@@ -49,11 +48,10 @@ from revstore.state.apply.kv import (
     delete_key,
     delete_range,
     key_body,
-    make_query,
     put,
 )
 from revstore.state.apply.validate import changes_keys_once
-from revstore.state.mvcc.query import totals_body
+from revstore.state.mvcc.query import RangeQuery, totals_body
 from revstore.state.mvcc.ranges import read_range
 from revstore.state.mvcc.records import messages_field
 from revstore.state.mvcc.store import Store
@@ -120,8 +118,8 @@ def read_txn(txn: ReadTxn, request: AnyTxn) -> Steps[list[bytes]]:
     _check_revisions(txn, ops)
     parts = [_SUCCEEDED] if succeeded else []
     for op in ops:
-        assert type(op) is RangeRequest
-        if op.range_end:
+        assert type(op) is RangeQuery
+        if op.end:
             parts += field(TXN_RESPONSES, (yield from _range(txn.view, txn.head, op)))
         else:
             parts.append(_get(txn.view, txn.head, op))
@@ -131,7 +129,7 @@ def read_txn(txn: ReadTxn, request: AnyTxn) -> Steps[list[bytes]]:
 def is_serializable(plan: TxnPlan) -> bool:
     """Return whether a read-only transaction may be served without a quorum."""
     ops = (*plan.success, *plan.failure)
-    return all(type(op) is RangeRequest and op.serializable for op in ops)
+    return all(type(op) is RangeQuery and op.serializable for op in ops)
 
 
 class _Execution:
@@ -184,7 +182,7 @@ class _Execution:
         txn, (succeeded, ops) = self._txn, self._branches.popleft()
         parts: Parts = [_SUCCEEDED] if succeeded else []
         for op in ops:
-            if type(op) is RangeRequest and op.range_end:
+            if type(op) is RangeQuery and op.end:
                 parts += deferred_field(TXN_RESPONSES, (yield from self._range(op)))
             elif type(op) is TxnRequest:
                 body = [_EMPTY_HEADER, *(yield from self._run())]
@@ -205,27 +203,27 @@ class _Execution:
                 yield
         return parts
 
-    def _range(self, request: RangeRequest) -> Steps[Parts]:
+    def _range(self, query: RangeQuery) -> Steps[Parts]:
         """Read a range now if that takes a single step, otherwise after the commit."""
         txn = self._txn
         if not self._deferring:
             try:
-                next(_range(txn.view, txn.head, request))
+                next(_range(txn.view, txn.head, query))
             except StopIteration as end:
                 return [*end.value]
         self._deferring = True
         if view := txn.maybe_freeze():
-            return [_range(view, txn.head, request)]
-        return [*(yield from _range(txn.view, txn.head, request))]
+            return [_range(view, txn.head, query)]
+        return [*(yield from _range(txn.view, txn.head, query))]
 
 
-def _range(view: View, head: int, request: RangeRequest) -> Steps[list[bytes]]:
+def _range(view: View, head: int, query: RangeQuery) -> Steps[list[bytes]]:
     """Execute a range at a validated revision; return its ResponseOp in parts."""
-    if request.revision > 0:
-        view = view.at_revision(request.revision)
+    if query.revision > 0:
+        view = view.at_revision(query.revision)
     parts = [_header(head)]
     totals = yield from read_range(
-        view, make_query(request), lambda rows: parts.append(messages_field(2, rows))
+        view, query, lambda rows: parts.append(messages_field(2, rows))
     )
     parts.append(totals_body(*totals))
     if totals.keys >= YIELD_AFTER_ROWS:
@@ -242,7 +240,7 @@ def _check_puts(txn: WriteTxn, ops: Sequence[Op]) -> None:
 
 def _check_revisions(txn: WriteTxn | ReadTxn, ops: Sequence[Op]) -> None:
     for op in ops:
-        if type(op) is RangeRequest and op.revision:
+        if type(op) is RangeQuery and op.revision:
             txn.check_revision(op.revision)
 
 
@@ -254,7 +252,7 @@ def _run_on_key(txn: WriteTxn, op: Op) -> bytes:
             return _put_prefix(len(txn.main)) + txn.main
         body = _header(txn.revision) + wrap(tags.PUT_PREV_KV, prev)
         return wrap(TXN_RESPONSES, wrap(tags.OP_PUT, body))
-    if type(op) is RangeRequest:
+    if type(op) is RangeQuery:
         return _get(txn.view, txn.head, op)
     if type(op) is DeleteRangeRequest:
         body = delete_key(txn, op)
@@ -262,9 +260,8 @@ def _run_on_key(txn: WriteTxn, op: Op) -> bytes:
     return wrap(TXN_RESPONSES, b"")
 
 
-def _get(view: View, head: int, request: RangeRequest) -> bytes:
+def _get(view: View, head: int, query: RangeQuery) -> bytes:
     """Read one key at a validated revision; return its element of ``responses``."""
-    query = make_query(request)
     if query.revision > 0:
         view = view.at_revision(query.revision)
     body = _header(head) + key_body(query, view.get(query.key))

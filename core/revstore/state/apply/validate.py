@@ -22,7 +22,8 @@ from typing import Any
 from revstore import errors
 from revstore.common.steps import Steps, finish
 from revstore.proto.rpc_pb2 import DeleteRangeRequest, RangeRequest, TxnRequest
-from revstore.state.plans import AnyTxn, Op, PutPlan, TxnPlan, plan_txn
+from revstore.state.mvcc.query import RangeQuery
+from revstore.state.plans import AnyTxn, Op, PutPlan, TxnPlan, make_query, plan_txn
 
 _ORDERS = frozenset(RangeRequest.SortOrder.values())
 _TARGETS = frozenset(RangeRequest.SortTarget.values())
@@ -40,9 +41,14 @@ def check_range_request(request: RangeRequest) -> None:
     Raises:
         ApiError: EMPTY_KEY or INVALID_SORT_OPTION.
     """
-    if not request.key:
+    check_query(make_query(request))
+
+
+def check_query(query: RangeQuery) -> None:
+    """Like ``check_range_request``, for its plan."""
+    if not query.key:
         raise errors.EMPTY_KEY.fresh()
-    if request.sort_order not in _ORDERS or request.sort_target not in _TARGETS:
+    if query.order not in _ORDERS or query.target not in _TARGETS:
         raise errors.INVALID_SORT_OPTION.fresh()
 
 
@@ -107,7 +113,7 @@ def _reject_empty_op(op: None) -> None:
 
 _CHECKS: dict[type, Callable[[Any], None]] = {
     PutPlan: check_put_request,
-    RangeRequest: check_range_request,
+    RangeQuery: check_query,
     DeleteRangeRequest: check_delete_request,
     type(None): _reject_empty_op,
 }

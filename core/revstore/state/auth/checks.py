@@ -24,6 +24,7 @@ from revstore.state.auth.permissions import (
     request_range,
 )
 from revstore.state.auth.state import AuthState
+from revstore.state.mvcc.query import RangeQuery
 from revstore.state.plans import AnyTxn, PutPlan, TxnPlan, levels
 
 RANGE = 3
@@ -211,8 +212,8 @@ def _require_txn(permissions: UserPermissions, plan: TxnPlan, leases: set[int]) 
         if type(op) is PutPlan:
             _require_put(permissions, op)
             leases.add(op.lease)
-        elif type(op) is rpc_pb2.RangeRequest:
-            _require_read(permissions, op.key, op.range_end)
+        elif type(op) is RangeQuery:
+            _require_read(permissions, op.key, op.end)
         elif type(op) is rpc_pb2.DeleteRangeRequest:
             _require_delete(permissions, op)
 
