@@ -9,6 +9,7 @@ import ssl
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
+from random import Random
 from typing import Any
 
 import pytest
@@ -28,6 +29,7 @@ from revstore.interfaces.channel import ChannelTls, NotSent
 from revstore.interfaces.peers import PeerTls
 from revstore.interfaces.transport import Call, TlsLimits, TlsOptions
 from revstore_conformance.transport.server import expect_failure, unary
+from revstore_grpc.link import TLS_WRITE_BYTES
 from revstore_net.name_and_crl_checks import common_name
 from revstore_net.tls import peer_contexts
 
@@ -195,3 +197,12 @@ async def test_peers_reload_certificates(
         rotate(ca, path)
     await connect()
     assert caplog.text.count("reloaded the certificate") == 2
+
+
+@pytest.mark.parametrize("excess", [-100, 0, 1, 3 * TLS_WRITE_BYTES + 7])
+async def test_large_messages_are_regrouped_intact(ca: Authority, excess: int) -> None:
+    async with LocalServer("grpc", tls=ca.server_tls()) as server:
+        channel = server.channel(tls=ca.client_tls())
+        for seed in range(3):  # The first response prepares the fast path.
+            message = Random(seed).randbytes(TLS_WRITE_BYTES + excess)
+            await assert_echoes(channel, message)

@@ -2,15 +2,15 @@
 
 Invariants:
 
-1. All output from one event loop iteration is sent in a single write, unless the server
-   calls ``write_output`` earlier.
+1. All output from one event loop iteration is sent in a single write, unless it is
+   large or the server calls ``write_output`` earlier.
 2. Output is only pulled from the HTTP/2 connection while the socket is writable, so
    data for a slow reader stays subject to the connection's limits.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from math import inf
 
 from revstore.common import logs
@@ -23,6 +23,9 @@ _log = logs.get(__name__)
 
 JOINED_BYTES_MAX, JOINED_PIECE_BYTES = 128 * 1024, 4096
 """Larger output, in pieces that are larger on average, is written without a copy."""
+TLS_WRITE_BYTES = 256 * 1024
+"""TLS makes a record of each piece, and copies each write several times. This much
+fills whole records, and stays in the processor's cache."""
 
 
 class Link(BaseLink):
@@ -93,7 +96,10 @@ class Link(BaseLink):
         while buffers := self.connection.output():
             size = sum(map(len, buffers))
             self.traffic.sent += size
-            if size > JOINED_BYTES_MAX and size > len(buffers) * JOINED_PIECE_BYTES:
+            if size > TLS_WRITE_BYTES and self.transport.get_extra_info("ssl_object"):
+                for data in _regroup(buffers, TLS_WRITE_BYTES):
+                    self.transport.write(data)
+            elif size > JOINED_BYTES_MAX and size > len(buffers) * JOINED_PIECE_BYTES:
                 self.transport.writelines(buffers)
             else:
                 self.transport.write(b"".join(buffers))
@@ -119,3 +125,19 @@ class Link(BaseLink):
         if self.connection.next_tick() <= now:
             self.dispatch(self.connection.tick(now))
         self._schedule_tick()
+
+
+def _regroup(buffers: Iterable[bytes | memoryview], size: int) -> Iterator[bytes]:
+    """Yield the buffers' bytes in pieces of ``size``; the last may be shorter."""
+    parts: list[bytes | memoryview] = []
+    room = size
+    for buffer in buffers:
+        rest = buffer
+        while len(rest) > room:
+            rest = memoryview(rest)
+            parts.append(rest[:room])
+            yield b"".join(parts)
+            parts, rest, room = [], rest[room:], size
+        parts.append(rest)
+        room -= len(rest)
+    yield b"".join(parts)
