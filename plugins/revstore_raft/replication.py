@@ -80,10 +80,22 @@ def maybe_send_append(
     if progress.state is not _REPLICATE:
         context = divergence.fingerprint_for(raft, progress, previous)
         message = replace(message, context=context)
+    if raft.messages and raft.config.skip_repeats:
+        _drop_empty_append(raft.messages, to)
     raft.messages.append(message)
     progress.sent_entries(len(entries), payload_size(entries))
     progress.sent_commit = committed
     return True
+
+
+def _drop_empty_append(unsent: list[Message], to: int) -> None:
+    """Drop a follower's last unsent append if it is empty; the next one replaces it."""
+    for position in reversed(range(len(unsent))):
+        message = unsent[position]
+        if message.to == to and message.type is _APP:
+            if not message.entries:
+                del unsent[position]
+            return
 
 
 def _maybe_send_snapshot(raft: Raft, to: int, progress: Progress) -> bool:

@@ -26,9 +26,11 @@ def leader_with_entry_in_flight(**settings):
 
 
 def appends_after_heartbeats(raft, count):
+    appends = []
     for _ in range(count):
         receive(raft, T.HEARTBEAT_RESP, 2)
-    return take(raft, T.APP)
+        appends += take(raft, T.APP)
+    return appends
 
 
 def responses_to_empty_append(raft, commit, term=1):
@@ -54,7 +56,19 @@ def test_leader_checks_for_a_loss_once_in_each_tick(skip_repeats, expected):
         tick(raft)
 
 
-def test_leader_resends_to_an_unreachable_follower_within_the_tick():
+def test_an_append_replaces_only_an_unsent_empty_one():
+    raft = leader_with_entry_in_flight(skip_repeats=True)
+    receive(raft, T.APP_RESP, 3, index=1)
+    take(raft)
+    receive(raft, T.APP_RESP, 2, index=2)
+    assert [(m.to, m.entries) for m in raft.messages] == [(2, ()), (3, ())]
+    propose(raft, b"y")
+    propose(raft, b"z")
+    sent = [(m.to, m.index, len(m.entries), m.commit) for m in take(raft, T.APP)]
+    assert sent == [(2, 2, 1, 2), (3, 2, 1, 2), (2, 3, 1, 2), (3, 3, 1, 2)]
+
+
+def test_leader_probes_a_follower_after_every_heartbeat():
     raft = leader_with_entry_in_flight(skip_repeats=True)
     appends_after_heartbeats(raft, 1)
     responses.forget_progress(raft, 2)
