@@ -11,11 +11,12 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from random import Random
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from tests.transports.support import assert_read_fails, make_cluster
+from tests.transports.support import assert_read_fails, connected_pair, make_cluster
 from tests.transports.tcp_support import RawConnection, greeting, open_record, raw
 
 from revstore.errors import ConfigError
@@ -323,3 +324,19 @@ async def test_size_limit_applies_to_single_records(cluster: Cluster) -> None:
         fake.send(*(record(RecordType.MESSAGE, 0, bytes(size)) for size in (100, 101)))
         assert "101 bytes" in await fake.expect_goaway()
     assert m2.payloads(Lane.CONTROL) == [bytes(100)]
+
+
+async def test_first_message_is_written_at_once(cluster: Cluster) -> None:
+    """Later messages of the same iteration share one write; a dead socket gets none."""
+    m1, _ = await connected_pair(cluster)
+    link = m1.peers._peers[2].lanes[Lane.LOG]._connection
+    with patch.object(link, "transport", wraps=link.transport) as transport:
+        for writes in (1, 3):
+            for payload in (b"a", b"b", b"c"):
+                assert m1.peers.send(2, Lane.LOG, payload)
+                assert transport.write.call_count == writes
+            await asyncio.sleep(0)
+            assert transport.write.call_count == writes + 1
+        transport.is_closing.return_value = True
+        m1.peers.send(2, Lane.LOG, b"d")
+        assert transport.write.call_count == 4

@@ -2,7 +2,8 @@
 
 Invariants:
 
-1. All output from one event loop iteration is sent in a single write.
+1. All output from one event loop iteration is sent in a single write, unless
+   ``write_early`` is called.
 2. ``sources`` are served round-robin, so a long payload or busy stream delays the rest
    by at most one record. They are only polled while the socket is writable, and must
    bound their own queues.
@@ -136,6 +137,17 @@ class Link(BaseLink):
             self.on_flush()
             if sources:
                 self._schedule_flush()
+        except INTERRUPTS:
+            self.abort()
+            raise
+
+    def write_early(self) -> None:
+        """Write the records that were added, ahead of the scheduled flush."""
+        if self._paused or self.closing or self.transport.is_closing():
+            return
+        try:
+            if data := self._writer.take():
+                self.transport.write(data)
         except INTERRUPTS:
             self.abort()
             raise

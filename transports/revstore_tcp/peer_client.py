@@ -102,6 +102,9 @@ class OutboundLink(Link, LaneConnection["TcpStreamWriter"]):
             return False
         self._unflushed += 1
         self._out.send(payload)
+        if self._unflushed == 1:
+            # The peer can work while this iteration goes on to apply and respond.
+            self.write_early()
         return True
 
     def send_probe(self, number: int) -> None:
