@@ -11,8 +11,8 @@ import string
 from abc import ABC, abstractmethod
 from collections import OrderedDict
 from collections.abc import Mapping
+from dataclasses import dataclass
 from random import Random
-from typing import NamedTuple
 
 from revstore.errors import ConfigError
 from revstore.interfaces.ports import Clock
@@ -51,7 +51,8 @@ class TokenProvider(ABC):
         """Invalidate all tokens."""
 
 
-class _Token(NamedTuple):
+@dataclass(slots=True)
+class _Token:
     username: str
     deadline: float
 
@@ -90,11 +91,11 @@ class SimpleTokens(TokenProvider):
 
     def find(self, token: str, revision: int) -> AuthInfo | None:
         now = self._clock.now()
-        self._drop_expired(now)
         entry = self._tokens.get(token)
-        if entry is None:
+        if entry is None or entry.deadline <= now:
+            self._drop_expired(now)
             return None
-        self._tokens[token] = _Token(entry.username, now + self._ttl_s)
+        entry.deadline = now + self._ttl_s
         self._tokens.move_to_end(token)
         return AuthInfo(entry.username, revision)
 
