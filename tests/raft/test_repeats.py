@@ -49,6 +49,7 @@ def follower_with_entries(**settings):
 
 @pytest.mark.parametrize(("skip_repeats", "expected"), [(True, 1), (False, 5)])
 def test_leader_checks_for_a_loss_once_in_each_tick(skip_repeats, expected):
+    """Further heartbeat responses cause no append until the next tick."""
     raft = leader_with_entry_in_flight(skip_repeats=skip_repeats)
     for _ in range(3):
         appends = appends_after_heartbeats(raft, 5)
@@ -57,6 +58,7 @@ def test_leader_checks_for_a_loss_once_in_each_tick(skip_repeats, expected):
 
 
 def test_an_append_replaces_only_an_unsent_empty_one():
+    """The next append carries the commit index, and no entries are dropped."""
     raft = leader_with_entry_in_flight(skip_repeats=True)
     receive(raft, T.APP_RESP, 3, index=1)
     take(raft)
@@ -69,6 +71,7 @@ def test_an_append_replaces_only_an_unsent_empty_one():
 
 
 def test_leader_probes_a_follower_after_every_heartbeat():
+    """The limit applies only to a follower whose log is known to match."""
     raft = leader_with_entry_in_flight(skip_repeats=True)
     appends_after_heartbeats(raft, 1)
     responses.forget_progress(raft, 2)
@@ -77,12 +80,14 @@ def test_leader_probes_a_follower_after_every_heartbeat():
 
 @pytest.mark.parametrize(("skip_repeats", "first"), [(True, []), (False, [9])])
 def test_follower_answers_every_other_commit_notice(skip_repeats, first):
+    """A lost acknowledgement is repeated even if the commit index keeps rising."""
     raft = follower_with_entries(skip_repeats=skip_repeats)
     answers = [responses_to_empty_append(raft, commit) for commit in range(1, 5)]
     assert answers == [first, [9], first, [9]]
 
 
 def test_follower_answers_a_check_for_loss_and_a_new_leader():
+    """Only a commit notice in the same term goes unanswered."""
     raft = follower_with_entries(skip_repeats=True)
     assert responses_to_empty_append(raft, commit=0) == [9]
     assert responses_to_empty_append(raft, commit=1, term=2) == [9]

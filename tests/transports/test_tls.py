@@ -201,6 +201,7 @@ async def test_peers_reload_certificates(
 
 @pytest.mark.parametrize("excess", [-100, 0, 1, 3 * TLS_WRITE_BYTES + 7])
 async def test_large_messages_are_regrouped_intact(ca: Authority, excess: int) -> None:
+    """Output that is written in several pieces arrives whole and in order."""
     async with LocalServer("grpc", tls=ca.server_tls()) as server:
         channel = server.channel(tls=ca.client_tls())
         for seed in range(3):  # The first response prepares the fast path.
