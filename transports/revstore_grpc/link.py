@@ -98,7 +98,8 @@ class Link(BaseLink):
             self.traffic.sent += size
             if size > TLS_WRITE_BYTES and self.transport.get_extra_info("ssl_object"):
                 for data in _regroup(buffers, TLS_WRITE_BYTES):
-                    self.transport.write(data)
+                    if not self.transport.is_closing():  # asyncio would log each.
+                        self.transport.write(data)
             elif size > JOINED_BYTES_MAX and size > len(buffers) * JOINED_PIECE_BYTES:
                 self.transport.writelines(buffers)
             else:
