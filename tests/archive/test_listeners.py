@@ -82,6 +82,7 @@ def test_batches_end_at_the_applied_entry(seed):
     random = Random(seed)
     store = SimpleNamespace(applied_term=1, revision=1)
     replica = SimpleNamespace(applied=0, store=store, installing=False, failure=None)
+    replica.term, own = 2, set()
     listeners, recorder, commit = Listeners(replica, int), Recorder(), 0
     listeners.attached.append(recorder)
     applied_since_snapshot = []
@@ -89,7 +90,10 @@ def test_batches_end_at_the_applied_entry(seed):
         action = random.random()
         if action < 0.4:
             first, commit = commit + 1, commit + random.randint(1, 5)
-            listeners.on_committed([Entry(1, i) for i in range(first, commit + 1)])
+            replica.is_leader, since = random.random() < 0.8, random.randint(0, commit)
+            entries = [Entry(1 + (i >= since), i) for i in range(first, commit + 1)]
+            own.update(e.index for e in entries if e.term == 2 and replica.is_leader)
+            listeners.on_committed(entries)
         elif action < 0.7:
             first = replica.applied + 1
             replica.applied = random.randint(replica.applied, commit)
@@ -105,6 +109,8 @@ def test_batches_end_at_the_applied_entry(seed):
         indexes = [entry.index for entry in batch.entries]
         end = batch.end.index + 1
         assert indexes == list(range(end - len(batch.times_us), end))
+        assert own.issuperset(indexes[batch.late_count :])
+        assert not batch.late_count or not own.issuperset(range(end - 1, commit + 1))
         delivered += indexes
     assert delivered == sorted(set(delivered))
     assert set(applied_since_snapshot) <= set(delivered)

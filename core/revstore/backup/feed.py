@@ -62,6 +62,8 @@ class MemberFeed(Feed):
             store.applied_index, store.applied_term, store.revision
         )
         self.has_local_log = not replica.has_external_log
+        # The first entries of a new store only add its members.
+        self.is_new = store.applied_index <= len(replica.cluster.members())
         self.directory = Path(replica.settings.data_dir, MEMBER)
         self.is_starting = True
         self._replica = replica

@@ -17,6 +17,7 @@ from revstore.offline.replay import replayed
 from revstore.offline.restore import restore_snapshot
 from revstore.plugin.listeners import enabled_plugins, find_restorer, restore_flags
 from revstore.plugin.manager import PluginManager
+from revstore.redaction import redact
 from revstore.replica.settings import MemberSettings
 from revstore.replica.startup.bootstrap import initial_members
 from revstore.replica.startup.manifest import has_data
@@ -53,8 +54,20 @@ def backup_file(
     history = find_restorer(url).open(url, {**settings.listener_flags, **values})
     size, hidden = history.size_bytes, not sys.stderr.isatty()
     with click.progressbar(
-        length=size, label="Replaying", file=sys.stderr, hidden=hidden
+        length=size,
+        label="Replaying",
+        file=sys.stderr,
+        hidden=hidden,
+        item_show_func=lambda status: status or None,
     ) as bar:
+
+        def show(status: str) -> None:
+            if hidden and status and status != bar.current_item:
+                output.warn(status)
+            bar.current_item = redact(status)
+            bar.render_progress()
+
+        history.on_status = show
         result = context.with_resource(replayed(history, settings.data_dir, bar.update))
         bar.update(max(size - bar.pos, 0))
     output.warn(*history.warnings)

@@ -31,6 +31,9 @@ class CommittedBatch(msgspec.Struct, frozen=True):
     times_us: Sequence[int]
     """The Unix time at which this member learned that each entry was committed."""
     end: LogPosition
+    late_count: int = 0
+    """This many of the first entries may have been acknowledged before their time,
+    because another leader or an earlier process committed them."""
 
 
 class StateHashes(msgspec.Struct, frozen=True):
@@ -71,6 +74,8 @@ class Feed(ABC):
     """The state at startup. Later entries are delivered again after a crash."""
     has_local_log: bool
     """False if ``recent`` never has entries, because the log is external."""
+    is_new: bool = False
+    """True if ``start`` is the state in which the store was created or restored."""
     directory: Path | None = None
     """A place for a listener's small files, which stay with the member's data."""
 
@@ -170,6 +175,10 @@ class Replayer(ABC):
             StorageError: the file is corrupt, or the disk failed.
         """
 
+    def clear(self) -> None:
+        """Replace the state with an empty store's. Raises: StorageError."""
+        raise NotImplementedError
+
     @abstractmethod
     def apply(self, data: bytes) -> int:
         """Apply a normal entry's data; return the revision. Raises: StorageError."""
@@ -186,6 +195,8 @@ class History(ABC):
     """An estimate of the sum that ``replay`` reports to ``progress``."""
     warnings: Sequence[str] = ()
     """Facts about the result that the user must not miss; set by ``replay``."""
+    on_status: Callable[[str], None] | None = None
+    """Set by a caller that can show why ``replay`` waits; "" ends that. Thread-safe."""
 
     @abstractmethod
     def replay(

@@ -26,6 +26,7 @@ from revstore.common.platform import try_lock
 from revstore.common.steps import finish
 from revstore.common.url_secrets import split_url
 from revstore.errors import StorageError, UsageError
+from revstore.interfaces.backend import Backend
 from revstore.interfaces.listener import History, Replayer, StateHashes
 from revstore.offline.datadir import check_is_new
 from revstore.plugin.listeners import find_restorer, listener_flags, restore_flags
@@ -38,6 +39,7 @@ from revstore.state.apply.dispatch import StateMachine
 from revstore.state.auth.store import AuthStore
 from revstore.state.lease.lessor import Lessor
 from revstore.state.mvcc import tables
+from revstore.state.mvcc.store import Store
 
 LOG = logs.get(__name__)
 
@@ -61,14 +63,23 @@ class ScratchStore(Replayer, Closing):
         self._machine: StateMachine
 
     def load(self, backup: Path) -> None:
+        backend = self._new_backend()
+        with open_snapshot(backup) as database:
+            self._use(load_store(database, backend, no_progress))
+
+    def clear(self) -> None:
+        self._use(Store(self._new_backend()))
+
+    def _new_backend(self) -> Backend:
         self.close()
         self._open.callback(shutil.rmtree, self._directory, ignore_errors=True)
         backend = PluginManager().make_backend(
             SCRATCH_BACKEND, self._directory, tables.KEYSPACES
         )
         self._open.callback(backend.close)
-        with open_snapshot(backup) as database:
-            store = load_store(database, backend, no_progress)
+        return backend
+
+    def _use(self, store: Store) -> None:
         self._open.callback(store.close)
         clock, random = MonotonicClock(), Random(0)
         # The minimum TTL was applied before each grant was proposed.

@@ -35,6 +35,8 @@ class Listeners:
         """Consecutive entries that are committed, but not delivered."""
         self._times_us: list[int] = []
         self._delivered = replica.applied
+        self._late_index = 0
+        """The last entry that this member has not committed itself, as the leader."""
 
     def on_committed(self, entries: Sequence[Entry]) -> None:
         """Record entries that are about to be applied."""
@@ -42,6 +44,11 @@ class Listeners:
             return
         if self._entries and self._entries[-1].index + 1 != entries[0].index:
             self._entries, self._times_us = [], []  # A snapshot has replaced them.
+        own_term = self._replica.term if self._replica.is_leader else 0
+        if entries[0].term != own_term:
+            self._late_index = next(
+                e.index for e in entries[::-1] if e.term != own_term
+            )
         self._entries += entries
         self._times_us += [time.time_ns() // 1000] * len(entries)
 
@@ -59,7 +66,8 @@ class Listeners:
         if count > len(entries):
             count = 0  # A snapshot has replaced them.
         end = LogPosition(applied, store.applied_term, store.revision)
-        batch = CommittedBatch(entries[:count], times_us[:count], end)
+        late_count = max(count - max(applied - self._late_index, 0), 0)
+        batch = CommittedBatch(entries[:count], times_us[:count], end, late_count)
         for listener in self.attached:
             try:
                 listener.on_committed(batch)
