@@ -15,6 +15,7 @@ from revstore_archive import catalog
 from revstore_archive.backlog import Backlog
 from revstore_archive.catalog import Tail
 from revstore_archive.objects import NO_ENTRIES, Archive, SegmentBody
+from revstore_archive.pieces import read_piece, single
 from revstore_archive.receipt import Receipt
 
 
@@ -74,7 +75,7 @@ class Ancestry:
     def _body(self, tail: Tail) -> SegmentBody | None:
         try:
             if tail.is_intact:
-                return self._archive.segment(tail.span, tail.number)[1]
+                return read_piece(self._archive, tail.span, single(tail.number))[1]
         except ConfigError:  # It was written with another key.
             pass
         return None

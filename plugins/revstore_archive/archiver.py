@@ -1,18 +1,22 @@
-"""The listener that archives a member. All requests to the bucket run on two threads."""
+"""The listener that archives a member. All its I/O runs on threads of its own."""
 
 from __future__ import annotations
 
 from revstore.common import logs
 from revstore.interfaces.listener import CommittedBatch, Feed, Listener, Measurement
-from revstore_archive.backlog import Backlog
+from revstore_archive import backlog
+from revstore_archive.bases import Bases
+from revstore_archive.clocks import Stopwatch
+from revstore_archive.journal import Journal
 from revstore_archive.options import Options
+from revstore_archive.retention import Retention
 from revstore_archive.segments import Segments
+from revstore_archive.tenure import OpenBackup, Tenure
 from revstore_archive.times import now_us
+from revstore_archive.upkeep import Upkeep
+from revstore_archive.worker import Worker
 
 LOG = logs.get(__name__)
-
-RECENT_BYTES = 32 << 20
-"""How much of the log is read at startup, to upload what a crash left behind."""
 
 
 class Archiver(Listener):
@@ -20,68 +24,128 @@ class Archiver(Listener):
 
     def __init__(self, options: Options) -> None:
         self._options = options
+        self._is_closed = False
+        self._failures_at_drain: int | None = None
         self.drain_timeout_s = options.close_timeout_s
 
     def start(self, feed: Feed) -> None:
+        options, stopwatch = self._options, Stopwatch(self._options.retention_s)
         self._feed = feed
-        self._backlog = Backlog(feed.start)
-        if entries := feed.recent(RECENT_BYTES):
-            # The log has no times, and a late one never restores a write too early.
-            times_us = [now_us()] * len(entries)
-            self._backlog.add(CommittedBatch(entries, times_us, feed.start))
-        self._segments = Segments(self._options, feed, self._backlog)
-        self._bases = self._segments.bases
-        self._segments.worker.start()
-        self._bases.worker.start()
+        self._backlog = backlog.Backlog(feed.start)
+        self._journal = Journal(feed.directory, self._backlog)
+        # The log has what the last process held, and may not have uploaded.
+        for page in backlog.pages(feed.recent(backlog.BYTES_MAX), feed.start):
+            self.on_committed(page)
+        self._segments = segments = Segments(
+            options, feed, self._backlog, stopwatch, self._on_takeover
+        )
+        self._bases = Bases(options, feed, stopwatch, self._current, segments.upload_to)
+        retention = Retention(options, stopwatch, lambda: self._bases.uploading)
+        self._upkeep = Upkeep(options, retention, self._current)
+        self.workers = {
+            "segments": Worker("archive", segments.step),
+            "bases": Worker("archive-bases", self._step_bases, slowness=6),
+            "upkeep": Worker("archive-upkeep", self._step_upkeep, slowness=6),
+            "times": Worker("archive-times", self._step_journal),
+        }
+        for worker in self.workers.values():
+            worker.start()
+
+    def _on_takeover(self, tenure: Tenure, first: OpenBackup | None) -> None:
+        if first is not None:
+            self._bases.begin_span(tenure, first)
+        self.workers["bases"].wake()
+
+    def _current(self) -> Tenure | None:
+        """Return the tenure, while this member may upload."""
+        feed = self._feed
+        if self._is_closed or not feed.is_leader() or feed.is_damaged():
+            return None
+        return self._segments.tenure
+
+    def _step_bases(self, is_draining: bool) -> bool:
+        return self._bases.step(self._failures_at_drain is not None)
+
+    def _step_upkeep(self, is_draining: bool) -> bool:
+        return self._upkeep.step()
+
+    def _step_journal(self, is_draining: bool) -> bool:
+        self._journal.save()
+        return False
 
     def on_committed(self, batch: CommittedBatch) -> None:
-        self._backlog.add(batch)
+        for part in self._journal.recall(batch):
+            self._backlog.add(part)
 
     def needed_index(self) -> int:
         return self._backlog.start_index + 1
 
     def _lag_s(self) -> float:
-        times_us = (self._backlog.waiting_since_us, self._bases.missing_since_us)
+        segments = self._segments
+        tenure = segments.tenure
+        unproved_us = tenure.unproved_since_us if tenure else segments.seeking_since_us
+        times_us = (self._backlog.waiting_since_us, unproved_us)
         since_us = min(filter(None, times_us), default=None)
         if since_us is None or not self._feed.is_leader():
             return 0.0
-        return max(now_us() - since_us, 0) / 1e6
+        return max(now_us() - since_us, 1) / 1e6
+
+    def _failures(self, *names: str) -> int:
+        return sum(self.workers[name].failures for name in names)
 
     def metrics(self) -> list[Measurement]:
-        segments, bases = self._segments, self._bases
-        tail, base = segments.tail, bases.newest
+        # The lag goes first: a lag of 0 must not be paired with an older revision.
+        lag_s, segments, tenure = self._lag_s(), self._segments, self._segments.tenure
+        last, base = (tenure.tail.header, tenure.base) if tenure else (None, None)
+        proved = last if tenure and tenure.unproved_since_us is None else None
         # Until this process has uploaded, the last entry's time is the best estimate.
-        uploaded_us = (segments.last_upload_us or tail.header.time_us) if tail else 0
+        uploaded_us = (segments.last_upload_us or last.time_us) if last else 0
         values = {
+            "restorable_revision": (
+                "Newest revision that the member has proved to be restorable.",
+                proved.end.revision if proved else 0,
+            ),
+            "lag_seconds": ("Age of the oldest change that is not restorable.", lag_s),
+            "check_timestamp_seconds": (
+                "Time of the last check that has passed.",
+                self._upkeep.checked_us / 1e6 if tenure else 0,
+            ),
             "last_upload_timestamp_seconds": (
                 "Time of the last upload of changes.",
                 uploaded_us / 1e6,
             ),
-            "lag_seconds": ("Age of the oldest change not archived.", self._lag_s()),
-            "revision": ("Archived revision.", tail.header.end.revision if tail else 0),
+            "revision": ("Uploaded revision.", last.end.revision if last else 0),
             "backlog_bytes": ("Entries held in memory.", self._backlog.size_bytes),
             "base_timestamp_seconds": (
                 "Time of the newest base backup.",
-                base.time_us / 1e6 if base and tail else 0,
+                base.time_us / 1e6 if base else 0,
             ),
-            "failures_total": (
-                "Failed attempts.",
-                segments.worker.failures + bases.worker.failures,
+            "failures_total": ("Failed attempts.", self._failures(*self.workers)),
+            "gaps_total": (
+                "Gaps and holes that this process has found.",
+                segments.takeover.gaps + self._upkeep.holes,
             ),
-            "gaps_total": ("Gaps that this process has recorded.", segments.gaps),
         }
         return [Measurement(f"revstore_archive_{n}", *v) for n, v in values.items()]
 
     def drain(self) -> bool:
-        if not self._segments.worker.drain():
+        """Wait for the last segment, then for proof or for one more failure."""
+        if self._failures_at_drain is None:
+            self._failures_at_drain = self._failures("bases", "upkeep")
+            for worker in self.workers.values():
+                worker.wake()
+        if not self.workers["segments"].drain():
             return False
-        # A periodic base can wait for the next start, but a span's first one cannot.
-        return self._bases.has_base or self._bases.worker.drain()
+        tenure = self._current()
+        has_failed = self._failures("bases", "upkeep") > self._failures_at_drain
+        return tenure is None or tenure.unproved_since_us is None or has_failed
 
     def close(self) -> None:
-        self._segments.worker.close()
-        self._bases.worker.close()
+        self._is_closed = True
+        for worker in self.workers.values():
+            worker.close()
         self._segments.receipt.close()
+        self._journal.close()
         if self._lag_s():
             LOG.warn(
                 "stopped before everything was archived; the next start continues",

@@ -3,19 +3,40 @@
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Iterator, Sequence
+from itertools import takewhile
 from threading import Lock
+from typing import NamedTuple
 
 from google.protobuf.message import DecodeError
 
 from revstore.interfaces.listener import CommittedBatch, LogPosition
 from revstore.proto.raft_internal_pb2 import InternalRaftRequest
 from revstore.types import Entry, EntryType
-from revstore_archive.objects import SegmentBody, SegmentHeader, requests
+from revstore_archive.objects import (
+    SegmentBody,
+    SegmentHeader,
+    requests,
+    without_tokens,
+)
 from revstore_archive.times import now_us
 
 BYTES_MAX = 64 << 20
-ENTRY_OVERHEAD_BYTES = 150
+ENTRY_OVERHEAD_BYTES = 200
+"""As in ``Feed.recent``, so that a restart reads everything that was held."""
 BATCH_OVERHEAD_BYTES = 400
+PAGE_BYTES = 1 << 20
+UNKNOWN = 0
+"""The revision after a batch that was read from the log."""
+
+
+class Changes(NamedTuple):
+    """The entries for a segment; see ``SegmentBody``."""
+
+    entries: list[Entry]
+    times_us: list[int]
+    late: list[int]
+    end: LogPosition
 
 
 class Backlog:
@@ -55,7 +76,8 @@ class Backlog:
 
     def _drop_oldest(self) -> None:
         batch, size = self._batches.popleft()
-        self._start, self.start_index = batch.end, batch.end.index
+        self._start = None if batch.end.revision == UNKNOWN else batch.end
+        self.start_index = batch.end.index
         self.size_bytes -= size
         dropped = filter(_is_request, reversed(batch.entries))
         self._dropped_request = next(dropped, self._dropped_request)
@@ -70,7 +92,17 @@ class Backlog:
             times = (_first_request_time(batch, index) for batch, _ in self._batches)
             self.waiting_since_us = next(filter(None, times), None)
 
-    def after(self, index: int, bytes_max: int) -> CommittedBatch | None:
+    @property
+    def batch_count(self) -> int:
+        return len(self._batches)
+
+    def batches_after(self, index: int) -> list[CommittedBatch]:
+        """Return the batches that end after an entry."""
+        with self._lock:
+            newest_first = (batch for batch, _ in reversed(self._batches))
+            return list(takewhile(lambda b: b.end.index > index, newest_first))[::-1]
+
+    def after(self, index: int, bytes_max: int) -> Changes | None:
         """Return the entries after ``index``, or None if some have been dropped."""
         with self._lock:
             if index < self.start_index:
@@ -78,21 +110,27 @@ class Backlog:
             batches, end = list(self._batches), self.end
         entries: list[Entry] = []
         times_us: list[int] = []
+        late: list[int] = []
         for batch, size in batches:
-            if (count := batch.end.index - index) > 0 and bytes_max > 0:
-                entries += batch.entries[-count:]
-                times_us += batch.times_us[-count:]
-                end, bytes_max = batch.end, bytes_max - size
-        return CommittedBatch(entries, times_us, end)
+            if (count := batch.end.index - index) <= 0:
+                continue
+            if bytes_max <= 0 and end.revision != UNKNOWN:
+                break
+            skip, done = max(len(batch.entries) - count, 0), len(entries)
+            late += range(done, done + batch.late_count - skip)
+            entries += batch.entries[skip:]
+            times_us += batch.times_us[skip:]
+            end, bytes_max = batch.end, bytes_max - size
+        return Changes(entries, times_us, late, end)
 
     def has(self, position: LogPosition) -> bool:
         """Return whether an entry that is held has a position's index and term."""
-        batch = self.after(position.index - 1, 1)
-        if batch is None or not batch.entries:
+        changes = self.after(position.index - 1, 1)
+        if changes is None or not changes.entries:
             return False
-        if batch.end.index == position.index:
-            return batch.end == position
-        return batch.entries[0].term == position.term
+        if changes.end.index == position.index:
+            return changes.end == position
+        return changes.entries[0].term == position.term
 
     def last_request(self, index: int) -> tuple[int, int] | None:
         """Return ``SegmentHeader.last_request`` for a segment that ends at ``index``."""
@@ -121,12 +159,27 @@ class Backlog:
             if not self.start_index < end.index <= self.end.index:
                 return end == self._start
             batches = [batch for batch, _ in self._batches]
-        if any(batch.end.index == end.index and batch.end != end for batch in batches):
+        ends = (batch.end for batch in batches if batch.end.revision != UNKNOWN)
+        if any(each.index == end.index and each != end for each in ends):
             return False
         first = min(header.first_index, end.index)
         own = [e for b in batches for e in b.entries if first <= e.index <= end.index]
-        pairs = zip(reversed(requests(own)), reversed(body.requests), strict=False)
+        stored = without_tokens(body.requests)  # Older releases archived logins.
+        pairs = zip(reversed(requests(own)), reversed(stored), strict=False)
         return own[-1].term == end.term and all(a == b for a, b in pairs)
+
+
+def pages(entries: Sequence[Entry], end: LogPosition) -> Iterator[CommittedBatch]:
+    """Cut entries from the log into batches that are small enough to drop one by one."""
+    time_us, start, size = now_us(), 0, 0
+    for stop, entry in enumerate(entries, 1):
+        size += len(entry.data) + ENTRY_OVERHEAD_BYTES
+        if size >= PAGE_BYTES or stop == len(entries):
+            page = entries[start:stop]
+            position = LogPosition(entry.index, entry.term, UNKNOWN)
+            position = end if stop == len(entries) else position
+            yield CommittedBatch(page, [time_us] * len(page), position, len(page))
+            start, size = stop, 0
 
 
 def _is_request(entry: Entry) -> bool:

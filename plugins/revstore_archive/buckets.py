@@ -5,14 +5,32 @@ from __future__ import annotations
 import os
 import tempfile
 from abc import ABC, abstractmethod
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import NamedTuple
 
 from revstore.common.platform import make_durable, sync_directory, sync_file
 from revstore.errors import StorageError
 
+PAGE_NAMES = 1000
 _PARTIAL = ".partial-"
+
+
+class TransientError(StorageError):
+    """A request has failed for a reason that may pass."""
+
+    def __init__(self, text: str, cause: str, *, is_response: bool) -> None:
+        super().__init__(text)
+        self.cause = cause
+        """A few words, for a progress bar."""
+        self.is_response = is_response
+
+
+class Stat(NamedTuple):
+    size: int
+    version: str
+    """Changes when the object is rewritten."""
 
 
 class Bucket(ABC):
@@ -20,6 +38,7 @@ class Bucket(ABC):
 
     url: str
     """The location without credentials, for messages."""
+    is_remote = False
 
     @abstractmethod
     def get(self, name: str) -> bytes | None:
@@ -38,12 +57,34 @@ class Bucket(ABC):
         """Return the sorted names, above ``after``, in a folder without subfolders."""
 
     @abstractmethod
+    def stat(self, folder: str, paths: Collection[str]) -> dict[str, Stat]:
+        """Describe those of the objects below a folder that exist."""
+
+    @abstractmethod
     def delete(self, folder: str, names: Sequence[str]) -> None:
         """Delete objects of one folder, if they exist."""
+
+    def proved_folders(self) -> list[str]:
+        """Return the top folders, from a listing that is known to be complete."""
+        return self.folders("")
 
     def is_absent(self) -> bool:
         """Return whether the location does not exist, although it lists as empty."""
         return False
+
+
+def stat_by_pages(
+    page_after: Callable[[str], dict[str, Stat]], paths: Collection[str]
+) -> dict[str, Stat]:
+    """Implement ``Bucket.stat`` with only those pages of a listing that it needs."""
+    wanted, found = sorted(paths, reverse=True), {}
+    while wanted:
+        page = page_after(wanted[-1][:-1])
+        end = max(wanted[-1], *page) if len(page) >= PAGE_NAMES else wanted[0]
+        while wanted and wanted[-1] <= end:
+            if (path := wanted.pop()) in page:
+                found[path] = page[path]
+    return found
 
 
 class DirectoryBucket(Bucket):
@@ -86,6 +127,16 @@ class DirectoryBucket(Bucket):
     def objects(self, folder: str, after: str = "") -> list[str]:
         names = self._list(folder, directories=False)
         return [name for name in names if name > after and name[0] != "."]
+
+    def stat(self, folder: str, paths: Collection[str]) -> dict[str, Stat]:
+        found = {}
+        with self._errors("list"):
+            for path in paths:
+                with suppress(FileNotFoundError):
+                    status = (self._root / folder / path).stat()
+                    version = f"{status.st_size} {status.st_mtime_ns}"
+                    found[path] = Stat(status.st_size, version)
+        return found
 
     def _list(self, folder: str, *, directories: bool) -> list[str]:
         with (

@@ -10,21 +10,27 @@ import re
 import secrets
 import sys
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import NamedTuple
 
-from revstore.interfaces.listener import LogPosition
+from revstore.interfaces.listener import LogPosition, StateHashes
 from revstore_archive.objects import (
     Archive,
     BaseHeader,
     DamagedObjectError,
     Head,
+    MissingObjectError,
     SegmentHeader,
-    numbered,
 )
+from revstore_archive.pieces import NUMBER, Piece, list_pieces, single
 from revstore_archive.times import format_time, now_us, parse_time
 
 _TIMELINE = re.compile(r"\d{8}T\d{6}\.\d{3}Z-[0-9a-f]{8}")
-_NUMBER = re.compile(r"[0-9]+")
+_SPAN = re.compile(r"[0-9]{6,}")
+_BASE = re.compile(r"[0-9]{20}-(t[0-9]+-)?[0-9a-f]{8}")
+
+SEGMENTS_PER_HEAD = 30
+"""While writes continue, the head is updated only this often."""
 
 
 class Tail(NamedTuple):
@@ -56,7 +62,7 @@ class Span(NamedTuple):
     name: str
     """``TIMELINE/NUMBER``."""
     bases: list[BaseHeader]
-    """The readable ones, oldest first."""
+    """The readable ones, oldest first; without any, possibly the parent's state."""
     last_number: int
     last: SegmentHeader | None
     is_end_intact: bool
@@ -68,6 +74,11 @@ class Span(NamedTuple):
     @property
     def timeline(self) -> str:
         return self.name.partition("/")[0]
+
+    @property
+    def has_base(self) -> bool:
+        """True if the span has a base backup of its own."""
+        return any(base.id for base in self.bases)
 
     def moments(self) -> list[Moment]:
         """Return the positions of the bases and of the last segment, oldest first."""
@@ -100,8 +111,20 @@ def span_name(timeline: str, number: int) -> str:
     return f"{timeline}/{number:06}"
 
 
+def new_base_id(index: int) -> str:
+    """Return a unique ID that sorts after those of earlier bases at the same index."""
+    return f"{index:020}-t{now_us():017}-{secrets.token_hex(4)}"
+
+
 def timeline_names(archive: Archive, folder: str = "") -> list[str]:
     return list(filter(_TIMELINE.fullmatch, archive.bucket.folders(folder)))
+
+
+def is_empty(archive: Archive) -> bool:
+    """Return whether there is proof that the archive has no timeline. It may write."""
+    return not timeline_names(archive) and not any(
+        map(_TIMELINE.fullmatch, archive.bucket.proved_folders())
+    )
 
 
 def next_span(archive: Archive, tail: Tail) -> str | None:
@@ -113,29 +136,64 @@ def next_span(archive: Archive, tail: Tail) -> str | None:
 
 
 def span_names(archive: Archive, timeline: str) -> list[str]:
-    numbers = filter(_NUMBER.fullmatch, archive.bucket.folders(timeline))
+    numbers = filter(_SPAN.fullmatch, archive.bucket.folders(timeline))
     return [f"{timeline}/{number}" for number in numbers]
 
 
-def segment_numbers(archive: Archive, span: str, after: str = "") -> list[int]:
-    names = archive.bucket.objects(f"{span}/log", after)
-    return [int(name) for name in names if _NUMBER.fullmatch(name)]
+def base_ids(archive: Archive, span: str) -> list[str]:
+    return list(filter(_BASE.fullmatch, archive.bucket.objects(f"{span}/bases")))
+
+
+def started_bases(archive: Archive, span: str) -> list[str]:
+    """Return the IDs of the bases that have parts."""
+    return list(filter(_BASE.fullmatch, archive.bucket.folders(f"{span}/parts")))
+
+
+def part_names(archive: Archive, span: str, base_id: str) -> list[str]:
+    names = archive.bucket.objects(f"{span}/parts/{base_id}")
+    return list(filter(NUMBER.fullmatch, names))
 
 
 def read_bases(archive: Archive, span: str, problems: list[str]) -> list[BaseHeader]:
     """Return a span's bases, oldest first; add the damaged ones to ``problems``."""
-    bases = []
-    for name in archive.bucket.objects(f"{span}/bases"):
+    bases, found = [], []
+    for base_id in base_ids(archive, span):
         try:
-            bases.append(archive.header(f"{span}/bases/{name}", BaseHeader))
+            bases.append(archive.header(f"{span}/bases/{base_id}", BaseHeader))
         except DamagedObjectError as exc:
-            problems.append(str(exc))
+            if base_id not in base_ids(archive, span):  # It has just expired.
+                return read_bases(archive, span, problems)
+            found.append(str(exc))
+    problems += found
     return bases
 
 
 def is_complete(archive: Archive, span: str, base: BaseHeader) -> bool:
     """Return whether all parts of a base exist."""
-    return len(archive.bucket.objects(f"{span}/parts/{base.id}")) == base.parts
+    return len(part_names(archive, span, base.id)) == base.parts
+
+
+def has_expired(archive: Archive, span: str, base: BaseHeader) -> bool:
+    """Return whether a base has gone since it was listed, with the objects it needs."""
+    if not base.id:  # The parent's state only stands in until there is a base.
+        return bool(read_bases(archive, span, []))
+    return archive.bucket.get(f"{span}/bases/{base.id}") is None
+
+
+def read_head(archive: Archive, span: str, problems: list[str]) -> int:
+    """Return the number in a span's head, or -1 if there is none."""
+    try:
+        return archive.header(f"{span}/head", Head).number
+    except MissingObjectError:
+        pass
+    except DamagedObjectError as exc:
+        problems.append(str(exc))
+    return -1
+
+
+def is_overtaken(archive: Archive, span: str, number: int) -> bool:
+    """Return whether the head shows that a segment that is new to us was written."""
+    return read_head(archive, span, []) >= number
 
 
 def read_tail(archive: Archive, span: str) -> Tail | None:
@@ -157,32 +215,57 @@ def read_timeline(archive: Archive, timeline: str) -> list[Span]:
     for name in span_names(archive, timeline):
         problems: list[str] = []
         number, header, is_intact = _find_last(archive, name, problems)
-        bases = read_bases(archive, name, problems)
+        bases = read_bases(archive, name, problems) or _inherited(archive, name)
         if number >= 0 or bases or problems:
             spans.append(Span(name, bases, number, header, is_intact, problems))
     return spans
+
+
+def _inherited(archive: Archive, span: str) -> list[BaseHeader]:
+    """Return a base without an ID for a span that starts with its parent's state."""
+    if span != span_name(span.partition("/")[0], 1):
+        return []
+    with suppress(DamagedObjectError):
+        start = archive.header(f"{span}/{single(0).path}", SegmentHeader)
+        if start.origin.parent and start.origin.parent.is_start:
+            unknown = StateHashes(start.end.revision, 0, 0)
+            return [BaseHeader("", start.end, start.time_us, 1, 0, 0, 0, unknown)]
+    return []
 
 
 def _find_last(
     archive: Archive, span: str, problems: list[str]
 ) -> tuple[int, SegmentHeader | None, bool]:
     """Return the last number, the last intact header, and whether they agree."""
-    head, after = -1, ""
-    try:
-        head = archive.header(f"{span}/head", Head).number
-        after = numbered(head)
-    except DamagedObjectError as exc:
-        if archive.bucket.get(f"{span}/head") is not None:
-            problems.append(str(exc))
-    last = max([head, *segment_numbers(archive, span, after)])
-    numbers = [last] if last >= 0 else []
-    while numbers:
-        number = numbers.pop()
+    earlier: list[str] = []
+    while True:  # A problem that is not found twice came from a merge or an expiry.
+        found: list[str] = []
+        result = _look_for_last(archive, span, found)
+        if not found or found == earlier:
+            problems += found
+            return result
+        earlier = found
+
+
+def _look_for_last(
+    archive: Archive, span: str, problems: list[str]
+) -> tuple[int, SegmentHeader | None, bool]:
+    head = read_head(archive, span, problems)
+    last = max([head, *(piece.last for piece in list_pieces(archive, span, head + 1))])
+    # Unlike an empty listing, "not found" cannot be a proxy's page in disguise.
+    for _ in range(SEGMENTS_PER_HEAD):
+        if archive.bucket.get(f"{span}/{single(last + 1).path}") is None:
+            break
+        last += 1
+    pieces: list[Piece] = [single(last)] if last >= 0 else []
+    while pieces:
+        piece = pieces.pop()
         try:
-            header = archive.header(f"{span}/log/{numbered(number)}", SegmentHeader)
-            return last, header, number == last
+            header = archive.header(f"{span}/{piece.path}", SegmentHeader)
+            return last, header, piece == single(last)
         except DamagedObjectError as exc:
             problems.append(str(exc))
-            if number == last:
-                numbers = [n for n in segment_numbers(archive, span) if n < last]
+            if piece == single(last):
+                earlier = (p for p in list_pieces(archive, span) if p.last <= last)
+                pieces = sorted({*earlier} - {piece}, key=lambda each: each.last)
     return last, None, False

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import os
-from collections.abc import Iterator, Sequence
+import time
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from datetime import timedelta
 from typing import Any
@@ -14,75 +14,136 @@ from obstore.store import from_url
 
 from revstore.common.url_secrets import SplitUrl
 from revstore.errors import ConfigError, StorageError
-from revstore_archive.buckets import Bucket
+from revstore_archive.buckets import (
+    PAGE_NAMES,
+    Bucket,
+    Stat,
+    TransientError,
+    stat_by_pages,
+)
+from revstore_archive.cloud_errors import TIMED_OUT, explain, is_panic, summary
+from revstore_archive.cloud_settings import read_settings
 
-REQUEST_TIMEOUT = timedelta(seconds=30)
+SILENCE_S = 30.0
+"""A request fails once the server has sent nothing for this long."""
+UPLOAD_BYTES_PER_S, UPLOAD_BYTES_PER_S_MIN = 64_000, 250
+"""obstore reports no progress of an upload, so it gets the time that a slow link needs.
+Each timeout halves that link's rate."""
+NO_TIMEOUT = timedelta(days=30)
 RETRIES = 2
-"""Few, because the archiver retries by itself."""
-PAGE_NAMES = 1000
-ENDPOINT_VARIABLES = {
-    "s3": ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"),
-    "az": ("AZURE_STORAGE_ENDPOINT", "AZURE_ENDPOINT"),
-}
-USER_KEYS = {
-    "s3": ("access_key_id", "secret_access_key"),
-    "az": ("account_name", "account_key"),
-}
-"""The settings that a URL's user and password stand for."""
+"""Few, because the callers retry by themselves."""
+PROBE = "zz-revstore-probe"
+"""Sorts after every timeline."""
 
 
 class CloudBucket(Bucket):
     """See ``Bucket``. Creating one makes no request."""
 
+    is_remote = True
+
     def __init__(self, url: SplitUrl) -> None:
         """Raises: ConfigError."""
         self.url = url.public.rstrip("/")
-        config = dict(url.query)
-        if url.user or url.password:
-            if url.scheme not in USER_KEYS:
-                raise ConfigError(f"{url.scheme}:// URLs take no user and password")
-            config.update(zip(USER_KEYS[url.scheme], url[1:3], strict=True))
-        variables = ENDPOINT_VARIABLES.get(url.scheme, ())
-        endpoints = [*config.values(), *(os.environ.get(v, "") for v in variables)]
-        client: Any = {
-            "timeout": REQUEST_TIMEOUT,
-            "allow_http": any(text.startswith("http://") for text in endpoints),
-        }
-        open_store: Any = from_url
+        self._settings = read_settings(url)
+        self._stores: dict[float, Any] = {}
+        self._upload_rate: float = UPLOAD_BYTES_PER_S
         try:
-            self._store = open_store(
-                self.url,
-                config=config,
-                client_options=client,
-                retry_config={"max_retries": RETRIES, "retry_timeout": REQUEST_TIMEOUT},
+            parse: Any = from_url
+            self._location = parse(self.url, config=self._settings.config)
+            self._store = self._open(SILENCE_S)
+        except BaseException as exc:
+            if isinstance(exc, BaseError | ValueError | KeyError) or is_panic(exc):
+                raise ConfigError(f"cannot use {self.url}: {summary(exc)}") from None
+            raise
+
+    def _open(self, silence_s: float) -> Any:
+        """Return a client; each has its own timeouts."""
+        if silence_s not in self._stores:
+            _, overrides, client, credentials = self._settings
+            silence = timedelta(seconds=silence_s)
+            timeouts = {"timeout": NO_TIMEOUT, "read_timeout": silence}
+            self._stores[silence_s] = type(location := self._location)(
+                prefix=location.prefix,
+                config=location.config | overrides,
+                client_options=client if "timeout" in client else timeouts | client,
+                retry_config={"max_retries": RETRIES, "retry_timeout": silence},
+                credential_provider=credentials and (lambda: credentials),
             )
-        except (BaseError, ValueError, KeyError) as exc:
-            raise ConfigError(f"cannot use {self.url}: {_summary(exc)}") from None
+        return self._stores[silence_s]
 
     def get(self, name: str) -> bytes | None:
-        with self._errors("read"), suppress(FileNotFoundError, NotFoundError):
-            return bytes(obstore.get(self._store, name).bytes())
-        return None
+        chunks: list[bytes] = []
+        while True:
+            size = sum(map(len, chunks))
+            options: Any = {"range": {"offset": size}} if size else {}
+            try:
+                with self._errors("read"), suppress(FileNotFoundError, NotFoundError):
+                    response = obstore.get(self._store, name, options=options)
+                    chunks.extend(map(bytes, response.stream(min_chunk_size=1)))
+                    return b"".join(chunks)
+                return None
+            except TransientError:
+                if sum(map(len, chunks)) == size:  # Otherwise, continue from there.
+                    raise
 
     def put(self, name: str, data: bytes, *, replace: bool = False) -> bool:
-        with self._errors("write to"), suppress(AlreadyExistsError):
-            mode: Any = "overwrite" if replace else "create"
-            obstore.put(self._store, name, data, mode=mode, use_multipart=False)
-            return True
+        silence_s, started_at = SILENCE_S, time.monotonic()
+        while silence_s < SILENCE_S / 2 + len(data) / self._upload_rate:
+            silence_s *= 2
+        mode: Any = "overwrite" if replace else "create"
+        try:
+            with self._errors("write to"), suppress(AlreadyExistsError):
+                store = self._open(silence_s)
+                obstore.put(store, name, data, mode=mode, use_multipart=False)
+                rate = len(data) / (time.monotonic() - started_at + 1e-6) / 2
+                self._upload_rate = min(
+                    max(self._upload_rate, rate), UPLOAD_BYTES_PER_S
+                )
+                return True
+        except TransientError as exc:
+            if exc.cause == TIMED_OUT:
+                self._upload_rate = max(self._upload_rate / 2, UPLOAD_BYTES_PER_S_MIN)
+            raise
         return False
 
     def folders(self, folder: str) -> list[str]:
+        return self._children(folder)[0]
+
+    def proved_folders(self) -> list[str]:
+        self.put(PROBE, b"", replace=True)
+        folders, objects = self._children("")
+        if PROBE not in objects:
+            raise StorageError(
+                f"the listing of {self.url} lacks an object that was just written, so it "
+                "cannot be trusted; check the endpoint, and any proxy in front of it"
+            )
+        return folders
+
+    def _children(self, folder: str) -> tuple[list[str], list[str]]:
         with self._errors("list"):
             listing = obstore.list_with_delimiter(self._store, folder or None)
-        return sorted(map(_last_part, listing["common_prefixes"]))
+        objects = [_last_part(item["path"]) for item in listing["objects"]]
+        return sorted(map(_last_part, listing["common_prefixes"])), objects
 
     def objects(self, folder: str, after: str = "") -> list[str]:
-        offset = f"{folder}/{after}" if after else None
         with self._errors("list"):
-            pages = obstore.list(
-                self._store, folder, offset=offset, chunk_size=PAGE_NAMES
-            )
-            return sorted(_last_part(item["path"]) for page in pages for item in page)
+            paths = (path for page in self._pages(folder, after) for path in page)
+            return sorted(path for path in paths if path and "/" not in path)
+
+    def stat(self, folder: str, paths: Collection[str]) -> dict[str, Stat]:
+        with self._errors("list"):
+            return stat_by_pages(lambda at: next(self._pages(folder, at), {}), paths)
+
+    def _pages(self, folder: str, after: str) -> Iterator[dict[str, Stat]]:
+        offset = f"{folder}/{after}" if after else None
+        pages = obstore.list(self._store, folder, offset=offset, chunk_size=PAGE_NAMES)
+        for page in pages:
+            yield {
+                item["path"][len(folder) + 1 :]: Stat(
+                    item["size"], f"{item['size']} {item['e_tag']}"
+                )
+                for item in page
+            }
 
     def delete(self, folder: str, names: Sequence[str]) -> None:
         for start in range(0, len(names), PAGE_NAMES):
@@ -97,15 +158,11 @@ class CloudBucket(Bucket):
     def _errors(self, action: str) -> Iterator[None]:
         try:
             yield
-        except (BaseError, OSError, ValueError) as exc:
-            # The cause is dropped, because its text may contain credentials.
-            raise StorageError(f"cannot {action} {self.url}: {_summary(exc)}") from None
+        except BaseException as exc:
+            if isinstance(exc, BaseError | OSError | ValueError) or is_panic(exc):
+                raise explain(action, self.url, exc) from None
+            raise
 
 
 def _last_part(path: str) -> str:
     return path.rstrip("/").rpartition("/")[2]
-
-
-def _summary(exc: Exception) -> str:
-    """Return obstore's message on one line, without its dump of Rust values."""
-    return " ".join(str(exc).partition("Debug source:")[0].split())

@@ -3,25 +3,28 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import pairwise
 from pathlib import Path
 
 import click
 from click.decorators import pass_meta_key
 
+from revstore.common.durations import format_seconds
 from revstore.common.platform import sync_file
 from revstore.common.url_secrets import split_url
-from revstore.errors import CorruptionError, UsageError
+from revstore.errors import CorruptionError, StorageError, UsageError
 from revstore.interfaces.command import TOOLS_KEY, CommandTools
 from revstore_archive.catalog import Moment
 from revstore_archive.inspection import Range, list_ranges, verify_span
 from revstore_archive.keys import new_key
 from revstore_archive.options import open_archive
+from revstore_archive.patience import status_logger
 from revstore_archive.selection import ambiguities, read_spans
-from revstore_archive.times import format_time
+from revstore_archive.times import format_time, now_us
 
 _COLUMNS = ("TIMELINE", "FROM REVISION", "FROM TIME", "TO REVISION", "TO TIME", "BASES")
+_NOTHING = "no moment can be restored"
 _url = click.argument("url", envvar="REVSTORE_ARCHIVE")
 _timeline = click.option("--timeline", metavar="ID", default="", help="Only this one.")
 
@@ -48,7 +51,7 @@ def list_command(tools: CommandTools, url: str, timeline: str, as_json: bool) ->
 
     Between two rows of one timeline there is a gap. No key is needed.
     """
-    source = open_archive(url, {})
+    source = open_archive(url, {}, _reporter(tools))
     ranges: list[Range] = []
     problems: list[str] = []
     spans = read_spans(source, timeline)
@@ -58,9 +61,23 @@ def list_command(tools: CommandTools, url: str, timeline: str, as_json: bool) ->
     rows = [(r.timeline, *_cells(r.first), *_cells(r.last), r.bases) for r in ranges]
     keys = [column.lower().replace(" ", "_") for column in _COLUMNS]
     document = [dict(zip(keys, row, strict=True)) for row in rows]
-    lines = [*tools.table(_COLUMNS, rows), *_gaps(ranges)]
+    lines = [*tools.table(_COLUMNS, rows), *_gaps(ranges), _newest(ranges)]
     tools.result(as_json, document, lines)
     tools.warn(*dict.fromkeys(problems), *ambiguities(spans))
+
+
+def _reporter(tools: CommandTools) -> Callable[[str], None]:
+    return status_logger(tools.warn)
+
+
+def _newest(ranges: list[Range]) -> str:
+    if not ranges:
+        return _NOTHING
+    moment = ranges[-1].last
+    age = format_seconds(max(now_us() - moment.time_us, 0) // 10**6)
+    return (
+        f"the newest restorable revision is {moment.position.revision}, from {age} ago"
+    )
 
 
 def _cells(moment: Moment) -> tuple[int, str]:
@@ -93,17 +110,17 @@ def verify(
 
     The exit code is 1 if there is a problem. TMPDIR sets the directory.
     """
-    source = open_archive(url, {"archive-key-file": archive_key_file})
+    source = open_archive(url, {"archive-key-file": archive_key_file}, _reporter(tools))
     spans = read_spans(source, timeline)
     problems = [problem for span in spans for problem in span.problems]
-    newest = "no moment can be restored"
+    newest = _NOTHING
     with tools.scratch_store() as (store, scratch):
         for span in spans:
-            if not span.bases:
+            if not span.has_base:
                 text = f"{source.url}/{span.name} has no complete base backup"
                 # An abandoned span is only a part of a gap.
                 is_last = [s for s in spans if s.timeline == span.timeline][-1] is span
-                (problems.append if is_last else tools.warn)(text)
+                (problems.append if is_last and not span.bases else tools.warn)(text)
             for reached, hashes, problem in verify_span(source, span, store, scratch):
                 problems += [problem] if problem else []
                 if reached is not None:
@@ -111,6 +128,8 @@ def verify(
                 if hashes is not None:
                     click.echo(f"{span.name}: ok up to {reached}, HashKV {hashes.kv}")
     tools.warn(*ambiguities(spans))
+    if not problems and newest == _NOTHING:
+        raise StorageError("every base backup has expired meanwhile; verify again")
     if problems:
         raise CorruptionError("\n".join([*dict.fromkeys(problems), newest]))
     click.echo(f"{source.url} is intact; {newest}")

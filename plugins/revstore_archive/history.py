@@ -2,19 +2,23 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from pathlib import Path
 
-from revstore.errors import CorruptionError
+from revstore.errors import ConfigError, CorruptionError, StorageError
 from revstore.interfaces.listener import History, LogPosition, Replayer
-from revstore_archive.catalog import Span
+from revstore_archive.catalog import Span, has_expired
 from revstore_archive.clocks import resolve_time
-from revstore_archive.objects import Archive, DamagedObjectError, Origin
-from revstore_archive.options import Target, check_is_past
+from revstore_archive.downloads import Downloads
+from revstore_archive.objects import BaseHeader, DamagedObjectError, Origin, Parent
+from revstore_archive.options import Values, check_is_past, open_archive, parse_target
+from revstore_archive.patience import status_logger
 from revstore_archive.reader import Progress, SpanReader
 from revstore_archive.receipt import Receipt
 from revstore_archive.selection import (
     choose_span,
     lacks_base,
+    later_writes,
     newest_time_us,
     origins,
     read_spans,
@@ -22,19 +26,33 @@ from revstore_archive.selection import (
 )
 from revstore_archive.times import format_time
 
+PLANS_MAX = 5
+
+
+class _ExpiredError(Exception):
+    """The retention has deleted the base that a restore was reading."""
+
 
 class ArchivedHistory(History):
     """See ``History``."""
 
-    def __init__(self, archive: Archive, target: Target) -> None:
-        """Raises: ConfigError, StorageError."""
-        self._archive = archive
-        self._target = target
-        self._spans = read_spans(archive, target.timeline)
+    def __init__(self, url: str, values: Values) -> None:
+        """Raises: ConfigError, PluginError, StorageError, UsageError."""
+        self._target = parse_target(values)
+        self._log_status = status_logger()
+        self._archive = open_archive(url, values, self._report)
+        self._restored: Parent | None = None
+        self._plan()
+
+    def _report(self, status: str) -> None:
+        (self.on_status or self._log_status)(status)
+
+    def _plan(self) -> None:
+        target = self._target
+        self._spans = read_spans(self._archive, target.timeline)
         if target.time_us is not None:
             check_is_past(target.time_us, newest_time_us(self._spans))
             self._spans = resolve_time(self._spans, target.time_us)
-        self._revision = 0
         self._span = span = choose_span(self._spans, target)
         self._bases = usable_bases(span, target)
         if self._bases:
@@ -43,34 +61,110 @@ class ArchivedHistory(History):
             self.size_bytes = base.size_bytes + max(logged_bytes - base.logged_bytes, 0)
 
     def replay(self, replayer: Replayer, scratch: Path, progress: Progress) -> str:
-        span, problems = self._span, list(self._span.problems)
-        for base in self._bases:
-            reader = SpanReader(self._archive, span, base)
+        archive = self._archive
+        if not archive.bucket.is_remote:
+            return self._replay_plans(replayer, scratch, progress)
+        archive.downloads = downloads = Downloads(scratch.parent, archive.url)
+        try:
+            description = self._replay_plans(replayer, scratch, progress)
+        except (ConfigError, StorageError) as exc:
+            if downloads.is_kept():
+                hint = f"{downloads.path} keeps the downloads for the next attempt"
+                exc.args = (f"{exc}\n{hint}",)
+            raise
+        downloads.remove()
+        return description
+
+    def _replay_plans(
+        self, replayer: Replayer, scratch: Path, progress: Progress
+    ) -> str:
+        for _ in range(PLANS_MAX):
+            try:
+                return self._replay(replayer, scratch, progress)
+            except _ExpiredError:
+                self._plan()
+        raise StorageError(
+            f"the base backups in {self._archive.url} expire faster than they can be "
+            "restored; raise --archive-retention, or stop the store"
+        )
+
+    def _starts(self) -> Iterator[tuple[Span, BaseHeader]]:
+        """Yield the bases that lead to the target, best first."""
+        yield from ((self._span, base) for base in self._bases)
+        for span in self._spans[self._spans.index(self._span) + 1 :]:
+            for base in span.bases if span.timeline == self._span.timeline else ():
+                if base.position.revision == self._target.revision:
+                    yield span, base
+
+    def _replay(self, replayer: Replayer, scratch: Path, progress: Progress) -> str:
+        problems, has_hole = list(self._span.problems), False
+        errors: list[ConfigError] = []
+        for span, base in self._starts():
+            if has_hole and base.position.revision != self._target.revision:
+                continue  # An older base needs the same segments, and more.
+            reader, is_loaded = SpanReader(self._archive, span, base), False
             try:
                 reader.load(replayer, scratch, progress)
-            except DamagedObjectError as exc:
-                problems.append(str(exc))
-                continue  # An older base and more segments give the same state.
-            try:
+                is_loaded = True
                 reader.replay(replayer, self._should_stop, progress)
-            except DamagedObjectError as exc:
+            except (ConfigError, DamagedObjectError) as exc:
+                if has_expired(self._archive, span.name, base):
+                    raise _ExpiredError from exc
                 problems.append(str(exc))
+                errors += [exc] if isinstance(exc, ConfigError) else []
                 # Up to the last intact entry's time, the next segment adds nothing.
-                if self._target.time_us != reader.moment.time_us:
-                    raise self._error(problems) from exc
+                if not is_loaded or self._target.time_us != reader.moment.time_us:
+                    has_hole |= is_loaded
+                    continue
             if self._is_reached(reader):
-                self._revision = reader.moment.position.revision
-                self.warnings = [f"{p}; the restore did not need it" for p in problems]
-                self.warnings += [span.warning] if span.warning else []
-                return self._describe(reader)
-            break
-        if not self._bases:
-            problems.append(f"{self._archive.url}/{lacks_base(span)}")
+                problems += reader.problems
+                return self._finish(span, base, reader, [*dict.fromkeys(problems)])
+            has_hole = True
+        if errors:
+            raise errors[0]
+        if not self._span.has_base:
+            problems.append(f"{self._archive.url}/{lacks_base(self._span)}")
         raise self._error(problems)
 
+    def _finish(
+        self, span: Span, base: BaseHeader, reader: SpanReader, problems: list[str]
+    ) -> str:
+        revision, time_us, _ = self._target
+        position, is_newest = reader.moment.position, revision is None is time_us
+        self._restored = Parent(span.name, position.index, position.revision, is_newest)
+        warnings = [f"{problem}; the restore did not need it" for problem in problems]
+        warnings += [span.warning, self._later_writes()]
+        if base.position.revision == revision and base.position.index:
+            warnings.append(
+                f"revision {revision} comes from a base backup, so its leases, users and "
+                f"compactions are those of {format_time(base.time_us)}"
+            )
+        if time_us is not None and reader.doubt:
+            earliest, latest = map(format_time, reader.doubt)
+            warnings.append(
+                f"the time of the changes after revision {position.revision} is "
+                f"uncertain: the first was made between {earliest} and {latest}, so the "
+                "store may have had them at the requested time; use --to-revision"
+            )
+        if time_us is not None and reader.is_at_end and reader.moment.time_us < time_us:
+            warnings.append(
+                f"the archive ends at {reader.moment}; if the store changed between "
+                "then and the requested time, those changes were not archived"
+            )
+        self.warnings = list(filter(None, warnings))
+        return self._describe(reader)
+
+    def _later_writes(self) -> str:
+        origin = origins(self._spans).get(self._span.timeline, Origin())
+        timeline = origin.parent.span.partition("/")[0] if origin.parent else ""
+        ends = [s.last for s in self._spans if s.timeline == timeline and s.last]
+        return later_writes(origin, ends[-1]) if ends else ""
+
     def on_restored(self, directory: Path) -> None:
-        if origin := origins(self._spans).get(self._span.timeline):
-            Receipt(directory).set_restored(Origin(origin.family, self._revision))
+        origin, parent = origins(self._spans).get(self._span.timeline), self._restored
+        if origin and parent:
+            restored = Origin(origin.family, parent.revision, parent=parent)
+            Receipt(directory).set_restored(restored)
 
     def _should_stop(self, position: LogPosition, next_time_us: int) -> bool:
         revision, time_us, _ = self._target
@@ -109,7 +203,8 @@ class ArchivedHistory(History):
 
     def _advice(self, span: Span) -> str:
         for base in self._bases if span is self._span else span.bases[::-1]:
-            if moment := SpanReader(self._archive, span, base).last_intact():
+            reader = SpanReader(self._archive, span, base)
+            if moment := reader.last_intact():
                 option = f"--to-time {format_time(moment.time_us)}"
                 if span.last and span.last.clock_steps:  # The time may be ambiguous.
                     option = f"--to-revision {moment.position.revision}"

@@ -3,20 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import count
+from itertools import takewhile
 from pathlib import Path
 from typing import NamedTuple
 
 from revstore.errors import CorruptionError
 from revstore.interfaces.listener import Replayer, StateHashes
-from revstore_archive.catalog import Moment, Span, segment_numbers
+from revstore_archive.catalog import Moment, Span, has_expired, is_complete
 from revstore_archive.objects import (
     Archive,
     BaseHeader,
     DamagedObjectError,
     SegmentHeader,
-    numbered,
 )
+from revstore_archive.pieces import Piece, cover, list_pieces, single
 from revstore_archive.reader import SpanReader
 
 
@@ -40,41 +40,48 @@ class Verdict(NamedTuple):
 
 def list_ranges(archive: Archive, span: Span, problems: list[str]) -> list[Range]:
     """Return a span's ranges, judging by the objects' names. Raises: StorageError."""
-    numbers = set(segment_numbers(archive, span.name))
+    stored = list_pieces(archive, span.name)
     ranges: list[Range] = []
     missing, family = -1, span.last.origin.family if span.last else ""
     for base in span.bases:
-        parts = f"{span.name}/parts/{base.id}"
-        if len(archive.bucket.objects(parts)) != base.parts:
-            problems.append(f"{archive.url}/{parts} has missing objects")
+        if base.id and not is_complete(archive, span.name, base):
+            if not has_expired(archive, span.name, base):
+                parts = f"{span.name}/parts/{base.id}"
+                problems.append(f"{archive.url}/{parts} has missing objects")
             continue
         start = Moment(base.position, base.time_us)
         if base.first_segment > missing:
-            missing = next(n for n in count(base.first_segment) if n not in numbers)
+            needed = cover(stored, base.first_segment, span.last_number)
+            pieces = list(takewhile(stored.__contains__, needed))
+            missing = pieces[-1].last + 1 if pieces else base.first_segment
             if missing <= span.last_number:
-                name = f"{span.name}/log/{numbered(missing)}"
+                if has_expired(archive, span.name, base):
+                    missing = -1
+                    continue
+                name = f"{span.name}/{single(missing).path}"
                 problems.append(str(archive.damaged(name, "is missing")))
-            end = _last_moment(archive, span, base, missing, problems)
+            end = _last_moment(archive, span, pieces, problems) or start
             ranges.append(Range(span.timeline, start, end, 0, family))
         last = max(ranges[-1].last, start, key=lambda moment: moment.position.index)
-        ranges[-1] = ranges[-1]._replace(last=last, bases=ranges[-1].bases + 1)
-    if not span.bases:
+        bases = ranges[-1].bases + bool(base.id)
+        ranges[-1] = ranges[-1]._replace(last=last, bases=bases)
+    if not span.has_base:
         problems.append(f"{archive.url}/{span.name} has no complete base backup")
     return ranges
 
 
 def _last_moment(
-    archive: Archive, span: Span, base: BaseHeader, end: int, problems: list[str]
-) -> Moment:
-    for number in reversed(range(base.first_segment, end)):
+    archive: Archive, span: Span, pieces: list[Piece], problems: list[str]
+) -> Moment | None:
+    for piece in reversed(pieces):
+        header = span.last
         try:
-            header = archive.header(
-                f"{span.name}/log/{numbered(number)}", SegmentHeader
-            )
+            if not (header and span.is_end_intact and piece.last >= span.last_number):
+                header = archive.header(f"{span.name}/{piece.path}", SegmentHeader)
             return Moment(header.end, header.time_us)
         except DamagedObjectError as exc:
             problems.append(str(exc))
-    return Moment(base.position, base.time_us)
+    return None
 
 
 def verify_span(
@@ -83,6 +90,7 @@ def verify_span(
     """Restore each base, and replay it up to the next one.
 
     Both states must have the hashes that the member computed from its own data.
+    A base that expires meanwhile gets no verdict.
 
     Raises:
         ConfigError, StorageError: the key is wrong, or the bucket cannot be read.
@@ -92,10 +100,12 @@ def verify_span(
         try:
             reader.load(replayer, scratch, lambda size: None)
             _compare(span, replayer.hashes(), base)
+            verdict = _verify_replay(span, reader, replayer, following)
         except CorruptionError as exc:
-            yield Verdict(None, None, str(exc))
-            continue
-        yield _verify_replay(span, reader, replayer, following)
+            verdict = Verdict(None, None, str(exc))
+        if not (verdict.problem and has_expired(archive, span.name, base)):
+            yield verdict
+            yield from (Verdict(None, None, problem) for problem in reader.problems)
 
 
 def _verify_replay(
@@ -103,19 +113,17 @@ def _verify_replay(
 ) -> Verdict:
     end = following.position.index if following else None
     try:
-        reader.replay(replayer, lambda at, _: at.index == end, lambda size: None)
+        reader.replay(replayer, lambda at, _: at.index == end)
         hashes = replayer.hashes()
         if following and reader.moment.position.index == end:
             _compare(span, hashes, following)
     except DamagedObjectError as exc:
         return Verdict(reader.moment, None, str(exc))
-    except CorruptionError as exc:
-        return Verdict(None, None, str(exc))
     return Verdict(reader.moment, hashes)
 
 
 def _compare(span: Span, hashes: StateHashes, base: BaseHeader) -> None:
-    if hashes != base.hashes:
+    if base.id and hashes != base.hashes:
         raise CorruptionError(
             f"restoring {span.name} gives {hashes}, but the store had {base.hashes}"
         )

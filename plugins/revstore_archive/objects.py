@@ -3,6 +3,7 @@
 ::
 
     TIMELINE/SPAN/log/NUMBER        a segment; number 0 has no entries
+    TIMELINE/SPAN/merged/LAST-FIRST the segments with these numbers, as one
     TIMELINE/SPAN/head              the number of a recent segment
     TIMELINE/SPAN/bases/ID          a base backup's header, written after its parts
     TIMELINE/SPAN/parts/ID/NUMBER   a piece of a file in etcd's snapshot format
@@ -10,6 +11,9 @@
 An object is a format line, a line of JSON, a body, and the SHA-256 of its name and all
 of that. The body is gzip, inside age if there is a key. Every later format must keep
 the first line and the checksum. Only ``head`` is ever overwritten.
+
+Format 2 adds merged segments. The other objects are still written in format 1, with
+fields that its readers ignore, so members of both releases can take turns as leader.
 """
 
 from __future__ import annotations
@@ -21,15 +25,19 @@ from io import BytesIO
 from typing import TypeVar
 
 import msgspec
+from google.protobuf.message import DecodeError
 
 from revstore.errors import ConfigError, CorruptionError, FormatError
 from revstore.interfaces.listener import LogPosition, StateHashes
+from revstore.proto.raft_internal_pb2 import InternalRaftRequest
 from revstore.types import Entry, EntryType
 from revstore_archive.buckets import Bucket
+from revstore_archive.downloads import Downloads
 from revstore_archive.keys import AGE_MAGIC, KeyFile
 
-FORMAT = 1
+FORMAT = 2
 """Raise it if an older release would misread the objects, or replay them differently."""
+AUTHENTICATE_TAG = b"\xa2\x3f"
 DIGEST_BYTES = 32
 GZIP = 31
 SAMPLE_BYTES = 16 << 10
@@ -42,6 +50,22 @@ class DamagedObjectError(CorruptionError):
     """An object is missing, truncated or altered."""
 
 
+class MissingObjectError(DamagedObjectError):
+    """An object does not exist, which may mean that it has expired or been merged."""
+
+
+class Parent(msgspec.Struct, frozen=True):
+    """The state that a store was restored to. Without a span, it is an empty store."""
+
+    span: str = ""
+    index: int = 0
+    revision: int = 1
+    was_newest: bool = False
+    """Set if the restore was meant to lose nothing."""
+    is_start: bool = False
+    """Set if the timeline's first segment has this very state, so it needs no base."""
+
+
 class Origin(msgspec.Struct, frozen=True):
     """The start of a timeline. The defaults stand for archives that do not record it."""
 
@@ -51,6 +75,7 @@ class Origin(msgspec.Struct, frozen=True):
     """Later revisions are this timeline's own."""
     seen: tuple[str, int] | None = None
     """The previous timeline's last span and segment when this one started."""
+    parent: Parent | None = None
 
 
 class ClockStep(msgspec.Struct, frozen=True):
@@ -86,14 +111,16 @@ class SegmentBody(msgspec.Struct, frozen=True):
     terms: list[int]
     times_us: list[int]
     requests: list[bytes]
-    """Empty for elections and membership changes, which a restore leaves out."""
+    """Empty for elections, membership changes and logins, which a restore leaves out."""
+    late: list[int] = []
+    """The offsets of the entries that may have been committed before their time."""
 
 
 NO_ENTRIES = SegmentBody([], [], [])
 
 
 class Head(msgspec.Struct, frozen=True):
-    """Speeds up the search for the last segment, and reveals its loss."""
+    """Speeds up the search for the last segment, and reveals a loss up to it."""
 
     number: int
 
@@ -113,13 +140,26 @@ class BaseHeader(msgspec.Struct, frozen=True):
 
 
 class PartHeader(msgspec.Struct, frozen=True):
-    """Parts need no fields."""
+    """Parts need no fields, so any header reads as this."""
 
 
 def requests(entries: Sequence[Entry]) -> list[bytes]:
     """Return ``SegmentBody.requests``."""
     normal = EntryType.NORMAL
-    return [entry.data if entry.type is normal else b"" for entry in entries]
+    return without_tokens([e.data if e.type is normal else b"" for e in entries])
+
+
+def without_tokens(data: list[bytes]) -> list[bytes]:
+    """Blank the logins, which have a live token and change nothing that is restored."""
+    tag = AUTHENTICATE_TAG
+    return [b"" if tag in each and _is_login(each) else each for each in data]
+
+
+def _is_login(data: bytes) -> bool:
+    try:
+        return InternalRaftRequest.FromString(data).HasField("authenticate")
+    except DecodeError:
+        return False
 
 
 def numbered(number: int) -> str:
@@ -132,16 +172,25 @@ class Archive:
     def __init__(self, bucket: Bucket, keys: KeyFile | None) -> None:
         self.bucket = bucket
         self.url = bucket.url
+        self.has_key = keys is not None
+        self.downloads: Downloads | None = None
+        """If set, objects with a body are read from and added to it."""
         self._keys = keys
 
     def write(
-        self, name: str, header: object, body: bytes = b"", *, replace: bool = False
+        self,
+        name: str,
+        header: object,
+        body: bytes = b"",
+        *,
+        replace: bool = False,
+        format: int = 1,
     ) -> bool:
         """Write an object; return False if it exists."""
         if body:
             body = _compress(body)
             body = body if self._keys is None else self._keys.encrypt(body)
-        start = b"revstore-archive %d\n%b\n" % (FORMAT, msgspec.json.encode(header))
+        start = b"revstore-archive %d\n%b\n" % (format, msgspec.json.encode(header))
         digest = hashlib.sha256(name.encode() + start)
         digest.update(body)
         data = b"".join((start, body, digest.digest()))
@@ -151,21 +200,33 @@ class Archive:
         """Verify an object and return its header, which needs no key."""
         return self._open(name, kind)[0]
 
+    def check(self, name: str) -> int:
+        """Return an object's size, if it is intact and the keys decrypt it."""
+        return len(self._decrypt(self._open(name, PartHeader)[1]))
+
+    def is_encrypted(self, name: str) -> bool | None:
+        """Return None for an object without a body."""
+        body = self._open(name, PartHeader)[1]
+        return body.startswith(AGE_MAGIC) if body else None
+
     def read(self, name: str, kind: type[Header]) -> tuple[Header, bytes]:
         """Return an object's header and body. Raises ConfigError for a wrong key."""
         header, body = self._open(name, kind)
-        if body.startswith(AGE_MAGIC):
-            if self._keys is None:
-                raise ConfigError(f"{self.url} is encrypted; pass --archive-key-file")
-            body = self._keys.decrypt(body)
+        body = self._decrypt(body)
         try:
             return header, zlib.decompress(body, GZIP) if body else b""
         except zlib.error as exc:
             raise self.damaged(name, f"is malformed ({exc})") from exc
 
-    def segment(self, span: str, number: int) -> tuple[SegmentHeader, SegmentBody]:
+    def _decrypt(self, body: bytes) -> bytes:
+        if not body.startswith(AGE_MAGIC):
+            return body
+        if self._keys is None:
+            raise ConfigError(f"{self.url} is encrypted; pass --archive-key-file")
+        return self._keys.decrypt(body)
+
+    def segment(self, name: str) -> tuple[SegmentHeader, SegmentBody]:
         """Like ``read``, for a segment."""
-        name = f"{span}/log/{numbered(number)}"
         header, body = self.read(name, SegmentHeader)
         if not body:
             return header, NO_ENTRIES
@@ -178,26 +239,35 @@ class Archive:
         return DamagedObjectError(f"{self.url}/{name} {problem}")
 
     def _open(self, name: str, kind: type[Header]) -> tuple[Header, bytes]:
-        data = self.bucket.get(name)
-        if data is None:
-            raise self.damaged(name, "is missing")
-        digest = hashlib.sha256(name.encode())
-        digest.update(memoryview(data)[:-DIGEST_BYTES])
-        if digest.digest() != data[-DIGEST_BYTES:]:
+        downloads = self.downloads
+        data = downloads.get(name) if downloads else None
+        if data is not None and _is_intact(name, data):
+            downloads = None
+        elif (data := self.bucket.get(name)) is None:
+            raise MissingObjectError(f"{self.url}/{name} is missing")
+        elif not _is_intact(name, data):
             raise self.damaged(name, "is truncated or altered: its checksum is wrong")
         stream = BytesIO(data)
         first_line = stream.readline()[:-1]
-        if first_line != b"revstore-archive %d" % FORMAT:
+        if first_line not in [b"revstore-archive %d" % (n + 1) for n in range(FORMAT)]:
             raise FormatError(
                 f"{self.url}/{name} is in the format {first_line[:40]!r}, but this "
-                f"release reads format {FORMAT}; upgrade revstore"
+                f"release reads formats up to {FORMAT}; upgrade revstore"
             )
         header = stream.readline()
         body = data[stream.tell() : -DIGEST_BYTES]
+        if downloads and body:
+            downloads.put(name, data)
         try:
             return msgspec.json.decode(header, type=kind), body
         except msgspec.DecodeError as exc:
             raise self.damaged(name, f"is malformed ({exc})") from exc
+
+
+def _is_intact(name: str, data: bytes) -> bool:
+    digest = hashlib.sha256(name.encode())
+    digest.update(memoryview(data)[:-DIGEST_BYTES])
+    return digest.digest() == data[-DIGEST_BYTES:]
 
 
 def _compress(data: bytes) -> bytes:

@@ -16,14 +16,19 @@ from revstore.common.quantities import parse_boolean
 from revstore.common.url_secrets import SplitUrl, split_url
 from revstore.errors import ConfigError, PluginError, UsageError
 from revstore_archive.buckets import Bucket, DirectoryBucket
+from revstore_archive.cloud_settings import check_exact
 from revstore_archive.keys import KeyFile
 from revstore_archive.objects import Archive
+from revstore_archive.patience import PatientBucket
 from revstore_archive.times import format_time, now_us, parse_time
 
 T = TypeVar("T")
 Values = Mapping[str, Any]
 
 URL_FORMS = "file:///PATH, s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH"
+CHECK_INTERVAL_S = 600.0
+UPLOADS_PER_CHECK = 120
+"""Keeps the checks' share of the billed requests small, at any interval."""
 
 
 class Options(NamedTuple):
@@ -35,6 +40,8 @@ class Options(NamedTuple):
     interval_s: float
     base_interval_s: float
     close_timeout_s: float
+    check_interval_s: float
+    allows_plaintext: bool
 
 
 class Target(NamedTuple):
@@ -48,12 +55,18 @@ class Target(NamedTuple):
 def parse_options(values: Values) -> Options:
     """Raises: ConfigError, PluginError."""
     parse_switch(values, "restore-if-empty")
+    retention_s = _parse(values, "archive-retention", _seconds, 0.0)
+    interval_s = _parse(values, "archive-interval", _interval, 1.0)
+    check_interval_s = max(CHECK_INTERVAL_S, UPLOADS_PER_CHECK * interval_s)
+    check_interval_s = min(check_interval_s, retention_s / 4 or check_interval_s)
     return Options(
         open_archive(values["archive"], values),
-        _parse(values, "archive-retention", _seconds, 0.0),
-        _parse(values, "archive-interval", _interval, 1.0),
+        retention_s,
+        interval_s,
         _parse(values, "archive-base-interval", _interval, 24 * 3600.0),
         _parse(values, "archive-close-timeout", _seconds, 5.0),
+        _parse(values, "archive-check-interval", _interval, check_interval_s),
+        parse_switch(values, "archive-allow-plaintext"),
     )
 
 
@@ -81,8 +94,12 @@ def parse_switch(values: Values, name: str) -> bool:
     return _parse(values, name, lambda value: parse_boolean(str(value)), False)
 
 
-def open_archive(url: object, values: Values) -> Archive:
+def open_archive(
+    url: object, values: Values, report: Callable[[str], None] | None = None
+) -> Archive:
     """Return the archive at a URL, without any request to it.
+
+    With ``report``, requests are retried for minutes; see ``PatientBucket``.
 
     Raises:
         ConfigError: the URL or the key file is invalid.
@@ -92,11 +109,12 @@ def open_archive(url: object, values: Values) -> Archive:
     if parts is None:
         shown = os.fspath(url) if isinstance(url, os.PathLike) else url
         raise ConfigError(f"archive: {shown!r} is not a URL; write {URL_FORMS}")
-    file = values.get("archive-key-file")
-    return Archive(_open_bucket(parts), KeyFile(absolute_path(file)) if file else None)
+    file, bucket = values.get("archive-key-file"), _open_bucket(parts, f"{url}")
+    bucket = PatientBucket(bucket, report) if report else bucket
+    return Archive(bucket, KeyFile(absolute_path(file)) if file else None)
 
 
-def _open_bucket(url: SplitUrl) -> Bucket:
+def _open_bucket(url: SplitUrl, text: str) -> Bucket:
     if url.scheme == "file":
         path = re.sub("^localhost/", "/", unquote(url.location))
         if not path.startswith("/") or url.query or url.password:
@@ -114,6 +132,7 @@ def _open_bucket(url: SplitUrl) -> Bucket:
             f"archive: {url.public} does not start with a bucket's name; write "
             f"{url.scheme}://BUCKET/PATH, and any settings after a '?'"
         )
+    check_exact(url, text)
     try:
         from revstore_archive.cloud import CloudBucket
     except ImportError as exc:

@@ -27,6 +27,9 @@ SERVER_FLAGS = {
     "archive-key-file": PluginFlag(
         "FILE", "Encrypt the archive with this age identity file."
     ),
+    "archive-allow-plaintext": PluginFlag(
+        "", "Continue an encrypted archive without a key."
+    ),
     "archive-retention": PluginFlag(
         "DURATION", "Keep this much of the past restorable; by default, all of it."
     ),
@@ -35,6 +38,9 @@ SERVER_FLAGS = {
     ),
     "archive-base-interval": PluginFlag(
         "DURATION", "Time between base backups of a changing store; 24h by default."
+    ),
+    "archive-check-interval": PluginFlag(
+        "DURATION", "Time between checks that the archive restores; 10m by default."
     ),
     "archive-close-timeout": PluginFlag(
         "DURATION", "Time allowed for the last uploads at shutdown; 5s by default."
@@ -62,10 +68,8 @@ def make_archiver(values: Mapping[str, Any]) -> Listener:
 
 def open_history(url: str, values: Mapping[str, Any]) -> History:
     from revstore_archive.history import ArchivedHistory
-    from revstore_archive.options import open_archive, parse_target
 
-    target = parse_target(values)
-    return ArchivedHistory(open_archive(url, values), target)
+    return ArchivedHistory(url, values)
 
 
 def wants_initial(values: Mapping[str, Any]) -> bool:
@@ -75,12 +79,13 @@ def wants_initial(values: Mapping[str, Any]) -> bool:
 
 
 def initial_history(values: Mapping[str, Any]) -> History | None:
-    from revstore_archive.catalog import timeline_names
+    from revstore_archive.catalog import is_empty
     from revstore_archive.options import open_archive
+    from revstore_archive.patience import status_logger
     from revstore_archive.selection import archives_below
 
-    archive = open_archive(values["archive"], values)
-    if timeline_names(archive):
+    archive = open_archive(values["archive"], values, status_logger())
+    if not is_empty(archive):
         return open_history(values["archive"], values)
     if archive.bucket.is_absent():
         raise ConfigError(

@@ -3,31 +3,26 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
-from functools import partial
+from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import TypeVar
 
 from revstore.errors import CorruptionError, StorageError
 from revstore.interfaces.listener import LogPosition, Replayer
-from revstore_archive.catalog import Moment, Span
+from revstore_archive.catalog import Moment, Span, read_timeline
+from revstore_archive.downloads import prefetch
 from revstore_archive.objects import (
     Archive,
     BaseHeader,
     DamagedObjectError,
     PartHeader,
-    SegmentBody,
     SegmentHeader,
     numbered,
 )
+from revstore_archive.pieces import Segment, read_segments, single
 
-T = TypeVar("T")
 Progress = Callable[[int], None]
 Stop = Callable[[LogPosition, int], bool]
 """Decides from the position, and the time of the next entry, whether to stop."""
-
-DOWNLOADS = 6
 
 
 class SpanReader:
@@ -42,20 +37,27 @@ class SpanReader:
         self._base = base
         self.moment = Moment(base.position, base.time_us)
         """The last state that ``replay`` has reached."""
+        self.is_at_end = False
+        self.doubt: tuple[int, int] | None = None
+        """If the next entry's time is uncertain, the times between which it lies."""
+        self.problems: list[str] = []
+        """Damaged objects that others have replaced."""
 
     def parts(self) -> Iterator[bytes]:
         """Yield the base backup's file in pieces."""
         folder = f"{self._span.name}/parts/{self._base.id}"
         names = (f"{folder}/{numbered(number)}" for number in range(self._base.parts))
-        for _, part in _prefetch(partial(self._archive.read, kind=PartHeader), names):
-            yield part
+        return prefetch(lambda name: self._archive.read(name, PartHeader)[1], names)
 
-    def segments(self) -> Iterator[tuple[SegmentHeader, SegmentBody]]:
+    def segments(self) -> Iterator[Segment]:
         """Yield the segments that have entries after the base."""
-        span, index = self._span, self._base.position.index
-        numbers = range(self._base.first_segment, span.last_number + 1)
-        for header, body in _prefetch(
-            partial(self._archive.segment, span.name), numbers
+        span, base, index = self._span, self._base, self._base.position.index
+        for header, body in read_segments(
+            self._archive,
+            span.name,
+            base.first_segment,
+            span.last_number,
+            self.problems,
         ):
             if header.first_index > index + 1:
                 raise self._archive.damaged(span.name, f"has no entry {index + 1}")
@@ -65,6 +67,13 @@ class SpanReader:
 
     def load(self, replayer: Replayer, scratch: Path, progress: Progress) -> None:
         """Download the base, and load it."""
+        if not self._base.id:
+            replayer.clear()
+            if parent := self._parent():
+                reader, index = parent
+                reader.load(replayer, scratch, lambda size: None)
+                reader.replay(replayer, lambda at, _: at.index == index)
+            return
         file = scratch / "base.db"
         try:
             with file.open("wb") as output:
@@ -78,24 +87,42 @@ class SpanReader:
         finally:
             file.unlink(missing_ok=True)
 
-    def replay(self, replayer: Replayer, stop: Stop, progress: Progress) -> None:
+    def _parent(self) -> tuple[SpanReader, int] | None:
+        """Return the reader and the index for the first state, unless that is empty."""
+        archive, name = self._archive, self._span.name
+        parent = archive.header(f"{name}/{single(0).path}", SegmentHeader).origin.parent
+        if parent is None or not parent.span:
+            return None
+        for span in read_timeline(archive, parent.span.partition("/")[0]):
+            bases = [base for base in span.bases if base.position.index <= parent.index]
+            if span.name != parent.span or not bases:
+                continue
+            end = span.last.end.index if span.last else 0
+            if max(end, bases[-1].position.index) >= parent.index:
+                return SpanReader(archive, span, bases[-1]), parent.index
+        problem = f"has no base backup, and {parent.span} no longer has its first state"
+        raise archive.damaged(name, problem)
+
+    def replay(
+        self, replayer: Replayer, stop: Stop, progress: Progress = lambda size: None
+    ) -> None:
         """Apply entries to the loaded base, until ``stop`` or the end of the span."""
         position, logged_bytes = self._base.position, self._base.logged_bytes
-        if stop(position, self.moment.time_us):
+        if stop(position, exact_us := self.moment.time_us):
             return
         for header, body in self.segments():
-            revision, skip = position.revision, position.index + 1 - header.first_index
-            for term, time_us, request in zip(
-                body.terms[skip:],
-                body.times_us[skip:],
-                body.requests[skip:],
-                strict=True,
+            revision, late = position.revision, set(body.late)
+            for offset in range(
+                position.index + 1 - header.first_index, len(body.terms)
             ):
+                time_us, request = body.times_us[offset], body.requests[offset]
                 if stop(position, time_us):
+                    self.doubt = (exact_us, time_us) if offset in late else None
                     return
                 revision = replayer.apply(request) if request else revision
-                position = LogPosition(position.index + 1, term, revision)
+                position = LogPosition(position.index + 1, body.terms[offset], revision)
                 self.moment = Moment(position, time_us)
+                exact_us = exact_us if offset in late else time_us
             if position != header.end:
                 raise CorruptionError(
                     f"replaying {self._span.name} gives {position}, but the store "
@@ -105,30 +132,20 @@ class SpanReader:
             logged_bytes = header.logged_bytes
             if stop(position, header.time_us):
                 return  # The next segment is not needed, and may be damaged.
+        self.is_at_end = True
 
     def last_intact(self) -> Moment | None:
         """Return the newest moment whose objects are intact, without replaying."""
         moment = None
         try:
             deque(self.parts(), maxlen=0)
+            if not self._base.id and (parent := self._parent()):
+                reached = parent[0].last_intact()
+                if reached is None or reached.position.index < parent[1]:
+                    return None
             moment = self.moment
             for header, _ in self.segments():
                 moment = Moment(header.end, header.time_us)
         except DamagedObjectError:
             pass
         return moment
-
-
-def _prefetch(fetch: Callable[..., T], keys: Iterable[object]) -> Iterator[T]:
-    """Like ``map``, with a few calls running ahead."""
-    pool = ThreadPoolExecutor(DOWNLOADS, "revstore-download")
-    running: deque[Future[T]] = deque()
-    try:
-        for key in keys:
-            running.append(pool.submit(fetch, key))
-            if len(running) == DOWNLOADS:
-                yield running.popleft().result()
-        while running:
-            yield running.popleft().result()
-    finally:
-        pool.shutdown(wait=False, cancel_futures=True)

@@ -7,7 +7,7 @@ from itertools import islice
 
 from revstore.errors import ConfigError, StorageError
 from revstore_archive.catalog import Span, read_timeline, started_before, timeline_names
-from revstore_archive.objects import Archive, BaseHeader, Origin
+from revstore_archive.objects import Archive, BaseHeader, Origin, SegmentHeader
 from revstore_archive.options import Target
 from revstore_archive.times import format_time
 
@@ -51,6 +51,21 @@ def archives_below(archive: Archive) -> str:
 def origins(spans: list[Span]) -> dict[str, Origin]:
     """Return the origin of each timeline that has an intact segment."""
     return {span.timeline: span.last.origin for span in spans if span.last}
+
+
+def later_writes(origin: Origin, parent_end: SegmentHeader) -> str:
+    """Describe what a store archived after its replacement had been restored, if any."""
+    if (parent := origin.parent) is None or not parent.was_newest:
+        return ""
+    last_index = parent_end.last_request[0] if parent_end.last_request else 0
+    if last_index <= parent.index and parent_end.end.revision <= parent.revision:
+        return ""
+    timeline = parent.span.partition("/")[0]
+    return (
+        f"timeline {timeline} has changes up to revision {parent_end.end.revision} that "
+        f"this store lacks, because it was restored from revision {parent.revision} "
+        f"before they were archived; --timeline {timeline} restores them"
+    )
 
 
 def newest_time_us(spans: list[Span]) -> int:
@@ -116,7 +131,7 @@ def usable_bases(span: Span, target: Target) -> list[BaseHeader]:
         return span.bases[::-1]
     # A base at the revision itself may include later leases, users or compactions.
     before = [b for b in span.bases[::-1] if b.position.revision < target.revision]
-    return before or [b for b in span.bases if b.position.revision == target.revision]
+    return before + [b for b in span.bases if b.position.revision == target.revision]
 
 
 def _has(span: Span, target: Target) -> bool:
@@ -150,11 +165,17 @@ def _reaches(span: Span, target: Target) -> bool:
 def _check_not_reused(spans: list[Span], chosen: Span, revision: int) -> None:
     """Refuse an older timeline's revision if a newer one had its own of that number."""
     for span in spans:
-        if (
-            span.timeline > chosen.timeline
-            and span.last is not None
-            and 0 < span.last.origin.revision < revision <= span.last.end.revision
-        ):
+        if span.timeline <= chosen.timeline or span.last is None:
+            continue
+        # An entry adds one revision at most; a restore with a bump has skipped the rest.
+        first = next(
+            m.position
+            for s in spans
+            for m in s.moments()
+            if s.timeline == span.timeline
+        )
+        inherited = max(span.last.origin.revision, first.revision - first.index)
+        if span.last.origin.revision and inherited < revision <= span.last.end.revision:
             problem = (
                 f"revision {revision} cannot be restored from {span.timeline}, and the "
                 "older timeline has another write under that number"

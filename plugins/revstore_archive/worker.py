@@ -19,9 +19,13 @@ WARNING_INTERVAL_S = 60.0
 class Worker:
     """Calls ``step(is_draining)``, which returns True if it has more to do at once."""
 
-    def __init__(self, name: str, step: Callable[[bool], bool]) -> None:
+    def __init__(
+        self, name: str, step: Callable[[bool], bool], slowness: int = 1
+    ) -> None:
+        """``slowness`` multiplies the longest back-off, for attempts that cost more."""
         self._name = name
-        self._step = step
+        self._slowness = slowness
+        self.step = step
         self._wake = Event()
         self._is_draining = False
         self._warned_at: float | None = None
@@ -54,17 +58,17 @@ class Worker:
             self._wake.clear()
             is_draining = self._is_draining
             try:
-                if self._step(is_draining):
+                if self.step(is_draining):
                     continue
                 delay_s = POLL_S
-            except Exception as exc:
+            except BaseException as exc:  # A panic in a library is no Exception.
                 self._report(exc)
-                delay_s = min(2 * delay_s, BACKOFF_MAX_S)
+                delay_s = min(2 * delay_s, self._slowness * BACKOFF_MAX_S)
             self.is_drained = is_draining
             if not is_draining:
                 self._wake.wait(delay_s)
 
-    def _report(self, exc: Exception) -> None:
+    def _report(self, exc: BaseException) -> None:
         self.failures += 1
         now, last = time.monotonic(), self._warned_at
         if not self.is_closed and (last is None or now - last >= WARNING_INTERVAL_S):

@@ -6,7 +6,7 @@ from threading import Event
 import pytest
 
 from revstore.errors import StorageError
-from revstore_archive import bases, worker
+from revstore_archive import worker
 from revstore_archive.buckets import DirectoryBucket
 from tests.archive.support import running_minio, s3_url
 
@@ -44,5 +44,4 @@ def outage(monkeypatch):
 
     monkeypatch.setattr(DirectoryBucket, "put", put_unless_down)
     monkeypatch.setattr(worker, "BACKOFF_MAX_S", 0.05)
-    monkeypatch.setattr(bases, "PART_RETRY_DELAYS_S", ())
     return is_down

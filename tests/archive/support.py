@@ -62,7 +62,7 @@ def wait_archived(url, revision):
     """Wait until a revision can be restored."""
 
     def is_archived():
-        complete = [span for span in spans(url) if span.bases]
+        complete = [span for span in spans(url) if span.has_base]
         return any(s.moments()[-1].position.revision >= revision for s in complete)
 
     wait_for(is_archived, f"revision {revision} in the archive", poll_s=0.02)
@@ -79,6 +79,7 @@ def write_with_bases(store, url, count):
                 base.position.revision == revision
                 for span in spans(url)
                 for base in span.bases
+                if base.id
             ),
             "a base",
             poll_s=0.02,
@@ -96,7 +97,13 @@ def write(path, url, value):
 def take_over(store):
     """Wait until a store has chosen its span."""
     archiver = store.run(lambda replica: replica.listeners.attached[0])
-    wait_for(lambda: archiver._segments.tail, "the takeover", poll_s=0.02)
+    wait_for(lambda: archiver._segments.tenure, "the takeover", poll_s=0.02)
+
+
+def metrics_of(store):
+    """Return an embedded store's archive metrics."""
+    found = store.run(lambda replica: replica.listeners.attached[0].metrics())
+    return {each.name.removeprefix("revstore_archive_"): each.value for each in found}
 
 
 def files(directory):

@@ -37,9 +37,10 @@ def step(monkeypatch):
 @pytest.fixture
 def expiries(monkeypatch):
     """A list that grows whenever a member has applied the retention."""
-    done, expire = [], retention.expire
-    monkeypatch.setattr(retention, "expire", lambda *args: done.append(expire(*args)))
-    monkeypatch.setattr("revstore_archive.bases.CHECK_INTERVAL_S", 0.01)
+    done, apply = [], retention.Retention.apply
+    monkeypatch.setattr(retention.Retention, "apply", lambda *a: done.append(apply(*a)))
+    monkeypatch.setattr("revstore_archive.options.CHECK_INTERVAL_S", 0.01)
+    monkeypatch.setattr("revstore_archive.options.UPLOADS_PER_CHECK", 1)
     return done
 
 

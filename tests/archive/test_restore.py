@@ -14,6 +14,7 @@ from revstore_archive.buckets import DirectoryBucket
 from revstore_archive.options import open_archive
 from tests.archive.support import (
     files,
+    metrics_of,
     open_store,
     restored,
     restored_state,
@@ -101,8 +102,7 @@ def test_long_outage_leaves_a_gap(url, tmp_path, outage, monkeypatch, capsys):
             store.put("b", bytes(100_000))
         in_gap = datetime.now(UTC)
         store.sync()
-        held = store.run(lambda r: r.listeners.attached[0].metrics())
-        values = {each.name[17:]: each.value for each in held}
+        values = metrics_of(store)
         assert values["backlog_bytes"] <= 300_000
         assert values["lag_seconds"] > 0
         assert store.run(lambda replica: replica.wal.first_index()) > 30
@@ -216,6 +216,7 @@ DAMAGE = {
 def test_damage_names_the_newest_restorable_moment(kind, url, tmp_path, capsys):
     """Damage to any needed object fails cleanly, and the advice in the error works."""
     states = {}
+    revstore.open(tmp_path / "data").close()  # A new store's span would need no base.
     with open_store(tmp_path / "data", url) as store:
         for number in range(3):
             wait_archived(url, store.put("key", f"{number}").revision)
@@ -279,11 +280,11 @@ def test_verify_compares_hashes(url, tmp_path, capsys, monkeypatch):
     assert "but the store had" in run(capsys, "archive", "verify", url, status=1)
 
 
-def test_newer_format_is_refused(url, tmp_path, monkeypatch):
+def test_newer_format_is_refused(url, tmp_path):
     """An archive from a later release asks for an upgrade."""
-    with monkeypatch.context() as patch:
-        patch.setattr(objects, "FORMAT", 2)
-        open_store(":memory:", url).close()
+    open_store(":memory:", url).close()
+    head = f"{spans(url)[0].name}/head"
+    open_archive(url, {}).write(head, objects.Head(0), replace=True, format=99)
     with pytest.raises(FormatError, match="upgrade revstore"):
         revstore.restore(url, tmp_path / "new")
 
@@ -305,7 +306,8 @@ def test_encryption_and_rotation(url, tmp_path, capsys):
         data[:-32].split(b"\n", 2)[2] for data in files(tmp_path / "archive").values()
     ]
     assert {body[:21] for body in bodies} == {b"", b"age-encryption.org/v1"}
-    assert len(run(capsys, "archive", "list", url).splitlines()) == 2
+    _, _, newest = run(capsys, "archive", "list", url).splitlines()
+    assert newest.startswith("the newest restorable revision is 3, from ")
     assert restored_state(url, tmp_path, archive_key_file=both) == state
     for key, message in [(None, "pass --archive-key-file"), (old, "no key in")]:
         with pytest.raises(ConfigError, match=message):

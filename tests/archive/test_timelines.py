@@ -10,7 +10,7 @@ from revstore.backup.feed import MemberFeed
 from revstore.errors import ConfigError, CorruptionError, StorageError
 from revstore.interfaces.listener import CommittedBatch, LogPosition
 from revstore.types import Entry
-from revstore_archive import archiver, backlog, segments
+from revstore_archive import backlog, segments
 from revstore_archive.bases import Bases
 from revstore_archive.buckets import DirectoryBucket
 from tests.archive.support import (
@@ -33,7 +33,7 @@ pytestmark = pytest.mark.slow
 def short_memory(monkeypatch):
     """Members forget their entries after about three writes of 1 kB."""
     monkeypatch.setattr(backlog, "BYTES_MAX", 5000)
-    monkeypatch.setattr(archiver, "RECENT_BYTES", 1)
+    monkeypatch.setattr(backlog, "PAGE_BYTES", 1)
 
 
 def run_ahead(store, name):
@@ -181,6 +181,7 @@ def test_newest_timeline_without_a_base(url, tmp_path, capsys):
     write(tmp_path / "a", url, "common")
     old = write(tmp_path / "a", url, "undone")
     revstore.restore(url, tmp_path / "b", to_revision=2)
+    revstore.open(tmp_path / "b").close()  # Or its parent would stand in for the base.
     write(tmp_path / "b", url, "instead")
     shutil.rmtree(tmp_path / "archive" / spans(url)[-1].name / "bases")
     with pytest.raises(CorruptionError, match="changes up to revision 3") as error:

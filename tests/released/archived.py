@@ -64,7 +64,7 @@ def record(root, is_encrypted):
     key.write_text(new_key() if is_encrypted else "")
     with revstore.open(root / "data") as store:
         store.put("in the base", "0")
-    flags = {"archive": url, "bcrypt_cost": 4}
+    flags = {"archive": url, "bcrypt_cost": 4, "archive_interval": "10ms"}
     flags |= {"archive_key_file": key} if is_encrypted else {}
     with (
         start_server("lmdb", root / "data", **flags) as server,
@@ -76,7 +76,9 @@ def record(root, is_encrypted):
             revstore.restore(root / "backup", root / f"{number}")
             with revstore.open(root / f"{number}") as store:
                 moments.append([time, hashes(store)])
-        wait_archived(url, client.revision)
+        # Enough segments follow for a merge, which takes in those above.
+        while not any((root / "archive").glob("*/*/merged/0*")):
+            wait_archived(url, client.put("filler", "").revision)
         server.stop()
     objects = {name: data.hex() for name, data in files(root / "archive").items()}
     return {

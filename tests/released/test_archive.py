@@ -6,10 +6,19 @@ import json
 import pytest
 
 from revstore.offline.replay import ScratchStore
+from revstore_archive import catalog, merging
 from revstore_archive.objects import FORMAT
 from revstore_archive.plugin import open_history
 from revstore_archive.times import parse_time
+from tests.archive.support import (
+    open_store,
+    restored_state,
+    spans,
+    state_of,
+    wait_archived,
+)
 from tests.released.archived import ARCHIVES
+from tests.released.stored import unpack
 
 FILES = sorted(ARCHIVES.glob("*.json.gz"))
 
@@ -44,3 +53,22 @@ def test_stored_archive_replays_identically(path, tmp_path, monkeypatch):
             history.replay(store, tmp_path, lambda size: None)
             found = store.hashes()
         assert [found.revision, found.kv, found.system] == expected, time
+
+
+@pytest.mark.slow
+def test_member_continues_its_released_archive(tmp_path, monkeypatch):
+    """The directory and its archive are from bc133227, after two puts.
+
+    The span goes on without a gap, and old and new segments merge.
+    """
+    monkeypatch.setattr(merging, "FAN_IN", 4)
+    monkeypatch.setattr(catalog, "SEGMENTS_PER_HEAD", 1)
+    root = unpack(ARCHIVES / "bc133227-member.tar.gz", tmp_path)
+    url = f"file://{root}/archive"
+    with open_store(root / "data", url, archive_base_interval="36500d") as store:
+        while any(root.glob("archive/*/*/log/000000000001")):
+            wait_archived(url, store.put("key", "new").revision)
+        state = state_of(store)
+    assert [len(span.bases) for span in spans(url)] == [1]
+    assert restored_state(url, tmp_path) == state
+    assert restored_state(url, tmp_path, to_revision=2)[2] == [(b"key", b"a")]

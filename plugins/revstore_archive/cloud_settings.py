@@ -1,0 +1,178 @@
+"""Turns a bucket's URL into obstore's settings. What the URL says wins.
+
+obstore reads the environment itself, prefers some variables to its arguments, and panics
+on some values. So this module checks both, and overrides those variables.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections import Counter
+from typing import Any, NamedTuple
+from urllib.parse import unquote, urlsplit
+
+from revstore.common.paths import absolute_path
+from revstore.common.text_files import read_text
+from revstore.common.url_secrets import SplitUrl
+from revstore.errors import ConfigError
+
+USER_KEYS = {
+    "s3": ("access_key_id", "secret_access_key"),
+    "az": ("account_name", "account_key"),
+}
+"""The settings that a URL's user and password stand for."""
+S3_ENDPOINT = "AWS_ENDPOINT_URL_S3"
+ENDPOINT_VARIABLES = {
+    "s3": (S3_ENDPOINT, "AWS_ENDPOINT_URL", "AWS_ENDPOINT"),
+    "az": ("AZURE_STORAGE_ENDPOINT", "AZURE_ENDPOINT"),
+    "gs": ("GOOGLE_BASE_URL",),
+}
+HEADER_VARIABLES = {
+    "s3": {
+        "access_key_id": ("AWS_ACCESS_KEY_ID",),
+        "secret_access_key": ("AWS_SECRET_ACCESS_KEY",),
+        "session_token": ("AWS_SESSION_TOKEN", "AWS_TOKEN"),
+        "region": ("AWS_REGION", "AWS_DEFAULT_REGION"),
+    },
+    "az": {
+        "account_name": ("AZURE_STORAGE_ACCOUNT_NAME",),
+        "account_key": ("AZURE_STORAGE_ACCOUNT_KEY", "AZURE_STORAGE_ACCESS_KEY"),
+    },
+}
+"""Settings that go into a request's headers, with their variables."""
+ALIASES = {
+    "endpoint_url": "endpoint",
+    "endpoint_url_s3": "endpoint",
+    "base_url": "endpoint",
+    "bucket_name": "bucket",
+    "container_name": "bucket",
+    "sas_token": "sas_key",
+}
+_CLIENT_SETTINGS = (
+    "allow_http allow_invalid_certificates connect_timeout default_content_type "
+    "http1_only http2_keep_alive_interval http2_keep_alive_timeout "
+    "http2_keep_alive_while_idle http2_only pool_idle_timeout pool_max_idle_per_host "
+    "proxy_ca_certificate proxy_excludes proxy_url randomize_addresses read_timeout "
+    "root_certificate timeout user_agent"
+)
+
+
+class Settings(NamedTuple):
+    config: dict[str, str]
+    overrides: dict[str, str]
+    """Settings that obstore accepts only in a constructor, and in upper case."""
+    client: dict[str, Any]
+    credentials: dict[str, Any] | None
+    """The URL's, where obstore would mix them with the environment's."""
+
+
+def check_exact(url: SplitUrl, text: str) -> None:
+    """Raise ConfigError for a URL that a parser could read as another location."""
+    problem, folders = "", unquote(url.location).rstrip("/").split("/")[1:]
+    names = re.findall(r"([^?&=]+)[^&]*", text.partition("?")[2])
+    twice = [name for name, count in Counter(map(_name, names)).items() if count > 1]
+    if re.search(r"[#\\\x00-\x1f\x7f]", url.location):
+        problem = "its path has a #, a backslash or a control character"
+    elif {"", ".", ".."} & set(folders):
+        problem = "its path has an empty part, '.' or '..'"
+    elif re.match(r"[^?]*://[^?]*@[^?]*/[^?]*@", text):
+        problem = "it has a second @; write that as %40"
+    elif re.search(r"[?#]", text.partition("?")[2]):
+        problem = "its settings have a ? or a #; separate them with &"
+    elif not all(re.fullmatch(r"\w+", name) for name in names):
+        problem = "its settings are not written as NAME=VALUE"
+    elif twice:
+        problem = f"it sets {twice[0]} twice"
+    elif "bucket" in map(_name, names):
+        problem = "the bucket's name belongs before the path, not in a setting"
+    if problem:
+        raise ConfigError(f"archive: cannot use {url.public!r}: {problem}")
+
+
+def read_settings(url: SplitUrl) -> Settings:
+    """Raises: ConfigError."""
+    scheme = url.scheme
+    config = {_name(name): value for name, value in url.query.items()}
+    if scheme == "s3" and "token" in config:
+        config["session_token"] = config.pop("token")
+    if url.user or url.password:
+        if scheme not in USER_KEYS:
+            raise ConfigError(f"{scheme}:// URLs take no user and password")
+        config.update(zip(USER_KEYS[scheme], url[1:3], strict=True))
+    _check_headers(scheme, config)
+    client: dict[str, Any] = {
+        n: config.pop(n) for n in set(_CLIENT_SETTINGS.split()) & set(config)
+    }
+    ca_file = config.pop("ca_file", None)
+    if ca_file is None and scheme == "s3" and "root_certificate" not in client:
+        ca_file = os.environ.get("AWS_CA_BUNDLE")
+    if ca_file:
+        client["root_certificate"] = read_text(absolute_path(ca_file))
+    endpoints = [_set_endpoint(scheme, config), *config.values()]
+    client.setdefault("allow_http", any(e.startswith("http://") for e in endpoints))
+    is_overridden = scheme == "s3" and S3_ENDPOINT in os.environ
+    overrides = {S3_ENDPOINT: endpoints[0]} if is_overridden else {}
+    return Settings(config, overrides, client, _credentials(scheme, config))
+
+
+def _name(setting: str) -> str:
+    name = re.sub("^(aws|google|azure_storage|azure)_", "", unquote(setting).lower())
+    return ALIASES.get(name, name)
+
+
+def _check_headers(scheme: str, config: dict[str, str]) -> None:
+    for name, variables in HEADER_VARIABLES.get(scheme, {}).items():
+        if name == "session_token" and "access_key_id" in config:
+            variables = ()
+        values = {variable: os.environ.get(variable, "") for variable in variables}
+        for source, value in (
+            {name: config[name]} if name in config else values
+        ).items():
+            if re.search(r"[\x00-\x1f\x7f]|^ | $", value):
+                raise ConfigError(
+                    f"archive: {source} has a line break, or a space at an end; remove it "
+                    "('echo' adds a line break, and 'printf %s' does not)"
+                )
+
+
+def _set_endpoint(scheme: str, config: dict[str, str]) -> str:
+    """Check the endpoint that is in effect, and return it."""
+    variables = [name for name in ENDPOINT_VARIABLES[scheme] if name in os.environ]
+    if (endpoint := config.pop("endpoint", None)) is not None:
+        source = "endpoint"
+    elif variables:
+        source, endpoint = variables[0], os.environ[variables[0]]
+    else:
+        return ""
+    if not _is_http_url(endpoint):
+        raise ConfigError(
+            f"archive: {source} is {endpoint!r}; write https://HOST or http://HOST:PORT"
+        )
+    config["base_url" if scheme == "gs" else "endpoint"] = endpoint
+    if scheme == "az" and source == "endpoint":
+        config.setdefault("use_emulator", "false")
+    return endpoint
+
+
+def _is_http_url(text: str) -> bool:
+    try:
+        has_port = urlsplit(text).port != 0
+    except ValueError:
+        return False
+    return has_port and bool(
+        re.fullmatch(r"https?://[\w.:\[\]-]+(/[!-~]*)?", text, re.A)
+    )
+
+
+def _credentials(scheme: str, config: dict[str, str]) -> dict[str, Any] | None:
+    def is_set(name: str) -> bool:
+        return any(each in os.environ for each in HEADER_VARIABLES[scheme][name])
+
+    if scheme == "s3" and set(USER_KEYS[scheme]) <= set(config):
+        if "session_token" not in config and is_set("session_token"):
+            keys = {name: config[name] for name in USER_KEYS[scheme]}
+            return {**keys, "token": None, "expires_at": None}
+    elif scheme == "az" and "sas_key" in config and is_set("account_key"):
+        return {"sas_token": config["sas_key"], "expires_at": None}
+    return None

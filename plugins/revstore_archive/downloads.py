@@ -1,0 +1,87 @@
+"""Runs a restore's downloads ahead of it, and keeps them until it has succeeded."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import shutil
+import stat
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import Future
+from contextlib import suppress
+from pathlib import Path
+from threading import Thread
+from typing import TypeVar
+
+K = TypeVar("K")
+T = TypeVar("T")
+
+DOWNLOADS = 6
+PREFIX = ".revstore-download-"
+
+
+def prefetch(fetch: Callable[[K], T], keys: Iterable[K]) -> Iterator[T]:
+    """Like ``map``, with a few calls running ahead."""
+
+    def run(key: K, future: Future[T]) -> None:
+        try:
+            future.set_result(fetch(key))
+        except BaseException as exc:
+            future.set_exception(exc)
+
+    running: deque[Future[T]] = deque()
+    for key in keys:
+        future: Future[T] = Future()
+        running.append(future)
+        # An executor's threads would delay the exit until a slow download has ended.
+        name = "revstore-download"
+        Thread(target=run, args=(key, future), name=name, daemon=True).start()
+        if len(running) == DOWNLOADS:
+            yield running.popleft().result()
+    while running:
+        yield running.popleft().result()
+
+
+class Downloads:
+    """A private directory of objects as they were stored. Nothing here raises.
+
+    A reader verifies each object's checksum, so a torn file is downloaded again.
+    """
+
+    def __init__(self, parent: Path, url: str) -> None:
+        self.path = parent / f"{PREFIX}{_digest(f'{os.getuid()} {url}')[:12]}"
+        self._is_usable = False
+        with suppress(OSError):
+            self.path.mkdir(0o700, exist_ok=True)
+            status = self.path.lstat()
+            is_private = stat.S_ISDIR(status.st_mode) and not status.st_mode & 0o077
+            self._is_usable = is_private and status.st_uid == os.getuid()
+
+    def get(self, name: str) -> bytes | None:
+        if self._is_usable:
+            with suppress(OSError):
+                return (self.path / _digest(name)).read_bytes()
+        return None
+
+    def put(self, name: str, data: bytes) -> None:
+        try:
+            if self._is_usable:
+                (self.path / _digest(name)).write_bytes(data)
+        except OSError:  # The restore itself needs the space more.
+            self.remove()
+
+    def remove(self) -> None:
+        if self._is_usable:
+            self._is_usable = False
+            shutil.rmtree(self.path, ignore_errors=True)
+
+    def is_kept(self) -> bool:
+        """Return whether the directory has objects, and remove it if it has none."""
+        with suppress(OSError):
+            self.path.rmdir()
+        return self._is_usable and self.path.exists()
+
+
+def _digest(text: str) -> str:
+    return hashlib.sha256(text.encode(errors="replace")).hexdigest()

@@ -1,0 +1,135 @@
+"""Merges a chain's small segments in two levels, so that a restore needs few requests.
+
+Invariants:
+
+1. An object is deleted only after a larger one with all its entries has been read back.
+2. Only segments before the span's head are merged. A writer that creates a segment
+   under a freed name can therefore tell from the head that it has been overtaken.
+3. A merge holds about ``MERGED_BYTES`` at most.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import groupby
+
+import msgspec
+from msgspec.structs import replace
+
+from revstore.errors import ConfigError
+from revstore_archive.chain import Chain
+from revstore_archive.downloads import prefetch
+from revstore_archive.objects import (
+    DamagedObjectError,
+    SegmentBody,
+    SegmentHeader,
+    without_tokens,
+)
+from revstore_archive.pieces import Piece, Segment, list_singles, read_piece
+
+FAN_IN = 60
+"""The most objects in one merge. The first level needs half as many to be worth it."""
+MERGED_BYTES = 8 << 20
+MERGED_FORMAT = 2
+ENTRY_BYTES = 12
+
+
+class Merger:
+    """Every method raises StorageError, and ConfigError for a missing key."""
+
+    def __init__(self, chain: Chain) -> None:
+        self._chain = chain
+        self._replaced: dict[Piece, list[Piece]] = {}
+        """The objects to delete, by the piece that has their entries; oldest first."""
+
+    def find_leftovers(self) -> None:
+        """Note the objects that an interrupted merge has not deleted."""
+        chain = self._chain
+        if not chain.merged:
+            return
+        singles = list_singles(chain.archive, chain.span, min(chain.merged).first)
+        stored = [*singles, *chain.merged]
+        for piece in chain.pieces(max(piece.last for piece in chain.merged)):
+            if piece in chain.merged and (
+                found := list(filter(piece.contains, stored))
+            ):
+                self._replaced[piece] = found
+
+    def merge(self, head: int) -> bool:
+        """Try one merge; return False if none is due."""
+        chain = self._chain
+        if not (group := next(self._groups(chain.pieces(head - 1)), None)):
+            return False
+        segments: list[Segment] = []
+        total = 0
+        reads = prefetch(lambda p: read_piece(chain.archive, chain.span, p), group)
+        for piece, segment in zip(group, reads, strict=True):
+            segments.append(segment)
+            requests = segment[1].requests
+            size = sum(map(len, requests)) + ENTRY_BYTES * len(requests)
+            chain.sizes[piece.path] = size = max(size, chain.sizes.get(piece.path, 0))
+            if (total := total + size) > MERGED_BYTES:
+                return True  # With the true sizes, the next attempt chooses better.
+        merged = Piece(group[0].first, group[-1].last)
+        header, body = self._join(segments)
+        name, data = f"{chain.span}/{merged.path}", msgspec.msgpack.encode(body)
+        chain.archive.write(name, header, data, format=MERGED_FORMAT)
+        chain.merged = {*chain.merged.difference(group), merged}
+        chain.sizes[merged.path] = total
+        self._replaced[merged] = group
+        return True
+
+    def _groups(self, pieces: list[Piece]) -> Iterator[list[Piece]]:
+        """Yield the runs that are full and worth a merge, the first level's first."""
+        merged_end = max(
+            (n + 1 for n, p in enumerate(pieces) if p.segments > 1), default=0
+        )
+        levels = (pieces, 1, FAN_IN // 2), (pieces[:merged_end], FAN_IN, FAN_IN + 1)
+        for candidates, each_max, total_min in levels:
+            for run in self._full_runs(candidates, each_max):
+                if len(run) > 1 and run[-1].last - run[0].first + 1 >= total_min:
+                    yield run
+
+    def _full_runs(self, pieces: list[Piece], each_max: int) -> Iterator[list[Piece]]:
+        """Yield the runs of small pieces to which no other piece can be added."""
+        run: list[Piece] = []
+        total = 0
+        for piece in pieces:
+            size = self._chain.sizes.get(piece.path, 0)
+            if piece.segments > each_max or total + size > MERGED_BYTES:
+                yield run
+                run, total = [], 0
+            if piece.segments <= each_max:
+                run.append(piece)
+                total += size
+            if len(run) == FAN_IN:
+                yield run
+                run, total = [], 0
+
+    def _join(self, segments: list[Segment]) -> tuple[SegmentHeader, SegmentBody]:
+        joined, first_index = SegmentBody([], [], [], []), segments[0][0].first_index
+        for header, body in segments:
+            done = len(joined.terms)
+            skip = first_index + done - header.first_index
+            if skip < 0:
+                problem = f"has no entry {first_index + done}"
+                raise self._chain.archive.damaged(self._chain.span, problem)
+            joined.terms.extend(body.terms[skip:])
+            joined.times_us.extend(body.times_us[skip:])
+            joined.requests.extend(without_tokens(body.requests[skip:]))
+            joined.late.extend(done + n - skip for n in body.late if n >= skip)
+        return replace(segments[-1][0], first_index=first_index), joined
+
+    def delete_replaced(self) -> None:
+        """Delete what has been merged (invariant 1)."""
+        chain = self._chain
+        for piece, replaced in list(self._replaced.items()):
+            try:
+                chain.archive.check(f"{chain.span}/{piece.path}")
+            except (ConfigError, DamagedObjectError):  # The next check reports it.
+                replaced = []
+            paths = sorted(each.path.partition("/") for each in replaced)
+            for folder, own in groupby(paths, lambda path: path[0]):
+                names = [path[2] for path in own]
+                chain.archive.bucket.delete(f"{chain.span}/{folder}", names)
+            del self._replaced[piece]

@@ -1,0 +1,105 @@
+"""Repeats requests that have failed for a reason that may pass."""
+
+from __future__ import annotations
+
+import random
+import time
+from collections.abc import Callable, Collection, Sequence
+from typing import TypeVar
+
+from revstore.common import logs
+from revstore.errors import StorageError
+from revstore_archive.buckets import Bucket, Stat, TransientError
+
+LOG = logs.get(__name__)
+
+T = TypeVar("T")
+
+PATIENCE_S = 300.0
+FIRST_CONTACT_S = 10.0
+"""A server that has never responded is more likely mistyped than down."""
+DELAY_MIN_S, DELAY_MAX_S = 0.2, 10.0
+
+
+def patiently(call: Callable[[], T], on_wait: Callable[[TransientError], None]) -> T:
+    """Retry with back-off. ``on_wait`` can raise to give up. Raises: StorageError."""
+    started_at, delay_s = time.monotonic(), DELAY_MIN_S
+    while True:
+        try:
+            return call()
+        except TransientError as exc:
+            if time.monotonic() - started_at >= PATIENCE_S:
+                text = f"{exc}; gave up after {PATIENCE_S / 60:.0f} minutes"
+                raise StorageError(text) from None
+            on_wait(exc)
+        time.sleep(delay_s * random.uniform(0.5, 1))
+        delay_s = min(2 * delay_s, DELAY_MAX_S)
+
+
+class PatientBucket(Bucket):
+    """A bucket for commands, which have no other way to try again."""
+
+    def __init__(self, bucket: Bucket, report: Callable[[str], None]) -> None:
+        """``report`` gets the reason for each wait, and "" when the wait is over."""
+        self._bucket = bucket
+        self._created_at = time.monotonic()
+        self._has_responded = False
+        self._is_waiting = False
+        self._report = report
+        self.url, self.is_remote = bucket.url, bucket.is_remote
+
+    def _call(self, call: Callable[[], T]) -> T:
+        result = patiently(call, self._on_wait)
+        self._has_responded = True
+        if self._is_waiting:
+            self._is_waiting = False
+            self._report("")
+        return result
+
+    def _on_wait(self, error: TransientError) -> None:
+        self._has_responded |= error.is_response
+        waited_s = time.monotonic() - self._created_at
+        if not self._has_responded and waited_s >= FIRST_CONTACT_S:
+            raise StorageError(f"{error}") from None
+        self._is_waiting = True
+        self._report(f"{error.cause}; trying again")
+
+    def _list(self, call: Callable[[], list[str]]) -> list[str]:
+        """Confirm an empty listing, because obstore reads any XML or HTML page as one."""
+        return self._call(call) or self._call(call)
+
+    def get(self, name: str) -> bytes | None:
+        return self._call(lambda: self._bucket.get(name))
+
+    def put(self, name: str, data: bytes, *, replace: bool = False) -> bool:
+        return self._call(lambda: self._bucket.put(name, data, replace=replace))
+
+    def folders(self, folder: str) -> list[str]:
+        return self._list(lambda: self._bucket.folders(folder))
+
+    def proved_folders(self) -> list[str]:
+        return self._call(self._bucket.proved_folders)
+
+    def objects(self, folder: str, after: str = "") -> list[str]:
+        return self._list(lambda: self._bucket.objects(folder, after))
+
+    def stat(self, folder: str, paths: Collection[str]) -> dict[str, Stat]:
+        return self._call(lambda: self._bucket.stat(folder, paths))
+
+    def delete(self, folder: str, names: Sequence[str]) -> None:
+        self._call(lambda: self._bucket.delete(folder, names))
+
+    def is_absent(self) -> bool:
+        return self._bucket.is_absent()
+
+
+def status_logger(log: Callable[[str], None] = LOG.warn) -> Callable[[str], None]:
+    """Return a ``report`` that logs each reason once."""
+    last = [""]
+
+    def report(status: str) -> None:
+        if status and status != last[0]:
+            log(f"a request to the archive has failed: {status}")
+        last[0] = status
+
+    return report

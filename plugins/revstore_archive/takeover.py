@@ -1,0 +1,250 @@
+"""Finds or starts the span that a new leader writes to.
+
+Invariants:
+
+1. A member writes to a timeline only with proof that its last segment is part of the
+   member's own history (``Ancestry``). Without proof, it starts a new timeline.
+2. A span is sealed before the next one starts, so a copy of the store cannot extend it.
+3. A member without a key adds nothing to an encrypted archive, unless it is told to.
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+
+from msgspec.structs import replace
+
+from revstore.common import logs
+from revstore.errors import ConfigError, StorageError
+from revstore.interfaces.listener import Feed
+from revstore_archive import catalog
+from revstore_archive.ancestry import Ancestry, Relation
+from revstore_archive.backlog import Backlog
+from revstore_archive.catalog import Tail
+from revstore_archive.clocks import Stopwatch, order_times
+from revstore_archive.objects import (
+    DamagedObjectError,
+    Origin,
+    Parent,
+    SegmentHeader,
+    numbered,
+)
+from revstore_archive.options import Options
+from revstore_archive.pieces import single
+from revstore_archive.receipt import Receipt
+from revstore_archive.selection import later_writes
+from revstore_archive.tenure import OpenBackup, open_backup
+
+LOG = logs.get(__name__)
+
+
+class Takeover:
+    """Create it in ``Listener.start``. Its methods raise RevstoreError."""
+
+    def __init__(
+        self,
+        options: Options,
+        feed: Feed,
+        backlog: Backlog,
+        receipt: Receipt,
+        stopwatch: Stopwatch,
+        write: Callable[[Tail], bool],
+    ) -> None:
+        """``write`` creates an empty segment, and returns False if it exists."""
+        self._options = options
+        self._archive = options.archive
+        self._feed = feed
+        self._backlog = backlog
+        self._receipt = receipt
+        self._stopwatch = stopwatch
+        self._write = write
+        self._ancestry = Ancestry(self._archive, feed, backlog, receipt)
+        self._startup: OpenBackup | None = open_backup(feed)
+        """The state before the first write, in case a span must be started."""
+        self.gaps = 0
+
+    def close_startup_view(self) -> None:
+        if self._startup is not None:
+            self._startup.stream.close()
+            self._startup = None
+
+    def run(self) -> tuple[Tail, OpenBackup | None] | None:
+        """Return the span's end, with the first base of a new span; or None to retry."""
+        ancestry = self._ancestry
+        tails: list[Tail] = []
+        for tail in ancestry.tails():
+            if ancestry.relation(tail) is Relation.CURRENT:
+                self._check_encryption(tail)
+                return tail, None
+            tails.append(tail)
+        # The archive may be ahead only because this member is behind.
+        self._feed.catch_up()
+        if [tail.span for tail in ancestry.tails()] != [tail.span for tail in tails]:
+            return None  # Catching up has revealed more of this store's IDs.
+        relations = [ancestry.relation(tail) for tail in tails]
+        if not self._feed.is_leader():
+            return None
+        for wanted in ({Relation.CURRENT}, {Relation.PAST, Relation.DAMAGED}):
+            for tail, relation in zip(tails, relations, strict=True):
+                if relation in wanted:
+                    self._check_encryption(tail)
+                    if relation is Relation.CURRENT:
+                        return tail, None
+                    return self._start_after_gap(tail, relation)
+        return self._start_timeline(tails[0] if tails else None, relations[:1])
+
+    def _check_encryption(self, newest: Tail) -> None:
+        archive = self._archive
+        if archive.has_key or self._options.allows_plaintext:
+            return
+        for name in self._newest_objects(newest):
+            with suppress(DamagedObjectError):
+                if (is_encrypted := archive.is_encrypted(name)) is False:
+                    return
+                if is_encrypted:
+                    raise ConfigError(
+                        f"{archive.url} is encrypted, so this member uploads nothing; "
+                        "restart it with --archive-key-file, or with "
+                        "--archive-allow-plaintext to stop encrypting"
+                    )
+
+    def _newest_objects(self, newest: Tail) -> Iterator[str]:
+        """Yield a few objects of a timeline and of older ones, newest first."""
+        archive = self._archive
+        yield f"{newest.span}/{single(newest.number).path}"
+        for timeline in reversed(catalog.timeline_names(archive)):
+            spans = catalog.read_timeline(archive, timeline)
+            for span in reversed(spans if timeline <= newest.timeline else []):
+                # A seal has no body, so the segment before it counts too.
+                for number in (span.last_number, span.last_number - 1):
+                    yield f"{span.name}/{single(max(number, 0)).path}"
+                for base in reversed(span.bases):
+                    yield f"{span.name}/parts/{base.id}/{numbered(0)}"
+
+    def _start_after_gap(
+        self, tail: Tail, relation: Relation
+    ) -> tuple[Tail, OpenBackup] | None:
+        header = tail.header
+        self._stopwatch.follow(header)
+        # The number of a lost segment must not be used again.
+        if relation is Relation.PAST and not header.is_sealed:
+            seal = replace(header, first_index=header.end.index + 1, is_sealed=True)
+            if not self._write(Tail(tail.span, tail.number + 1, seal)):  # Invariant 2.
+                return None
+        span = catalog.next_span(self._archive, tail)
+        if span and (started := self._start_span(span, header.origin, header)):
+            self._report_gap(tail, started[0])
+            return started
+        return None
+
+    def _start_timeline(
+        self, related: Tail | None, relations: list[Relation]
+    ) -> tuple[Tail, OpenBackup] | None:
+        archive, feed, known_span = self._archive, self._feed, self._receipt.span
+        is_gap = relations == [Relation.UNPROVEN]
+        origin = Origin(secrets.token_hex(8))
+        if related is None:
+            origin = self._receipt.restored_from or origin
+        elif is_gap and (len(feed.store_ids()) > 1 or not feed.has_local_log):
+            # A single member would have a receipt, but here another one was the writer.
+            origin = Origin(related.header.origin.family)
+        tails = [] if catalog.is_empty(archive) else list(catalog.tails(archive))
+        if related is None and any(
+            t.header.store_ids & feed.store_ids() for t in tails
+        ):
+            return None  # An earlier listing was incomplete.
+        if tails:
+            self._check_encryption(related or tails[0])
+            origin = replace(origin, seen=(tails[0].span, tails[0].number))
+        parent = origin.parent
+        parents = [t for t in tails if parent and parent.span.startswith(t.timeline)]
+        if not parents:  # The store may have been restored from another URL.
+            origin = replace(origin, parent=None if feed.start.index else Parent())
+        span = catalog.span_name(catalog.new_timeline(archive), 1)
+        if (started := self._start_span(span, origin, None)) is None:
+            return None
+        if related is not None:
+            LOG.warn(
+                "cannot prove that the archive's timeline is this store's past; started "
+                "a new one",
+                old=related.timeline,
+                new=started[0].timeline,
+            )
+            if is_gap:
+                self._report_gap(related, started[0])
+        elif known_span:
+            LOG.warn(
+                "this store's timeline is not in the archive; if that is unexpected, "
+                "check the URL, and that its file system is mounted",
+                url=archive.url,
+                timeline=known_span.partition("/")[0],
+            )
+        elif parents and (warning := later_writes(origin, parents[0].header)):
+            self.gaps += 1
+            LOG.warn(warning)
+        return started
+
+    def _report_gap(self, before: Tail, after: Tail) -> None:
+        self.gaps += 1
+        LOG.warn(
+            "the archive has a gap; starting a new base backup",
+            last_revision=before.header.end.revision,
+            next_revision=after.header.end.revision,
+        )
+
+    def _start_span(
+        self, span: str, origin: Origin, previous: SegmentHeader | None
+    ) -> tuple[Tail, OpenBackup] | None:
+        """Write segment 0; return None after a conflict."""
+        startup = self._startup
+        oldest_index = max(
+            self._backlog.start_index, previous.end.index if previous else 0
+        )
+        if startup and startup.stream.position.index < oldest_index:
+            self.close_startup_view()
+        backup = self._startup or open_backup(self._feed)
+        end, elapsed_us = backup.stream.position, self._stopwatch.elapsed_us()
+        steps = (
+            order_times(previous, end.index, [backup.time_us], elapsed_us)[1]
+            if previous
+            else ()
+        )
+        if previous is None:
+            origin = self._complete(origin, end.revision, backup is self._startup)
+        header = SegmentHeader(
+            end.index + 1,
+            end,
+            backup.time_us,
+            0,
+            self._feed.store_ids(),
+            self._backlog.last_request(end.index),
+            replace(origin, revision=origin.revision or end.revision),
+            elapsed_us,
+            steps,
+        )
+        tail, is_started = Tail(span, 0, header), False
+        try:
+            if not self._write(tail):
+                return None
+            if self._archive.write(f"{span}/{single(0).path}", header):
+                self._archive.bucket.delete(f"{span}/log", [numbered(0)])
+                raise StorageError(
+                    f"{self._archive.url} ignores conditional writes (If-None-Match), "
+                    "so two members could overwrite each other; upgrade the server"
+                )
+            is_started, self._startup = True, None
+        finally:
+            if not is_started and backup is not self._startup:
+                backup.stream.close()
+        LOG.info("started archiving", url=self._archive.url, span=span)
+        return tail, backup
+
+    def _complete(self, origin: Origin, revision: int, is_startup: bool) -> Origin:
+        """Add what is known of a store that has not changed since it was created."""
+        if not (is_startup and self._feed.is_new):
+            return origin
+        if (parent := origin.parent) and parent.revision == revision:
+            return replace(origin, parent=replace(parent, is_start=True))
+        return replace(origin, revision=revision)  # The restore may have bumped it.

@@ -1,0 +1,54 @@
+"""What the archiver's threads share while their member writes to a span."""
+
+from __future__ import annotations
+
+from collections import deque
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from revstore.interfaces.listener import BackupStream, Feed
+from revstore_archive.catalog import Tail
+from revstore_archive.objects import BaseHeader
+from revstore_archive.times import now_us
+
+SIZES_MAX = 10_000
+
+
+class OpenBackup(NamedTuple):
+    stream: BackupStream
+    time_us: int
+    """No entry in the backup is later than this."""
+
+
+def open_backup(feed: Feed) -> OpenBackup:
+    return OpenBackup(feed.open_backup(), now_us())
+
+
+@dataclass(eq=False)
+class Tenure:
+    """Lasts from a takeover until the member stops writing to the span."""
+
+    # Written by ``Segments``.
+    tail: Tail
+    head: int = -1
+    """The number in the span's head. Only earlier segments may be merged."""
+    sizes: deque[tuple[int, int]] = field(
+        default_factory=lambda: deque(maxlen=SIZES_MAX)
+    )
+    """The numbers and uncompressed sizes of new segments, for ``Upkeep`` to take."""
+
+    # Written by ``Bases``.
+    base: BaseHeader | None = None
+    """The span's newest base, once that is known."""
+
+    # Written by ``Upkeep``.
+    unproved_since_us: int | None = None
+    """None while the last check has shown that the span restores up to ``tail``."""
+    broken: BaseHeader | None = None
+    """A base from which it does not."""
+    is_overtaken: bool = False
+    """Another writer has continued the span."""
+
+    @property
+    def span(self) -> str:
+        return self.tail.span

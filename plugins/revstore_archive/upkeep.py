@@ -1,0 +1,140 @@
+"""Proves that the writer's span restores, merges its segments, and deletes the rest.
+
+It has its own thread, so nothing that it does can delay an upload.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from math import inf
+
+from revstore.common import logs
+from revstore.errors import ConfigError, StorageError
+from revstore_archive import catalog
+from revstore_archive.chain import Chain
+from revstore_archive.merging import Merger
+from revstore_archive.objects import DamagedObjectError
+from revstore_archive.options import Options
+from revstore_archive.pieces import single
+from revstore_archive.retention import Retention
+from revstore_archive.tenure import Tenure
+from revstore_archive.times import now_us
+
+LOG = logs.get(__name__)
+
+WARNING_INTERVAL_S = 3600.0
+
+
+class Upkeep:
+    """Call ``step`` from one thread."""
+
+    def __init__(
+        self,
+        options: Options,
+        retention: Retention,
+        current: Callable[[], Tenure | None],
+    ) -> None:
+        """``current`` returns the tenure, while the member may upload."""
+        self._options = options
+        self._retention = retention
+        self._current = current
+        self._tenure: Tenure | None = None
+        self._chain: Chain | None = None
+        self._check_at = self._warned_at = -inf
+        self._merged_to = -1
+        """No merge is due before the head has moved from here."""
+        self._is_new_chain = False
+        self.holes = 0
+        self.checked_us = 0
+
+    def step(self) -> bool:
+        """Do one piece of work; return whether there may be more."""
+        tenure = self._current()
+        if tenure is None or (base := tenure.base) is None or base is tenure.broken:
+            return False
+        chain = self._chain
+        try:
+            if chain is None or tenure is not self._tenure or chain.base is not base:
+                self._chain = chain = Chain(self._options.archive, tenure.span, base)
+                self._merger, self._is_new_chain = Merger(chain), True
+                self._tenure, self._check_at, self._merged_to = tenure, -inf, -1
+            while tenure.sizes:
+                number, size = tenure.sizes.popleft()
+                chain.sizes[single(number).path] = size
+            is_due = time.monotonic() >= self._check_at
+            if is_due and not self._check(tenure, chain):
+                return False
+        except BaseException:
+            tenure.unproved_since_us = tenure.unproved_since_us or now_us()
+            raise
+        if is_due:
+            self._clean_up(lambda: self._tidy(chain))
+        return self._merge(tenure, chain) or is_due
+
+    def _check(self, tenure: Tenure, chain: Chain) -> bool:
+        """Return whether the span restores; if not, ask for a new base."""
+        while True:
+            try:
+                chain.check(tenure.tail.number)
+                break
+            except (ConfigError, DamagedObjectError) as exc:
+                if not chain.reload():
+                    self._on_hole(tenure, chain, exc)
+                    return False
+        if tenure.broken is not None:
+            LOG.warn(
+                "the archive restores again, from a new base backup", span=chain.span
+            )
+        self._check_at = time.monotonic() + self._options.check_interval_s
+        self.checked_us = now_us()
+        tenure.broken = tenure.unproved_since_us = None
+        return True
+
+    def _on_hole(self, tenure: Tenure, chain: Chain, problem: Exception) -> None:
+        since_us = tenure.unproved_since_us or now_us()
+        tenure.unproved_since_us = min(since_us, chain.base.time_us)
+        if catalog.is_overtaken(chain.archive, chain.span, tenure.tail.number + 1):
+            tenure.is_overtaken = True
+        else:
+            self.holes += 1
+            LOG.warn(
+                "the archive cannot be restored; taking a new base backup",
+                reason=f"{problem}",
+            )
+        tenure.broken = chain.base
+
+    def _merge(self, tenure: Tenure, chain: Chain) -> bool:
+        if (head := tenure.head) == self._merged_to:
+            return False
+        self._merged_to = head  # After a failure, too, wait for the next head.
+        try:
+            if not self._merger.merge(head):
+                return False
+        except (ConfigError, DamagedObjectError) as exc:
+            if not chain.reload():
+                self._on_hole(tenure, chain, exc)
+            return False
+        self._merged_to = -1
+        self._clean_up(self._merger.delete_replaced)
+        return True
+
+    def _tidy(self, chain: Chain) -> None:
+        if self._is_new_chain:
+            self._is_new_chain = False
+            self._merger.find_leftovers()
+        self._retention.apply(chain.span, chain.base)
+        self._merger.delete_replaced()
+
+    def _clean_up(self, delete: Callable[[], None]) -> None:
+        """Run a deletion. Credentials that may not delete are a usual precaution."""
+        try:
+            delete()
+        except StorageError as exc:
+            if (now := time.monotonic()) - self._warned_at >= WARNING_INTERVAL_S:
+                self._warned_at = now
+                LOG.warn(
+                    "cannot delete unneeded objects, so the archive grows; backups "
+                    "continue",
+                    reason=f"{exc}",
+                )

@@ -1,0 +1,251 @@
+"""MinIO behind a link that is slow, fails, lies or has a private CA."""
+
+import secrets
+import time
+from itertools import count
+from random import Random
+
+import pytest
+
+import revstore
+from revstore.errors import ConfigError, StorageError
+from revstore_archive import bases, cloud, patience
+from revstore_archive.buckets import TransientError
+from revstore_archive.options import open_archive
+from revstore_archive.plugin import initial_history
+from tests.archive.link import running_link
+from tests.archive.support import (
+    SECRET_KEY,
+    metric,
+    open_store,
+    restored_state,
+    run,
+    s3_url,
+    state_of,
+    write,
+)
+from tests.support.certificates import make_identity
+from tests.support.cluster import Cluster
+from tests.support.etcd import free_ports
+from tests.support.process import wait_for
+
+pytestmark = pytest.mark.slow
+
+DATA = Random(1).randbytes(400_000)
+
+
+@pytest.fixture
+def link(minio_port, monkeypatch):
+    monkeypatch.setattr(patience, "DELAY_MAX_S", 0.01)
+    monkeypatch.setattr(cloud, "RETRIES", 0)
+    with running_link(minio_port) as link:
+        yield link
+
+
+@pytest.fixture
+def url(link):
+    return link.url(secrets.token_hex(4))
+
+
+def patient_bucket(url):
+    return open_archive(url, {}, lambda status: None).bucket
+
+
+def test_slow_transfers_finish(link, url, monkeypatch):
+    """Both directions take longer than the timeout, and the link is slower than assumed."""
+    monkeypatch.setattr(cloud, "SILENCE_S", 0.25)
+    monkeypatch.setattr(cloud, "UPLOAD_BYTES_PER_S", 10**7)
+    link.chunk_delay_s, bucket = 0.025, patient_bucket(url)
+    bucket.put("object", DATA)
+    assert bucket.get("object") == DATA
+
+
+def test_cut_download_continues(link, url):
+    """A link that never carries a whole object still delivers it."""
+    bucket = open_archive(url, {}).bucket
+    bucket.put("object", DATA)
+    link.cut_after = 50_000
+    assert bucket.get("object") == DATA
+
+
+@pytest.mark.parametrize(
+    ("status", "body", "may_pass"),
+    [
+        *((status, b"", True) for status in (408, 429, 500, 502, 503, 504)),
+        (400, b"<Error><Code>RequestTimeout</Code></Error>", True),
+        *((status, b"\x1b[2J", False) for status in (400, 401, 403, 501)),
+    ],
+)
+def test_which_errors_are_retried(status, body, may_pass, link, url):
+    """Every kind of request agrees, and the server's text cannot drive a terminal."""
+    link.fault, bucket = (lambda *_: (status, body)), open_archive(url, {}).bucket
+    for request in (
+        lambda: bucket.get("a"),
+        lambda: bucket.put("a", b"", replace=True),
+        lambda: bucket.objects("a"),
+        lambda: bucket.delete("a", ["b"]),
+    ):
+        with pytest.raises(StorageError, match=f"{status}") as error:
+            request()
+        assert isinstance(error.value, TransientError) == may_pass
+        assert f"{error.value}".isprintable()
+
+
+def test_restore_outlasts_errors_anywhere(link, url, tmp_path, capsys):
+    """Two of three requests fail, and the user is told why."""
+    write(tmp_path / "data", url, "value")
+    requests = count()
+    link.fault = lambda *_: (503, b"") if next(requests) % 3 else None
+    text = run(capsys, "restore", url, f"--data-dir={tmp_path}/new")
+    assert "the server responds 503 Service Unavailable; trying again" in text
+    assert "is at revision 2" in text
+
+
+def test_server_that_never_responded(monkeypatch):
+    """A mistyped port is reported without minutes of retries."""
+    pytest.importorskip("obstore")
+    monkeypatch.setattr(patience, "FIRST_CONTACT_S", 0)
+    with pytest.raises(StorageError, match="Connection refused"):
+        patient_bucket(s3_url(free_ports(1)[0], "bucket/path")).get("a")
+
+
+def test_interrupted_restore_keeps_its_downloads(link, url, tmp_path, monkeypatch):
+    """The second attempt fetches no part again, unless its copy is torn."""
+    monkeypatch.setattr(bases, "PART_BYTES", 1)
+    monkeypatch.delenv("TMPDIR", raising=False)
+    with revstore.open(tmp_path / "data") as store:
+        store.put_many([(f"{n}", DATA[n:]) for n in range(3)])
+    state = write(tmp_path / "data", url, "value")
+    seen = link.count("GET", "/log/000000000001")
+    link.fault = lambda _, path: (
+        (403, b"") if link.count("GET", "/log/000000000001") > seen + 1 else None
+    )
+    with pytest.raises(StorageError, match="keeps the downloads"):
+        restored_state(url, tmp_path)
+    (kept,) = tmp_path.glob(".revstore-download-*")
+    assert kept.stat().st_mode & 0o777 == 0o700
+    max(kept.iterdir(), key=lambda path: path.stat().st_size).write_bytes(b"torn")
+    link.fault, before = (lambda *_: None), link.count("GET", "/parts/")
+    assert restored_state(url, tmp_path) == state
+    assert link.count("GET", "/parts/") == before + 1
+    assert not kept.exists()
+
+
+def test_private_ca(minio_port, tmp_path, monkeypatch):
+    """The error names the certificate, and each way to trust the CA works."""
+    ca = make_identity(tmp_path, ca=True)
+    monkeypatch.delenv("AWS_CA_BUNDLE", raising=False)
+    with running_link(minio_port, ca.issue("127.0.0.1")) as link:
+        url = link.url("tls").replace("http:", "https:")
+        with pytest.raises(StorageError, match=r"certificate is not trusted.*ca_file"):
+            patient_bucket(url).get("a")
+        for setting in (f"ca_file={ca.crt}", "allow_invalid_certificates=true"):
+            assert patient_bucket(f"{url}&{setting}").get("a") is None
+        monkeypatch.setenv("AWS_CA_BUNDLE", ca.crt)
+        assert patient_bucket(url).get("a") is None
+
+
+def test_url_wins_over_the_environment(link, url, minio_port, monkeypatch):
+    """No variable redirects a request, or adds its credentials."""
+    with running_link(minio_port) as other:
+        for name in ("ENDPOINT_URL_S3", "ENDPOINT_URL", "ENDPOINT"):
+            monkeypatch.setenv(f"AWS_{name}", f"http://127.0.0.1:{other.server_port}")
+        for name in ("ACCESS_KEY_ID", "SECRET_ACCESS_KEY", "SESSION_TOKEN", "REGION"):
+            monkeypatch.setenv(f"AWS_{name}", "made-up\n")
+        assert patient_bucket(f"{url}&timeout=300s&allow_http=true").put("a", b"")
+    assert (link.count("PUT"), other.requests) == (1, {})
+
+
+def test_only_a_true_listing_means_empty(link, url, tmp_path):
+    """A page in place of any one listing loses nothing, and in place of all fails."""
+    page = b"<html><body>Please log in</body></html>"
+    assert initial_history({"archive": url}) is None
+    state = write(tmp_path / "data", url, "value")
+    link.fault = lambda kind, _: (200, page) if kind == "LIST" else None
+    with pytest.raises(StorageError, match="cannot be trusted"):
+        initial_history({"archive": url})
+    for number in count(1):
+        wrong = link.count("LIST") + number
+        link.fault = lambda kind, _, wrong=wrong: (
+            (200, page) if (kind, link.count("LIST")) == ("LIST", wrong) else None
+        )
+        assert restored_state(url, tmp_path) == state
+        if link.count("LIST") < wrong:
+            break
+
+
+def test_foreign_objects_are_ignored(link, url, tmp_path, capsys):
+    """They are neither read as the archive's, nor deleted with it."""
+    write(tmp_path / "data", url, "first")
+    bucket, root = patient_bucket(url), url.partition("@bucket")[2].partition("?")[0]
+    paths = [p.partition(f"{root}/")[2] for kind, p in link.requests if kind == "PUT"]
+    folders = {p[:at] for p in paths for at, c in enumerate(p) if c == "/"}
+    names = {f"{f}/{n}" for f in folders for n in (".keep", "0.tmp", "7", "x/y")}
+    for name in names:
+        bucket.put(name, b"foreign")
+    options = {"archive_retention": "1ms", "archive_base_interval": "1ns"}
+    with open_store(tmp_path / "data", url, **options) as store:
+        store.put("key", "second")
+        wait_for(lambda: link.count("DELETE"), "an expiry", poll_s=0.02)
+        state = state_of(store)
+    assert restored_state(url, tmp_path) == state
+    assert "warning" not in run(capsys, "archive", "list", url)
+    assert "is intact" in run(capsys, "archive", "verify", url)
+    assert all(map(bucket.get, names))
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "message"),
+    [
+        ("/path", "/a#b", "a #"),
+        ("/path", "/a/../b", "'..'"),
+        ("/path", "/a/%2e%2e/b", "'..'"),
+        ("/path", "//path", "an empty part"),
+        ("/path", "/a@b", "a second @"),
+        ("&region", "?region", "separate them with &"),
+        ("&region", "&AWS_REGION=a&region", "sets region twice"),
+        ("&region", "&bucket=other&region", "the bucket's name"),
+        ("&region", "&timeout=soon&region", "soon"),
+        ("http://", "", "write https://HOST"),
+        ("127.0.0.1:9", "127.0.0.1:99999", "write https://HOST"),
+        ("us-east-1", "us%0A", "region has a line break"),
+        (SECRET_KEY, "made-up%20", "secret_access_key has a line break, or a space"),
+    ],
+)
+def test_unclear_urls_are_refused(old, new, message):
+    """The mistake is named before any request."""
+    pytest.importorskip("obstore")
+    with pytest.raises(ConfigError, match=message):
+        open_archive(s3_url(9, "bucket/path").replace(old, new), {})
+
+
+def test_billed_requests_of_a_cluster(link, url, tmp_path, long_run, capsys):
+    """The simulated counts hold for real members: with ``--long``, at the real pace."""
+    interval_s, intervals = (1, 200) if long_run else (0.1, 100)
+    flags = (f"--archive={url}", f"--archive-interval={interval_s}s")
+    with Cluster(tmp_path, flags=(*flags, "--election-timeout=3000")) as cluster:
+        cluster.start()
+
+        def restorable():
+            return max(metric(m, "restorable_revision") for m in cluster.running())
+
+        wait_for(restorable, "the first check", poll_s=0.05)
+        time.sleep(5 * interval_s)
+        link.requests.clear()
+        started_at = time.monotonic()
+        with revstore.connect(cluster.running()[0].url, timeout_s=60) as client:
+            for number in count():
+                revision = client.put(f"{number % 20}", DATA[:400]).revision
+                time.sleep(interval_s / 5)
+                if link.count("PUT", "/log/") >= intervals:
+                    break
+        wait_for(lambda: restorable() == revision, "the last upload", poll_s=0.05)
+        wait_for(lambda: link.count("DELETE"), "a merge", poll_s=0.05)
+        billed = link.count("PUT") + link.count("LIST")
+        elapsed = (time.monotonic() - started_at) / interval_s
+        segments = link.count("PUT", "/log/")
+        assert f"at revision {revision};" in run(
+            capsys, "restore", url, f"--data-dir={tmp_path}/new"
+        )
+    print(f"{billed} PUTs and LISTs, {segments} segments, {elapsed:.0f} intervals")  # noqa: T201
+    assert billed <= 1.1 * segments
