@@ -40,10 +40,17 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} has changes that are not in its archive; its log has the reason."
+          summary: "{{ $labels.instance }} has changes that cannot be restored from its archive; its log has the reason."
+      - alert: RevstoreArchiveFailing
+        expr: increase(revstore_archive_failures_total[10m]) > 0
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} keeps failing to archive, for example its base backups; its log has the reason."
       - alert: RevstoreArchiveGap
         expr: increase(revstore_archive_gaps_total[1h]) > 0 or (revstore_archive_gaps_total > 0 unless revstore_archive_gaps_total offset 1h > 0)
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} has left a gap in its archive; see 'revstore archive list'."
+          summary: "{{ $labels.instance }} has left or found a gap in its archive; see 'revstore archive list'."

@@ -41,6 +41,7 @@ GAUGES = {
     "scrub_progress": "revstore_scrub_progress_ratio",
     "scrub_completed_at": "revstore_scrub_last_completed_timestamp_seconds",
     "archive_lag_s": "revstore_archive_lag_seconds",
+    "archive_revision": "revstore_archive_restorable_revision",
     "archive_base_at": "revstore_archive_base_timestamp_seconds",
     "archive_failures": "revstore_archive_failures_total",
     "archive_gaps": "revstore_archive_gaps_total",

@@ -162,12 +162,15 @@ function scrub({ damaged, scrub_completed_at: completed, scrub_progress: progres
 
 function archive(member) {
   if (member.archive_lag_s === null) return muted("off");
-  if (member.archive_gaps) return badge(plural(member.archive_gaps, "gap"), "bad");
-  if (member.role !== "leader") return muted("standby");
+  const gaps = member.archive_gaps > 0 && badge(plural(member.archive_gaps, "gap"), "bad");
+  if (member.role !== "leader") return gaps || muted("standby");
   const base = member.archive_base_at ? `base ${ago(member.archive_base_at)}` : "no base backup yet";
+  const age = member.archive_lag_s ? `${duration(member.archive_lag_s)} behind` : "Up to date";
+  // Older members do not report the revision.
+  const revision = member.archive_revision && `restores revision ${member.archive_revision}, `;
   return lines(
-    member.archive_lag_s ? `${duration(member.archive_lag_s)} behind` : "Up to date",
-    [base, member.archive_failures > 0 && `, ${plural(member.archive_failures, "failure")}`],
+    [member.archive_revision === 0 ? badge("Not restorable", "bad") : age, gaps && " ", gaps],
+    [revision || "", base, member.archive_failures > 0 && `, ${plural(member.archive_failures, "failure")}`],
   );
 }
 
