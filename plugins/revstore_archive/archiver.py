@@ -40,8 +40,8 @@ class Archiver(Listener):
             options, feed, self._backlog, stopwatch, self._on_takeover
         )
         self._bases = Bases(options, feed, stopwatch, self._current, segments.upload_to)
-        retention = Retention(options, stopwatch, lambda: self._bases.uploading)
-        self._upkeep = Upkeep(options, retention, self._current)
+        retention = Retention(options, stopwatch)
+        self._upkeep = Upkeep(options, self._bases, retention, self._current)
         self.workers = {
             "segments": Worker("archive", segments.step),
             "bases": Worker("archive-bases", self._step_bases, slowness=6),

@@ -79,7 +79,7 @@ class Backlog:
         self._start = None if batch.end.revision == UNKNOWN else batch.end
         self.start_index = batch.end.index
         self.size_bytes -= size
-        dropped = filter(_is_request, reversed(batch.entries))
+        dropped = filter(is_request, reversed(batch.entries))
         self._dropped_request = next(dropped, self._dropped_request)
 
     def set_archived(self, index: int) -> None:
@@ -139,7 +139,7 @@ class Backlog:
                 return None
             batches, dropped = list(self._batches), self._dropped_request
         held = (e for batch, _ in reversed(batches) for e in reversed(batch.entries))
-        entry = next((e for e in held if e.index <= index and _is_request(e)), dropped)
+        entry = next((e for e in held if e.index <= index and is_request(e)), dropped)
         if entry is None:
             return None
         try:
@@ -182,12 +182,12 @@ def pages(entries: Sequence[Entry], end: LogPosition) -> Iterator[CommittedBatch
             start, size = stop, 0
 
 
-def _is_request(entry: Entry) -> bool:
+def is_request(entry: Entry) -> bool:
     return bool(entry.data) and entry.type is EntryType.NORMAL
 
 
 def _first_request_time(batch: CommittedBatch, after: int) -> int | None:
     for entry, time_us in zip(batch.entries, batch.times_us, strict=True):
-        if entry.index > after and _is_request(entry):
+        if entry.index > after and is_request(entry):
             return time_us
     return None

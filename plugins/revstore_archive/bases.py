@@ -25,8 +25,8 @@ PART_BYTES = 8 << 20
 LOG_BYTES_MIN = 256 << 20
 LOG_TO_BASE_RATIO = 2
 """A base is due once the log after the last one exceeds both of these."""
-HEAL_DELAY_MAX_S = 3600.0
-"""A bucket that loses every base gets the next one after a growing delay."""
+DELAY_MAX_S = 600.0
+"""While the bucket loses every base, or takes only a part of it, the delay doubles."""
 
 
 class Bases:
@@ -48,9 +48,13 @@ class Bases:
         self._current = current
         self._upload_to = upload_to
         self._first: deque[tuple[Tenure, Tail, OpenBackup]] = deque()
-        self._healed_at, self._heal_delay_s = -inf, 0.0
+        self._not_before, self._delay_s = -inf, 0.0
+        self._uploaded: BaseHeader | None = None
+        self._without_base: Tenure | None = None
         self.uploading = ""
-        """The ID of the base that is being uploaded, or was last."""
+        """The ID of the base that is being uploaded."""
+        self.abandoned = 0
+        """The number of uploads that may have left parts behind."""
 
     def begin_span(self, tenure: Tenure, backup: OpenBackup) -> None:
         """Take a new span's first base; called on another thread."""
@@ -67,31 +71,23 @@ class Bases:
             return True
         if tenure is None:
             return False
-        if tenure.base is None and (bases := self._stored(tenure)):
-            tenure.base = bases[-1]
-            return True
-        if tenure.base is None:
-            is_due = True
-        elif tenure.base is tenure.broken:
-            is_due = not tenure.is_overtaken and self._may_heal()
+        is_proved = tenure.base is not None and tenure.unproved_since_us is None
+        if is_proved and tenure.base is self._uploaded:
+            self._not_before, self._delay_s = -inf, 0
+        if tenure.base is None and tenure is not self._without_base:
+            if bases := catalog.read_bases(self._archive, tenure.span, []):
+                tenure.base = bases[-1]
+                return True
+            self._without_base = tenure
+        if tenure.base is None or tenure.base is tenure.broken:
+            is_due = not tenure.is_overtaken
         else:  # A periodic base can wait for the next start.
             is_due = not is_closing and self._is_due(tenure.tail, tenure.base)
-            if tenure.unproved_since_us is None:
-                self._heal_delay_s = 0
-        if is_due:
-            tail, backup = tenure.tail, open_backup(self._feed)
-            with closing(backup.stream):
-                self._upload(tenure, tail, backup)
-        return is_due
-
-    def _stored(self, tenure: Tenure) -> list[BaseHeader]:
-        return catalog.read_bases(self._archive, tenure.span, [])
-
-    def _may_heal(self) -> bool:
-        if (now := time.monotonic()) - self._healed_at < self._heal_delay_s:
+        if not is_due or time.monotonic() < self._not_before:
             return False
-        self._healed_at = now
-        self._heal_delay_s = min(2 * self._heal_delay_s or 1, HEAL_DELAY_MAX_S)
+        tail, backup = tenure.tail, open_backup(self._feed)
+        with closing(backup.stream):
+            self._upload(tenure, tail, backup)
         return True
 
     def _is_due(self, tail: Tail, newest: BaseHeader) -> bool:
@@ -112,26 +108,34 @@ class Bases:
             raise Unavailable("the member could not flush its data")
         time_us = max(backup.time_us, self._cover(tenure, stream.position.index))
         self.uploading = base_id = catalog.new_base_id(stream.position.index)
+        self._uploaded = None
         sizes: list[int] = []
-        for part in self._parts(tenure, stream):
-            name = f"{span}/parts/{base_id}/{numbered(len(sizes))}"
-            self._write(tenure, name, PartHeader(), part)
-            sizes.append(len(part))
-        stream.close()
-        assert stream.hashes is not None
-        header = BaseHeader(
-            base_id,
-            stream.position,
-            time_us,
-            tail.number + 1,
-            tail.header.logged_bytes,
-            sum(sizes),
-            len(sizes),
-            stream.hashes,
-            self._stopwatch.elapsed_us(),
-        )
-        self._write(tenure, f"{span}/bases/{base_id}", header)
-        tenure.base = header
+        try:
+            for part in self._parts(tenure, stream):
+                name = f"{span}/parts/{base_id}/{numbered(len(sizes))}"
+                self._write(tenure, name, PartHeader(), part)
+                sizes.append(len(part))
+            stream.close()
+            assert stream.hashes is not None
+            header = BaseHeader(
+                base_id,
+                stream.position,
+                time_us,
+                tail.number + 1,
+                tail.header.logged_bytes,
+                sum(sizes),
+                len(sizes),
+                stream.hashes,
+                self._stopwatch.elapsed_us(),
+            )
+            self._write(tenure, f"{span}/bases/{base_id}", header)
+            tenure.base = self._uploaded = header
+        finally:
+            self.uploading = ""
+            self.abandoned += self._uploaded is None
+            if sizes:
+                self._not_before = time.monotonic() + self._delay_s
+                self._delay_s = min(2 * self._delay_s or 1, DELAY_MAX_S)
         LOG.info(
             "archived a base backup",
             span=span,

@@ -21,7 +21,7 @@ from revstore_archive.buckets import (
     TransientError,
     stat_by_pages,
 )
-from revstore_archive.cloud_errors import TIMED_OUT, explain, is_panic, summary
+from revstore_archive.cloud_errors import explain, is_panic, summary
 from revstore_archive.cloud_settings import read_settings
 
 SILENCE_S = 30.0
@@ -90,27 +90,34 @@ class CloudBucket(Bucket):
         silence_s, started_at = SILENCE_S, time.monotonic()
         while silence_s < SILENCE_S / 2 + len(data) / self._upload_rate:
             silence_s *= 2
-        mode: Any = "overwrite" if replace else "create"
         try:
-            with self._errors("write to"), suppress(AlreadyExistsError):
-                store = self._open(silence_s)
-                obstore.put(store, name, data, mode=mode, use_multipart=False)
-                rate = len(data) / (time.monotonic() - started_at + 1e-6) / 2
-                self._upload_rate = min(
-                    max(self._upload_rate, rate), UPLOAD_BYTES_PER_S
-                )
-                return True
-        except TransientError as exc:
-            if exc.cause == TIMED_OUT:
+            is_written = self._put(self._open(silence_s), name, data, replace)
+        except TransientError:
+            is_large = len(data) > SILENCE_S * UPLOAD_BYTES_PER_S_MIN
+            if is_large and time.monotonic() - started_at >= silence_s:
                 self._upload_rate = max(self._upload_rate / 2, UPLOAD_BYTES_PER_S_MIN)
             raise
-        return False
+        rate = len(data) / (time.monotonic() - started_at + 1e-6) / 2
+        self._upload_rate = min(max(self._upload_rate, rate), UPLOAD_BYTES_PER_S)
+        return is_written
+
+    def _put(self, store: Any, name: str, data: bytes, replace: bool) -> bool:
+        mode: Any = "overwrite" if replace else "create"
+        with self._errors("write to"):
+            try:
+                obstore.put(store, name, data, mode=mode, use_multipart=False)
+            except AlreadyExistsError as exc:
+                # Only on Azure does this status mean that the object exists.
+                if "status code: 409" in f"{exc}" and not self.url.startswith("az:"):
+                    raise
+                return False
+        return True
 
     def folders(self, folder: str) -> list[str]:
         return self._children(folder)[0]
 
     def proved_folders(self) -> list[str]:
-        self.put(PROBE, b"", replace=True)
+        self.put(PROBE, b"")
         folders, objects = self._children("")
         if PROBE not in objects:
             raise StorageError(

@@ -11,9 +11,8 @@ import re
 from revstore.errors import StorageError
 from revstore_archive.buckets import TransientError
 
-TIMED_OUT = "the server did not respond in time"
 _STATUS = re.compile(r"status code: ((\d{3})[\w ]*)")
-_TRANSIENT_RESPONSE = re.compile(r"^(408|429|5(?!01|05))|<Code>RequestTimeout<")
+_TRANSIENT_RESPONSE = re.compile(r"^(40[89]|429|5(?!01|05))|<Code>RequestTimeout<")
 
 
 def explain(action: str, url: str, exc: BaseException) -> StorageError:
@@ -21,7 +20,8 @@ def explain(action: str, url: str, exc: BaseException) -> StorageError:
     text = f"cannot {action} {url}: {summary(exc)}"
     details = " ".join(str(exc).split())
     if status := _STATUS.search(details):
-        if _TRANSIENT_RESPONSE.search(details[status.start(1) :]):
+        response = details[status.start(1) :]
+        if _TRANSIENT_RESPONSE.search(response) and "BlobArchived" not in response:
             cause = f"the server responds {status[1].strip()}"
             return TransientError(text, cause, is_response=True)
         return StorageError(text)
@@ -44,7 +44,7 @@ def explain(action: str, url: str, exc: BaseException) -> StorageError:
         r'(?:message|error): "([^"]+)"|(Incomplete\w+|AlertReceived)', details
     )
     cause = "".join(reasons[-1]) if reasons else "the connection has failed"
-    cause = TIMED_OUT if "TimedOut" in details else cause
+    cause = "the server did not respond in time" if "TimedOut" in details else cause
     return TransientError(f"{text}: {cause}", cause, is_response=False)
 
 

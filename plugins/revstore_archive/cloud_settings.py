@@ -48,6 +48,8 @@ ALIASES = {
     "bucket_name": "bucket",
     "container_name": "bucket",
     "sas_token": "sas_key",
+    "access_key": "account_key",
+    "master_key": "account_key",
 }
 _CLIENT_SETTINGS = (
     "allow_http allow_invalid_certificates connect_timeout default_content_type "
@@ -64,13 +66,13 @@ class Settings(NamedTuple):
     """Settings that obstore accepts only in a constructor, and in upper case."""
     client: dict[str, Any]
     credentials: dict[str, Any] | None
-    """The URL's, where obstore would mix them with the environment's."""
+    """The URL's, which obstore would otherwise mix with the environment's."""
 
 
 def check_exact(url: SplitUrl, text: str) -> None:
     """Raise ConfigError for a URL that a parser could read as another location."""
-    problem, folders = "", unquote(url.location).rstrip("/").split("/")[1:]
-    names = re.findall(r"([^?&=]+)[^&]*", text.partition("?")[2])
+    problem, (bucket, *folders) = "", unquote(url.location).rstrip("/").split("/")
+    names = re.findall(r"([^&=]+)[^&]*", text.partition("?")[2])
     twice = [name for name, count in Counter(map(_name, names)).items() if count > 1]
     if re.search(r"[#\\\x00-\x1f\x7f]", url.location):
         problem = "its path has a #, a backslash or a control character"
@@ -78,14 +80,14 @@ def check_exact(url: SplitUrl, text: str) -> None:
         problem = "its path has an empty part, '.' or '..'"
     elif re.match(r"[^?]*://[^?]*@[^?]*/[^?]*@", text):
         problem = "it has a second @; write that as %40"
-    elif re.search(r"[?#]", text.partition("?")[2]):
+    elif re.search(r"(?<!=)\?|#", text.partition("?")[2]):
         problem = "its settings have a ? or a #; separate them with &"
     elif not all(re.fullmatch(r"\w+", name) for name in names):
         problem = "its settings are not written as NAME=VALUE"
     elif twice:
         problem = f"it sets {twice[0]} twice"
-    elif "bucket" in map(_name, names):
-        problem = "the bucket's name belongs before the path, not in a setting"
+    elif any(_name(n) == "bucket" and v != bucket for n, v in url.query.items()):
+        problem = "a setting names another bucket"
     if problem:
         raise ConfigError(f"archive: cannot use {url.public!r}: {problem}")
 
@@ -100,6 +102,7 @@ def read_settings(url: SplitUrl) -> Settings:
         if scheme not in USER_KEYS:
             raise ConfigError(f"{scheme}:// URLs take no user and password")
         config.update(zip(USER_KEYS[scheme], url[1:3], strict=True))
+    config.pop("bucket", None)
     _check_headers(scheme, config)
     client: dict[str, Any] = {
         n: config.pop(n) for n in set(_CLIENT_SETTINGS.split()) & set(config)
@@ -113,7 +116,9 @@ def read_settings(url: SplitUrl) -> Settings:
     client.setdefault("allow_http", any(e.startswith("http://") for e in endpoints))
     is_overridden = scheme == "s3" and S3_ENDPOINT in os.environ
     overrides = {S3_ENDPOINT: endpoints[0]} if is_overridden else {}
-    return Settings(config, overrides, client, _credentials(scheme, config))
+    if credentials := _credentials(scheme, config):
+        config.setdefault("skip_signature", "false")
+    return Settings(config, overrides, client, credentials)
 
 
 def _name(setting: str) -> str:
@@ -161,18 +166,25 @@ def _is_http_url(text: str) -> bool:
     except ValueError:
         return False
     return has_port and bool(
-        re.fullmatch(r"https?://[\w.:\[\]-]+(/[!-~]*)?", text, re.A)
+        re.fullmatch(r"https?://[\w.:@%\[\]-]+(/[!-~]*)?", text, re.A)
     )
 
 
 def _credentials(scheme: str, config: dict[str, str]) -> dict[str, Any] | None:
-    def is_set(name: str) -> bool:
-        return any(each in os.environ for each in HEADER_VARIABLES[scheme][name])
-
+    """Return the URL's credentials in the form of obstore's providers."""
+    found: dict[str, Any] = {}
+    has_account = any(re.match("service_account|application_cred", n) for n in config)
     if scheme == "s3" and set(USER_KEYS[scheme]) <= set(config):
-        if "session_token" not in config and is_set("session_token"):
-            keys = {name: config[name] for name in USER_KEYS[scheme]}
-            return {**keys, "token": None, "expires_at": None}
-    elif scheme == "az" and "sas_key" in config and is_set("account_key"):
-        return {"sas_token": config["sas_key"], "expires_at": None}
-    return None
+        found = {name: config[name] for name in USER_KEYS[scheme]}
+        found["token"] = config.get("session_token")
+    elif token := config.get("token") or config.get("bearer_token"):
+        found = {"token": token}
+    elif scheme == "az" and "account_key" in config:
+        found = {"access_key": config["account_key"]}
+    elif scheme == "az" and "sas_key" in config:
+        found = {"sas_token": config["sas_key"]}
+    elif has_account and "GOOGLE_BEARER_TOKEN" in os.environ:
+        raise ConfigError(
+            "archive: GOOGLE_BEARER_TOKEN would replace the URL's account; unset it"
+        )
+    return found | {"expires_at": None} if found else None

@@ -30,7 +30,6 @@ from revstore_archive.pieces import Piece, Segment, list_singles, read_piece
 FAN_IN = 60
 """The most objects in one merge. The first level needs half as many to be worth it."""
 MERGED_BYTES = 8 << 20
-MERGED_FORMAT = 2
 ENTRY_BYTES = 12
 
 
@@ -73,7 +72,7 @@ class Merger:
         merged = Piece(group[0].first, group[-1].last)
         header, body = self._join(segments)
         name, data = f"{chain.span}/{merged.path}", msgspec.msgpack.encode(body)
-        chain.archive.write(name, header, data, format=MERGED_FORMAT)
+        chain.archive.write(name, header, data, format=2)
         chain.merged = {*chain.merged.difference(group), merged}
         chain.sizes[merged.path] = total
         self._replaced[merged] = group

@@ -12,8 +12,9 @@ An object is a format line, a line of JSON, a body, and the SHA-256 of its name 
 of that. The body is gzip, inside age if there is a key. Every later format must keep
 the first line and the checksum. Only ``head`` is ever overwritten.
 
-Format 2 adds merged segments. The other objects are still written in format 1, with
-fields that its readers ignore, so members of both releases can take turns as leader.
+Format 2 is for merged segments, and for segments whose logins are left out. The other
+objects are still written in format 1, with fields that its readers ignore, so members of
+both releases can take turns as leader.
 """
 
 from __future__ import annotations
@@ -27,11 +28,11 @@ from typing import TypeVar
 import msgspec
 from google.protobuf.message import DecodeError
 
-from revstore.errors import ConfigError, CorruptionError, FormatError
+from revstore.errors import ConfigError, CorruptionError, FormatError, StorageError
 from revstore.interfaces.listener import LogPosition, StateHashes
 from revstore.proto.raft_internal_pb2 import InternalRaftRequest
 from revstore.types import Entry, EntryType
-from revstore_archive.buckets import Bucket
+from revstore_archive.buckets import Bucket, TransientError
 from revstore_archive.downloads import Downloads
 from revstore_archive.keys import AGE_MAGIC, KeyFile
 
@@ -176,6 +177,8 @@ class Archive:
         self.downloads: Downloads | None = None
         """If set, objects with a body are read from and added to it."""
         self._keys = keys
+        self._witness = ""
+        """A small object that could be read."""
 
     def write(
         self,
@@ -238,12 +241,30 @@ class Archive:
     def damaged(self, name: str, problem: str) -> DamagedObjectError:
         return DamagedObjectError(f"{self.url}/{name} {problem}")
 
+    def _get(self, name: str) -> bytes | None:
+        """Treat the refusal of a single object, as in cold storage, as its loss."""
+        for has_witness in (False, True):
+            try:
+                data = self.bucket.get(name)
+                break
+            except StorageError as exc:
+                witness = self._witness
+                if isinstance(exc, TransientError) or witness in ("", name):
+                    raise
+                if has_witness:
+                    raise self.damaged(name, f"is not readable: {exc}") from None
+                if self.bucket.get(witness) is None:
+                    raise
+        if data and len(data) < SAMPLE_BYTES:
+            self._witness = name
+        return data
+
     def _open(self, name: str, kind: type[Header]) -> tuple[Header, bytes]:
         downloads = self.downloads
         data = downloads.get(name) if downloads else None
         if data is not None and _is_intact(name, data):
             downloads = None
-        elif (data := self.bucket.get(name)) is None:
+        elif (data := self._get(name)) is None:
             raise MissingObjectError(f"{self.url}/{name} is missing")
         elif not _is_intact(name, data):
             raise self.damaged(name, "is truncated or altered: its checksum is wrong")

@@ -5,11 +5,12 @@ from __future__ import annotations
 import random
 import time
 from collections.abc import Callable, Collection, Sequence
+from threading import current_thread, main_thread
 from typing import TypeVar
 
 from revstore.common import logs
-from revstore.errors import StorageError
 from revstore_archive.buckets import Bucket, Stat, TransientError
+from revstore_archive.downloads import prefetch
 
 LOG = logs.get(__name__)
 
@@ -30,7 +31,7 @@ def patiently(call: Callable[[], T], on_wait: Callable[[TransientError], None]) 
         except TransientError as exc:
             if time.monotonic() - started_at >= PATIENCE_S:
                 text = f"{exc}; gave up after {PATIENCE_S / 60:.0f} minutes"
-                raise StorageError(text) from None
+                raise TransientError(text, exc.cause, is_response=False) from None
             on_wait(exc)
         time.sleep(delay_s * random.uniform(0.5, 1))
         delay_s = min(2 * delay_s, DELAY_MAX_S)
@@ -49,7 +50,10 @@ class PatientBucket(Bucket):
         self.url, self.is_remote = bucket.url, bucket.is_remote
 
     def _call(self, call: Callable[[], T]) -> T:
-        result = patiently(call, self._on_wait)
+        # A request blocks its thread, and only the main thread handles Ctrl-C.
+        is_direct = not self.is_remote or current_thread() is not main_thread()
+        run = map if is_direct else prefetch
+        (result,) = run(lambda each: patiently(each, self._on_wait), [call])
         self._has_responded = True
         if self._is_waiting:
             self._is_waiting = False
@@ -60,7 +64,7 @@ class PatientBucket(Bucket):
         self._has_responded |= error.is_response
         waited_s = time.monotonic() - self._created_at
         if not self._has_responded and waited_s >= FIRST_CONTACT_S:
-            raise StorageError(f"{error}") from None
+            raise error
         self._is_waiting = True
         self._report(f"{error.cause}; trying again")
 

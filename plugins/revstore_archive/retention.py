@@ -29,11 +29,7 @@ CHECKS_PER_RETRY = 10
 class Retention:
     """Makes requests only after a takeover, a new base, or the expiry of a base."""
 
-    def __init__(
-        self, options: Options, stopwatch: Stopwatch, uploading: Callable[[], str]
-    ) -> None:
-        """``uploading`` returns the ID of the base that this member is uploading."""
-        self._uploading = uploading
+    def __init__(self, options: Options, stopwatch: Stopwatch) -> None:
         self._options = options
         self._stopwatch = stopwatch
         self._applied_to: BaseHeader | None = None
@@ -41,20 +37,18 @@ class Retention:
         self._retry_at = -inf
 
     def apply(self, span: str, newest: BaseHeader) -> None:
-        """Delete abandoned uploads and what has expired, once ``newest`` is proved."""
+        """Delete what has expired, once ``newest`` is proved."""
         options, stopwatch = self._options, self._stopwatch
         kept_us = int(options.retention_s * 1e6)
         elapsed_us = stopwatch.elapsed_us() - stopwatch.margin_us
         cutoffs = now_us() - kept_us, elapsed_us - kept_us
         has_expired = any(_is_old(base, *cutoffs) for base in self._young)
-        if newest is self._applied_to and not has_expired:
+        if not kept_us or (newest is self._applied_to and not has_expired):
             return
         if time.monotonic() < self._retry_at:
             return
         self._retry_at = time.monotonic() + CHECKS_PER_RETRY * options.check_interval_s
-        delete_unfinished(options.archive, span, self._uploading)
-        if kept_us:
-            self._young = expire(options.archive, span.partition("/")[0], *cutoffs)
+        self._young = expire(options.archive, span.partition("/")[0], *cutoffs)
         self._applied_to, self._retry_at = newest, -inf
 
 

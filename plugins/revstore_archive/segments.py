@@ -19,10 +19,12 @@ from threading import Lock
 
 import msgspec
 
-from revstore.errors import StorageError
+from revstore.common import logs
+from revstore.errors import StorageError, Unavailable
 from revstore.interfaces.listener import Feed
 from revstore_archive import catalog
-from revstore_archive.backlog import Backlog, Changes
+from revstore_archive.backlog import Backlog, Changes, is_request
+from revstore_archive.buckets import TransientError
 from revstore_archive.catalog import Tail
 from revstore_archive.clocks import Stopwatch, order_times
 from revstore_archive.objects import Head, SegmentBody, SegmentHeader, requests
@@ -33,10 +35,14 @@ from revstore_archive.takeover import Takeover
 from revstore_archive.tenure import OpenBackup, Tenure
 from revstore_archive.times import now_us
 
+LOG = logs.get(__name__)
+
 SEGMENT_BYTES = 8 << 20
 IDLE_INTERVALS = 10
 """The head is also updated after this many intervals without an upload."""
 STARTUP_VIEW_S = 30.0
+TAKEOVERS_MAX = 3
+"""After this many in a row without a result, each counts as a failure."""
 
 
 class Segments:
@@ -71,6 +77,8 @@ class Segments:
         self.last_upload_us = 0
         self._started_at = time.monotonic()
         self._uploaded_at = -inf
+        self._takeovers = 0
+        self._refused_head: Tail | None = None
 
     def step(self, is_draining: bool) -> bool:
         """Do one piece of work; return whether more may be due."""
@@ -105,8 +113,14 @@ class Segments:
             self.tenure = None
 
     def _take_over(self) -> None:
+        self._takeovers += 1
         if (found := self.takeover.run()) is None:
+            if self._takeovers >= TAKEOVERS_MAX:
+                raise Unavailable(
+                    f"other writes to {self._archive.url} keep conflicting"
+                )
             return
+        self._takeovers = 0
         (tail, first), tenure = found, self.tenure
         self.takeover.close_startup_view()
         # After a lost response the tenure goes on, and so does a base's upload.
@@ -135,7 +149,9 @@ class Segments:
         is_due = intervals >= 1 or is_last_chance or backlog.size_bytes >= SEGMENT_BYTES
         has_uploaded = is_waiting and is_due and self._upload(tenure)
         is_idle = not has_uploaded and (is_last_chance or intervals >= IDLE_INTERVALS)
-        behind = tenure.tail.number - max(tenure.head, 0)
+        refused = self._refused_head
+        tried = refused.number if refused and refused.span == tenure.span else 0
+        behind = tenure.tail.number - max(tenure.head, tried)
         if behind >= (1 if is_idle else catalog.SEGMENTS_PER_HEAD):
             self._write_head(tenure)
         return has_uploaded
@@ -144,9 +160,18 @@ class Segments:
         """Update the head, but never set it back: it may be a successor's."""
         number, span = tenure.tail.number, tenure.span
         self._has_conflict |= catalog.is_overtaken(self._archive, span, number + 1)
-        if not self._has_conflict:
-            self._archive.write(f"{span}/head", Head(number), replace=True)
-            tenure.head = number
+        try:
+            if not self._has_conflict:
+                self._archive.write(f"{span}/head", Head(number), replace=True)
+                tenure.head = number
+        except TransientError:
+            raise
+        except StorageError as exc:  # Overwriting may need the permission to delete.
+            if self._refused_head is None:
+                LOG.warn(
+                    f"segments are not merged while the head cannot be updated: {exc}"
+                )
+            self._refused_head = tenure.tail
 
     def upload_to(self, tenure: Tenure, index: int) -> Tail | None:
         """Extend a span to an entry, if possible; called on the thread of ``Bases``."""
@@ -167,8 +192,13 @@ class Segments:
             return True
         if not changes.entries:
             return False
-        header, body = self._encode(tail.header, changes)
-        if self._write(new_tail := Tail(tail.span, tail.number + 1, header), body):
+        data = requests(changes.entries)
+        header, body = self._encode(tail.header, changes, data)
+        # A reader of format 1 would take a segment without its logins for a stranger's.
+        pairs = zip(changes.entries, data, strict=True)
+        has_login = b"" in data and any(is_request(e) and not d for e, d in pairs)
+        new_tail = Tail(tail.span, tail.number + 1, header)
+        if self._write(new_tail, body, 2 if has_login else 1):
             tenure.sizes.append((new_tail.number, len(body)))
             self._confirm(tenure, new_tail)
         else:
@@ -177,14 +207,13 @@ class Segments:
         return True
 
     def _encode(
-        self, previous: SegmentHeader, changes: Changes
+        self, previous: SegmentHeader, changes: Changes, data: list[bytes]
     ) -> tuple[SegmentHeader, bytes]:
         entries, elapsed_us = changes.entries, self._stopwatch.elapsed_us()
         terms, first_index = [entry.term for entry in entries], entries[0].index
         times_us, steps = order_times(
             previous, first_index, changes.times_us, elapsed_us
         )
-        data = requests(entries)
         late = _late_changes(changes.late, data)
         body = msgspec.msgpack.encode(SegmentBody(terms, times_us, data, late))
         header = SegmentHeader(
@@ -200,12 +229,12 @@ class Segments:
         )
         return header, body
 
-    def _write(self, tail: Tail, body: bytes = b"") -> bool:
+    def _write(self, tail: Tail, body: bytes = b"", format: int = 1) -> bool:
         """Create a segment; return False if its number was taken (invariant 1)."""
         archive = self._archive
         self.receipt.add_attempt(tail.span, tail.header)
         name = f"{tail.span}/{single(tail.number).path}"
-        if not archive.write(name, tail.header, body):
+        if not archive.write(name, tail.header, body, format=format):
             return False
         self.last_upload_us = now_us()
         # Uploads go on without permission to read; a base needs this check to succeed.

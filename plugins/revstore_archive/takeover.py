@@ -184,6 +184,14 @@ class Takeover:
         elif parents and (warning := later_writes(origin, parents[0].header)):
             self.gaps += 1
             LOG.warn(warning)
+        if others := [t for t in tails if t.header.origin.family != origin.family]:
+            self.gaps += not is_gap
+            LOG.warn(
+                "the archive also has another store's timeline, so a restore needs "
+                "--timeline; give each store its own URL",
+                own=started[0].timeline,
+                other=others[0].timeline,
+            )
         return started
 
     def _report_gap(self, before: Tail, after: Tail) -> None:

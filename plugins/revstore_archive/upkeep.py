@@ -12,12 +12,13 @@ from math import inf
 from revstore.common import logs
 from revstore.errors import ConfigError, StorageError
 from revstore_archive import catalog
+from revstore_archive.bases import Bases
 from revstore_archive.chain import Chain
 from revstore_archive.merging import Merger
 from revstore_archive.objects import DamagedObjectError
 from revstore_archive.options import Options
 from revstore_archive.pieces import single
-from revstore_archive.retention import Retention
+from revstore_archive.retention import Retention, delete_unfinished
 from revstore_archive.tenure import Tenure
 from revstore_archive.times import now_us
 
@@ -32,11 +33,13 @@ class Upkeep:
     def __init__(
         self,
         options: Options,
+        bases: Bases,
         retention: Retention,
         current: Callable[[], Tenure | None],
     ) -> None:
         """``current`` returns the tenure, while the member may upload."""
         self._options = options
+        self._bases = bases
         self._retention = retention
         self._current = current
         self._tenure: Tenure | None = None
@@ -45,13 +48,22 @@ class Upkeep:
         self._merged_to = -1
         """No merge is due before the head has moved from here."""
         self._is_new_chain = False
+        self._swept: tuple[Tenure, int] | None = None
         self.holes = 0
         self.checked_us = 0
 
     def step(self) -> bool:
         """Do one piece of work; return whether there may be more."""
-        tenure = self._current()
-        if tenure is None or (base := tenure.base) is None or base is tenure.broken:
+        if (tenure := self._current()) is None:
+            return False
+        # Abandoned parts go first, because they may take the room for the next base.
+        if (attempt := (tenure, self._bases.abandoned)) != self._swept:
+            self._swept = attempt
+            archive, span, bases = self._options.archive, tenure.span, self._bases
+            self._clean_up(
+                lambda: delete_unfinished(archive, span, lambda: bases.uploading)
+            )
+        if (base := tenure.base) is None or base is tenure.broken:
             return False
         chain = self._chain
         try:

@@ -1,12 +1,11 @@
 """An HTTP proxy in front of the test's S3 server, which counts, slows and fails requests."""
 
 import ssl
-import time
 from collections import Counter
 from contextlib import closing, contextmanager
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from threading import Thread
+from threading import Event, Thread
 
 from tests.archive.support import s3_url
 
@@ -20,15 +19,18 @@ class Link(ThreadingHTTPServer):
 
     def __init__(self, target_port):
         super().__init__(("127.0.0.1", 0), Handler)
-        self.target_port, self.requests, self.headers = target_port, Counter(), []
+        self.target_port, self.requests = target_port, Counter()
         self.fault = lambda kind, path: None
         self.chunk_delay_s, self.cut_after = 0, None
+        self.closed = Event()
 
     def url(self, path):
         return s3_url(self.server_port, f"bucket/{path}")
 
     def count(self, kind, part=""):
-        return sum(n for (k, p), n in self.requests.items() if k == kind and part in p)
+        return sum(
+            n for (k, p), n in list(self.requests.items()) if k == kind and part in p
+        )
 
     def handle_error(self, *_):
         """A client may hang up."""
@@ -46,11 +48,10 @@ class Handler(BaseHTTPRequestHandler):
             if not (chunk := self.rfile.read(min(left, CHUNK_BYTES))):
                 return
             body += chunk
-            time.sleep(link.chunk_delay_s)
+            link.closed.wait(link.chunk_delay_s)
         kind = "LIST" if "list-type" in self.path else self.command
         kind = "DELETE" if kind == "POST" else kind
         link.requests[kind, self.path] += 1
-        link.headers.append(self.headers)
         headers = {}
         if response := link.fault(kind, self.path):
             status, body = response
@@ -69,7 +70,7 @@ class Handler(BaseHTTPRequestHandler):
         self.close_connection = len(sent) < len(body)
         for start in range(0, len(sent), CHUNK_BYTES):
             self.wfile.write(sent[start : start + CHUNK_BYTES])
-            time.sleep(link.chunk_delay_s)
+            link.closed.wait(link.chunk_delay_s)
 
     do_GET = do_PUT = do_POST = do_DELETE = forward  # noqa: N815 - the base class's names
 
@@ -85,4 +86,5 @@ def running_link(target_port, identity=None):
         try:
             yield link
         finally:
+            link.closed.set()
             link.shutdown()

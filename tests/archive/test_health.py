@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 import pytest
 
 import revstore
-from revstore.errors import CorruptionError
+from revstore.errors import CorruptionError, StorageError
 from revstore_archive import backlog, journal
 from revstore_archive.buckets import DirectoryBucket
 from revstore_archive.keys import new_key
@@ -52,6 +52,23 @@ def test_hole_is_healed(lost, when, url, tmp_path, caplog):
         assert "cannot be restored; taking a new base backup" in caplog.text
     assert restored_state(url, tmp_path) == state
     assert restored_state(url, tmp_path, to_revision=4) == state
+
+
+def test_abandoned_parts_make_room(url, tmp_path, monkeypatch):
+    """A bucket with room for one base gets it, although the first attempt has failed."""
+    put, failures = DirectoryBucket.put, [StorageError("simulated")]
+
+    def put_if_there_is_room(bucket, name, data, **options):
+        if "/bases/" in name and failures:
+            raise failures.pop()
+        if "/parts/" in name and any((tmp_path / "archive").glob("*/*/parts/*/*")):
+            raise StorageError("the bucket is full")
+        return put(bucket, name, data, **options)
+
+    monkeypatch.setattr(DirectoryBucket, "put", put_if_there_is_room)
+    with open_store(tmp_path / "data", url) as store:
+        wait_archived(url, store.put("key", "value").revision)
+    assert not failures
 
 
 def test_panic_is_a_failure(url, tmp_path, monkeypatch):
@@ -161,6 +178,10 @@ def test_logins_are_not_archived(url, tmp_path):
     bodies = read_segments(open_archive(url, {}), span.name, 1, span.last_number, [])
     requests = [request for _, body in bodies for request in body.requests]
     assert sum(b"\xa2\x3f" in request for request in requests) == 2 == revision - 1
+    first_lines = {
+        data.partition(b"\n")[0] for data in files(tmp_path / "archive").values()
+    }
+    assert b"revstore-archive 2" in first_lines
 
 
 def test_stores_without_a_base_restore_from_their_parents(url, tmp_path):

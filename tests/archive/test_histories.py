@@ -137,6 +137,8 @@ class FaultyWorld(World):
     def add_fault(self, round):
         random, kind = self.random, self.random.choice(self.kinds)
         member = random.choice([self.leader, *self.members])
+        for _ in range(2):  # The fault finds changes that are not archived.
+            self.write()
         if kind in HARMFUL:
             self.harmed_us = self.now_us
         if kind in ("lose", "alter", "rot", "truncate") and self.objects:
@@ -294,7 +296,7 @@ def run_seed(seed, directory, monkeypatch):
             world.restart_all(**{"archive-key-file": directory / "key"})
         world.recover(everything=True)
         for _ in range(3):
-            world.sleep(bases.HEAL_DELAY_MAX_S)
+            world.sleep(bases.DELAY_MAX_S)
             world.leader.step()
         assert world.leader.metric("lag_seconds") == 0
         assert world.leader.metric("restorable_revision") == world.hashes[-1].revision
@@ -306,7 +308,10 @@ def run_seed(seed, directory, monkeypatch):
 def test_reported_revisions_restore(tmp_path_factory, long_run, caplog):
     """A reported revision restores exactly, and any other restore is right or says so."""
     chosen, total = os.environ.get("ARCHIVE_SEEDS", "").split(), Counter()
-    for seed in map(int, chosen or range(200 if long_run else 15)):
+    for seed in map(int, chosen or range(200)):
+        # Any change to the requests moves the rare events to other seeds.
+        if not (long_run or chosen) and seed >= 10 and all(map(total.get, EXERCISED)):
+            break
         print(f"seed {seed}")  # noqa: T201 - shown after a failure
         caplog.clear()
         with pytest.MonkeyPatch.context() as patch:

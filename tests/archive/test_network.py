@@ -9,7 +9,7 @@ import pytest
 
 import revstore
 from revstore.errors import ConfigError, StorageError
-from revstore_archive import bases, cloud, patience
+from revstore_archive import bases, catalog, cloud, patience
 from revstore_archive.buckets import TransientError
 from revstore_archive.options import open_archive
 from revstore_archive.plugin import initial_history
@@ -17,11 +17,14 @@ from tests.archive.link import running_link
 from tests.archive.support import (
     SECRET_KEY,
     metric,
+    metrics_of,
     open_store,
     restored_state,
     run,
     s3_url,
+    spans,
     state_of,
+    wait_archived,
     write,
 )
 from tests.support.certificates import make_identity
@@ -71,7 +74,7 @@ def test_cut_download_continues(link, url):
 @pytest.mark.parametrize(
     ("status", "body", "may_pass"),
     [
-        *((status, b"", True) for status in (408, 429, 500, 502, 503, 504)),
+        *((status, b"", True) for status in (408, 409, 429, 500, 502, 503, 504)),
         (400, b"<Error><Code>RequestTimeout</Code></Error>", True),
         *((status, b"\x1b[2J", False) for status in (400, 401, 403, 501)),
     ],
@@ -81,7 +84,7 @@ def test_which_errors_are_retried(status, body, may_pass, link, url):
     link.fault, bucket = (lambda *_: (status, body)), open_archive(url, {}).bucket
     for request in (
         lambda: bucket.get("a"),
-        lambda: bucket.put("a", b"", replace=True),
+        lambda: bucket.put("a", b""),
         lambda: bucket.objects("a"),
         lambda: bucket.delete("a", ["b"]),
     ):
@@ -174,6 +177,37 @@ def test_only_a_true_listing_means_empty(link, url, tmp_path):
             break
 
 
+def test_bucket_that_never_overwrites(link, url, tmp_path, monkeypatch, caplog):
+    """On Google Cloud Storage, that goes with the lack of permission to delete."""
+    monkeypatch.setattr(catalog, "SEGMENTS_PER_HEAD", 1)
+
+    def refuse(kind, path):
+        is_overwrite = kind == "PUT" and path.endswith("/head")
+        return (403, b"") if kind == "DELETE" or is_overwrite else None
+
+    link.fault = refuse
+    assert initial_history({"archive": url}) is None
+    with open_store(tmp_path / "data", url) as store:
+        for _ in range(3):
+            wait_archived(url, store.put("key", "value").revision)
+        state, failures = state_of(store), metrics_of(store)["failures_total"]
+    assert (failures, restored_state(url, tmp_path)) == (0, state)
+    assert caplog.text.count("the head cannot be updated") == 1
+
+
+@pytest.mark.parametrize("cold", ["bases", "parts"])
+def test_object_in_cold_storage(cold, link, url, tmp_path):
+    """An object that alone is refused is replaced, and stops no restore."""
+    state = write(tmp_path / "data", url, "value")
+    old = f"/{cold}/{spans(url)[0].bases[0].id}"
+    link.fault = lambda kind, path: (
+        (403, b"") if kind == "GET" and old in path else None
+    )
+    open_store(tmp_path / "data", url).close()
+    assert spans(url)[0].bases[-1].id not in old
+    assert restored_state(url, tmp_path) == state
+
+
 def test_foreign_objects_are_ignored(link, url, tmp_path, capsys):
     """They are neither read as the archive's, nor deleted with it."""
     write(tmp_path / "data", url, "first")
@@ -204,7 +238,7 @@ def test_foreign_objects_are_ignored(link, url, tmp_path, capsys):
         ("/path", "/a@b", "a second @"),
         ("&region", "?region", "separate them with &"),
         ("&region", "&AWS_REGION=a&region", "sets region twice"),
-        ("&region", "&bucket=other&region", "the bucket's name"),
+        ("&region", "&bucket=other&region", "another bucket"),
         ("&region", "&timeout=soon&region", "soon"),
         ("http://", "", "write https://HOST"),
         ("127.0.0.1:9", "127.0.0.1:99999", "write https://HOST"),
@@ -230,15 +264,19 @@ def test_billed_requests_of_a_cluster(link, url, tmp_path, long_run, capsys):
             return max(metric(m, "restorable_revision") for m in cluster.running())
 
         wait_for(restorable, "the first check", poll_s=0.05)
-        time.sleep(5 * interval_s)
-        link.requests.clear()
-        started_at = time.monotonic()
         with revstore.connect(cluster.running()[0].url, timeout_s=60) as client:
-            for number in count():
-                revision = client.put(f"{number % 20}", DATA[:400]).revision
-                time.sleep(interval_s / 5)
-                if link.count("PUT", "/log/") >= intervals:
-                    break
+            for number in range(-5, intervals):
+                if number == 0:
+                    link.requests.clear()
+                    started_at = time.monotonic()
+                uploads = link.count("PUT", "/log/")
+                for key in "abcde":
+                    revision = client.put(key, DATA[:400]).revision
+                wait_for(
+                    lambda n=uploads: link.count("PUT", "/log/") > n,
+                    "an upload",
+                    poll_s=0.02,
+                )
         wait_for(lambda: restorable() == revision, "the last upload", poll_s=0.05)
         wait_for(lambda: link.count("DELETE"), "a merge", poll_s=0.05)
         billed = link.count("PUT") + link.count("LIST")

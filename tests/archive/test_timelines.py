@@ -147,9 +147,10 @@ def test_base_of_a_copy_stays_out_of_the_span(url, tmp_path, monkeypatch):
     assert restored_state(url, tmp_path, timeline=old) == original
 
 
-def test_idle_store_is_not_replaced_by_a_newer_one(url, tmp_path, capsys):
+def test_idle_store_is_not_replaced_by_a_newer_one(url, tmp_path, capsys, caplog):
     """A restore lists unrelated stores, and each listed choice works."""
     states = [write(tmp_path / name, url, name) for name in "ab"]
+    assert caplog.text.count("also has another store's timeline") == 1
     for target in ([], ["--to-revision=2"], ["--to-time=now"]):
         error = run(
             capsys, "restore", url, f"--data-dir={tmp_path}/new", *target, status=1

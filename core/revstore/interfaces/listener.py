@@ -12,6 +12,7 @@ from pathlib import Path
 
 import msgspec
 
+from revstore.errors import StorageError
 from revstore.types import Entry
 
 
@@ -177,7 +178,7 @@ class Replayer(ABC):
 
     def clear(self) -> None:
         """Replace the state with an empty store's. Raises: StorageError."""
-        raise NotImplementedError
+        raise StorageError(f"{type(self).__name__} can only start from a backup")
 
     @abstractmethod
     def apply(self, data: bytes) -> int:
