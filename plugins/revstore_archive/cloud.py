@@ -117,8 +117,10 @@ class CloudBucket(Bucket):
         return self._children(folder)[0]
 
     def proved_folders(self) -> list[str]:
-        self.put(PROBE, b"")
         folders, objects = self._children("")
+        if PROBE not in objects:
+            self.put(PROBE, b"")
+            folders, objects = self._children("")
         if PROBE not in objects:
             raise StorageError(
                 f"the listing of {self.url} lacks an object that was just written, so it "

@@ -182,7 +182,8 @@ def test_bucket_that_never_overwrites(link, url, tmp_path, monkeypatch, caplog):
     monkeypatch.setattr(catalog, "SEGMENTS_PER_HEAD", 1)
 
     def refuse(kind, path):
-        is_overwrite = kind == "PUT" and path.endswith("/head")
+        is_repeat = link.requests[kind, path] > 1 and "probe" in path
+        is_overwrite = kind == "PUT" and (path.endswith("/head") or is_repeat)
         return (403, b"") if kind == "DELETE" or is_overwrite else None
 
     link.fault = refuse
