@@ -36,6 +36,7 @@ from weakref import ref
 from revstore.common import logs
 from revstore.common.clock import MonotonicClock
 from revstore.common.fork import guard_forks, make_immortal
+from revstore.common.queues import get_within
 from revstore.embedded import open_stores
 from revstore.embedded.jobs import JobFunction
 from revstore.embedded.lock_free_reads import HeadReader
@@ -345,7 +346,7 @@ class EmbeddedShell:
             self._notify_callers()
         jobs = self._jobs
         try:
-            self._run_job(replica, *jobs.get(True, wait_s))
+            self._run_job(replica, *get_within(jobs, wait_s))
             jobs_left = JOBS_PER_ITERATION
             while jobs_left and not jobs.empty():
                 jobs_left -= 1

@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 from queue import Empty, SimpleQueue
 
 from revstore.common import logs
+from revstore.common.queues import get_within
 from revstore.interfaces.listener import CommittedBatch, Listener, LogPosition
 from revstore.replica.shared_state import ReplicaView
 from revstore.types import Entry
@@ -99,7 +100,7 @@ class Listeners:
                 deadline = started_at + listener.drain_timeout_s
                 while not listener.drain() and time.monotonic() < deadline:
                     try:
-                        self.requests.get(timeout=DRAIN_POLL_S)()
+                        get_within(self.requests, DRAIN_POLL_S)()
                     except Empty:
                         pass
         finally:
