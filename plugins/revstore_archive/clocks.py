@@ -98,7 +98,7 @@ def _between(
     spans: list[Span], start: ClockStep | None, end: ClockStep | None, time_us: int
 ) -> list[Span]:
     """Return the spans for restoring a time between two steps; none if it is not."""
-    if (start and time_us < start.to_us) or (end and time_us >= end.from_us):
+    if start and time_us < start.to_us:
         return []
     first_index, end_index = (
         start.index if start else 0,
@@ -115,8 +115,11 @@ def _between(
         ]
         if bases or end is None:
             cut.append(span._replace(bases=bases, timed=range(first_index, end_index)))
-    is_kept = any(base.time_us <= time_us for span in cut for base in span.bases)
-    return cut if is_kept else []
+    times_us = [base.time_us for span in cut for base in span.bases]
+    # The moment of a step is an estimate; a base proves that the clock got further.
+    if end and time_us > max([end.from_us - 1, *times_us]):
+        return []
+    return cut if any(each <= time_us for each in times_us) else []
 
 
 def _monotonic_us() -> int:

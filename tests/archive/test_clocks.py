@@ -111,8 +111,11 @@ def test_time_after_a_step_back(url, tmp_path, step, capsys):
         assert ("clock went back" in text) == (name == "twice")
 
 
-def test_clock_that_was_far_ahead(url, tmp_path, step):
+@pytest.mark.parametrize("late_uploads", [False, True])
+def test_clock_that_was_far_ahead(url, tmp_path, step, late_uploads, monkeypatch):
     """Entries from a wrong future hide none of the moments after the correction."""
+    if late_uploads:  # No time seems to pass between them, so the step seems earlier.
+        monkeypatch.setattr(clocks, "_monotonic_us", lambda: 0)
     with open_store(tmp_path / "data", url, archive_base_interval="1ns") as store:
         moments = [put_at(store, url, step, days=n) for n in (0, 900, -900, 1)]
     for moment, state in moments[1:]:
