@@ -65,8 +65,8 @@ check: $(STAMP) ## check formatting, lint, types and import contracts without ch
 fix: $(STAMP) ## format the code, fix lint errors and regenerate the synchronous library and the reference pages
 	$(BIN)/ruff format .
 	$(BIN)/ruff check --fix .
-	$(BIN)/python -m revstore.library.make_sync
-	$(BIN)/python -m revstore.cli.document
+	$(BIN)/python -m tests.tools.make_sync
+	$(BIN)/python -m tests.tools.reference
 
 bench: $(STAMP) ## compare LMDB and RocksDB in 5 minutes (ARGS="--workload queue")
 	$(BIN)/revstore bench compare lmdb rocksdb --minutes 5 $(ARGS)
@@ -121,7 +121,7 @@ mutation: $(STAMP) ## measure the conformance suite against mutants of the SQLit
 proto: ## regenerate the protobuf code with the pinned compiler version
 	$(PYTHON) -m venv .proto-venv
 	.proto-venv/bin/pip install -q 'grpcio-tools==1.74.0' setuptools
-	PYTHONPATH=core .proto-venv/bin/python core/revstore/proto/generate.py
+	PYTHONPATH=core .proto-venv/bin/python tests/tools/make_proto.py
 	rm -rf .proto-venv
 
 lock: $(STAMP) ## refresh constraints.txt

@@ -20,11 +20,11 @@ import aiohttp
 import click
 
 import revstore
-from revstore.cli.ctl import Flags
 from revstore_bench.processes import cpu_s
 from revstore_bench.servers import Cluster
 from revstore_bench.subjects import Subject
 from revstore_console.server import open_console
+from revstore_ctl.commands import Flags
 
 BATCH_KEYS = 10_000
 LAYOUTS: dict[str, Callable[[int], bytes]] = {

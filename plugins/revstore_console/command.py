@@ -9,8 +9,8 @@ from contextlib import AbstractAsyncContextManager
 import click
 
 from revstore.cli import output
-from revstore.cli.ctl import CONNECTION_OPTIONS, Flags, ctl
 from revstore_console.server import DEFAULT_PORT, open_console
+from revstore_ctl.commands import CONNECTION_OPTIONS, Flags, ctl
 
 OUTPUT_OPTIONS = ("flag_output", "flag_hex")
 

@@ -10,14 +10,14 @@ from functools import partial
 
 import aiohttp
 
-from revstore.cli.ctl import DEFAULT_ENDPOINT, Flags
-from revstore.cli.ctl.session import credentials_for, tls_for
 from revstore.client.aio import AsyncClient, open_client
 from revstore.client.endpoints import parse_endpoints
 from revstore.client.pool import cancel_all
 from revstore_console.members import Prober
 from revstore_console.monitor import Monitor
 from revstore_console.scrape import Scraper
+from revstore_ctl.commands import DEFAULT_ENDPOINT, Flags
+from revstore_ctl.commands.session import credentials_for, tls_for
 
 
 @dataclass(frozen=True)

@@ -11,11 +11,11 @@ import msgspec
 
 from revstore.client.pool import cancel_all
 from revstore.common.terminal import escape, unescape
-from revstore.inspection.activity import ActivityUnsupported, watch_activity
-from revstore.inspection.usage import measure_usage
-from revstore.inspection.usage_tree import Node, Shape
 from revstore_console.context import Context
 from revstore_console.wire import Json, Query, RejectedError
+from revstore_ctl.queries.activity import ActivityUnsupported, watch_activity
+from revstore_ctl.queries.usage import measure_usage
+from revstore_ctl.queries.usage_tree import Node, Shape
 
 PROGRESS_INTERVAL_S = 0.5
 TREEMAP = Shape(depth=3, top=24)

@@ -8,18 +8,18 @@ from contextlib import aclosing
 
 from revstore.client.aio import AsyncClient
 from revstore.common.terminal import escape, unescape
-from revstore.inspection.diff import diff_prefix, diff_values
-from revstore.inspection.history import key_history
-from revstore.inspection.reading import (
-    current_revision,
-    readable_spans,
-    revision_bounds,
-)
 from revstore.library.arguments import ALL, make_span
 from revstore_console import listing, live
 from revstore_console.context import Context
 from revstore_console.names import NameReader
 from revstore_console.wire import Json, Query, Revision, describe_pair
+from revstore_ctl.queries.diff import diff_prefix, diff_values
+from revstore_ctl.queries.history import key_history
+from revstore_ctl.queries.reading import (
+    current_revision,
+    readable_spans,
+    revision_bounds,
+)
 
 HISTORY_VERSIONS = 20
 DIFFERENCES_MAX = 200

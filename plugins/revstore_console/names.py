@@ -7,10 +7,10 @@ import asyncio
 from revstore import errors
 from revstore.client.aio import AsyncClient
 from revstore.errors import ApiError, Code
-from revstore.inspection.reading import RANGE_STREAM, intersect, open_stream
 from revstore.library.arguments import Span
 from revstore.library.methods import RANGE
 from revstore.proto import rpc_pb2
+from revstore_ctl.queries.reading import RANGE_STREAM, intersect, open_stream
 
 
 class NameReader:

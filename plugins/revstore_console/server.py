@@ -16,11 +16,11 @@ import msgspec
 from aiohttp import web
 from aiohttp.http import HttpProcessingError
 
-from revstore.cli.ctl import Flags
 from revstore.errors import ApiError, Code, ConfigError, RevstoreError, UsageError
 from revstore_console import api, guard
 from revstore_console.context import Context, open_context
 from revstore_console.wire import Json, RejectedError, describe_error
+from revstore_ctl.commands import Flags
 
 HOST = "127.0.0.1"
 DEFAULT_PORT = 2390

@@ -11,12 +11,12 @@ from typing import Annotated, Any
 import msgspec
 
 from revstore import errors
-from revstore.cli.ctl.session import hint
 from revstore.client.retry import OutcomeUnknown
 from revstore.common.terminal import escape
 from revstore.errors import ApiError, Code, RevstoreError, Unavailable, UsageError
 from revstore.library.arguments import INT64_MAX
 from revstore.library.values import KeyValue, WatchCanceled
+from revstore_ctl.commands.session import hint
 
 Json = dict[str, Any]
 Revision = Annotated[int, msgspec.Meta(ge=0, le=INT64_MAX)]

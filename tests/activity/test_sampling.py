@@ -9,8 +9,8 @@ from revstore.activity import monitor, windows
 from revstore.activity.finished import KeyRange
 from revstore.activity.reports import GRACE_S, Load
 from revstore.errors import ApiError
-from revstore.inspection.activity import merge_reports
 from revstore.proto import rpc_pb2 as pb
+from revstore_ctl.queries.activity import merge_reports
 
 EVERYTHING = pb.RangeRequest(key=b"\0", range_end=b"\0")
 

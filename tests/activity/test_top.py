@@ -15,9 +15,9 @@ from rich.console import Console
 
 import revstore
 from revstore import aio
-from revstore.cli.activity_view import ReportView
-from revstore.inspection import activity
-from revstore.inspection.activity import (
+from revstore_ctl.commands.activity_view import ReportView
+from revstore_ctl.queries import activity
+from revstore_ctl.queries.activity import (
     LaggingWatcher,
     Load,
     MemberState,

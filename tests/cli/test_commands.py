@@ -32,8 +32,10 @@ def test_no_heavy_imports() -> None:
     code = (
         "import sys\n"
         "from revstore.cli.main import main\n"
-        "assert main(['version']) == main(['ctl', '--help']) == 0\n"
-        "heavy = {'msgspec', 'pluggy', 'google.protobuf', 'asyncio', 'tomllib'}\n"
+        "heavy = {'google.protobuf', 'asyncio', 'tomllib'}\n"
+        "assert main(['version']) == 0\n"
+        "assert not (heavy | {'msgspec', 'pluggy'}) & set(sys.modules)\n"
+        "assert main(['ctl', '--help']) == 0\n"
         "assert not heavy & set(sys.modules), heavy & set(sys.modules)\n"
     )
     run_command(sys.executable, "-c", code)

@@ -9,13 +9,14 @@ import click
 import pytest
 
 from revstore import errors
-from revstore.cli.ctl import duration
-from revstore.cli.ctl.session import HINTS, hint
-from revstore.cli.ctl.txn import parse
-from revstore.cli.ctl.values import bytes_fields, decode, format_size
+from revstore.cli.output import bytes_fields
 from revstore.client.retry import OutcomeUnknown
 from revstore.errors import ApiError, Code, Unavailable, UsageError
 from revstore.library.txn import Compare, Delete, Get, Put
+from revstore_ctl.commands import duration
+from revstore_ctl.commands.session import HINTS, hint
+from revstore_ctl.commands.txn import parse
+from revstore_ctl.commands.values import decode, format_size
 from tests.cli.conftest import Cli
 
 
@@ -23,7 +24,7 @@ from tests.cli.conftest import Cli
 def connect(monkeypatch: pytest.MonkeyPatch) -> AsyncMock:
     """A mock for ``connect``. Its client has no methods, so any request fails."""
     mock = AsyncMock(return_value=nullcontext())
-    monkeypatch.setattr("revstore.cli.ctl.session.connect", mock)
+    monkeypatch.setattr("revstore_ctl.commands.session.connect", mock)
     return mock
 
 

@@ -13,12 +13,12 @@ import pytest
 from tests.support.process import run_command
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
-DOCUMENT = (sys.executable, "-m", "revstore.cli.document")
+DOCUMENT = (sys.executable, "-m", "tests.tools.reference")
 
 
 @pytest.mark.slow
 def test_pages_are_current():
-    """To fix, run ``python -m revstore.cli.document``; the terminal does not matter."""
+    """To fix, run ``python -m tests.tools.reference``; the terminal does not matter."""
     run_command(*DOCUMENT, "--check", DOCS, env={**os.environ, "COLUMNS": "40"})
 
 

@@ -6,9 +6,9 @@ import re
 from pathlib import Path
 
 import pytest
+from tests.tools.settings_tables import main, update_tables
 
 from revstore.config import load_config, unsupported
-from revstore.config.document import main, update_tables
 from revstore.config.flags import SETTINGS
 from revstore.config.formats import format_value
 from revstore.config.load import RESERVED_VARIABLES
@@ -23,7 +23,7 @@ def page(name: str) -> str:
 
 
 def test_page_is_up_to_date() -> None:
-    """To fix, run ``python -m revstore.config.document docs/configuration.md``."""
+    """To fix, run ``python -m tests.tools.settings_tables docs/configuration.md``."""
     text = page("configuration.md")
     assert update_tables(text) == text
 

@@ -9,8 +9,8 @@ from dataclasses import dataclass
 
 import aiohttp
 
-from revstore.cli.ctl import Flags
 from revstore_console.server import open_console
+from revstore_ctl.commands import Flags
 from tests.support.process import READY_S
 
 

@@ -7,8 +7,8 @@ import re
 import aiohttp
 import pytest
 
-from revstore.cli.demo_samples import write_samples
 from revstore.client.aio import connect
+from revstore_demo.samples import write_samples
 from tests.console.api import Api
 from tests.support.cluster import free_host
 from tests.support.process import REVSTORE, LoggingProcess

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import sys
+from pathlib import Path
 from typing import Any
 
 import pytest
 
+import revstore_ctl.plugin
 from revstore.cli import main as command_line
 from revstore.plugin.commands import find_commands
 
@@ -28,9 +30,7 @@ COMMAND = """
 
 @pytest.fixture(autouse=True)
 def _clear_command_cache(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(
-        command_line.cli, "_plugins", lambda: command_line._plugin_commands()
-    )
+    monkeypatch.setattr(command_line.cli, "_plugins", command_line._plugin_commands)
 
 
 def add(site: Any, distribution: str, target: str = "fake_greet:greet") -> None:
@@ -56,6 +56,16 @@ def test_missing_command_names_what_to_install(site: Any, capsys: Any) -> None:
     add(site, "one", "fake_absent:greet")
     assert command_line.main(["greet"]) == 1
     assert "-m pip install one" in capsys.readouterr().err
+
+
+def test_own_commands_cannot_be_replaced_or_broken(site: Any) -> None:
+    """``ctl`` is revstore's whatever is installed, and imports no other plugin."""
+    site.distribution("aaa", {"aaa": "fake_aaa"}, group="revstore.commands")
+    source = Path(revstore_ctl.plugin.__file__).read_text()
+    site.module("fake_aaa", source.replace("revstore_ctl.", "fake_absent."))
+    assert find_commands({}, name="ctl")[0]["ctl"].distribution == "revstore"
+    assert "fake_aaa" not in sys.modules
+    assert find_commands({})[1] == ["command 'ctl' from aaa is shadowed by revstore"]
 
 
 def test_broken_and_shadowed_commands_are_reported(site: Any) -> None:

@@ -6,8 +6,8 @@ import re
 import tomllib
 from typing import Any
 
-from revstore.library import make_sync
 from tests.tidy.files import REPOSITORY, ROOTS, packages, relative, tracked
+from tests.tools import make_sync
 
 
 def _project() -> dict[str, Any]:

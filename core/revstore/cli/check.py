@@ -12,8 +12,8 @@ import click
 import msgspec
 
 from revstore.cli import output
-from revstore.cli.ctl.values import bytes_fields
 from revstore.cli.offline import parse_arguments
+from revstore.cli.output import bytes_fields
 from revstore.cli.serve import RAW_ARGUMENTS
 from revstore.cli.source import source_options, source_settings
 from revstore.common.paths import absolute_path

@@ -21,24 +21,27 @@ class LazyGroup(click.Group):
     """A group defined by a table of its commands.
 
     ``table`` maps each name to the command's location ("module:function", in
-    ``revstore.cli``) and its summary. ``plugins`` returns the plugin commands; it is
-    called only to print help and for names that are not in the table.
+    ``package``) and its summary. ``plugins`` returns the plugin commands, given the
+    wanted name or "" for all; it is called only to print help and for names that are
+    not in the table.
     """
 
     def __init__(
         self,
         *,
+        package: str,
         table: Mapping[str, tuple[str, str]],
-        plugins: Callable[[], Mapping[str, Command]] = dict,
+        plugins: Callable[[str], Mapping[str, Command]] = lambda name: {},
         **settings: Any,
     ) -> None:
         super().__init__(**settings)
+        self._package = package
         self._table = table
         self._plugins = cache(plugins)
 
     def _summaries(self) -> dict[str, str]:
         summaries = {name: summary for name, (_, summary) in self._table.items()}
-        for name, command in sorted(self._plugins().items()):
+        for name, command in sorted(self._plugins("").items()):
             summaries.setdefault(name, command.summary)
         return summaries
 
@@ -49,7 +52,7 @@ class LazyGroup(click.Group):
         """Import and return a command; None if the name is unknown."""
         entry = self._table.get(cmd_name)
         if entry is None:
-            plugin = self._plugins().get(cmd_name)
+            plugin = self._plugins(cmd_name).get(cmd_name)
             if plugin is None:
                 return None
             from revstore.cli.tools import CliTools
@@ -57,18 +60,18 @@ class LazyGroup(click.Group):
 
             ctx.meta[TOOLS_KEY] = CliTools()
             return plugin.load()
-        command: click.Command = resolve_name(f"revstore.cli.{entry[0]}")
+        command: click.Command = resolve_name(f"{self._package}.{entry[0]}")
         return command
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
         """Resolve a command as click does, but suggest a similar name if unknown."""
-        if args and args[0] not in self._table and not args[0].startswith("-"):
+        name = args[0] if args else "-"
+        if not (name[:1] == "-" or name in self._table or name in self._plugins(name)):
             known = self._summaries()
-            if args[0] not in known:
-                hint = f"{did_you_mean(args[0], known)} (available: {', '.join(known)})"
-                raise click.UsageError(f"unknown command {args[0]!r}{hint}", ctx)
+            hint = f"{did_you_mean(name, known)} (available: {', '.join(known)})"
+            raise click.UsageError(f"unknown command {name!r}{hint}", ctx)
         return super().resolve_command(ctx, args)
 
     def shell_complete(

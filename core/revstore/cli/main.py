@@ -23,8 +23,6 @@ GC_THRESHOLD = 250_000
 
 _COMMANDS: dict[str, tuple[str, str]] = {
     "serve": ("serve:serve", "Run a server."),
-    "demo": ("demo:demo", "Run a local cluster to try revstore."),
-    "ctl": ("ctl:ctl", "Read, write and manage a cluster."),
     "restore": ("offline:restore", "Create a data directory from a snapshot."),
     "migrate": ("offline:migrate", "Convert data from etcd or another backend."),
     "check": ("check:check", "Verify a data directory or a backup."),
@@ -35,10 +33,10 @@ _COMMANDS: dict[str, tuple[str, str]] = {
 }
 
 
-def _plugin_commands() -> dict[str, Command]:
+def _plugin_commands(name: str) -> dict[str, Command]:
     from revstore.plugin.commands import find_commands
 
-    commands, problems = find_commands()
+    commands, problems = find_commands(name=name)
     output.warn(*problems)
     return commands
 
@@ -53,6 +51,7 @@ def _print_version(ctx: click.Context, param: click.Parameter, value: bool) -> N
 
 @click.group(
     cls=LazyGroup,
+    package="revstore.cli",
     table=_COMMANDS,
     plugins=_plugin_commands,
     context_settings={"help_option_names": ["-h", "--help"]},

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import json
 import os
 import traceback
@@ -21,6 +22,16 @@ def result(as_json: bool, document: Any, lines: Iterable[str]) -> None:
     """Print either ``document`` as JSON or ``lines`` as text."""
     for line in [json.dumps(document, indent=2, default=str)] if as_json else lines:
         click.echo(line)
+
+
+def bytes_fields(name: str, raw: bytes) -> dict[str, str]:
+    """Return bytes as a JSON field, plus a base64 field if they are not UTF-8."""
+    fields = {name: raw.decode(errors="backslashreplace")}
+    try:
+        raw.decode()
+    except UnicodeDecodeError:
+        fields[f"{name}_base64"] = base64.b64encode(raw).decode()
+    return fields
 
 
 def table(header: Sequence[str], rows: Iterable[Sequence[object]]) -> Iterator[str]:

@@ -16,7 +16,7 @@ from revstore.common.extras import install_hint
 from revstore.errors import PluginError
 from revstore.hookspecs import COMMANDS_GROUP, CommandPlugin
 from revstore.plugin.load import make_hook_manager
-from revstore.plugin.sources import installed_sources
+from revstore.plugin.sources import CORE_DISTRIBUTION, installed_sources
 
 if TYPE_CHECKING:
     import click
@@ -51,16 +51,20 @@ class Command(msgspec.Struct, frozen=True):
 
 
 def find_commands(
-    environ: Mapping[str, str] | None = None,
+    environ: Mapping[str, str] | None = None, *, name: str = ""
 ) -> tuple[dict[str, Command], list[str]]:
     """Return all installed commands by name, and any problems loading them.
 
-    If two commands share a name, the distribution that sorts first wins.
+    If two commands share a name, revstore's own wins, or else the entry point that sorts
+    first. If ``name`` is one of revstore's own, no other plugin is imported.
     """
     commands: dict[str, Command] = {}
     problems = []
     environ = os.environ if environ is None else environ
-    for source in installed_sources(environ, COMMANDS_GROUP):
+    sources = installed_sources(environ, COMMANDS_GROUP)
+    own = [source for source in sources if source.distribution == CORE_DISTRIBUTION]
+    wanted = [source for source in own if source.name == name]
+    for source in wanted or dict.fromkeys(own + sources):
         plugins: list[CommandPlugin] = []
         try:
             manager = make_hook_manager(importlib.import_module(source.module))

@@ -1,0 +1,1 @@
+"""``revstore ctl``, and the queries that the console shares with it."""

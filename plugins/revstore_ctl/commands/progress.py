@@ -1,0 +1,31 @@
+"""Shows the progress of a long command on a terminal."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from revstore_ctl.progress import Progress, no_progress
+
+
+@contextmanager
+def show_progress(enabled: bool = True) -> Iterator[Progress]:
+    """Yield a callback that updates a line on stderr, which is erased at the end."""
+    if not (enabled and sys.stderr.isatty()):
+        yield no_progress
+        return
+    from rich import progress as bars
+    from rich.console import Console
+
+    with bars.Progress(
+        bars.SpinnerColumn(),
+        bars.TextColumn("{task.description}"),
+        bars.TimeElapsedColumn(),
+        console=Console(stderr=True),
+        transient=True,
+        redirect_stdout=False,
+        refresh_per_second=4,
+    ) as bar:
+        task = bar.add_task("starting", total=None)
+        yield lambda phase, rows: bar.update(task, description=f"{phase}: {rows:,}")

@@ -1,0 +1,136 @@
+"""Compares the keys under a prefix at two revisions, and two values line by line."""
+
+from __future__ import annotations
+
+import difflib
+import re
+from collections.abc import AsyncGenerator
+from contextlib import aclosing, suppress
+from itertools import accumulate
+
+import msgspec
+
+from revstore.client.aio import AsyncClient
+from revstore.library.arguments import Span, make_span, to_number
+from revstore.library.values import KeyValue, make_pair
+from revstore.proto import kv_pb2
+from revstore_ctl.queries.reading import read_pairs
+
+CONTEXT_LINES = 3
+MATCHED_LINES_MAX = 4000
+"""Matching takes quadratic time, so a longer change is shown as one replacement."""
+INDENTATION_BYTES_MAX = 32 << 20
+"""Deep nesting can make JSON a thousand times larger; such a value is not indented."""
+_JSON_STRING = re.compile(rb'"[^"\\]*+(?:\\.[^"\\]*+)*+"')
+_NOT_BRACKETS = bytes(set(range(256)) - set(b"[]{}"))
+_HUNK_START = re.compile(r"(?<=[-+])\d+")
+
+
+class Difference(msgspec.Struct, frozen=True):
+    """A key whose value or lease differs between two revisions."""
+
+    key: bytes
+    old: KeyValue | None
+    new: KeyValue | None
+
+    @property
+    def kind(self) -> str:
+        """Return "added", "removed" or "changed"."""
+        if self.old is None:
+            return "added"
+        return "removed" if self.new is None else "changed"
+
+
+async def diff_prefix(
+    client: AsyncClient, prefix: bytes, from_revision: int, to_revision: int
+) -> AsyncGenerator[Difference, None]:
+    """Yield the differences in key order.
+
+    Raises:
+        CompactedError, FutureRevisionError: a revision cannot be read.
+    """
+    span = make_span(None, prefix, None, None)
+    olds = _each_pair(client, span, to_number(from_revision, "from_revision", 1))
+    news = _each_pair(client, span, to_number(to_revision, "to_revision", 1))
+    async with aclosing(olds), aclosing(news):
+        old, new = await anext(olds, None), await anext(news, None)
+        while old is not None or new is not None:
+            if old is not None and (new is None or old.key < new.key):
+                yield Difference(old.key, make_pair(old), None)
+                old = await anext(olds, None)
+            elif new is not None and (old is None or new.key < old.key):
+                yield Difference(new.key, None, make_pair(new))
+                new = await anext(news, None)
+            elif old is not None and new is not None:
+                if old.value != new.value or old.lease != new.lease:
+                    yield Difference(new.key, make_pair(old), make_pair(new))
+                old, new = await anext(olds, None), await anext(news, None)
+
+
+async def _each_pair(
+    client: AsyncClient, span: Span, revision: int
+) -> AsyncGenerator[kv_pb2.KeyValue, None]:
+    async with aclosing(read_pairs(client, span, revision)) as blocks:
+        async for pairs in blocks:
+            for pair in pairs:
+                yield pair
+
+
+def diff_values(old: bytes, new: bytes) -> list[str] | None:
+    """Return a unified diff without its file header, or None if a value is binary.
+
+    JSON is indented first, so that a change to one field is a change to one line.
+    """
+    if not (_is_text(old) and _is_text(new)):
+        return None
+    with suppress(msgspec.DecodeError, RecursionError):
+        indented = [value and _indent(value) for value in (old, new)]
+        if indented[0] != indented[1]:
+            old, new = indented
+    before, after = (
+        value.decode().split("\n") if value else [] for value in (old, new)
+    )
+    if before[-1:] in ([], [""]) and after[-1:] in ([], [""]):
+        before, after = before[:-1], after[:-1]  # Both end in a line feed.
+    return _unified(before, after) if before != after else []
+
+
+def _indent(value: bytes) -> bytes:
+    """Indent JSON, unless it would grow too much. Raises: DecodeError."""
+    bare = _JSON_STRING.sub(b"", msgspec.json.format(value, indent=-1))
+    brackets = bare.translate(None, _NOT_BRACKETS)
+    depth = max(accumulate(1 if each in b"[{" else -1 for each in brackets), default=0)
+    lines = len(brackets) + bare.count(b",")
+    fits = 2 * depth * lines <= INDENTATION_BYTES_MAX
+    return msgspec.json.format(value) if fits else value
+
+
+def _is_text(value: bytes) -> bool:
+    try:
+        return "\x00" not in value.decode()
+    except UnicodeDecodeError:
+        return False
+
+
+def _unified(old: list[str], new: list[str]) -> list[str]:
+    start = max(_common_lines(old, new) - CONTEXT_LINES, 0)
+    old, new = old[start:], new[start:]
+    shared = _common_lines(old[CONTEXT_LINES:][::-1], new[CONTEXT_LINES:][::-1])
+    if (unchanged := shared - CONTEXT_LINES) > 0:
+        old, new = old[:-unchanged], new[:-unchanged]
+    if len(old) + len(new) > MATCHED_LINES_MAX and old and new:
+        header = f"@@ -1,{len(old)} +1,{len(new)} @@"
+        lines = [header, *(f"-{line}" for line in old), *(f"+{line}" for line in new)]
+    else:
+        lines = list(difflib.unified_diff(old, new, n=CONTEXT_LINES, lineterm=""))[2:]
+    return [
+        _HUNK_START.sub(lambda number: str(int(number[0]) + start), line)
+        if line.startswith("@@")
+        else line
+        for line in lines
+    ]
+
+
+def _common_lines(old: list[str], new: list[str]) -> int:
+    pairs = enumerate(zip(old, new, strict=False))
+    return next((at for at, (a, b) in pairs if a != b), min(len(old), len(new)))

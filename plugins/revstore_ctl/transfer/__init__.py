@@ -1,0 +1,1 @@
+"""Exports keys to files, and imports them."""

@@ -1,0 +1,234 @@
+"""Writes a staged file to a cluster, in transactions that fit the server's limits.
+
+Invariants:
+
+1. Every check that can be made in advance is made before the first write.
+2. Unless existing keys are to be overwritten, a key is written only by a transaction
+   that finds it absent. The exception is a key too large to fit with that comparison.
+3. Running an import again after any failure has the result of one complete run.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Awaitable, Callable, Iterator
+from enum import StrEnum
+
+import msgspec
+
+from revstore import errors
+from revstore.client.aio import AsyncClient
+from revstore.errors import ApiError
+from revstore.library.txn import Compare, Get, Put
+from revstore.library.values import KeyValue, RangeResult
+from revstore_ctl.progress import Progress, no_progress
+from revstore_ctl.transfer.records import Record
+from revstore_ctl.transfer.staging import StagedFile
+
+BATCH_KEYS_MAX = 128
+BATCH_BYTES_MAX = 1 << 20
+"""Both fit etcd's default limits. They shrink if the server rejects a batch."""
+
+
+class Existing(StrEnum):
+    """The treatment of a key that already exists with another value or lease."""
+
+    FAIL = "fail"
+    SKIP = "skip"
+    OVERWRITE = "overwrite"
+
+
+class Leases(StrEnum):
+    """The treatment of a key that had a lease."""
+
+    FAIL = "fail"
+    SKIP = "skip"
+    DETACH = "detach"
+    """Import it without a lease, so that it never expires."""
+    KEEP = "keep"
+    """Attach it to the lease with the same ID, which must exist."""
+
+
+class ImportCounts(msgspec.Struct):
+    """The keys that an import has handled so far."""
+
+    written: int = 0
+    unchanged: int = 0
+    skipped: int = 0
+
+
+class Importer:
+    """One import: call ``check``, then ``write``."""
+
+    def __init__(
+        self,
+        client: AsyncClient,
+        staged: StagedFile,
+        existing: Existing = Existing.FAIL,
+        leases: Leases = Leases.FAIL,
+        progress: Progress = no_progress,
+    ) -> None:
+        self.counts = ImportCounts()
+        self._client, self._staged, self._progress = client, staged, progress
+        self._existing, self._leases = existing, leases
+        self._batch_keys, self._batch_bytes = BATCH_KEYS_MAX, BATCH_BYTES_MAX
+
+    async def check(self) -> None:
+        """Check leases, sizes, permissions and existing keys. Raises: ConfigError."""
+        await self._check_leases()
+        if (largest := self._staged.largest()) is not None:
+            await self._check_size(largest)
+        await self._for_each_batch("checking keys", self._check_batch)
+
+    async def write(self) -> None:
+        """Write the keys. After a failure, ``counts`` has the acknowledged ones."""
+        await self._for_each_batch("importing keys", self._write_batch)
+
+    async def _check_leases(self) -> None:
+        if self._leases in (Leases.SKIP, Leases.DETACH):
+            skip = self._leases is Leases.SKIP
+            self.counts.skipped += skip * self._staged.drop_leases(with_keys=skip)
+        advice = (
+            "--leases=skip omits such keys, and --leases=detach makes them permanent"
+        )
+        for record in self._staged.leased():
+            if self._leases is Leases.FAIL:
+                problem = f"has a lease; {advice}; --leases=keep uses the same lease"
+                raise self._staged.error(record, problem)
+            if (
+                record.lease < 0
+                or (await self._client.time_to_live(record.lease)).ttl_s < 0
+            ):
+                problem = f"has lease {record.lease:x}, which does not exist; {advice}"
+                raise self._staged.error(record, problem)
+
+    async def _check_size(self, record: Record) -> None:
+        try:
+            await self._rehearse([Put(record.key, record.value)])
+        except ApiError as error:
+            if _is_too_large(error):
+                problem = (
+                    f"has {len(record.key) + len(record.value):,} bytes, which is too "
+                    "large for the server; raise its --max-request-bytes"
+                )
+                raise self._staged.error(record, problem) from error
+            if error != errors.PERMISSION_DENIED:  # ``_check_batch`` reports that.
+                raise
+
+    async def _rehearse(self, puts: list[Put]) -> None:
+        """Have the server check puts without running them: this branch is never taken."""
+        await self._client.txn([], [], puts)
+
+    async def _check_batch(self, batch: list[Record]) -> None:
+        try:
+            await self._rehearse([Put(record.key, b"") for record in batch])
+            if self._existing is not Existing.OVERWRITE:
+                await self._find_absent(batch)
+        except ApiError as error:
+            if error != errors.PERMISSION_DENIED:
+                raise
+            if len(batch) == 1:
+                access = (
+                    "write" if self._existing is Existing.OVERWRITE else "readwrite"
+                )
+                problem = f"needs {access} permission, which this user lacks"
+                raise self._staged.error(batch[0], problem) from error
+            for record in batch:
+                await self._check_batch([record])
+
+    async def _write_batch(self, batch: list[Record]) -> None:
+        if self._existing is Existing.OVERWRITE:
+            await self._put(batch, guarded=False)
+            self.counts.written += len(batch)
+            return
+        absent, unchanged = batch, 0
+        while absent and not await self._put(absent, guarded=True):
+            absent, unchanged = await self._find_absent(batch)
+        self.counts.written += len(absent)
+        self.counts.unchanged += unchanged
+        self.counts.skipped += len(batch) - len(absent) - unchanged
+
+    async def _put(self, batch: list[Record], *, guarded: bool) -> bool:
+        """Put the keys; return False if the guard finds that one of them exists."""
+        guards = [Compare.version(record.key, "=", 0) for record in batch if guarded]
+        puts = [Put(record.key, record.value, record.lease) for record in batch]
+        try:
+            return (await self._client.txn(guards, puts)).succeeded
+        except ApiError as error:
+            if len(batch) > 1 or not _is_too_large(error):
+                raise
+        _, key, value, lease = batch[0]
+        if guarded and await self._client.count(key):
+            return False
+        await self._client.put(key, value, lease=lease)
+        return True
+
+    async def _find_absent(self, batch: list[Record]) -> tuple[list[Record], int]:
+        """Return the records whose keys do not exist, and the number of equal ones."""
+        found = await self._client.txn([], [Get(record.key) for record in batch])
+        absent, unchanged = [], 0
+        for record, result in zip(batch, found.results, strict=True):
+            assert isinstance(result, RangeResult)
+            if not result.kvs:
+                absent.append(record)
+            elif _is_equal(result.kvs[0], record):
+                unchanged += 1
+            elif self._existing is Existing.FAIL:
+                problem = (
+                    "already exists with another value or lease; use "
+                    "--existing=overwrite or --existing=skip"
+                )
+                raise self._staged.error(record, problem)
+        return absent, unchanged
+
+    async def _for_each_batch(
+        self, phase: str, handle: Callable[[list[Record]], Awaitable[None]]
+    ) -> None:
+        records, done = self._staged.records(), 0
+        queue: deque[Record] = deque()
+        while batch := self._next_batch(queue, records):
+            try:
+                await handle(batch)
+            except ApiError as error:
+                if len(batch) > 1 and error == errors.TOO_MANY_OPS:
+                    self._batch_keys = len(batch) // 2
+                elif len(batch) > 1 and _is_too_large(error):
+                    self._batch_bytes = sum(map(_size, batch)) // 2
+                else:
+                    raise
+                queue.extendleft(reversed(batch))
+            else:
+                done += len(batch)
+                self._progress(phase, done)
+
+    def _next_batch(
+        self, queue: deque[Record], records: Iterator[Record]
+    ) -> list[Record]:
+        """Take records from the queue, and then from ``records``."""
+        batch: list[Record] = []
+        size = 0
+        while len(batch) < self._batch_keys and (
+            record := queue.popleft() if queue else next(records, None)
+        ):
+            size += _size(record)
+            if batch and size > self._batch_bytes:
+                queue.appendleft(record)
+                break
+            batch.append(record)
+        return batch
+
+
+def _size(record: Record) -> int:
+    return 2 * len(record.key) + len(record.value)  # The guard repeats the key.
+
+
+def _is_equal(pair: KeyValue, record: Record) -> bool:
+    return (pair.value, pair.lease) == (record.value, record.lease)
+
+
+def _is_too_large(error: ApiError) -> bool:
+    """Return True for the limit of etcd's API, and for that of the transport."""
+    is_exhausted = error.code == errors.Code.RESOURCE_EXHAUSTED
+    return error == errors.REQUEST_TOO_LARGE or (
+        is_exhausted and "larger" in error.message
+    )

@@ -1,0 +1,1 @@
+"""``revstore demo``: a local cluster to try revstore with."""

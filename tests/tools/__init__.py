@@ -1,0 +1,1 @@
+"""Programs that generate files and check installations."""
