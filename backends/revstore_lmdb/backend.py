@@ -29,10 +29,6 @@ from pathlib import Path
 
 import lmdb
 
-from revstore.common.detached import run_detached
-from revstore.common.directory_lock import DirectoryLock
-from revstore.common.disk_space import check_room_for_copy
-from revstore.common.steps import advance
 from revstore.errors import (
     CorruptionError,
     PoisonedError,
@@ -46,7 +42,14 @@ from revstore.interfaces.backend import (
     Snapshot,
     WriteBatch,
 )
-from revstore.interfaces.backend_tools import FORKED, check_batch, guard_forks, survey
+from revstore.interfaces.backend_tools import (
+    FORKED,
+    DirectoryLock,
+    check_batch,
+    guard_forks,
+    survey,
+)
+from revstore.interfaces.plugin_tools import advance, check_room_for_copy, run_detached
 from revstore_lmdb.batch_size import rows_per_batch
 from revstore_lmdb.commit import commit
 from revstore_lmdb.defragment import Rewrite

@@ -27,8 +27,8 @@ from types import FrameType
 
 import lmdb
 
-from revstore.common.gil import CHUNK_ITEMS, pause_if_due
 from revstore.interfaces.backend import KeyspaceBatch, Pair
+from revstore.interfaces.plugin_tools import CHUNK_ITEMS, pause_if_due
 from revstore_lmdb import long_keys
 from revstore_lmdb.long_keys import Keyspace
 from revstore_lmdb.tree_check import Bounds

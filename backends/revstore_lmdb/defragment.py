@@ -15,9 +15,9 @@ from pathlib import Path
 import lmdb
 import msgspec
 
-from revstore.common.gil import CHUNK_ITEMS, pause_if_due
 from revstore.errors import StorageError
 from revstore.interfaces.backend import Pair, WriteBatch
+from revstore.interfaces.plugin_tools import CHUNK_ITEMS, pause_if_due
 from revstore_lmdb.commit import commit
 from revstore_lmdb.directory import DATA_FILE
 from revstore_lmdb.long_keys import Keyspace

@@ -17,9 +17,8 @@ from pathlib import Path
 
 import lmdb
 
-from revstore.common.damage import damaged
-from revstore.common.platform import sync_directory, sync_file
 from revstore.errors import FormatError
+from revstore.interfaces.plugin_tools import damaged, sync_directory, sync_file
 
 LOCK_FILE = "owner.lock"
 FORMAT_FILE = "format"

@@ -8,9 +8,8 @@ from pathlib import Path
 
 import lmdb
 
-from revstore.common.damage import damaged
-from revstore.common.platform import reserve
 from revstore.errors import StorageError
+from revstore.interfaces.plugin_tools import damaged, reserve
 from revstore_lmdb.directory import DATA_FILE, SHORT_WRITE
 from revstore_lmdb.long_keys import Keyspace
 from revstore_lmdb.plugin import LmdbOptions

@@ -15,10 +15,9 @@ from types import FrameType
 
 from lmdb import CorruptedError
 
-from revstore.common.damage import ADVICE, damaged
-from revstore.common.native_faults import Fault, catch_faults
 from revstore.errors import CorruptionError
 from revstore.interfaces.backend import WriteBatch
+from revstore.interfaces.plugin_tools import ADVICE, Fault, catch_faults, damaged
 from revstore_lmdb.commit import keyspace_written_by
 from revstore_lmdb.directory import DATA_FILE
 from revstore_lmdb.page_map import PageMap

@@ -20,8 +20,8 @@ from typing import Any
 import lmdb
 from lmdb import CorruptedError
 
-from revstore.common.gil import paced
-from revstore.common.kernels import Kernel
+from revstore.interfaces.backend_tools import paced
+from revstore.interfaces.plugin_tools import Kernel
 from revstore_lmdb.long_keys import MARKER_BYTES
 from revstore_lmdb.pages import (
     BIG_VALUE,

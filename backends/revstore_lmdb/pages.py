@@ -19,9 +19,9 @@ from struct import Struct, unpack_from
 from struct import error as struct_error
 from typing import NamedTuple
 
-from revstore.common.closing import Closing
 from revstore.interfaces.backend import Pair
 from revstore.interfaces.inspection import Gap
+from revstore.interfaces.plugin_tools import Closing
 
 IS_SUPPORTED = sys.maxsize > 1 << 32
 MAGIC = 0xBEEFC0DE

@@ -8,11 +8,11 @@ from typing import Any, Literal
 
 import msgspec
 
-from revstore.common.extras import install_hint
 from revstore.errors import PluginError
 from revstore.hookspecs import BackendPlugin, hookimpl
 from revstore.interfaces.backend import Backend, BackendCapabilities, Durability
 from revstore.interfaces.inspection import BackendInspection
+from revstore.interfaces.plugin_tools import install_hint
 
 CAPABILITIES = BackendCapabilities(
     durability_max=Durability.SYNC,

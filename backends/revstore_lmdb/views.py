@@ -22,8 +22,8 @@ from weakref import WeakSet
 
 import lmdb
 
-from revstore.common.platform import free_in_background
 from revstore.errors import StorageError
+from revstore.interfaces.plugin_tools import free_in_background
 from revstore_lmdb.page_map import PageMap
 from revstore_lmdb.snapshot import LmdbSnapshot
 

@@ -11,9 +11,9 @@ from operator import itemgetter, length_hint
 
 import lmdb
 
-from revstore.common.gil import chunks, paced
 from revstore.interfaces.backend import KeyspaceBatch, Pair
-from revstore.interfaces.backend_tools import survey
+from revstore.interfaces.backend_tools import paced, survey
+from revstore.interfaces.plugin_tools import chunks
 from revstore_lmdb import long_keys
 from revstore_lmdb.long_keys import DIRECT_BYTES_MAX, Keyspace
 

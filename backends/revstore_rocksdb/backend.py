@@ -32,9 +32,6 @@ from typing import Any
 
 import rocksdict
 
-from revstore.common.damage import damaged
-from revstore.common.directory_lock import DirectoryLock
-from revstore.common.fork import make_immortal
 from revstore.errors import PoisonedError, StorageError, UsageError
 from revstore.interfaces.backend import (
     Backend,
@@ -44,7 +41,15 @@ from revstore.interfaces.backend import (
     Snapshot,
     WriteBatch,
 )
-from revstore.interfaces.backend_tools import FORKED, check_batch, guard_forks, paced
+from revstore.interfaces.backend_tools import (
+    FORKED,
+    DirectoryLock,
+    check_batch,
+    guard_forks,
+    make_immortal,
+    paced,
+)
+from revstore.interfaces.plugin_tools import damaged
 from revstore_rocksdb import compaction, deleted_runs
 from revstore_rocksdb.engine import (
     engine_options,

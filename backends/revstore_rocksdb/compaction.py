@@ -13,8 +13,8 @@ from typing import Any
 
 import rocksdict
 
-from revstore.common.disk_space import check_room_for_copy
 from revstore.errors import StorageError
+from revstore.interfaces.plugin_tools import check_room_for_copy
 
 COMPACT_BYTES = 128 << 20
 """Approximate bytes merged per step."""

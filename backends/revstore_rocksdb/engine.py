@@ -27,8 +27,8 @@ from pathlib import Path
 
 import rocksdict
 
-from revstore.common.damage import damaged
 from revstore.errors import LockedError, StorageError
+from revstore.interfaces.plugin_tools import damaged
 from revstore_rocksdb.plugin import RocksdbOptions
 
 COMPRESSIONS = {

@@ -13,10 +13,14 @@ from pathlib import Path
 
 import rocksdict
 
-from revstore.common.damage import damaged
-from revstore.common.platform import sync_file
-from revstore.common.witness import WITNESS_NAME, decode_witness, encode_witness
 from revstore.errors import StorageError
+from revstore.interfaces.plugin_tools import (
+    WITNESS_NAME,
+    damaged,
+    decode_witness,
+    encode_witness,
+    sync_file,
+)
 from revstore_rocksdb.engine import open_database, storage_error
 from revstore_rocksdb.layout import read_last_batch, read_prefixes
 from revstore_rocksdb.plugin import RocksdbOptions

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import rocksdict
 
-from revstore.common.damage import damaged
 from revstore.errors import FormatError
+from revstore.interfaces.plugin_tools import damaged
 
 FORMAT = b"1"
 """Version of the layout described in docs/design/backends.md."""

@@ -19,10 +19,10 @@ import sys
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
-from revstore.common.fork import make_immortal
-from revstore.common.kernels import Kernel
 from revstore.errors import StorageError, UsageError
 from revstore.interfaces.backend import Pair, Snapshot
+from revstore.interfaces.backend_tools import make_immortal
+from revstore.interfaces.plugin_tools import Kernel
 from revstore_rocksdb.engine import is_not_found, storage_error
 
 if TYPE_CHECKING:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from revstore.common import logs
 from revstore.interfaces.listener import CommittedBatch, Feed, Listener, Measurement
+from revstore.interfaces.plugin_tools import get_logger
 from revstore_archive import backlog
 from revstore_archive.bases import Bases
 from revstore_archive.clocks import Stopwatch
@@ -16,7 +16,7 @@ from revstore_archive.times import now_us
 from revstore_archive.upkeep import Upkeep
 from revstore_archive.worker import Worker
 
-LOG = logs.get(__name__)
+LOG = get_logger(__name__)
 
 
 class Archiver(Listener):

@@ -8,9 +8,9 @@ from collections.abc import Callable, Iterator
 from contextlib import closing
 from math import inf
 
-from revstore.common import logs
 from revstore.errors import Unavailable
 from revstore.interfaces.listener import BackupStream, Feed
+from revstore.interfaces.plugin_tools import get_logger
 from revstore_archive import catalog
 from revstore_archive.catalog import Tail
 from revstore_archive.clocks import Stopwatch
@@ -19,7 +19,7 @@ from revstore_archive.options import Options
 from revstore_archive.patience import patiently
 from revstore_archive.tenure import OpenBackup, Tenure, open_backup
 
-LOG = logs.get(__name__)
+LOG = get_logger(__name__)
 
 PART_BYTES = 8 << 20
 LOG_BYTES_MIN = 256 << 20

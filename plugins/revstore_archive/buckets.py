@@ -10,8 +10,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from revstore.common.platform import make_durable, sync_directory, sync_file
 from revstore.errors import StorageError
+from revstore.interfaces.plugin_tools import make_durable, sync_directory, sync_file
 
 PAGE_NAMES = 1000
 _PARTIAL = ".partial-"

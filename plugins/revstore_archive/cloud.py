@@ -12,8 +12,8 @@ import obstore
 from obstore.exceptions import AlreadyExistsError, BaseError, NotFoundError
 from obstore.store import from_url
 
-from revstore.common.url_secrets import SplitUrl
 from revstore.errors import ConfigError, StorageError
+from revstore.interfaces.plugin_tools import SplitUrl
 from revstore_archive.buckets import (
     PAGE_NAMES,
     Bucket,

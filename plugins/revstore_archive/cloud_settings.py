@@ -12,10 +12,8 @@ from collections import Counter
 from typing import Any, NamedTuple
 from urllib.parse import unquote, urlsplit
 
-from revstore.common.paths import absolute_path
-from revstore.common.text_files import read_text
-from revstore.common.url_secrets import SplitUrl
 from revstore.errors import ConfigError
+from revstore.interfaces.plugin_tools import SplitUrl, absolute_path, read_text
 
 USER_KEYS = {
     "s3": ("access_key_id", "secret_access_key"),

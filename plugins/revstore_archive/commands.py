@@ -10,11 +10,9 @@ from pathlib import Path
 import click
 from click.decorators import pass_meta_key
 
-from revstore.common.durations import format_seconds
-from revstore.common.platform import sync_file
-from revstore.common.url_secrets import split_url
 from revstore.errors import CorruptionError, StorageError, UsageError
 from revstore.interfaces.command import TOOLS_KEY, CommandTools
+from revstore.interfaces.plugin_tools import format_seconds, split_url, sync_file
 from revstore_archive.catalog import Moment
 from revstore_archive.inspection import Range, list_ranges, verify_span
 from revstore_archive.keys import new_key

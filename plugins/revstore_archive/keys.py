@@ -5,9 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-from revstore.common.extras import install_hint
-from revstore.common.text_files import read_text
 from revstore.errors import ConfigError, PluginError
+from revstore.interfaces.plugin_tools import install_hint, read_text
 
 AGE_MAGIC = b"age-encryption.org/"
 

@@ -9,12 +9,15 @@ from datetime import datetime, timedelta
 from typing import Any, NamedTuple, TypeVar
 from urllib.parse import unquote
 
-from revstore.common.durations import parse_seconds
-from revstore.common.extras import install_hint
-from revstore.common.paths import absolute_path
-from revstore.common.quantities import parse_boolean
-from revstore.common.url_secrets import SplitUrl, split_url
 from revstore.errors import ConfigError, PluginError, UsageError
+from revstore.interfaces.plugin_tools import (
+    SplitUrl,
+    absolute_path,
+    install_hint,
+    parse_boolean,
+    parse_seconds,
+    split_url,
+)
 from revstore_archive.buckets import Bucket, DirectoryBucket
 from revstore_archive.cloud_settings import check_exact
 from revstore_archive.keys import KeyFile

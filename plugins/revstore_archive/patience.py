@@ -8,11 +8,11 @@ from collections.abc import Callable, Collection, Sequence
 from threading import current_thread, main_thread
 from typing import TypeVar
 
-from revstore.common import logs
+from revstore.interfaces.plugin_tools import get_logger
 from revstore_archive.buckets import Bucket, Stat, TransientError
 from revstore_archive.downloads import prefetch
 
-LOG = logs.get(__name__)
+LOG = get_logger(__name__)
 
 T = TypeVar("T")
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from revstore.common import logs
 from revstore.errors import ConfigError
 from revstore.hookspecs import (
     CommandPlugin,
@@ -15,8 +14,9 @@ from revstore.hookspecs import (
     hookimpl,
 )
 from revstore.interfaces.listener import History, Listener
+from revstore.interfaces.plugin_tools import get_logger
 
-LOG = logs.get(__name__)
+LOG = get_logger(__name__)
 
 SCHEMES = ("file", "s3", "gs", "az")
 

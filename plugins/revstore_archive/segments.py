@@ -19,9 +19,9 @@ from threading import Lock
 
 import msgspec
 
-from revstore.common import logs
 from revstore.errors import StorageError, Unavailable
 from revstore.interfaces.listener import Feed
+from revstore.interfaces.plugin_tools import get_logger
 from revstore_archive import catalog
 from revstore_archive.backlog import Backlog, Changes, is_request
 from revstore_archive.buckets import TransientError
@@ -35,7 +35,7 @@ from revstore_archive.takeover import Takeover
 from revstore_archive.tenure import OpenBackup, Tenure
 from revstore_archive.times import now_us
 
-LOG = logs.get(__name__)
+LOG = get_logger(__name__)
 
 SEGMENT_BYTES = 8 << 20
 IDLE_INTERVALS = 10

@@ -16,9 +16,9 @@ from contextlib import suppress
 
 from msgspec.structs import replace
 
-from revstore.common import logs
 from revstore.errors import ConfigError, StorageError
 from revstore.interfaces.listener import Feed
+from revstore.interfaces.plugin_tools import get_logger
 from revstore_archive import catalog
 from revstore_archive.ancestry import Ancestry, Relation
 from revstore_archive.backlog import Backlog
@@ -37,7 +37,7 @@ from revstore_archive.receipt import Receipt
 from revstore_archive.selection import later_writes
 from revstore_archive.tenure import OpenBackup, open_backup
 
-LOG = logs.get(__name__)
+LOG = get_logger(__name__)
 
 
 class Takeover:

@@ -9,8 +9,8 @@ import time
 from collections.abc import Callable
 from math import inf
 
-from revstore.common import logs
 from revstore.errors import ConfigError, StorageError
+from revstore.interfaces.plugin_tools import get_logger
 from revstore_archive import catalog
 from revstore_archive.bases import Bases
 from revstore_archive.chain import Chain
@@ -22,7 +22,7 @@ from revstore_archive.retention import Retention, delete_unfinished
 from revstore_archive.tenure import Tenure
 from revstore_archive.times import now_us
 
-LOG = logs.get(__name__)
+LOG = get_logger(__name__)
 
 WARNING_INTERVAL_S = 3600.0
 

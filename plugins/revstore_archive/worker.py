@@ -6,10 +6,10 @@ import time
 from collections.abc import Callable
 from threading import Event, Thread
 
-from revstore.common import gil, logs
 from revstore.errors import RevstoreError
+from revstore.interfaces.plugin_tools import get_logger, use_long_pauses
 
-LOG = logs.get(__name__)
+LOG = get_logger(__name__)
 
 POLL_S = 0.05
 BACKOFF_MAX_S = 5.0
@@ -52,7 +52,7 @@ class Worker:
         self.wake()
 
     def _run(self) -> None:
-        gil.use_long_pauses()
+        use_long_pauses()
         delay_s = POLL_S
         while not self.is_closed and not self.is_drained:
             self._wake.clear()

@@ -10,9 +10,8 @@ from functools import partial
 
 import aiohttp
 
-from revstore.client.aio import AsyncClient, open_client
-from revstore.client.endpoints import parse_endpoints
-from revstore.client.pool import cancel_all
+from revstore.client import AsyncClient
+from revstore.client.raw import cancel_all, open_client, parse_endpoints
 from revstore_console.members import Prober
 from revstore_console.monitor import Monitor
 from revstore_console.scrape import Scraper

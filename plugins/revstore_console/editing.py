@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from revstore.common.terminal import unescape
-from revstore.library.txn import Compare, Delete
+from revstore import Compare, Delete
+from revstore.interfaces.plugin_tools import unescape
 from revstore_console.context import Context
 from revstore_console.wire import Json, Query, RejectedError, Revision
 

@@ -9,8 +9,8 @@ from typing import Annotated
 
 import msgspec
 
-from revstore.client.pool import cancel_all
-from revstore.common.terminal import escape, unescape
+from revstore.client.raw import cancel_all
+from revstore.interfaces.plugin_tools import escape, unescape
 from revstore_console.context import Context
 from revstore_console.wire import Json, Query, RejectedError
 from revstore_ctl.queries.activity import ActivityUnsupported, watch_activity

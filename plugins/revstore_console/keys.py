@@ -6,9 +6,9 @@ import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 
-from revstore.client.aio import AsyncClient
-from revstore.common.terminal import escape, unescape
-from revstore.library.arguments import ALL, make_span
+from revstore.client import AsyncClient
+from revstore.client.raw import ALL, make_span
+from revstore.interfaces.plugin_tools import escape, unescape
 from revstore_console import listing, live
 from revstore_console.context import Context
 from revstore_console.names import NameReader

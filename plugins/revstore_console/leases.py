@@ -8,9 +8,9 @@ from typing import Annotated
 
 import msgspec
 
-from revstore.common.terminal import escape
+from revstore.client.raw import TIME_TO_LIVE, connection_of
 from revstore.errors import ApiError, Code
-from revstore.library import methods
+from revstore.interfaces.plugin_tools import escape
 from revstore.proto import rpc_pb2
 from revstore_console.context import Context
 from revstore_console.wire import Json, Query, format_id
@@ -49,16 +49,16 @@ async def read(context: Context, query: LeaseQuery) -> Json:
 async def _describe(context: Context, lease: int, keys_max: int) -> Json:
     """Describe a lease; ``count`` is None if the user may not read all its keys."""
     # The client's method rejects negative IDs, which the API allows.
-    connection = context.client._connection
+    connection = connection_of(context.client)
     call, options = connection.caller.call, connection.options
     request = rpc_pb2.LeaseTimeToLiveRequest(ID=lease, keys=True)
     try:
-        response = await call(methods.TIME_TO_LIVE, request, options)
+        response = await call(TIME_TO_LIVE, request, options)
     except ApiError as error:
         if error.code != Code.PERMISSION_DENIED:
             raise
         request.keys = False
-        response = await call(methods.TIME_TO_LIVE, request, options)
+        response = await call(TIME_TO_LIVE, request, options)
     return {
         "id": format_id(lease),
         "ttl_s": response.TTL,

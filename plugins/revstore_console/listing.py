@@ -13,8 +13,8 @@ from collections.abc import Awaitable, Callable
 from itertools import takewhile
 from operator import eq
 
-from revstore.common.prefixes import prefix_end
-from revstore.common.terminal import escape
+from revstore import prefix_end
+from revstore.interfaces.plugin_tools import escape
 from revstore.proto import rpc_pb2
 from revstore_console.wire import Json
 

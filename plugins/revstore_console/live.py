@@ -6,10 +6,10 @@ import asyncio
 from collections import deque
 from collections.abc import AsyncGenerator
 
-from revstore.client.aio import AsyncClient
-from revstore.library.aio.watch import AsyncWatcher
-from revstore.library.arguments import deadline_after, time_left
-from revstore.library.values import WatchEvent
+from revstore import WatchEvent
+from revstore.aio import AsyncWatcher
+from revstore.client import AsyncClient
+from revstore.client.raw import deadline_after, time_left
 from revstore_console.wire import Json, describe_pair
 
 REPORT_INTERVAL_S = 0.5

@@ -8,12 +8,9 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 from revstore import errors
-from revstore.client.aio import AsyncClient
-from revstore.client.caller import CallOptions
-from revstore.client.endpoints import preferred_urls
-from revstore.client.values import Member, Status
+from revstore.client import AsyncClient, Member, Status
+from revstore.client.raw import RANGE, CallOptions, preferred_urls
 from revstore.errors import ApiError, RevstoreError, Unavailable
-from revstore.library.methods import RANGE
 from revstore.proto import rpc_pb2
 from revstore_console.scrape import Metrics, Scraper
 

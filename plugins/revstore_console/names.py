@@ -5,10 +5,9 @@ from __future__ import annotations
 import asyncio
 
 from revstore import errors
-from revstore.client.aio import AsyncClient
+from revstore.client import AsyncClient
+from revstore.client.raw import RANGE, Span, connection_of
 from revstore.errors import ApiError, Code
-from revstore.library.arguments import Span
-from revstore.library.methods import RANGE
 from revstore.proto import rpc_pb2
 from revstore_ctl.queries.reading import RANGE_STREAM, intersect, open_stream
 
@@ -37,7 +36,7 @@ class NameReader:
             except ApiError as error:
                 # The plain call fails over, renews the token, or raises the same error.
                 self._can_stream = error.code != Code.UNIMPLEMENTED
-        connection = self._client._connection
+        connection = connection_of(self._client)
         return await connection.caller.call(RANGE, request, connection.options)
 
     async def _read_start_of_stream(
@@ -50,7 +49,9 @@ class NameReader:
         body, response = unlimited.SerializeToString(), rpc_pb2.RangeResponse()
         async with open_stream(self._client, RANGE_STREAM, body) as stream:
             try:
-                async with asyncio.timeout(self._client._connection.options.timeout_s):
+                async with asyncio.timeout(
+                    connection_of(self._client).options.timeout_s
+                ):
                     while (
                         not response.more
                         and (data := await stream.receive()) is not None

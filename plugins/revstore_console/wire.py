@@ -10,12 +10,11 @@ from typing import Annotated, Any
 
 import msgspec
 
-from revstore import errors
-from revstore.client.retry import OutcomeUnknown
-from revstore.common.terminal import escape
+from revstore import KeyValue, WatchCanceled, errors
+from revstore.client import OutcomeUnknown
+from revstore.client.raw import INT64_MAX
 from revstore.errors import ApiError, Code, RevstoreError, Unavailable, UsageError
-from revstore.library.arguments import INT64_MAX
-from revstore.library.values import KeyValue, WatchCanceled
+from revstore.interfaces.plugin_tools import escape
 from revstore_ctl.commands.session import hint
 
 Json = dict[str, Any]

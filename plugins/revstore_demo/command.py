@@ -20,15 +20,14 @@ from typing import Protocol, runtime_checkable
 import click
 
 from revstore.cli import output
-from revstore.client.aio import connect
-from revstore.client.pool import cancel_all
+from revstore.client import connect
+from revstore.client.raw import STATUS, cancel_all
 from revstore.errors import ConfigError, PluginError, RevstoreError
 from revstore.interfaces.channel import ChannelOptions
 from revstore.interfaces.transport import Transport
-from revstore.library.methods import STATUS
+from revstore.plugin import PluginManager
 from revstore.plugin.commands import find_commands
 from revstore.plugin.external_logs import find_driver, open_external_log
-from revstore.plugin.manager import PluginManager
 from revstore.proto import rpc_pb2
 from revstore_demo.samples import make_traffic, write_samples
 

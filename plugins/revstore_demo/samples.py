@@ -8,7 +8,7 @@ import math
 from contextlib import suppress
 from random import Random
 
-from revstore.client.aio import AsyncClient
+from revstore.client import AsyncClient
 from revstore.errors import RevstoreError
 
 TICK_S = 0.25

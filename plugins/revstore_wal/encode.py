@@ -13,8 +13,8 @@ from functools import lru_cache
 import msgspec
 from google_crc32c import extend as crc32c_extend
 
-from revstore.common.kernels import Kernel
 from revstore.errors import InvariantViolation
+from revstore.interfaces.plugin_tools import Kernel
 from revstore.proto.varint import varint, varints
 from revstore.types import ConfState, Entry, HardState, SnapshotMeta
 

@@ -10,8 +10,13 @@ import os
 from pathlib import Path
 from typing import Protocol
 
-from revstore.common import platform
-from revstore.common.directory_lock import DirectoryLock
+from revstore.interfaces.backend_tools import DirectoryLock
+from revstore.interfaces.plugin_tools import (
+    remove_file,
+    reserve,
+    sync_directory,
+    sync_file,
+)
 
 
 class Lock(Protocol):
@@ -96,10 +101,10 @@ class OsFiles:
             written += os.pwrite(handle, memoryview(data)[written:], offset + written)
 
     def fdatasync(self, handle: int) -> None:
-        platform.sync_file(handle)
+        sync_file(handle)
 
     def fallocate(self, handle: int, size: int) -> None:
-        platform.reserve(handle, size)
+        reserve(handle, size)
 
     def truncate(self, handle: int, size: int) -> None:
         os.ftruncate(handle, size)
@@ -108,10 +113,10 @@ class OsFiles:
         os.rename(source, target)
 
     def remove(self, path: Path) -> None:
-        platform.remove_file(path)
+        remove_file(path)
 
     def fsync_dir(self, directory: Path) -> None:
-        platform.sync_directory(directory)
+        sync_directory(directory)
 
     def lock(self, path: Path) -> Lock:
         return DirectoryLock(path)

@@ -7,9 +7,9 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from revstore.common.damage import damaged
 from revstore.errors import StorageError
 from revstore.interfaces.inspection import LogInspection
+from revstore.interfaces.plugin_tools import damaged
 from revstore.interfaces.wal import WalRecovery
 from revstore.types import Entry
 from revstore_wal.decode import FrameError, MalformedError, read_entry, read_frame

@@ -24,13 +24,13 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from revstore.common.damage import damaged
 from revstore.errors import (
     InvariantViolation,
     PoisonedError,
     StorageError,
     UsageError,
 )
+from revstore.interfaces.plugin_tools import damaged
 from revstore.interfaces.wal import (
     OnDurable,
     Wal,

@@ -7,9 +7,13 @@ from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
 
-from revstore.common.damage import damaged
-from revstore.common.witness import WITNESS_BYTES, WITNESS_NAME, decode_witness
 from revstore.errors import CorruptionError
+from revstore.interfaces.plugin_tools import (
+    WITNESS_BYTES,
+    WITNESS_NAME,
+    damaged,
+    decode_witness,
+)
 from revstore_wal.files import Files
 
 LOCK_NAME = "lock"

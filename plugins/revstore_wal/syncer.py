@@ -11,7 +11,7 @@ import sys
 import threading
 from time import perf_counter
 
-from revstore.common.kernels import Kernel
+from revstore.interfaces.plugin_tools import Kernel
 from revstore_wal.files import Files, OsFiles
 
 _KERNEL = Kernel("revstore_wal", "syncer")

@@ -13,9 +13,13 @@ from pathlib import Path
 
 import msgspec
 
-from revstore.common.histogram import DISK_BOUNDS_S, Histogram
-from revstore.common.witness import WITNESS_NAME, encode_witness
 from revstore.errors import StorageError
+from revstore.interfaces.plugin_tools import (
+    DISK_BOUNDS_S,
+    WITNESS_NAME,
+    Histogram,
+    encode_witness,
+)
 from revstore.interfaces.wal import OnDurable
 from revstore.types import HardState, SnapshotMeta
 from revstore_wal.encode import (

@@ -45,6 +45,8 @@ MODULES = (
         f"revstore.interfaces.{name}"
         for name in ("command", "external_log", "inspection", "listener")
     ),
+    *("revstore.interfaces.plugin_tools", "revstore.client.raw"),
+    *(f"revstore.cli.{name}" for name in ("files", "lazy", "output")),
     "revstore_conformance.testing",
 )
 SPECIAL = {

@@ -6,6 +6,8 @@ import re
 import tomllib
 from typing import Any
 
+from revstore.client import raw
+from revstore.interfaces import plugin_tools
 from tests.tidy.files import REPOSITORY, ROOTS, packages, relative, tracked
 from tests.tools import make_sync
 
@@ -36,6 +38,23 @@ def test_every_plugin_has_an_entry_point() -> None:
     groups = _project()["project"]["entry-points"].values()
     registered = {module for group in groups for module in group.values()}
     assert registered == modules
+
+
+def test_plugins_may_import_what_the_manual_lists() -> None:
+    """The import contracts allow exactly the documented modules and helpers."""
+    page = (REPOSITORY / "docs/plugins/imports.md").read_text()
+    cells = "".join(re.findall(r"^\| `[^|]*", page, re.MULTILINE))
+    allowed = {
+        rule.partition(" -> ")[2]
+        for contract in _project()["tool"]["importlinter"]["contracts"]
+        if "documented" in contract["name"]
+        for rule in contract["ignore_imports"]
+    }
+    assert set(re.findall(r"`(.*?)`", cells)) == allowed
+    assert [name for name in plugin_tools.__all__ if f"`{name}`" not in page] == []
+    for module in (plugin_tools, raw):
+        assert sorted(module.__all__) == dir(module)
+        assert all(hasattr(module, name) for name in module.__all__)
 
 
 def test_every_package_is_typed() -> None:

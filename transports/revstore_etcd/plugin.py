@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from revstore.common.extras import install_hint
 from revstore.errors import PluginError
 from revstore.hookspecs import NoOptions, TransportPlugin, hookimpl
+from revstore.interfaces.plugin_tools import install_hint
 from revstore.interfaces.transport import Transport, TransportCapabilities
 
 CAPABILITIES = TransportCapabilities(peers=True, etcd_peers=True, tls=True)

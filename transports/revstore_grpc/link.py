@@ -13,13 +13,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from math import inf
 
-from revstore.common import logs
+from revstore.interfaces.plugin_tools import get_logger
 from revstore.interfaces.transport import Traffic
 from revstore_http2.connection import Connection
 from revstore_http2.events import ConnectionFailed, Event, StreamAborted
 from revstore_net.link import INTERRUPTS, BaseLink
 
-_log = logs.get(__name__)
+_log = get_logger(__name__)
 
 JOINED_BYTES_MAX, JOINED_PIECE_BYTES = 128 * 1024, 4096
 """Larger output, in pieces that are larger on average, is written without a copy."""

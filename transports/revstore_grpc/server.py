@@ -17,8 +17,8 @@ from collections.abc import Mapping
 from math import inf
 from typing import TYPE_CHECKING, Any
 
-from revstore.common import logs
 from revstore.errors import STOPPED
+from revstore.interfaces.plugin_tools import get_logger
 from revstore.interfaces.transport import (
     BATCH_CALLS_MAX,
     HttpHandler,
@@ -71,7 +71,7 @@ from revstore_net.unread_responses import SMALL_MESSAGE_BYTES, STREAM_QUEUE_BYTE
 if TYPE_CHECKING:
     from revstore_grpc.http1 import Http1
 
-_log = logs.get(__name__)
+_log = get_logger(__name__)
 
 
 class GrpcServer(LinkServer["ServerLink"]):

@@ -13,7 +13,7 @@ from functools import lru_cache
 from itertools import islice
 from typing import Any
 
-from revstore.common.extras import import_x509
+from revstore.interfaces.plugin_tools import import_x509
 from revstore_net.name_and_crl_checks import (
     Certificate,
     CertificateRules,

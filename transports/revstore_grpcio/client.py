@@ -15,7 +15,6 @@ from typing import Any
 import grpc
 import grpc.aio
 
-from revstore.common.urls import socket_path
 from revstore.errors import ApiError, Code, ConfigError
 from revstore.interfaces.channel import (
     NO_METADATA,
@@ -25,6 +24,7 @@ from revstore.interfaces.channel import (
     ChannelTls,
     NotSent,
 )
+from revstore.interfaces.plugin_tools import socket_path
 from revstore_net import deadlines
 from revstore_net.addresses import parse_http_url
 from revstore_net.channels import CHANNEL_CLOSED

@@ -15,9 +15,9 @@ from typing import Any, Self
 import grpc
 import grpc.aio
 
-from revstore.common import logs, open_file_limit
 from revstore.errors import STOPPED, ApiError, Code, ConfigError, message_too_large
 from revstore.interfaces.channel import Channel, ChannelOptions
+from revstore.interfaces.plugin_tools import get_logger, open_file_limit
 from revstore.interfaces.transport import (
     ClientServer,
     Method,
@@ -40,7 +40,7 @@ from revstore_net.listen import check_unix_socket_unused, client_addresses
 from revstore_net.unix_paths import short_path
 from revstore_net.unread_responses import SMALL_MESSAGE_BYTES, TOO_SLOW, Backlog
 
-_log = logs.get(__name__)
+_log = get_logger(__name__)
 
 RECEIVE_LIMIT_FACTOR = 4
 """grpcio's own receive limit, as a multiple of ours.

@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from struct import Struct
 
-from revstore.common.kernels import Kernel
+from revstore.interfaces.plugin_tools import Kernel
 from revstore_http2 import frames
 from revstore_http2.codes import MESSAGE_PREFIX_BYTES, ErrorCode, Flag
 from revstore_http2.frames import header_block

@@ -9,10 +9,13 @@ from urllib.parse import unquote, urlsplit
 
 import msgspec
 
-from revstore.common.paths import absolute_path
-from revstore.common.resolver import resolve_all
-from revstore.common.urls import UNIX_SCHEMES, socket_path
 from revstore.errors import ConfigError
+from revstore.interfaces.plugin_tools import (
+    UNIX_SCHEMES,
+    absolute_path,
+    resolve_all,
+    socket_path,
+)
 
 HTTP_SCHEMES = {"http": False, "https": True}
 

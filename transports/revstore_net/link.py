@@ -7,7 +7,11 @@ from collections.abc import Callable, Iterable
 from ssl import SSLError
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
-from revstore.common import logs, resolver
+from revstore.interfaces.plugin_tools import (
+    get_logger,
+    lookup,
+    normalize_ip,
+)
 from revstore_net.addresses import Address, host_port
 from revstore_net.name_and_crl_checks import Certificate
 from revstore_net.unix_paths import socket_name
@@ -26,7 +30,7 @@ INTERRUPTS = (KeyboardInterrupt, SystemExit)
 updated, so the connection must be aborted.
 """
 
-_log = logs.get(__name__)
+_log = get_logger(__name__)
 
 _failed_at: dict[tuple[str, int], float] = {}
 """When each address and port last failed to connect."""
@@ -147,13 +151,13 @@ async def dial(
 
 async def resolve(host: str) -> tuple[str, ...]:
     """Return a host's IP addresses. Raises: OSError."""
-    answer = resolver.lookup(host)
+    answer = lookup(host)
     return answer.result() if answer.done() else await asyncio.wrap_future(answer)
 
 
 def source_host(peer: tuple[Any, ...]) -> str:
     """Return the IP address in a socket address."""
-    return resolver.normalize_ip(peer[0].partition("%")[0])
+    return normalize_ip(peer[0].partition("%")[0])
 
 
 async def close_all(*links: BaseLink) -> None:

@@ -17,9 +17,9 @@ import stat
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Literal
 
-from revstore.common import logs, open_file_limit
 from revstore.errors import ConfigError
 from revstore.interfaces.peers import PeerOptions
+from revstore.interfaces.plugin_tools import get_logger, open_file_limit
 from revstore.interfaces.transport import ServeOptions, TlsOptions
 from revstore_net.addresses import Address, host_port, numeric_host
 from revstore_net.link import CLOSE_S, HANDSHAKE_TIMEOUT_S, source_host
@@ -28,7 +28,7 @@ from revstore_net.unix_paths import socket_name
 if TYPE_CHECKING:
     from revstore_net.tls import FileContext
 
-_log = logs.get(__name__)
+_log = get_logger(__name__)
 
 BACKLOG = 512
 ACCEPT_MAX = 64

@@ -14,9 +14,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
-from revstore.common.extras import import_x509
-from revstore.common.resolver import normalize_ip
 from revstore.interfaces.peers import PeerTls
+from revstore.interfaces.plugin_tools import import_x509, normalize_ip
 from revstore.interfaces.transport import TlsOptions
 from revstore_net.watched_files import WatchedFiles
 

@@ -8,8 +8,8 @@ from collections.abc import Sequence
 from typing import Generic, Self
 from weakref import WeakSet
 
-from revstore.common import logs
 from revstore.errors import ApiError
+from revstore.interfaces.plugin_tools import get_logger
 from revstore.interfaces.transport import (
     ClientServer,
     Method,
@@ -25,7 +25,7 @@ from revstore_net.listen import Listener, ParseUrl, client_addresses
 from revstore_net.peers.caller_names import AddressCheckedConnection
 from revstore_net.unread_responses import Backlog
 
-_log = logs.get(__name__)
+_log = get_logger(__name__)
 
 CLIENT_NAME_KEY = ":client-common-name"
 """Metadata key for a verified client certificate's common name.

@@ -22,10 +22,10 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, NoReturn
 
-from revstore.common.ciphers import DEFAULT_CIPHERS, openssl_ciphers
 from revstore.errors import ConfigError
 from revstore.interfaces.channel import ChannelTls
 from revstore.interfaces.peers import PeerTls
+from revstore.interfaces.plugin_tools import DEFAULT_CIPHERS, openssl_ciphers
 from revstore.interfaces.transport import TlsLimits, TlsOptions
 from revstore_net.name_and_crl_checks import (
     Certificate,

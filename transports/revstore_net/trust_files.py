@@ -14,13 +14,12 @@ import time
 from pathlib import Path
 from typing import Any
 
-from revstore.common import logs
-from revstore.common.detached import read_file
 from revstore.errors import ConfigError
+from revstore.interfaces.plugin_tools import get_logger, read_file
 from revstore_net.x509.certificate import parse_certificate
 from revstore_net.x509.revocation import check_revocation_list
 
-_log = logs.get(__name__)
+_log = get_logger(__name__)
 
 _BLOCK = (
     rb"(?m)^-----BEGIN %b-----[ \t]*\r?\n"

@@ -19,8 +19,8 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Callable
 
-from revstore.common import logs
 from revstore.errors import ApiError, Code
+from revstore.interfaces.plugin_tools import get_logger
 from revstore_net.link import BaseLink
 
 BACKLOG_BYTES_MAX = 256 * 1024 * 1024
@@ -41,7 +41,7 @@ TOO_SLOW = ApiError(
 """The call may have run, so this status must not make etcd clients retry a write."""
 
 
-_log = logs.get(__name__)
+_log = get_logger(__name__)
 
 
 class Backlog:

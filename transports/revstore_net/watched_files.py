@@ -16,11 +16,10 @@ from concurrent.futures import Future, wait
 from time import monotonic
 from typing import Generic, TypeVar
 
-from revstore.common import logs
-from revstore.common.detached import run_detached, wait_for_files
 from revstore.errors import ConfigError
+from revstore.interfaces.plugin_tools import get_logger, run_detached, wait_for_files
 
-_log = logs.get(__name__)
+_log = get_logger(__name__)
 
 T = TypeVar("T")
 

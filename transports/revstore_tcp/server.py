@@ -14,8 +14,8 @@ from __future__ import annotations
 
 import asyncio
 
-from revstore.common import logs
 from revstore.errors import STOPPED, ApiError, Code, message_too_large
+from revstore.interfaces.plugin_tools import get_logger
 from revstore.interfaces.transport import MethodKind, ServeOptions, ServiceTable
 from revstore.interfaces.transport_tools import INTERNAL_ERROR, unimplemented
 from revstore_net.errors import ProtocolError
@@ -47,7 +47,7 @@ from revstore_tcp.messages import (
     write_welcome,
 )
 
-_log = logs.get(__name__)
+_log = get_logger(__name__)
 
 _OPEN = int(RecordType.OPEN)
 _MESSAGE = int(RecordType.MESSAGE)

@@ -195,6 +195,11 @@ async def open_client(
     return client_for(caller, call_options)
 
 
+def connection_of(client: AsyncClient) -> AsyncClusterConnection:
+    """Return the connection, with the client's ``caller`` and its call ``options``."""
+    return client._connection
+
+
 def client_for(caller: Caller, options: CallOptions) -> AsyncClient:
     """Return a client that owns ``caller`` and closes it."""
     owner = ResourceOwner(ClientResources(caller, LeaseRenewer(caller, options)))

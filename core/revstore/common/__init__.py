@@ -1,1 +1,1 @@
-"""Utilities for all layers: logs, files, locks, durations."""
+"""Private utilities for all layers. ``interfaces.plugin_tools`` exports some of them."""

@@ -13,7 +13,7 @@ import click
 from click.core import ParameterSource
 
 from revstore.cli.lazy import LazyGroup
-from revstore.common.durations import parse_seconds
+from revstore.interfaces.plugin_tools import parse_seconds
 
 _COMMANDS: dict[str, tuple[str, str]] = {
     "get": ("kv:get", "Read a key, a range or a prefix."),

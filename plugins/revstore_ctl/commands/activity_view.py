@@ -13,7 +13,7 @@ from rich.table import Table
 from rich.text import Text
 
 from revstore.activity.reports import client_label
-from revstore.common.quantities import format_decimal_size as size
+from revstore.interfaces.plugin_tools import format_decimal_size as size
 from revstore_ctl.queries.activity import Load, Report, Row, SlowRequest
 
 NAME_CELLS_MIN = 10

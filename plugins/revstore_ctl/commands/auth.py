@@ -8,8 +8,8 @@ import click
 
 from revstore.cli import output
 from revstore.cli.output import bytes_fields
+from revstore.client.raw import make_span
 from revstore.errors import UsageError
-from revstore.library.arguments import make_span
 from revstore_ctl.commands import simple
 from revstore_ctl.commands.session import Session, command, display
 from revstore_ctl.commands.values import Span, key_arguments

@@ -12,10 +12,10 @@ from typing import Any
 
 import click
 
+from revstore import KeyValue
 from revstore.cli import output
 from revstore.errors import RevstoreError, UsageError
-from revstore.library.values import KeyValue
-from revstore.recipes.aio import AsyncElection
+from revstore.recipes import AsyncElection
 from revstore_ctl.commands.session import Session, command
 from revstore_ctl.commands.values import decode, pair_fields, ttl_seconds
 

@@ -11,9 +11,8 @@ import click
 
 from revstore.cli import output
 from revstore.cli.output import bytes_fields
-from revstore.common.paths import absolute_path
-from revstore.common.terminal import escape, unescape
 from revstore.errors import UsageError
+from revstore.interfaces.plugin_tools import absolute_path, escape, unescape
 from revstore_ctl.commands import Flags
 from revstore_ctl.commands.progress import show_progress
 from revstore_ctl.commands.session import (

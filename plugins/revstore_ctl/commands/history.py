@@ -11,12 +11,12 @@ from typing import Any
 
 import click
 
+from revstore import KeyValue
 from revstore.cli import output
 from revstore.cli.output import bytes_fields
-from revstore.common.terminal import escape, unescape
+from revstore.client.raw import make_span
 from revstore.errors import CompactedError, FutureRevisionError, RevstoreError
-from revstore.library.arguments import make_span
-from revstore.library.values import KeyValue
+from revstore.interfaces.plugin_tools import escape, unescape
 from revstore_ctl.commands.session import Session, command, escaper
 from revstore_ctl.commands.values import format_size, pair_fields
 from revstore_ctl.queries.diff import Difference, diff_prefix, diff_values

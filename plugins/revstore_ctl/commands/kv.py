@@ -9,12 +9,11 @@ from typing import Any
 
 import click
 
+from revstore import KeyValue
 from revstore.cli import output
 from revstore.cli.output import bytes_fields
-from revstore.client.aio import AsyncClient
-from revstore.library.arguments import make_span, to_number
-from revstore.library.methods import RANGE
-from revstore.library.values import KeyValue, make_pair
+from revstore.client import AsyncClient
+from revstore.client.raw import RANGE, make_pair, make_span, to_number
 from revstore.proto.rpc_pb2 import RangeRequest
 from revstore_ctl.commands.session import Line, Session, command
 from revstore_ctl.commands.values import Span, key_arguments, pair_fields, parse_id

@@ -14,12 +14,10 @@ from msgspec.structs import asdict
 
 from revstore import errors
 from revstore.cli import output
-from revstore.client.caller import CallOptions
-from revstore.client.values import Alarm, decode_status
-from revstore.common.paths import absolute_path
-from revstore.common.terminal import escape
+from revstore.client import Alarm
+from revstore.client.raw import RANGE, STATUS, CallOptions, decode_status
 from revstore.errors import ApiError, RevstoreError, UsageError
-from revstore.library.methods import RANGE, STATUS
+from revstore.interfaces.plugin_tools import absolute_path, escape
 from revstore.proto import rpc_pb2
 from revstore_ctl.commands import CONNECTION_OPTIONS, Flags, simple
 from revstore_ctl.commands.session import Session, command, display, execute

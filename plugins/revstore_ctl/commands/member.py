@@ -9,9 +9,9 @@ import click
 import msgspec
 
 from revstore.cli import output
-from revstore.client.values import Member
+from revstore.client import Member
+from revstore.client.raw import MEMBER_LIST
 from revstore.errors import UsageError
-from revstore.library.methods import MEMBER_LIST
 from revstore.proto.rpc_pb2 import MemberListRequest
 from revstore_ctl.commands import simple
 from revstore_ctl.commands.session import Session, command, display

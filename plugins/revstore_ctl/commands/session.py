@@ -13,17 +13,20 @@ from typing import Any
 import click
 from google.protobuf.message import Message
 
-from revstore import errors
+from revstore import KeyValue, errors
 from revstore.cli import output
-from revstore.client.aio import AsyncClient, connect
-from revstore.client.caller import CallOptions
-from revstore.client.endpoints import parse_endpoints, preferred_urls
-from revstore.client.retry import OutcomeUnknown
-from revstore.common.terminal import escape
+from revstore.client import AsyncClient, OutcomeUnknown, connect
+from revstore.client.raw import (
+    CallOptions,
+    Method,
+    Response,
+    connection_of,
+    parse_endpoints,
+    preferred_urls,
+)
 from revstore.errors import ApiError, RevstoreError, Unavailable, UsageError
 from revstore.interfaces.channel import ChannelTls
-from revstore.library.methods import Method, Response
-from revstore.library.values import KeyValue
+from revstore.interfaces.plugin_tools import escape
 from revstore_ctl.commands import CONNECTION_OPTIONS, DEFAULT_ENDPOINT, Flags
 
 Line = str | bytes
@@ -146,7 +149,7 @@ class Session:
     async def call(self, method: Method[Response], request: Message) -> Response:
         """Send a request that the client has no method for, to any endpoint."""
         options = CallOptions(timeout_s=self.flags.command_timeout)
-        return await self.client._connection.caller.call(method, request, options)
+        return await connection_of(self.client).caller.call(method, request, options)
 
 
 CommandFunction = Callable[..., Awaitable[int | None]]

@@ -7,10 +7,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from revstore.client.values import Member, Permission
-from revstore.common.durations import NANOSECONDS, format_duration
-from revstore.common.prefixes import prefix_end
-from revstore.common.quantities import format_decimal_size
+from revstore import prefix_end
+from revstore.client import Member, Permission
+from revstore.interfaces.plugin_tools import (
+    NANOSECONDS,
+    format_decimal_size,
+    format_duration,
+)
 from revstore.proto import rpc_pb2
 from revstore_ctl.commands.session import display
 

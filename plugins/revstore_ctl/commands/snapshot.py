@@ -7,8 +7,8 @@ from pathlib import Path
 import click
 
 from revstore.cli import output
-from revstore.common.quantities import format_decimal_size
 from revstore.errors import UsageError
+from revstore.interfaces.plugin_tools import format_decimal_size
 from revstore_ctl.commands import CONNECTION_OPTIONS, Flags, simple
 from revstore_ctl.commands.session import Session, command
 from revstore_ctl.commands.values import format_size

@@ -13,8 +13,8 @@ import click
 import msgspec
 
 from revstore.cli import output
-from revstore.common.terminal import escape, unescape
 from revstore.errors import ConfigError, RevstoreError, UsageError
+from revstore.interfaces.plugin_tools import escape, unescape
 from revstore_ctl.commands.history import explain_revisions
 from revstore_ctl.commands.progress import show_progress
 from revstore_ctl.commands.session import (

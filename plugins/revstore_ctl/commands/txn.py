@@ -6,9 +6,8 @@ import re
 import shlex
 import sys
 
+from revstore import Compare, Delete, DeleteResult, Get, Operation, Put, RangeResult
 from revstore.errors import UsageError
-from revstore.library.txn import Compare, Delete, Get, Operation, Put
-from revstore.library.values import DeleteResult, RangeResult
 from revstore_ctl.commands.session import Line, Session, command
 from revstore_ctl.commands.values import pair_fields, parse_id
 

@@ -8,10 +8,10 @@ from typing import Any
 
 import click
 
+from revstore import KeyValue
 from revstore.cli.output import bytes_fields
-from revstore.common.quantities import parse_whole_seconds
 from revstore.errors import UsageError
-from revstore.library.values import KeyValue
+from revstore.interfaces.plugin_tools import parse_whole_seconds
 from revstore_ctl.commands.session import CommandFunction, Session
 
 Span = dict[str, Any]

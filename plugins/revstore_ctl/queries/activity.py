@@ -33,14 +33,18 @@ from revstore.activity.reports import (
     Tables,
     heaviest,
 )
-from revstore.client.aio import AsyncClient
-from revstore.client.caller import Caller, CallOptions
-from revstore.client.endpoints import preferred_urls
-from revstore.client.values import Member
-from revstore.common.terminal import escape
-from revstore.config.formats import TLS_SCHEMES
+from revstore.client import AsyncClient, Member
+from revstore.client.raw import (
+    TLS_SCHEMES,
+    Caller,
+    CallOptions,
+    Method,
+    RetryPolicy,
+    connection_of,
+    preferred_urls,
+)
 from revstore.errors import ApiError, Code, RevstoreError, Unavailable, UsageError
-from revstore.library.methods import Method, RetryPolicy
+from revstore.interfaces.plugin_tools import escape
 
 __all__ = [
     "ActivityUnsupported",
@@ -111,7 +115,7 @@ async def watch_activity(
     poll = Poll(
         viewer="", interval_s=interval_s, depth=depth, limit=rows, by_host=by_host
     )
-    sources = _Sources(client._connection.caller, poll, cluster)
+    sources = _Sources(connection_of(client).caller, poll, cluster)
     try:
         await sources.poll()
         sources.raise_unless_any_responded()

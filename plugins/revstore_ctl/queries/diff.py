@@ -10,9 +10,9 @@ from itertools import accumulate
 
 import msgspec
 
-from revstore.client.aio import AsyncClient
-from revstore.library.arguments import Span, make_span, to_number
-from revstore.library.values import KeyValue, make_pair
+from revstore import KeyValue
+from revstore.client import AsyncClient
+from revstore.client.raw import Span, make_pair, make_span, to_number
 from revstore.proto import kv_pb2
 from revstore_ctl.queries.reading import read_pairs
 

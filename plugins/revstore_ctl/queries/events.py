@@ -13,14 +13,17 @@ from collections.abc import AsyncGenerator, Sequence
 from contextlib import AsyncExitStack, aclosing, suppress
 
 from revstore import errors
-from revstore.client.aio import AsyncClient
-from revstore.client.progress import PROBE_REVISION
-from revstore.client.retry import TOKEN_ERRORS
+from revstore.client import AsyncClient
+from revstore.client.raw import (
+    PROBE_REVISION,
+    TOKEN_ERRORS,
+    WATCH,
+    Span,
+    cancel_reason,
+    connection_of,
+)
 from revstore.errors import ApiError
 from revstore.interfaces.channel import ChannelStream
-from revstore.library.arguments import Span
-from revstore.library.methods import WATCH
-from revstore.library.values import cancel_reason
 from revstore.proto import kv_pb2, rpc_pb2
 from revstore_ctl.queries.reading import open_stream, recover
 
@@ -44,7 +47,7 @@ async def read_events(
     revision, delivered, failures = first, 0, 0
     while revision <= last:
         request.start_revision, skip = revision, delivered
-        token = client._connection.caller.token
+        token = connection_of(client).caller.token
         try:
             async with aclosing(_watch(client, request, last)) as blocks:
                 async for block in blocks:

@@ -7,10 +7,10 @@ from contextlib import aclosing, suppress
 
 import msgspec
 
-from revstore.client.aio import AsyncClient
+from revstore import KeyValue
+from revstore.client import AsyncClient
+from revstore.client.raw import INT64_MAX, make_pair, to_key, to_number
 from revstore.errors import CompactedError
-from revstore.library.arguments import INT64_MAX, to_number
-from revstore.library.values import KeyValue, make_pair, to_key
 from revstore_ctl.queries.events import read_events
 from revstore_ctl.queries.reading import revision_bounds
 

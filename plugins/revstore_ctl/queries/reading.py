@@ -6,14 +6,20 @@ from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import aclosing, asynccontextmanager
 
 from revstore import errors
-from revstore.client.aio import AsyncClient
-from revstore.client.retry import TOKEN_ERRORS
+from revstore.client import AsyncClient
+from revstore.client.raw import (
+    INT64_MAX,
+    RANGE,
+    TARGET_PAGE_BYTES,
+    TOKEN_ERRORS,
+    Span,
+    connection_of,
+    count_call,
+    latest_revision_call,
+    typed_error,
+)
 from revstore.errors import ApiError, CompactedError, FutureRevisionError
 from revstore.interfaces.channel import ChannelStream
-from revstore.library import calls
-from revstore.library.api_errors import typed_error
-from revstore.library.arguments import INT64_MAX, Span
-from revstore.library.methods import RANGE
 from revstore.proto import kv_pb2, rpc_pb2
 
 OPEN_END = b"\x00"
@@ -30,7 +36,7 @@ Pairs = Sequence[kv_pb2.KeyValue]
 
 async def current_revision(client: AsyncClient, span: Span) -> int:
     """Return the store's revision; requires only permission to read the span."""
-    return await client._connection.call(calls.latest_revision((span[0], b"")))
+    return await connection_of(client).call(latest_revision_call((span[0], b"")))
 
 
 async def revision_bounds(client: AsyncClient, span: Span) -> tuple[int, int]:
@@ -50,7 +56,7 @@ async def revision_bounds(client: AsyncClient, span: Span) -> tuple[int, int]:
 
 async def is_etcd(client: AsyncClient) -> bool:
     """Return True if the server lacks revstore's own gRPC service."""
-    connection = client._connection
+    connection = connection_of(client)
     try:
         await connection.caller.call(
             _NO_METHOD, rpc_pb2.RangeRequest(), connection.options
@@ -68,11 +74,11 @@ async def readable_spans(client: AsyncClient, span: Span) -> list[Span]:
     """
     try:
         # Permissions are checked before the revision, so no key is read.
-        await client._connection.call(calls.count(span, INT64_MAX))
+        await connection_of(client).call(count_call(span, INT64_MAX))
     except FutureRevisionError:
         pass
     except ApiError as error:
-        user = client._connection.caller.user
+        user = connection_of(client).caller.user
         if error != errors.PERMISSION_DENIED or not user:
             raise
         granted = [
@@ -113,7 +119,7 @@ async def read_pairs(
     Raises:
         CompactedError: the revision was compacted, possibly after some blocks.
     """
-    caller = client._connection.caller
+    caller = connection_of(client).caller
     request = rpc_pb2.RangeRequest(key=span[0], range_end=span[1], revision=revision)
     read, failures = _stream, 0
     while True:
@@ -137,7 +143,7 @@ async def recover(
     client: AsyncClient, error: ApiError, token: str, failures: int
 ) -> None:
     """Wait until a broken stream can be reopened, or raise the error."""
-    caller = client._connection.caller
+    caller = connection_of(client).caller
     is_transient = error.code == errors.Code.UNAVAILABLE or error in TOKEN_ERRORS
     if failures > STREAM_FAILURES_MAX or not is_transient:
         raise typed_error(error) from None
@@ -158,8 +164,10 @@ async def open_stream(
     client: AsyncClient, path: str, request: bytes | None = None
 ) -> AsyncIterator[ChannelStream]:
     """Open a stream of its own, so that a slow reader slows the server down."""
-    caller = client._connection.caller
-    url, stream, _ = await caller.open_stream(path, client._connection.options, request)
+    caller = connection_of(client).caller
+    url, stream, _ = await caller.open_stream(
+        path, connection_of(client).options, request
+    )
     try:
         yield stream
     except ApiError as error:
@@ -173,12 +181,12 @@ async def _pages(
     client: AsyncClient, request: rpc_pb2.RangeRequest
 ) -> AsyncGenerator[Pairs, None]:
     """Yield pages of about the target size. The caller advances ``request.key``."""
-    connection = client._connection
+    connection = connection_of(client)
     request.limit = 1
     while True:
         page = await connection.caller.call(RANGE, request, connection.options)
         yield page.kvs
         if not page.more:
             return
-        fitting = len(page.kvs) * calls.TARGET_PAGE_BYTES // page.ByteSize()
+        fitting = len(page.kvs) * TARGET_PAGE_BYTES // page.ByteSize()
         request.limit = max(min(fitting, 2 * request.limit, PAGE_ROWS_MAX), 1)

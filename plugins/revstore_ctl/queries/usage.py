@@ -6,9 +6,9 @@ import asyncio
 from collections.abc import Callable
 from contextlib import aclosing, suppress
 
-from revstore.client.aio import AsyncClient
+from revstore.client import AsyncClient
+from revstore.client.raw import Span, make_span
 from revstore.errors import CompactedError
-from revstore.library.arguments import Span, make_span
 from revstore.proto.kv_pb2 import Event
 from revstore_ctl.progress import Progress, no_progress
 from revstore_ctl.queries.events import read_events

@@ -9,10 +9,10 @@ from contextlib import AbstractContextManager, aclosing, contextmanager
 from pathlib import Path
 from typing import IO, NamedTuple
 
-from revstore.client.aio import AsyncClient
-from revstore.common.platform import sync_directory, sync_file
+from revstore.client import AsyncClient
+from revstore.client.raw import make_span
 from revstore.errors import StorageError
-from revstore.library.arguments import make_span
+from revstore.interfaces.plugin_tools import sync_directory, sync_file
 from revstore_ctl.progress import Progress, no_progress
 from revstore_ctl.queries.reading import Pairs, current_revision, read_pairs
 from revstore_ctl.transfer.records import encode_line

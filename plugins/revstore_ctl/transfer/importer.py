@@ -16,11 +16,9 @@ from enum import StrEnum
 
 import msgspec
 
-from revstore import errors
-from revstore.client.aio import AsyncClient
+from revstore import Compare, Get, KeyValue, Put, RangeResult, errors
+from revstore.client import AsyncClient
 from revstore.errors import ApiError
-from revstore.library.txn import Compare, Get, Put
-from revstore.library.values import KeyValue, RangeResult
 from revstore_ctl.progress import Progress, no_progress
 from revstore_ctl.transfer.records import Record
 from revstore_ctl.transfer.staging import StagedFile

@@ -6,10 +6,10 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import IO
 
-from revstore.common.extras import install_hint
-from revstore.common.terminal import escape
+from revstore import KeyValue
+from revstore.client.raw import make_pair
 from revstore.errors import ConfigError, PluginError
-from revstore.library.values import KeyValue, make_pair
+from revstore.interfaces.plugin_tools import escape, install_hint
 from revstore_ctl.queries.reading import Pairs
 from revstore_ctl.transfer.records import Record, make_record
 
@@ -19,7 +19,7 @@ try:
 except ImportError as exc:
     raise PluginError(f"Parquet needs pyarrow: {install_hint('arrow')}") from exc
 
-from revstore.library.arrow import pairs_table
+from revstore.client.raw import pairs_table
 
 GROUP_BYTES = 8 << 20
 _ROW_BYTES = 200

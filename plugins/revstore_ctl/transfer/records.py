@@ -9,10 +9,9 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from typing import Any, NamedTuple
 
-from revstore.common.suggest import did_you_mean
-from revstore.common.text_files import lookalike_hint
+from revstore.client.raw import INT64_MAX
 from revstore.errors import ConfigError
-from revstore.library.arguments import INT64_MAX
+from revstore.interfaces.plugin_tools import did_you_mean, lookalike_hint
 from revstore.proto.kv_pb2 import KeyValue
 
 REVISION_FIELDS = ("create_revision", "mod_revision", "version")

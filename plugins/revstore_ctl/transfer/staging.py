@@ -13,9 +13,8 @@ from contextlib import ExitStack, contextmanager
 from tempfile import TemporaryFile
 from typing import IO
 
-from revstore.common.terminal import escape
-from revstore.common.text_files import iter_lines
 from revstore.errors import ConfigError
+from revstore.interfaces.plugin_tools import escape, iter_lines
 from revstore_ctl.progress import Progress, no_progress
 from revstore_ctl.scratch import scratch_database
 from revstore_ctl.transfer.records import Record, decode_lines

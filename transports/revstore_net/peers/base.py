@@ -16,8 +16,6 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Self
 from weakref import WeakSet
 
-from revstore.common import logs
-from revstore.common.histogram import NETWORK_BOUNDS_S, Histogram
 from revstore.errors import ConfigError, TransportError
 from revstore.interfaces.peers import (
     QUESTION_BYTES_MAX,
@@ -30,6 +28,7 @@ from revstore.interfaces.peers import (
     Peers,
     PeerStats,
 )
+from revstore.interfaces.plugin_tools import NETWORK_BOUNDS_S, Histogram, get_logger
 from revstore_net.addresses import Address
 from revstore_net.errors import ProtocolError
 from revstore_net.link import CLOSE_S, BaseLink, wait_all
@@ -39,7 +38,7 @@ from revstore_net.peers.caller_names import CallerNames, CheckedConnection
 from revstore_net.peers.dialer import Dialer
 from revstore_net.peers.lanes import BaseLane
 
-_log = logs.get(__name__)
+_log = get_logger(__name__)
 
 
 STOPPING = "the member is stopping"

@@ -10,7 +10,12 @@ import asyncio
 from collections.abc import Callable
 from typing import cast
 
-from revstore.common import logs, resolver
+from revstore.interfaces.plugin_tools import (
+    get_logger,
+    lookup,
+    normalize_ip,
+    reverse_lookup,
+)
 from revstore_net.name_and_crl_checks import (
     Certificate,
     address_error,
@@ -18,7 +23,7 @@ from revstore_net.name_and_crl_checks import (
     valid_for,
 )
 
-_log = logs.get(__name__)
+_log = get_logger(__name__)
 
 CHECK_TIMEOUT_S = 3.0
 """Less than the caller's connect timeout, so that it gets the reason for a rejection."""
@@ -129,11 +134,11 @@ async def _matches_dns(certificate: Certificate, address: str) -> bool:
     """Return True as soon as one lookup links the certificate to the address."""
 
     async def forward(name: str) -> bool:
-        addresses = await asyncio.wrap_future(resolver.lookup(name))
+        addresses = await asyncio.wrap_future(lookup(name))
         return address in map(_without_zone, addresses)
 
     async def reverse() -> bool:  # A wildcard cannot be looked up.
-        names = await asyncio.wrap_future(resolver.reverse_lookup(address))
+        names = await asyncio.wrap_future(reverse_lookup(address))
         return any(valid_for(certificate, name) for name in names)
 
     names = [name for name in dns_names(certificate) if not name.startswith("*")]
@@ -158,7 +163,7 @@ async def _matches_dns(certificate: Certificate, address: str) -> bool:
 
 
 def _without_zone(address: str) -> str:
-    return resolver.normalize_ip(address.partition("%")[0])
+    return normalize_ip(address.partition("%")[0])
 
 
 def _key(certificate: Certificate, address: str) -> tuple[str, ...]:

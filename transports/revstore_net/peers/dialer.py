@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from revstore.common.detached import run_detached
 from revstore.errors import TransportError
 from revstore.interfaces.peers import QUESTION_BYTES_MAX, PeerTls
+from revstore.interfaces.plugin_tools import run_detached
 from revstore_net.addresses import Address
 from revstore_net.link import LinkT, dial
 from revstore_net.name_and_crl_checks import CertificateRules

@@ -10,10 +10,10 @@ from collections.abc import Awaitable, Callable
 from enum import StrEnum
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
-from revstore.common import logs
 from revstore.errors import TransportError
 from revstore.interfaces.channel import NotSent
 from revstore.interfaces.peers import Lane, LaneLimits, OutgoingStream
+from revstore.interfaces.plugin_tools import get_logger
 from revstore_net.addresses import Address
 from revstore_net.errors import ProtocolError, RejectedError
 from revstore_net.link import wake
@@ -23,7 +23,7 @@ from revstore_net.peers.streams import StreamWriter
 if TYPE_CHECKING:
     from revstore_net.peers.base import Peer
 
-_log = logs.get(__name__)
+_log = get_logger(__name__)
 
 UNLIMITED = LaneLimits(sys.maxsize, sys.maxsize)
 

@@ -9,7 +9,7 @@ import re
 from ipaddress import IPv6Address, ip_address
 from typing import NamedTuple
 
-from revstore.common.resolver import normalize_ip
+from revstore.interfaces.plugin_tools import normalize_ip
 from revstore_net.x509.der import CONSTRUCTED, CONTEXT, Reader
 
 EMAIL, DNS, URI, IP = (CONTEXT + number for number in (1, 2, 6, 7))
