@@ -34,7 +34,7 @@ from revstore.replica.replica import Replica
 from revstore.server import server
 from revstore_bench.connection import Connection
 from revstore_bench.processes import MeasurementError
-from revstore_bench.servers import Cluster
+from revstore_bench.servers import BenchCluster
 from revstore_bench.subjects import Subject
 
 CPU_PATH = "/bench.Clock/Cpu"
@@ -175,7 +175,9 @@ def main(seconds: int, loads: tuple[str, ...]) -> None:
     command = [sys.executable, "-m", "revstore_bench.activity", "serve"]
     with (
         TemporaryDirectory() as root,
-        closing(Cluster(Subject("revstore", "lmdb"), Path(root), server=command)) as c,
+        closing(
+            BenchCluster(Subject("revstore", "lmdb"), Path(root), server=command)
+        ) as c,
         Connection(c.members[0].port) as connection,
     ):
         client = _Client(connection)

@@ -22,7 +22,7 @@ import click
 import psutil
 
 import revstore
-from revstore_bench.servers import Cluster, Member, wait_for
+from revstore_bench.servers import BenchCluster, BenchServer, wait_for
 from revstore_bench.subjects import Subject
 
 PUTS = 20_000
@@ -48,8 +48,8 @@ def main(only: str | None, megabytes: int) -> None:
 def _compare_puts(directory: Path) -> None:
     subject, flags = Subject("lmdb", "lmdb"), [f"--archive=file://{directory}/archive"]
     with (
-        closing(Cluster(subject, directory / "plain")) as plain,
-        closing(Cluster(subject, directory / "archived", flags=flags)) as archived,
+        closing(BenchCluster(subject, directory / "plain")) as plain,
+        closing(BenchCluster(subject, directory / "archived", flags=flags)) as archived,
     ):
         rounds = [(_put(plain), _put(archived)) for _ in range(ROUNDS + 1)][1:]
         for column, unit in enumerate(("puts/s", "CPU microseconds per put")):
@@ -72,7 +72,7 @@ def _compare_puts(directory: Path) -> None:
         )
 
 
-def _load(member: Member, *flags: str) -> subprocess.Popen[bytes]:
+def _load(member: BenchServer, *flags: str) -> subprocess.Popen[bytes]:
     command = f"benchmark --endpoints=127.0.0.1:{member.port} --clients=200 put"
     sizes = f"--key-size=32 --val-size=256 --key-space-size={PUTS} --total={PUTS}"
     arguments = [*command.split(), *sizes.split(), *flags]
@@ -81,7 +81,7 @@ def _load(member: Member, *flags: str) -> subprocess.Popen[bytes]:
     )
 
 
-def _put(cluster: Cluster) -> tuple[float, float]:
+def _put(cluster: BenchCluster) -> tuple[float, float]:
     """Return the rate, and the server's CPU time per put, including the upload."""
     member, process = cluster.leader(), psutil.Process(cluster.leader().pid)
     cpu_s, started_at = sum(process.cpu_times()[:2]), time.monotonic()
@@ -93,7 +93,7 @@ def _put(cluster: Cluster) -> tuple[float, float]:
     return PUTS / elapsed_s, (sum(process.cpu_times()[:2]) - cpu_s) / PUTS * 1e6
 
 
-def _lag_s(member: Member) -> float:
+def _lag_s(member: BenchServer) -> float:
     name = b"revstore_archive_lag_seconds "
     with closing(HTTPConnection("127.0.0.1", member.port)) as connection:
         connection.request("GET", "/metrics")

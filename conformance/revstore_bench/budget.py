@@ -30,7 +30,7 @@ from revstore_bench.measure import Task, fill
 from revstore_bench.operations import Generator
 from revstore_bench.processes import run_in_process
 from revstore_bench.remote import Clients, make_request
-from revstore_bench.servers import Cluster
+from revstore_bench.servers import BenchCluster
 from revstore_bench.subjects import Subject
 from revstore_bench.workload import Workload
 
@@ -54,7 +54,9 @@ def _run(mode: str, calls: int, flags: Sequence[str], root: Path) -> list[StageT
     """Return the server's timings for the put and get workloads."""
     server = [sys.executable, "-m", "revstore_bench.budget_server", mode]
     subject, times = Subject("revstore", "lmdb"), []
-    with closing(Cluster(subject, root / mode, flags=flags, server=server)) as cluster:
+    with closing(
+        BenchCluster(subject, root / mode, flags=flags, server=server)
+    ) as cluster:
         (member,) = cluster.members
         for kind in ("put", "get"):
             load = Workload(mix={kind: 1.0}, value_bytes=100, clients=1000)

@@ -23,7 +23,7 @@ from revstore_bench.processes import (
     run_in_turns,
 )
 from revstore_bench.results import Comparison, Result, Run
-from revstore_bench.servers import SERVE, Cluster, disk_mb
+from revstore_bench.servers import SERVE, BenchCluster, disk_mb
 from revstore_bench.steal import StealMonitor
 from revstore_bench.subjects import EMBEDDED, ETCD, LEVELS, Subject
 from revstore_bench.time_limit import TimeLimit
@@ -61,7 +61,7 @@ class Benchmark(ABC):
 
     def __init__(self, comparison: Comparison) -> None:
         self.comparison = comparison
-        self.clusters: dict[str, Cluster] = {}
+        self.clusters: dict[str, BenchCluster] = {}
         self.tasks: dict[str, Task] = {}
 
     def set_up(self, subject: Subject, directory: Path) -> None:
@@ -69,7 +69,9 @@ class Benchmark(ABC):
         server: tuple[int, tuple[int, ...], str] = (0, (), "")
         if members := LEVELS[self.comparison.level]:
             serve = self.server(subject)
-            cluster = Cluster(subject, directory, members, self.tls, self.flags, serve)
+            cluster = BenchCluster(
+                subject, directory, members, self.tls, self.flags, serve
+            )
             self.clusters[subject.name] = cluster
             server = cluster.leader().port, cluster.pids, cluster.ca_file
         if self.workload:

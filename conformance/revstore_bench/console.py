@@ -21,7 +21,7 @@ import click
 
 import revstore
 from revstore_bench.processes import cpu_s
-from revstore_bench.servers import Cluster
+from revstore_bench.servers import BenchCluster
 from revstore_bench.subjects import Subject
 from revstore_console.server import open_console
 from revstore_ctl.commands import Flags
@@ -49,7 +49,9 @@ def main(keys: int, backend: str, endpoints: str | None) -> None:
         with TemporaryDirectory() as directory:
             subject = Subject(backend, backend)
             flags = [f"--max-txn-ops={BATCH_KEYS}"]
-            with closing(Cluster(subject, Path(directory), flags=flags)) as cluster:
+            with closing(
+                BenchCluster(subject, Path(directory), flags=flags)
+            ) as cluster:
                 member = cluster.leader()
                 url = f"http://127.0.0.1:{member.port}"
                 _fill(url, make_key, keys)

@@ -20,7 +20,7 @@ import click
 
 import revstore
 from revstore_bench.processes import MeasurementError, PeakMemory
-from revstore_bench.servers import Cluster
+from revstore_bench.servers import BenchCluster
 from revstore_bench.subjects import Subject
 
 BATCH_KEYS = 1000
@@ -37,7 +37,7 @@ def main(keys: int) -> None:
     with TemporaryDirectory() as name:
         flags = [f"--max-txn-ops={BATCH_KEYS}"]
         with closing(
-            Cluster(Subject("lmdb", "lmdb"), Path(name), flags=flags)
+            BenchCluster(Subject("lmdb", "lmdb"), Path(name), flags=flags)
         ) as cluster:
             url = f"http://127.0.0.1:{cluster.leader().port}"
             with revstore.connect(url, timeout_s=60) as client:

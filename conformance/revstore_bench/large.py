@@ -22,7 +22,7 @@ from revstore_bench.processes import MeasurementError, PeakMemory, cpu_s, repeat
 from revstore_bench.remote import COMPACT, PUT, RANGE, Clients
 from revstore_bench.results import Comparison
 from revstore_bench.runner import Entry
-from revstore_bench.servers import Cluster, Member, disk_mb, wait_for
+from revstore_bench.servers import BenchCluster, BenchServer, disk_mb, wait_for
 from revstore_bench.subjects import SERVER, Subject
 from revstore_bench.tables import Target
 
@@ -85,7 +85,7 @@ class LargeBenchmark(Benchmark):
     def sample(self, subject: Subject) -> Sample:
         directory = self._directories[subject.name]
         try:
-            cluster = Cluster(subject, directory / "cluster", flags=self.flags)
+            cluster = BenchCluster(subject, directory / "cluster", flags=self.flags)
             with closing(cluster):
                 store = _Store(subject, cluster, self._sizes[subject.name])
                 store.load()
@@ -103,7 +103,7 @@ class LargeBenchmark(Benchmark):
 class _Store:
     """A store under test; each step adds its metrics to ``sample``."""
 
-    def __init__(self, subject: Subject, cluster: Cluster, size: int) -> None:
+    def __init__(self, subject: Subject, cluster: BenchCluster, size: int) -> None:
         self._subject, self._cluster = subject, cluster
         self._leader = cluster.leader()
         self._puts = size // VALUE_BYTES
@@ -176,7 +176,7 @@ class _Store:
         with self._step("restore", []) as pids:
             _run(["restore", str(file), *flags], pids)
 
-    def _check_keys(self, member: Member) -> None:
+    def _check_keys(self, member: BenchServer) -> None:
         count = rpc_pb2.RangeRequest(
             key=b"large/", range_end=b"large0", count_only=True
         )

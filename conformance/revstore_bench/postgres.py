@@ -21,7 +21,7 @@ from revstore_bench.measure import Sample, Task, fill
 from revstore_bench.processes import run_in_process
 from revstore_bench.results import Comparison
 from revstore_bench.runner import Entry
-from revstore_bench.servers import Cluster, Member, free_port, wait_for
+from revstore_bench.servers import BenchCluster, BenchServer, free_port, wait_for
 from revstore_bench.subjects import CLUSTER, Subject
 from revstore_bench.tables import Target
 from revstore_bench.workload import Workload
@@ -106,7 +106,7 @@ class OnPostgres(Benchmark):
         if subject.name != RAFT:
             url = self._start_database(subject.name, setup.latency_s)
             flags += ["--consensus=postgres", f"--set=postgres.url={url}"]
-        cluster = Cluster(subject, directory, setup.members, flags=flags)
+        cluster = BenchCluster(subject, directory, setup.members, flags=flags)
         self.clusters[subject.name] = cluster
         for member in cluster.members:
             wait_for("all members", member.accepts_put)
@@ -168,7 +168,7 @@ class PostgresFailover(OnPostgres):
         leader.kill()
         start = time.perf_counter()
         # A put that is forwarded to the dead leader would wait for its own timeout.
-        wait_for("a new leader", lambda: any(map(Member.is_leader, others)))
+        wait_for("a new leader", lambda: any(map(BenchServer.is_leader, others)))
         elapsed = time.perf_counter() - start
         leader.start()
         wait_for("the old leader to rejoin", leader.accepts_put)

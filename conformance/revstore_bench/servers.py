@@ -57,7 +57,7 @@ def free_port() -> int:
             return port
 
 
-class Member:
+class BenchServer:
     """A server process that can be killed and restarted."""
 
     def __init__(self, command: list[str], port: int, ca_file: str, log: Path) -> None:
@@ -121,7 +121,7 @@ class Member:
         return 0 != status.leader == status.header.member_id and self.accepts_put()
 
 
-class Cluster:
+class BenchCluster:
     """One or more running members. The constructor waits for a leader."""
 
     def __init__(
@@ -143,7 +143,7 @@ class Cluster:
             self.ca_file, key = self_signed_pair(directory, ["127.0.0.1"], 1)
             self._command += [f"--cert-file={self.ca_file}", f"--key-file={key}"]
         peers = {f"m{n}": f"http://127.0.0.1:{free_port()}" for n in range(members)}
-        self.members: list[Member] = []
+        self.members: list[BenchServer] = []
         try:
             self.members.extend(self.spawn(name, peers, "new") for name in peers)
             self.leader()
@@ -151,7 +151,7 @@ class Cluster:
             self.close()
             raise
 
-    def spawn(self, name: str, peers: dict[str, str], state: str) -> Member:
+    def spawn(self, name: str, peers: dict[str, str], state: str) -> BenchServer:
         """Start a member without tracking it. ``peers`` maps names to peer URLs."""
         port = free_port()
         url = f"{'https' if self.ca_file else 'http'}://127.0.0.1:{port}"
@@ -166,9 +166,9 @@ class Cluster:
             f"--initial-cluster={','.join(map('='.join, peers.items()))}",
             f"--initial-cluster-state={state}",
         ]
-        return Member(command, port, self.ca_file, self.directory / f"{name}.log")
+        return BenchServer(command, port, self.ca_file, self.directory / f"{name}.log")
 
-    def spawn_learner(self) -> tuple[int, Member]:
+    def spawn_learner(self) -> tuple[int, BenchServer]:
         """Add a learner and start it, without tracking it; also return its ID."""
         peer = f"http://127.0.0.1:{free_port()}"
         add = rpc_pb2.MemberAddRequest(peerURLs=[peer], isLearner=True)
@@ -178,11 +178,11 @@ class Cluster:
         peers = {member.name or name: member.peerURLs[0] for member in added.members}
         return added.member.ID, self.spawn(name, peers, "existing")
 
-    def leader(self) -> Member:
+    def leader(self) -> BenchServer:
         """Wait until a leader accepts writes, and return it."""
         members = self.members
         return wait_for(
-            "a leader", lambda: next(filter(Member.is_leader, members), None)
+            "a leader", lambda: next(filter(BenchServer.is_leader, members), None)
         )
 
     @property

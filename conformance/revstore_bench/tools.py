@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 from revstore_bench.measure import Sample
 from revstore_bench.processes import MeasurementError
-from revstore_bench.servers import Member
+from revstore_bench.servers import BenchServer
 
 TIMEOUT_S = 300
 
@@ -19,7 +19,7 @@ def require_tool(program: str) -> None:
         raise MeasurementError("run this with 'make vs-etcd', which builds the tool")
 
 
-def run_tool(command: Sequence[str], member: Member) -> str:
+def run_tool(command: Sequence[str], member: BenchServer) -> str:
     """Return the tool's output; raise MeasurementError if any call failed."""
     process = subprocess.run(
         command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False

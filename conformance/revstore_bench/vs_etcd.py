@@ -30,7 +30,7 @@ from revstore_bench.remote import (
 )
 from revstore_bench.results import Comparison
 from revstore_bench.runner import Entry
-from revstore_bench.servers import Cluster, disk_mb
+from revstore_bench.servers import BenchCluster, disk_mb
 from revstore_bench.shapes import (
     KV_SHAPES,
     LOADS,
@@ -205,7 +205,7 @@ class ToolBenchmark(Benchmark):
         self._rates.append(sample["rate"])
         return {**sample, "cpu_us": usage.cpu_s() * 1e6 / self._total}
 
-    def _arguments(self, cluster: Cluster) -> list[str]:
+    def _arguments(self, cluster: BenchCluster) -> list[str]:
         total = "--put-total" if self._is_watch else "--total"
         endpoint = f"127.0.0.1:{cluster.members[0].port}"
         return f"--endpoints {endpoint} {self._load} {total} {self._total}".split()
@@ -230,7 +230,7 @@ class H2loadBenchmark(ToolBenchmark):
             )
         return sample
 
-    def _arguments(self, cluster: Cluster) -> list[str]:
+    def _arguments(self, cluster: BenchCluster) -> list[str]:
         data = (PUT_REQUEST if self._load == PUT else GET_REQUEST).SerializeToString()
         body = cluster.directory / "body"
         body.write_bytes(b"\0" + len(data).to_bytes(4, "big") + data)

@@ -63,7 +63,7 @@ FLAGS = (
 )
 
 
-class Member:
+class ForkedMember:
     """A member's addresses, and forked processes that are waiting to run it."""
 
     def __init__(self, directory: Path, scheme: str) -> None:
@@ -144,7 +144,9 @@ class Script:
         self._harness = harness
         self._setup = harness.member_setup()
         names = (f"member-{number + 1}" for number in range(self._setup.members))
-        self._members = [Member(root / name, self._setup.scheme) for name in names]
+        self._members = [
+            ForkedMember(root / name, self._setup.scheme) for name in names
+        ]
         self._expected: dict[bytes, bytes] = {}
         self._client: AsyncClient
         options, name = harness.subject.options, harness.subject.name

@@ -26,7 +26,7 @@ from revstore.replica.replica import Replica
 from revstore.replica.stalls import Stalls
 from revstore.replica.startup import bootstrap
 from revstore.requests import OnFinished, OnResponse, Tag
-from revstore.state.apply.cluster import CONF, Cluster
+from revstore.state.apply.cluster import CONF, ClusterState
 from revstore.state.lease.clock import LeaseClock
 from revstore.state.lease.lessor import Lessor
 from revstore.state.mvcc.flush import FlushJob
@@ -531,7 +531,7 @@ def frames_unchecked() -> Sequence[Patch]:
 @mutant(seeds=(7,))
 def leaving_forgotten() -> Sequence[Patch]:
     """Outgoing voters are dropped as peers as soon as joint consensus begins."""
-    return [(Cluster, "leaving", lambda self: [])]
+    return [(ClusterState, "leaving", lambda self: [])]
 
 
 @mutant()

@@ -41,7 +41,7 @@ from revstore.requests import (
     ReplicaStatus,
 )
 from revstore.state.apply.alarms import Alarms
-from revstore.state.apply.cluster import Cluster
+from revstore.state.apply.cluster import ClusterState
 from revstore.state.apply.dispatch import StateMachine
 from revstore.state.apply.requests import PARSERS
 from revstore.state.auth.info import AuthInfo
@@ -80,7 +80,7 @@ class FakeMember(Closing):
             self.store, clock=self.clock, random=random, bcrypt_cost=4
         )
         self.alarms = Alarms(self.store)
-        self.cluster = Cluster(self.store)
+        self.cluster = ClusterState(self.store)
         self.machine = StateMachine(
             self.store, self.lessor, self.auth, self.alarms, self.cluster
         )

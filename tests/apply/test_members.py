@@ -7,14 +7,14 @@ from tests.support.store import memory_store
 
 from revstore.interfaces.consensus import ConfChange, ConfChangeSingle, ConfChangeType
 from revstore.proto import membership_pb2
-from revstore.state.apply.cluster import Cluster, member_context
+from revstore.state.apply.cluster import ClusterState, member_context
 from revstore.types import ConfState
 
 
 @pytest.fixture
-def cluster() -> Cluster:
+def cluster() -> ClusterState:
     """Return a two-member cluster that has just applied the removal of member 2."""
-    cluster = Cluster(memory_store())
+    cluster = ClusterState(memory_store())
     for number in (1, 2):
         member = membership_pb2.Member(ID=number)
         member.raft_attributes.peer_urls.append(f"http://m{number}")
@@ -25,7 +25,7 @@ def cluster() -> Cluster:
     return cluster
 
 
-def test_outgoing_voter_is_kept_during_joint_consensus(cluster: Cluster) -> None:
+def test_outgoing_voter_is_kept_during_joint_consensus(cluster: ClusterState) -> None:
     """A removed voter is no longer a member, but keeps its URLs until it leaves."""
     cluster.set_conf_state(ConfState(voters=(1,), voters_outgoing=(1, 2)))
     assert [member.ID for member in cluster.members()] == [1]
@@ -35,7 +35,7 @@ def test_outgoing_voter_is_kept_during_joint_consensus(cluster: Cluster) -> None
     assert cluster.leaving() == []
 
 
-def test_simple_removal_is_immediate(cluster: Cluster) -> None:
+def test_simple_removal_is_immediate(cluster: ClusterState) -> None:
     """Without joint consensus, the removed member is dropped immediately."""
     cluster.set_conf_state(ConfState(voters=(1,)))
     assert cluster.leaving() == []

@@ -22,7 +22,7 @@ from revstore_bench.record import read_metrics
 from revstore_bench.remote import RANGE, Clients
 from revstore_bench.results import Comparison, Result, Run, load
 from revstore_bench.runner import run_all
-from revstore_bench.servers import Cluster
+from revstore_bench.servers import BenchCluster
 from revstore_bench.steal import StealMonitor
 from revstore_bench.subjects import CLUSTER, EMBEDDED, SERVER, Subject, parse_subject
 from revstore_bench.verdict import summary
@@ -126,7 +126,7 @@ def test_unsupported_operations_are_reported(tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_server_errors_and_metrics(tmp_path: Path) -> None:
     """RPCs show up in the metrics, and a server error aborts the run."""
-    with closing(Cluster(LMDB, tmp_path)) as cluster:
+    with closing(BenchCluster(LMDB, tmp_path)) as cluster:
         port = cluster.members[0].port
         assert read_metrics(f"http://127.0.0.1:{port}")["Put"] >= 1
         clients = Clients(port, 3)
@@ -216,4 +216,4 @@ def test_unknown_names_get_a_hint(capsys: pytest.CaptureFixture[str]) -> None:
 def test_budget_server_starts(tmp_path: Path) -> None:
     """Every function that the instrumented server patches by name still exists."""
     server = [sys.executable, "-m", "revstore_bench.budget_server", "fine"]
-    Cluster(LMDB, tmp_path, server=server).close()
+    BenchCluster(LMDB, tmp_path, server=server).close()

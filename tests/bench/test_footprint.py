@@ -13,7 +13,7 @@ from revstore_bench.processes import MeasurementError, PeakMemory, repeating
 from revstore_bench.remote import PUT, TXN
 from revstore_bench.results import Comparison, Result
 from revstore_bench.runner import print_comparison
-from revstore_bench.servers import Cluster, wait_for
+from revstore_bench.servers import BenchCluster, wait_for
 from revstore_bench.subjects import Subject
 from revstore_bench.tables import Target, target_table
 from tests.bench.test_commands import LMDB, run
@@ -47,7 +47,7 @@ def test_shapes_run_on_revstore_and_etcd(secure, tmp_path):
 @pytest.mark.slow
 def test_a_shape_must_have_its_effect(tmp_path):
     """A server that fails or skips the writes yields an error instead of a rate."""
-    with closing(Cluster(LMDB, tmp_path)) as cluster:
+    with closing(BenchCluster(LMDB, tmp_path)) as cluster:
         with pytest.raises(MeasurementError, match="5 calls created 0 revisions"):
             shapes.Shape(TXN, rpc_pb2.TxnRequest(), revisions=1).run(cluster, 5, "")
         with pytest.raises(LoadError, match="key is not provided"):

@@ -20,8 +20,8 @@ from revstore_conformance.harness import Check, find
 from revstore_conformance.transport.channel import Proxy
 from revstore_conformance.transport.members import (
     TIMEOUT_S,
-    Cluster,
-    Member,
+    PeerGroup,
+    RecordingPeer,
     make_payload,
     run,
 )
@@ -60,8 +60,8 @@ class FlakyProxy(Proxy):
 
 @asynccontextmanager
 async def flaky_pair(
-    cluster: Cluster, random: Random
-) -> AsyncIterator[tuple[Member, Member, list[FlakyProxy]]]:
+    cluster: PeerGroup, random: Random
+) -> AsyncIterator[tuple[RecordingPeer, RecordingPeer, list[FlakyProxy]]]:
     """Start two members with a proxy in each direction."""
     members = [
         await cluster.start(
@@ -90,7 +90,7 @@ def numbered_message(number: int, size: int) -> bytes:
     return NUMBER.pack(number) + make_payload(number, size)
 
 
-async def check_messages(cluster: Cluster, random: Random) -> None:
+async def check_messages(cluster: PeerGroup, random: Random) -> None:
     """Send messages on all lanes in both directions, while connections are cut."""
     async with flaky_pair(cluster, random) as (first, second, proxies):
         count = 0
@@ -111,7 +111,7 @@ async def check_messages(cluster: Cluster, random: Random) -> None:
         assert any(counts)
 
 
-def check_received(member: Member, lane: Lane) -> int:
+def check_received(member: RecordingPeer, lane: Lane) -> int:
     """Check that messages arrived intact, in order, at most once; return the count."""
     received = [p for p in member.payloads(lane) if not p.startswith(b"reach")]
     numbers = [NUMBER.unpack_from(payload)[0] for payload in received]
@@ -121,7 +121,7 @@ def check_received(member: Member, lane: Lane) -> int:
     return len(numbers)
 
 
-async def check_streams(cluster: Cluster, random: Random) -> None:
+async def check_streams(cluster: PeerGroup, random: Random) -> None:
     """Open streams while connections are cut; each one either completes or fails."""
     async with flaky_pair(cluster, random) as (first, second, proxies):
         await cluster.reach(first, second)
@@ -155,7 +155,7 @@ async def check_streams(cluster: Cluster, random: Random) -> None:
         await asyncio.wait_for(asyncio.gather(*readers), TIMEOUT_S)
 
 
-async def write(first: Member, number: int, sent: list[bytes]) -> None:
+async def write(first: RecordingPeer, number: int, sent: list[bytes]) -> None:
     writer = await first.peers.open_stream(2, NUMBER.pack(number))
     for chunk in sent:
         await writer.write(chunk)

@@ -13,7 +13,7 @@ import msgspec
 
 from revstore.proto.raft_internal_pb2 import InternalRaftRequest
 from revstore.state.apply.alarms import Alarms
-from revstore.state.apply.cluster import Cluster
+from revstore.state.apply.cluster import ClusterState
 from revstore.state.apply.dispatch import StateMachine
 from revstore.state.auth.store import AuthStore
 from revstore.state.lease.lessor import Lessor
@@ -100,7 +100,7 @@ class Model:
             Lessor(self.store, clock, random=random),
             auth,
             Alarms(self.store),
-            Cluster(self.store),
+            ClusterState(self.store),
         )
 
     def apply(self, tag: int, payload: bytes) -> None:

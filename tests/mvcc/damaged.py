@@ -11,7 +11,7 @@ from revstore.backup.save import Backup
 from revstore.common.steps import finish
 from revstore.errors import CorruptionError
 from revstore.interfaces.backend import Durability, WriteBatch
-from revstore.state.apply.cluster import Cluster
+from revstore.state.apply.cluster import ClusterState
 from revstore.state.mvcc import tables
 from revstore.state.mvcc.checked import checked
 from revstore.state.mvcc.hash_steps import hash_rows
@@ -40,7 +40,7 @@ def change(store, random: Random, keys):
 
 def populate(backend, keys):
     store, random = Store(backend), Random(keys)
-    Cluster(store).set_conf_state(ConfState(voters=(1,)))
+    ClusterState(store).set_conf_state(ConfState(voters=(1,)))
     store.system_put(tables.LEASE, tables.lease_key_prefix(7), b"\x08\x07\x10\x09")
     for number in range(keys):
         put(store, key_of(number), b"first value %04d" % number * 5)

@@ -21,7 +21,7 @@ from revstore.interfaces.consensus import (
     Role,
 )
 from revstore.types import ConfState, Entry, EntryType, HardState, SnapshotMeta
-from revstore_conformance.consensus.cluster import Cluster, Member
+from revstore_conformance.consensus.cluster import ModelCluster, ModelMember
 from revstore_raft.config import READS_MAX, RaftConfig, RaftOptions
 from revstore_raft.machine import CAPABILITIES, RaftConsensus
 from revstore_raft.roles import TRANSITIONS
@@ -73,9 +73,9 @@ class Machine(RaftConsensus):
         return ready.persist
 
 
-def start_cluster(size: int = 3, **options: Any) -> tuple[Cluster, Member]:
+def start_cluster(size: int = 3, **options: Any) -> tuple[ModelCluster, ModelMember]:
     """Return a cluster and its leader."""
-    cluster = Cluster(PLUGIN, size, options=RaftOptions(**options))
+    cluster = ModelCluster(PLUGIN, size, options=RaftOptions(**options))
     return cluster, cluster.elect(1)
 
 

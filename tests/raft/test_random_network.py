@@ -1,6 +1,6 @@
 """Runs clusters with random network faults, crashes and membership changes.
 
-In each step, ``Cluster`` checks election safety, leader completeness, state machine
+In each step, ``ModelCluster`` checks election safety, leader completeness, state machine
 safety, durability of applied entries and votes, and linearizable reads.
 ``REVSTORE_RAFT_SEEDS=a-b`` selects other seeds."""
 
@@ -22,7 +22,7 @@ from revstore.interfaces.consensus import (
     ConfChangeType,
     ProposalDropped,
 )
-from revstore_conformance.consensus.cluster import Cluster, Member
+from revstore_conformance.consensus.cluster import ModelCluster, ModelMember
 from revstore_raft.config import RaftOptions
 from tests.raft.support import ADD, PLUGIN, REMOVE
 
@@ -69,7 +69,7 @@ class RandomRun:
             ((0.02, 3), (0.03, 5), (0.1, 10))
         )
         """Probability of a clock tick in each step."""
-        self.cluster = Cluster(
+        self.cluster = ModelCluster(
             PLUGIN,
             random.choice((3, 3, 5)),
             seed,
@@ -82,7 +82,7 @@ class RandomRun:
         self.number = 0
         self.counts: Counter[str] = Counter()
 
-    def up(self) -> list[Member]:
+    def up(self) -> list[ModelMember]:
         return [m for m in self.cluster.members.values() if m.up]
 
     def step(self) -> None:
@@ -126,7 +126,7 @@ class RandomRun:
             if random.random() >= self.loss_probability:
                 self.cluster.deliver(message)
 
-    def read(self, member: Member) -> None:
+    def read(self, member: ModelMember) -> None:
         self.number += 1
         index = member.machine.read_index_now()
         if index is not None:
@@ -136,7 +136,7 @@ class RandomRun:
         elif member.request_read(b"r%d" % self.number):
             self.counts["reads requested"] += 1
 
-    def propose(self, member: Member) -> None:
+    def propose(self, member: ModelMember) -> None:
         self.number += 1
         size = self.random.choice((0, 3, 60))
         data = [b"%d " % self.number + bytes(size)] * self.random.randrange(1, 5)
@@ -146,7 +146,7 @@ class RandomRun:
         except ProposalDropped:
             self.counts["proposals dropped"] += 1
 
-    def inject_fault(self, member: Member) -> None:
+    def inject_fault(self, member: ModelMember) -> None:
         """Crash a member, cut links, transfer leadership or change the membership."""
         random, cluster = self.random, self.cluster
         if random.random() < self.heal_probability:

@@ -10,7 +10,7 @@ from revstore.config import LoadedConfig, load_config, parse_flags
 from revstore.errors import ConfigError
 from revstore.interfaces.transport import TransportCapabilities
 from revstore.plugin.manager import PluginManager
-from revstore.server.listeners import groups_calls, make_listeners
+from revstore.server.client_sockets import groups_calls, make_listeners
 from revstore.server.security_warnings import security_warnings
 from revstore.server.server import member_settings, peer_settings
 from revstore.server.tls_settings import client_tls, peer_tls

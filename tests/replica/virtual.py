@@ -14,7 +14,7 @@ from revstore.proto import rpc_pb2
 from revstore.replica.mode import MANUAL
 from revstore.replica.replica import Replica
 from revstore.replica.settings import MemberSettings, PluginChoice
-from revstore.replica.startup.bootstrap import Member, close_member, open_member
+from revstore.replica.startup.bootstrap import OpenMember, close_member, open_member
 from revstore.requests import Tag
 from revstore.state.apply.requests import PARSERS
 from tests.support.clock import ManualClock
@@ -31,7 +31,7 @@ class VirtualShell:
         self.thread_work: deque[Callable[[], None]] = deque()
         self._scheduled: list[tuple[float, int, Callable[[], None]]] = []
         self._number = 0
-        self.member: Member | None = None
+        self.member: OpenMember | None = None
 
     def serve(self, **settings: Any) -> Replica:
         """Open a member in ``path`` and replay its log."""

@@ -9,7 +9,7 @@ from pathlib import Path
 from revstore.interfaces.backend import Backend, Pair
 from revstore.plugin.manager import PluginManager
 from revstore.replica.snapshot_inbox import FileInbox
-from revstore.state.apply.cluster import Cluster
+from revstore.state.apply.cluster import ClusterState
 from revstore.state.mvcc.checked import checked
 from revstore.state.mvcc.meta_row import plain_state
 from revstore.state.mvcc.store import Store
@@ -32,7 +32,7 @@ def open_backend(name: str, path: Path) -> closing[Backend]:
 def fill(backend: Backend, keys: int, value: bytes = b"v") -> None:
     """Store a membership and some keys, as a member would."""
     store = Store(backend)
-    Cluster(store).set_conf_state(ConfState(voters=(MEMBER_ID, 7), learners=(9,)))
+    ClusterState(store).set_conf_state(ConfState(voters=(MEMBER_ID, 7), learners=(9,)))
     for number in range(keys):
         txn = store.begin()
         txn.put(b"key/%06d" % number, value * (1 + number % 50), 0)

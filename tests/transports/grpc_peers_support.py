@@ -18,8 +18,8 @@ from revstore.interfaces.peers import Lane
 from revstore_conformance.transport.members import (
     DEFAULT_CLUSTER,
     TIMEOUT_S,
-    Cluster,
-    Member,
+    PeerGroup,
+    RecordingPeer,
 )
 from revstore_grpc.peer_wire import (
     LANE_PATH,
@@ -38,7 +38,7 @@ RAW_CALLER = 9
 WELCOME = write_welcome(DEFAULT_CLUSTER, FAKE)
 
 
-async def assert_unaffected(cluster: Cluster) -> None:
+async def assert_unaffected(cluster: PeerGroup) -> None:
     """Assert that the first two members still use their original connection."""
     m1, m2 = cluster.members[:2]
     await cluster.reach(m1, m2)
@@ -84,7 +84,7 @@ class RawCall:
 
 @asynccontextmanager
 async def raw_call(
-    member: Member, hello: Metadata = VALID_HELLO, path: str = LANE_PATH
+    member: RecordingPeer, hello: Metadata = VALID_HELLO, path: str = LANE_PATH
 ) -> AsyncIterator[RawCall]:
     """Open a raw call to a member."""
     target = urlsplit(member.peers.addresses()[0]).netloc
@@ -95,7 +95,7 @@ async def raw_call(
 
 
 @asynccontextmanager
-async def raw_stream(member: Member) -> AsyncIterator[RawCall]:
+async def raw_stream(member: RecordingPeer) -> AsyncIterator[RawCall]:
     """Open a raw stream to a member, along with the bulk lane it requires."""
     hello = make_hello(lane=Lane.BULK)
     async with raw_call(member, hello) as lane:
@@ -109,7 +109,7 @@ CallHandler = Callable[[Any], Awaitable[None]]
 
 @asynccontextmanager
 async def fake_peer(
-    member: Member, handler: CallHandler, welcome: Metadata = WELCOME
+    member: RecordingPeer, handler: CallHandler, welcome: Metadata = WELCOME
 ) -> AsyncIterator[None]:
     """Give ``member`` a fake peer that passes every call to ``handler``."""
 

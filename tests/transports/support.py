@@ -23,7 +23,7 @@ from revstore.interfaces.transport import (
     Stream,
     StreamHandler,
 )
-from revstore_conformance.transport.members import Cluster, Member
+from revstore_conformance.transport.members import PeerGroup, RecordingPeer
 from revstore_conformance.transport.server import (
     TIMEOUT_S,
     bidi,
@@ -177,19 +177,23 @@ async def exchange(url: str, *chunks: bytes, eof: bool = False) -> bytes:
         return await asyncio.wait_for(reader.read(), TIMEOUT_S)
 
 
-def make_cluster(kind: str, tls: bool = False) -> Cluster:
+def make_cluster(kind: str, tls: bool = False) -> PeerGroup:
     """Return a cluster of the conformance suite's recording members."""
-    return Cluster(Mock(transport=TRANSPORTS[kind], url=partial(local_url, kind, tls)))
+    return PeerGroup(
+        Mock(transport=TRANSPORTS[kind], url=partial(local_url, kind, tls))
+    )
 
 
-async def assert_read_fails(member: Member, reason: str) -> None:
+async def assert_read_fails(member: RecordingPeer, reason: str) -> None:
     """Assert that the member has one incoming stream, and that it has failed."""
     (stream,) = member.streams
     with pytest.raises(TransportError, match=reason):
         [chunk async for chunk in stream.chunks()]
 
 
-async def connected_pair(cluster: Cluster, **options: Any) -> tuple[Member, Member]:
+async def connected_pair(
+    cluster: PeerGroup, **options: Any
+) -> tuple[RecordingPeer, RecordingPeer]:
     """Start and connect two members, discarding any failures during startup."""
     m1, m2 = await cluster.pair(**options)
     await cluster.reach(m1, m2)

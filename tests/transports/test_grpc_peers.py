@@ -42,7 +42,7 @@ from revstore.interfaces.peers import Lane
 from revstore_conformance.transport.members import (
     DEFAULT_CLUSTER,
     TIMEOUT_S,
-    Cluster,
+    PeerGroup,
     captured_logs,
     was_logged,
 )
@@ -75,12 +75,12 @@ BAD_SENDER = "revstore-sender is missing or not a number"
 
 
 @pytest.fixture
-def cluster(logs: Logs) -> Iterator[Cluster]:
+def cluster(logs: Logs) -> Iterator[PeerGroup]:
     yield make_cluster("grpc")
     assert_no_library_warnings(logs)
 
 
-async def test_garbage_on_peer_port(cluster: Cluster) -> None:
+async def test_garbage_on_peer_port(cluster: PeerGroup) -> None:
     """P-13: invalid HTTP/2 closes only its own connection."""
     rng = random.Random(20261122)
     settings = b"\x00\x00\x00\x04\x00\x00\x00\x00\x00"
@@ -104,7 +104,7 @@ async def test_garbage_on_peer_port(cluster: Cluster) -> None:
         ((*NO_SENDER, ("revstore-sender", "f" * 17)), BAD_SENDER),
     ],
 )
-async def test_invalid_hello(cluster: Cluster, hello: Metadata, reason: str) -> None:
+async def test_invalid_hello(cluster: PeerGroup, hello: Metadata, reason: str) -> None:
     """A caller that fails to identify itself is rejected and logged."""
     _, m2 = await connected_pair(cluster)
     with captured_logs() as lines:
@@ -125,7 +125,7 @@ async def test_invalid_hello(cluster: Cluster, hello: Metadata, reason: str) -> 
 )
 @pytest.mark.parametrize("path", ["/revstore.Peers/Lane", "/revstore.Peers/Stream"])
 async def test_wrong_identity(
-    cluster: Cluster, hello: Metadata, reason: str, path: str
+    cluster: PeerGroup, hello: Metadata, reason: str, path: str
 ) -> None:
     """P-07: both lanes and streams reject and log a wrong cluster or member id."""
     _, m2 = await connected_pair(cluster)
@@ -136,7 +136,7 @@ async def test_wrong_identity(
     await assert_unaffected(cluster)
 
 
-async def test_client_calls_peer_url(cluster: Cluster) -> None:
+async def test_client_calls_peer_url(cluster: PeerGroup) -> None:
     """A client that calls a peer URL gets an error explaining the mistake."""
     m2 = await cluster.start(2)
     async with GrpcioClient(m2.peers.addresses()[0]) as client:
@@ -160,7 +160,7 @@ BAD_LANE_FRAMES = [
 
 
 @pytest.mark.parametrize(("data", "reason"), BAD_LANE_FRAMES)
-async def test_garbage_on_a_lane(cluster: Cluster, data: bytes, reason: str) -> None:
+async def test_garbage_on_a_lane(cluster: PeerGroup, data: bytes, reason: str) -> None:
     """P-13: an invalid frame is logged and ends the lane; earlier messages arrive."""
     _, m2 = await connected_pair(cluster)
     with captured_logs() as lines:
@@ -172,7 +172,7 @@ async def test_garbage_on_a_lane(cluster: Cluster, data: bytes, reason: str) -> 
     await assert_unaffected(cluster)
 
 
-async def test_mismatched_parts(cluster: Cluster) -> None:
+async def test_mismatched_parts(cluster: PeerGroup) -> None:
     """Parts cannot be interleaved with other messages or their parts."""
     m2 = await cluster.start(2)
     for second, reason in (
@@ -189,7 +189,7 @@ async def test_mismatched_parts(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("size", [PEER_FRAME_BYTES_MAX + 1, 4 * PEER_FRAME_BYTES_MAX])
-async def test_oversized_frame(cluster: Cluster, size: int) -> None:
+async def test_oversized_frame(cluster: PeerGroup, size: int) -> None:
     """A frame over the limit fails its call without affecting other connections."""
     _, m2 = await connected_pair(cluster)
     async with raw_call(m2) as caller:
@@ -200,7 +200,7 @@ async def test_oversized_frame(cluster: Cluster, size: int) -> None:
 
 
 @pytest.mark.slow
-async def test_probe_flood(cluster: Cluster) -> None:
+async def test_probe_flood(cluster: PeerGroup) -> None:
     """The latest probe gets a response, and unread responses do not pile up."""
     m2 = await cluster.start(2)
     async with raw_call(m2) as caller:
@@ -210,7 +210,7 @@ async def test_probe_flood(cluster: Cluster) -> None:
             pass
 
 
-async def test_reopened_lane_replaces_old_one(cluster: Cluster) -> None:
+async def test_reopened_lane_replaces_old_one(cluster: PeerGroup) -> None:
     """P-01: reopening a lane closes only that lane's previous call."""
     m2 = await cluster.start(2)
     async with (
@@ -229,7 +229,7 @@ async def test_reopened_lane_replaces_old_one(cluster: Cluster) -> None:
     assert m2.payloads(Lane.LOG) == [b"old", b"new", b"too"]
 
 
-async def test_half_closed_lane(cluster: Cluster) -> None:
+async def test_half_closed_lane(cluster: PeerGroup) -> None:
     """A lane ends promptly once the caller half-closes it."""
     m2 = await cluster.start(2)
     async with raw_call(m2) as caller:
@@ -239,7 +239,7 @@ async def test_half_closed_lane(cluster: Cluster) -> None:
     assert m2.payloads(Lane.LOG) == [b"last"]
 
 
-async def test_one_connection_per_lane(cluster: Cluster) -> None:
+async def test_one_connection_per_lane(cluster: PeerGroup) -> None:
     """P-05: each lane uses its own connection."""
     m1 = await cluster.start(1)
     peers: dict[str, str] = {}
@@ -255,7 +255,7 @@ async def test_one_connection_per_lane(cluster: Cluster) -> None:
         assert len(set(peers.values())) == 3
 
 
-async def test_probe_timeout(cluster: Cluster) -> None:
+async def test_probe_timeout(cluster: PeerGroup) -> None:
     """A probe timeout closes the connection and triggers a reconnect."""
     calls: list[str] = []
 
@@ -281,7 +281,7 @@ async def test_probe_timeout(cluster: Cluster) -> None:
     ],
 )
 async def test_invalid_welcome(
-    cluster: Cluster, welcome: Metadata, reason: str
+    cluster: PeerGroup, welcome: Metadata, reason: str
 ) -> None:
     """P-07: the caller verifies the peer's identity before sending anything."""
     frames: list[bytes] = []
@@ -298,7 +298,7 @@ async def test_invalid_welcome(
     assert not frames
 
 
-async def test_garbage_from_server(cluster: Cluster) -> None:
+async def test_garbage_from_server(cluster: PeerGroup) -> None:
     """P-13: an invalid response frame is logged and closes the connection."""
 
     async def send_garbage(context: Any) -> None:
@@ -311,7 +311,7 @@ async def test_garbage_from_server(cluster: Cluster) -> None:
             await cluster.logged(lines, "connection ended", "invalid frame")
 
 
-async def test_stream_without_credit(cluster: Cluster) -> None:
+async def test_stream_without_credit(cluster: PeerGroup) -> None:
     """P-09: a writer that exceeds its credit is cut off, so memory stays bounded."""
     m2 = await cluster.start(2, stream_window_bytes=100_000)
     with captured_logs() as lines:
@@ -324,7 +324,7 @@ async def test_stream_without_credit(cluster: Cluster) -> None:
     await assert_read_fails(m2, "without credit")
 
 
-async def test_large_chunk_without_credit(cluster: Cluster) -> None:
+async def test_large_chunk_without_credit(cluster: PeerGroup) -> None:
     """P-09: credit for a fragmented chunk is checked at its first part."""
     m2 = await cluster.start(2, stream_window_bytes=1000)
     async with raw_stream(m2) as caller:
@@ -344,7 +344,7 @@ async def test_large_chunk_without_credit(cluster: Cluster) -> None:
     ],
 )
 async def test_garbage_on_a_stream(
-    cluster: Cluster, frames: list[Any], reason: str
+    cluster: PeerGroup, frames: list[Any], reason: str
 ) -> None:
     """P-13: a protocol violation is logged and ends the stream."""
     _, m2 = await connected_pair(cluster)
@@ -356,7 +356,7 @@ async def test_garbage_on_a_stream(
     await assert_unaffected(cluster)
 
 
-async def test_checksum_mismatch(cluster: Cluster) -> None:
+async def test_checksum_mismatch(cluster: PeerGroup) -> None:
     """P-10: a checksum mismatch fails the stream on both ends."""
     m2 = await cluster.start(2)
     async with raw_stream(m2) as caller:
@@ -369,7 +369,7 @@ async def test_checksum_mismatch(cluster: Cluster) -> None:
     await assert_read_fails(m2, "checksum")
 
 
-async def test_premature_accept(cluster: Cluster) -> None:
+async def test_premature_accept(cluster: PeerGroup) -> None:
     """P-10: accepting a stream before it ends is an error."""
 
     async def accept(context: Any) -> None:
@@ -387,7 +387,7 @@ async def test_premature_accept(cluster: Cluster) -> None:
             await asyncio.wait_for(writer.write(b"x"), TIMEOUT_S)
 
 
-async def test_stream_ends_with_its_lane(cluster: Cluster) -> None:
+async def test_stream_ends_with_its_lane(cluster: PeerGroup) -> None:
     """P-10: a stream requires its connection's bulk lane and ends with it.
 
     This is how a reader learns that the writer abandoned a stalled connection.
@@ -411,7 +411,7 @@ async def test_stream_ends_with_its_lane(cluster: Cluster) -> None:
 
 
 async def test_connection_is_closed_if_lane_cannot_start(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+    cluster: PeerGroup, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Reconnecting to a peer that is not accepting calls does not leak sockets."""
     links: list[ClientLink] = []

@@ -20,7 +20,7 @@ from tests.transports.support import (
 
 from revstore.errors import TransportError
 from revstore.interfaces.peers import Lane
-from revstore_conformance.transport.members import Cluster, captured_logs, was_logged
+from revstore_conformance.transport.members import PeerGroup, captured_logs, was_logged
 from revstore_conformance.transport.server import TIMEOUT_S, until
 from revstore_grpc.peer_wire import META_BYTES_MAX
 from revstore_net.peers.streams import PEER_STREAMS_MAX
@@ -29,12 +29,12 @@ pytestmark = grpc_and_tcp
 
 
 @pytest.fixture
-def cluster(kind: str, logs: Logs) -> Iterator[Cluster]:
+def cluster(kind: str, logs: Logs) -> Iterator[PeerGroup]:
     yield make_cluster(kind)
     assert_no_library_warnings(logs)
 
 
-async def test_connect_timeout(cluster: Cluster) -> None:
+async def test_connect_timeout(cluster: PeerGroup) -> None:
     """A connection attempt that gets no response times out."""
     m1 = await cluster.start(1, connect_timeout_s=0.05)
     # The kernel accepts connections, but nothing reads from them.
@@ -48,7 +48,7 @@ async def test_connect_timeout(cluster: Cluster) -> None:
         await m1.peers.close()
 
 
-async def test_rejection_uses_maximum_backoff(cluster: Cluster) -> None:
+async def test_rejection_uses_maximum_backoff(cluster: PeerGroup) -> None:
     """P-06: a rejected member waits for the maximum back-off before retrying."""
     m1 = await cluster.start(1, retry_min_s=0.001, retry_max_s=5000.0)
     m2 = await cluster.start(2)
@@ -59,7 +59,7 @@ async def test_rejection_uses_maximum_backoff(cluster: Cluster) -> None:
     assert m1.refused == [(2, "not now")] * 2
 
 
-async def test_unix_sockets(cluster: Cluster, tmp_path: Path) -> None:
+async def test_unix_sockets(cluster: PeerGroup, tmp_path: Path) -> None:
     """Members on the same host can use Unix sockets."""
     m1 = await cluster.start(1, urls=[f"unix://{tmp_path}/one"])
     m2 = await cluster.start(2, urls=[f"unix://{tmp_path}/two"])
@@ -68,7 +68,7 @@ async def test_unix_sockets(cluster: Cluster, tmp_path: Path) -> None:
     await cluster.reach(m2, m1)
 
 
-async def test_member_churn(cluster: Cluster) -> None:
+async def test_member_churn(cluster: PeerGroup) -> None:
     """P-12: closing members mid-traffic leaks no tasks and logs no warnings."""
     tasks = asyncio.all_tasks()
     for i in range(8):
@@ -88,7 +88,7 @@ async def test_member_churn(cluster: Cluster) -> None:
     await until(lambda: asyncio.all_tasks() <= tasks, "all tasks to finish")
 
 
-async def test_too_many_streams(cluster: Cluster) -> None:
+async def test_too_many_streams(cluster: PeerGroup) -> None:
     """Streams over the per-member limit are rejected until a slot frees up."""
     m1, m2 = await connected_pair(cluster)
     writers = [await m1.peers.open_stream(2, b"") for _ in range(PEER_STREAMS_MAX)]
@@ -108,7 +108,7 @@ async def test_too_many_streams(cluster: Cluster) -> None:
 
 
 async def test_unexpected_dial_error(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+    cluster: PeerGroup, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """P-06: any exception while connecting is logged, and the attempt is retried."""
     broken = Mock(side_effect=RuntimeError("unexpected"))

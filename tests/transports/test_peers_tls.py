@@ -17,7 +17,7 @@ from tests.transports.support import (
 from revstore.errors import ConfigError, TransportError
 from revstore_conformance.transport.members import (
     TIMEOUT_S,
-    Cluster,
+    PeerGroup,
     captured_logs,
     was_logged,
 )
@@ -32,7 +32,7 @@ def kind(request: pytest.FixtureRequest) -> str:
 
 
 @pytest.fixture
-def cluster(kind: str) -> Cluster:
+def cluster(kind: str) -> PeerGroup:
     return make_cluster(kind, tls=True)
 
 
@@ -44,7 +44,7 @@ def other_ca(tmp_path_factory: pytest.TempPathFactory) -> Authority:
     return other
 
 
-async def test_mutual_tls(cluster: Cluster, kind: str, ca: Authority) -> None:
+async def test_mutual_tls(cluster: PeerGroup, kind: str, ca: Authority) -> None:
     """Members with valid certificates exchange messages and streams over TLS."""
     m1, m2 = await cluster.pair(tls=ca.peer_tls("member"))
     local = local_url(kind, tls=True).removesuffix("0")
@@ -70,7 +70,7 @@ async def test_mutual_tls(cluster: Cluster, kind: str, ca: Authority) -> None:
     ],
 )
 async def test_allowed_names(
-    cluster: Cluster, ca: Authority, rules: dict[str, Any], reason: str
+    cluster: PeerGroup, ca: Authority, rules: dict[str, Any], reason: str
 ) -> None:
     """Unlisted names are rejected in both directions, even from a valid address."""
     m1, m2 = await cluster.pair(tls=ca.peer_tls("member", **rules))
@@ -87,7 +87,9 @@ async def test_allowed_names(
     assert not outsider.messages
 
 
-async def test_certificate_for_another_address(cluster: Cluster, ca: Authority) -> None:
+async def test_certificate_for_another_address(
+    cluster: PeerGroup, ca: Authority
+) -> None:
     """A certificate must match the member's address, unless SAN checks are off."""
     m1 = await cluster.start(1, tls=ca.peer_tls("member"))
     outsider = await cluster.start(2, tls=ca.peer_tls("remote"))
@@ -106,7 +108,7 @@ async def test_certificate_for_another_address(cluster: Cluster, ca: Authority) 
 
 
 async def test_untrusted_caller(
-    cluster: Cluster, ca: Authority, other_ca: Authority
+    cluster: PeerGroup, ca: Authority, other_ca: Authority
 ) -> None:
     """An untrusted caller is rejected and logged; other members are unaffected."""
     m1, m2 = await connected_pair(cluster, tls=ca.peer_tls("member"))
@@ -122,7 +124,7 @@ async def test_untrusted_caller(
 
 
 async def test_untrusted_server(
-    cluster: Cluster, ca: Authority, other_ca: Authority
+    cluster: PeerGroup, ca: Authority, other_ca: Authority
 ) -> None:
     """Nothing is sent to an untrusted peer, with or without an allow list."""
     outsider = await cluster.start(2, tls=other_ca.peer_tls("member"))
@@ -134,7 +136,7 @@ async def test_untrusted_server(
     assert not outsider.messages
 
 
-async def test_plaintext_caller(cluster: Cluster, ca: Authority) -> None:
+async def test_plaintext_caller(cluster: PeerGroup, ca: Authority) -> None:
     """A plaintext caller cannot connect to a TLS listener."""
     m1 = await cluster.start(1, tls=ca.peer_tls("member"))
     plain = await cluster.start(2, urls=["http://127.0.0.1:0"])
@@ -147,7 +149,7 @@ async def test_plaintext_caller(cluster: Cluster, ca: Authority) -> None:
 
 
 @grpc_and_tcp
-async def test_unknown_caller(cluster: Cluster, ca: Authority) -> None:
+async def test_unknown_caller(cluster: PeerGroup, ca: Authority) -> None:
     """An unknown peer may connect and query if its certificate matches its address."""
     tls = ca.peer_tls("member")
     m1 = await cluster.start(1, tls=tls)
@@ -159,7 +161,7 @@ async def test_unknown_caller(cluster: Cluster, ca: Authority) -> None:
 
 
 @grpc_and_tcp
-async def test_queries_over_tls(cluster: Cluster, ca: Authority) -> None:
+async def test_queries_over_tls(cluster: PeerGroup, ca: Authority) -> None:
     """P-15: a query succeeds only if each side accepts the other's certificate."""
     member = ca.peer_tls("member", allowed_cns=["member"])
     m1 = await cluster.start(1, tls=member)
@@ -178,7 +180,9 @@ async def test_queries_over_tls(cluster: Cluster, ca: Authority) -> None:
 
 
 @grpc_and_tcp
-async def test_query_with_dns_only_certificate(cluster: Cluster, ca: Authority) -> None:
+async def test_query_with_dns_only_certificate(
+    cluster: PeerGroup, ca: Authority
+) -> None:
     """A DNS-only certificate is accepted once its host is in the member list."""
     m1 = await cluster.start(1, tls=ca.peer_tls("member"))
     url, ask = m1.peers.addresses()[0], cluster.transport.ask
@@ -190,7 +194,7 @@ async def test_query_with_dns_only_certificate(cluster: Cluster, ca: Authority) 
     assert await ask(url, b"who?", newcomer, TIMEOUT_S) == b"1 got who?"
 
 
-async def test_without_a_trusted_ca(cluster: Cluster, ca: Authority) -> None:
+async def test_without_a_trusted_ca(cluster: PeerGroup, ca: Authority) -> None:
     """Members can encrypt their traffic with self-signed certificates."""
     self_signed = ca.peer_tls("remote", trusted_ca_file="", self_signed=True)
     m1, m2 = await cluster.pair(tls=self_signed)
@@ -198,7 +202,7 @@ async def test_without_a_trusted_ca(cluster: Cluster, ca: Authority) -> None:
     await cluster.reach(m2, m1)
 
 
-async def test_bad_certificates(cluster: Cluster, ca: Authority) -> None:
+async def test_bad_certificates(cluster: PeerGroup, ca: Authority) -> None:
     """Unusable files are reported before the listener opens."""
     for changes, reason in (
         ({"cert_file": "none.crt"}, "none.crt"),

@@ -10,7 +10,7 @@ from tests.config.test_load import load
 
 from revstore.client.endpoints import parse_endpoints
 from revstore.plugin.manager import PluginManager
-from revstore.server.listeners import make_listeners
+from revstore.server.client_sockets import make_listeners
 from revstore_tcp.transport import TcpTransport
 
 

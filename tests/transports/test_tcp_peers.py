@@ -23,8 +23,8 @@ from revstore.errors import ConfigError
 from revstore.interfaces.peers import Lane, LaneLimits, PeerOptions
 from revstore_conformance.transport.members import (
     DEFAULT_CLUSTER,
-    Cluster,
-    Member,
+    PeerGroup,
+    RecordingPeer,
     captured_logs,
     was_logged,
 )
@@ -46,14 +46,14 @@ CLUSTER = DEFAULT_CLUSTER
 
 
 @pytest.fixture
-def cluster() -> Cluster:
+def cluster() -> PeerGroup:
     return make_cluster("tcp")
 
 
 class FakeMember:
     """A fake peer that accepts connections for the test to script."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: PeerGroup) -> None:
         self._cluster = cluster
         self.lanes: dict[int, RawConnection] = {}
         """The latest connection for each lane."""
@@ -79,7 +79,7 @@ class FakeMember:
         await self._server.wait_closed()
         await asyncio.sleep(0.01)
 
-    async def start_caller(self, **options: Any) -> Member:
+    async def start_caller(self, **options: Any) -> RecordingPeer:
         """Start member 1, and wait for it to connect to this fake as member 2."""
         member = await self._cluster.start(1, **options)
         port = self._server.sockets[0].getsockname()[1]
@@ -101,7 +101,7 @@ class FakeMember:
 
 @asynccontextmanager
 async def raw_lane(
-    member: Member, lane: Lane = Lane.CONTROL, sender: int = 1
+    member: RecordingPeer, lane: Lane = Lane.CONTROL, sender: int = 1
 ) -> AsyncIterator[RawConnection]:
     """Open a raw connection to a member and complete the handshake."""
     hello = Hello(Role.MEMBER, lane, CLUSTER, sender, member.member)
@@ -110,7 +110,7 @@ async def raw_lane(
         yield connection
 
 
-async def test_full_sockets_do_not_delay_heartbeats(cluster: Cluster) -> None:
+async def test_full_sockets_do_not_delay_heartbeats(cluster: PeerGroup) -> None:
     """P-05: heartbeats get through while the bulk and log sockets are full.
 
     Both full lanes eventually drop messages.
@@ -134,7 +134,7 @@ async def test_full_sockets_do_not_delay_heartbeats(cluster: Cluster) -> None:
         await until(lambda: 2 in m1.unreachable, "on_unreachable")
 
 
-async def test_probe_timeout(cluster: Cluster) -> None:
+async def test_probe_timeout(cluster: PeerGroup) -> None:
     """A probe timeout closes the connection and triggers a reconnect."""
     async with FakeMember(cluster) as fake:
         m1 = await fake.start_caller(probe_interval_s=0.01, probe_timeout_s=0.05)
@@ -143,7 +143,7 @@ async def test_probe_timeout(cluster: Cluster) -> None:
         assert m1.peers.stats(2).send_failures >= 1
 
 
-async def test_probes_measure_the_round_trip(cluster: Cluster) -> None:
+async def test_probes_measure_the_round_trip(cluster: PeerGroup) -> None:
     """Only the PONG for the latest control lane probe sets the round-trip time."""
     async with FakeMember(cluster) as fake:
         m1 = await fake.start_caller()
@@ -161,7 +161,7 @@ async def test_probes_measure_the_round_trip(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("welcome", [Welcome(0xBAD, 2), Welcome(CLUSTER, 3)])
-async def test_invalid_welcome(cluster: Cluster, welcome: Welcome) -> None:
+async def test_invalid_welcome(cluster: PeerGroup, welcome: Welcome) -> None:
     """Nothing is sent to a peer whose WELCOME has the wrong cluster or member id."""
     async with FakeMember(cluster) as fake:
         fake.welcome = welcome
@@ -172,7 +172,7 @@ async def test_invalid_welcome(cluster: Cluster, welcome: Welcome) -> None:
         assert not m1.peers.stats(2).connected
 
 
-async def test_rejection_uses_maximum_backoff(cluster: Cluster) -> None:
+async def test_rejection_uses_maximum_backoff(cluster: PeerGroup) -> None:
     """A rejection is reported to the member and triggers the maximum back-off."""
     async with FakeMember(cluster) as fake:
         m1 = await fake.start_caller(retry_min_s=0.001, retry_max_s=1000.0)
@@ -185,7 +185,7 @@ async def test_rejection_uses_maximum_backoff(cluster: Cluster) -> None:
         assert fake.count == 2
 
 
-async def test_new_connection_replaces_old_one(cluster: Cluster) -> None:
+async def test_new_connection_replaces_old_one(cluster: PeerGroup) -> None:
     """Only the newest connection per sender and lane is kept, to preserve order."""
     m2 = await cluster.start(2)
     async with raw_lane(m2) as first, raw_lane(m2) as second:
@@ -210,7 +210,7 @@ async def test_new_connection_replaces_old_one(cluster: Cluster) -> None:
     ],
 )
 async def test_invalid_hello(
-    cluster: Cluster, hello: Hello, code: GoAway, reason: str
+    cluster: PeerGroup, hello: Hello, code: GoAway, reason: str
 ) -> None:
     """An invalid HELLO gets a GOAWAY with a code and a reason."""
     m2 = await cluster.start(2)
@@ -230,7 +230,7 @@ VIOLATIONS = [
 
 
 @pytest.mark.parametrize(("lane", "data"), VIOLATIONS)
-async def test_protocol_violations(cluster: Cluster, lane: Lane, data: bytes) -> None:
+async def test_protocol_violations(cluster: PeerGroup, lane: Lane, data: bytes) -> None:
     """A protocol violation closes only the offending member's connection."""
     m2 = await cluster.start(2)
     async with raw_lane(m2, Lane.CONTROL, sender=9) as other:
@@ -266,7 +266,7 @@ def test_garbage_from_a_member(lane: Lane, inputs: list[bytes]) -> None:
     asyncio.run(check())
 
 
-async def test_chunk_without_credit(cluster: Cluster) -> None:
+async def test_chunk_without_credit(cluster: PeerGroup) -> None:
     """Exceeding the stream window closes the connection and fails the reader."""
     m2 = await cluster.start(2, stream_window_bytes=STREAM_WINDOW)
     async with raw_lane(m2, Lane.BULK) as fake:
@@ -277,7 +277,7 @@ async def test_chunk_without_credit(cluster: Cluster) -> None:
     await assert_read_fails(m2, "connection lost")
 
 
-async def test_chunk_part_after_finish(cluster: Cluster) -> None:
+async def test_chunk_part_after_finish(cluster: PeerGroup) -> None:
     """P-10: no data can be added to a stream after its checksum is verified."""
     m2 = await cluster.start(2)
     async with raw_lane(m2, Lane.BULK) as fake:
@@ -290,7 +290,7 @@ async def test_chunk_part_after_finish(cluster: Cluster) -> None:
         assert "after the end" in await fake.expect_goaway()
 
 
-async def test_checksum_mismatch(cluster: Cluster) -> None:
+async def test_checksum_mismatch(cluster: PeerGroup) -> None:
     """P-10: a checksum mismatch fails the stream on both ends."""
     m2 = await cluster.start(2)
     async with raw_lane(m2, Lane.BULK) as fake:
@@ -303,13 +303,13 @@ async def test_checksum_mismatch(cluster: Cluster) -> None:
         await assert_read_fails(m2, "checksum")
 
 
-async def test_bad_options(cluster: Cluster) -> None:
+async def test_bad_options(cluster: PeerGroup) -> None:
     """Missing URLs or certificates are rejected up front with a helpful error."""
 
     for urls, reason in (((), "at least one"), (("tcps://127.0.0.1:0",), "tcps://")):
         with pytest.raises(ConfigError, match=reason):
             await TcpTransport().join(
-                PeerOptions(CLUSTER, 1, urls, Random(1)), Member(1)
+                PeerOptions(CLUSTER, 1, urls, Random(1)), RecordingPeer(1)
             )
     m1 = await cluster.start(1)
     with pytest.raises(ConfigError, match="requires TLS"):
@@ -317,7 +317,7 @@ async def test_bad_options(cluster: Cluster) -> None:
     assert m1.peers.send(2, Lane.CONTROL, b"x") is False
 
 
-async def test_size_limit_applies_to_single_records(cluster: Cluster) -> None:
+async def test_size_limit_applies_to_single_records(cluster: PeerGroup) -> None:
     """The message size limit is enforced even if the message fits in one record."""
     m2 = await cluster.start(2, message_bytes_max=100)
     async with raw_lane(m2) as fake:
@@ -326,7 +326,7 @@ async def test_size_limit_applies_to_single_records(cluster: Cluster) -> None:
     assert m2.payloads(Lane.CONTROL) == [bytes(100)]
 
 
-async def test_first_message_is_written_at_once(cluster: Cluster) -> None:
+async def test_first_message_is_written_at_once(cluster: PeerGroup) -> None:
     """Later messages of the same iteration share one write; a dead socket gets none."""
     m1, _ = await connected_pair(cluster)
     link = m1.peers._peers[2].lanes[Lane.LOG]._connection

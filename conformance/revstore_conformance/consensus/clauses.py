@@ -19,7 +19,7 @@ from revstore.interfaces.consensus import (
     Ready,
     Role,
 )
-from revstore_conformance.consensus.cluster import Cluster, Member
+from revstore_conformance.consensus.cluster import ModelCluster, ModelMember
 from revstore_conformance.harness import Check
 
 TICKS_MAX = 200
@@ -49,12 +49,12 @@ def is_grant(message: Message) -> bool:
     return message.type is MessageType.VOTE_RESP and not message.reject
 
 
-def drain(member: Member) -> list[Ready]:
+def drain(member: ModelMember) -> list[Ready]:
     """Process all pending output without syncing anything."""
     return list(iter(member.work, None))
 
 
-def check_c01_votes_once(cluster: Cluster) -> None:
+def check_c01_votes_once(cluster: ModelCluster) -> None:
     """C-01: a member votes for only one candidate per term."""
     member = cluster.members[3]
     member.step(vote_request(sender=1))
@@ -63,7 +63,7 @@ def check_c01_votes_once(cluster: Cluster) -> None:
     assert [message.to for message in member.outbox if is_grant(message)] == [1]
 
 
-def check_c01_vote_is_remembered(cluster: Cluster) -> None:
+def check_c01_vote_is_remembered(cluster: ModelCluster) -> None:
     """C-01: once sent, a vote is remembered across a crash."""
     member = cluster.members[3]
     member.step(vote_request(sender=1))
@@ -76,7 +76,7 @@ def check_c01_vote_is_remembered(cluster: Cluster) -> None:
     assert not any(is_grant(message) for message in member.outbox)
 
 
-def check_c01_vote_waits_for_disk(cluster: Cluster) -> None:
+def check_c01_vote_waits_for_disk(cluster: ModelCluster) -> None:
     """C-01: a vote is sent only after its batch is durable."""
     member = cluster.members[3]
     member.step(vote_request(sender=1))
@@ -90,9 +90,11 @@ def check_c01_vote_waits_for_disk(cluster: Cluster) -> None:
     assert persist.must_sync
 
 
-def check_c01_own_vote_waits_for_disk(cluster: Cluster) -> None:
+def check_c01_own_vote_waits_for_disk(cluster: ModelCluster) -> None:
     """C-01: a candidate requests votes only after its own vote is durable."""
-    cluster = Cluster(cluster.plugin, 1)  # Start with one member and grow to three.
+    cluster = ModelCluster(
+        cluster.plugin, 1
+    )  # Start with one member and grow to three.
     for id in (2, 3):
         cluster.add(id)
     cluster.elect(1)
@@ -120,7 +122,7 @@ def check_c01_own_vote_waits_for_disk(cluster: Cluster) -> None:
     raise AssertionError(f"no campaign within {TICKS_MAX} ticks")
 
 
-def check_c02_acknowledged_entries_are_durable(cluster: Cluster) -> None:
+def check_c02_acknowledged_entries_are_durable(cluster: ModelCluster) -> None:
     """C-02: a follower acknowledges entries only after they are durable."""
     cluster.elect(1)
     leader, follower = cluster.members[1], cluster.members[2]
@@ -140,12 +142,12 @@ def check_c02_acknowledged_entries_are_durable(cluster: Cluster) -> None:
     assert acked_index(follower) == follower.disk.live.last_index()
 
 
-def acked_index(member: Member) -> int:
+def acked_index(member: ModelMember) -> int:
     acks = (m for m in member.outbox if m.type is MessageType.APP_RESP and not m.reject)
     return max((ack.index for ack in acks), default=0)
 
 
-def check_c03_batches_do_not_wait_for_disk(solo: Member) -> None:
+def check_c03_batches_do_not_wait_for_disk(solo: ModelMember) -> None:
     """C-03: batches are numbered, and returned before earlier ones are durable."""
     machine = solo.machine
     sequences: list[int] = []
@@ -164,7 +166,7 @@ def check_c03_batches_do_not_wait_for_disk(solo: Member) -> None:
     machine.persisted(sequences[2])
 
 
-def check_c03_hard_state_never_regresses(solo: Member) -> None:
+def check_c03_hard_state_never_regresses(solo: ModelMember) -> None:
     """C-03: the stored commit index does not fall back to ``applied`` in a restart.
 
     Usual cause: the commit index starts from ``applied`` instead of the hard state.
@@ -181,7 +183,7 @@ def check_c03_hard_state_never_regresses(solo: Member) -> None:
         assert solo.disk.durable.hard_state.commit >= stored.commit
 
 
-def check_c04_committed_entries_are_durable(solo: Member) -> None:
+def check_c04_committed_entries_are_durable(solo: ModelMember) -> None:
     """C-04: a single member commits entries once, in order, when they are durable."""
     previous_index = solo.state.index
     for number in range(3):
@@ -195,7 +197,7 @@ def check_c04_committed_entries_are_durable(solo: Member) -> None:
     assert drain(solo) == []
 
 
-def check_c04_commit_requires_a_quorum(cluster: Cluster) -> None:
+def check_c04_commit_requires_a_quorum(cluster: ModelCluster) -> None:
     """C-04: a leader does not commit an entry that is only on its own disk."""
     leader = cluster.elect(1)
     previous_index = leader.state.index
@@ -208,7 +210,7 @@ def check_c04_commit_requires_a_quorum(cluster: Cluster) -> None:
 
 def check_c04_replayed_after_restart(plugin: ConsensusPlugin) -> None:
     """C-04: entries after ``applied`` are committed again after a restart."""
-    cluster = Cluster(plugin, 1)
+    cluster = ModelCluster(plugin, 1)
     member = cluster.elect(1)
     member.flush()
     flushed = member.state
@@ -223,7 +225,7 @@ def check_c04_replayed_after_restart(plugin: ConsensusPlugin) -> None:
     assert member.state.index > newest.index
 
 
-def check_c05_reads_wait_for_first_commit(solo: Member) -> None:
+def check_c05_reads_wait_for_first_commit(solo: ModelMember) -> None:
     """C-05: a new leader confirms no reads until an entry from its term commits."""
     solo.machine.propose([b"a"])
     solo.settle()
@@ -244,7 +246,7 @@ def check_c05_reads_wait_for_first_commit(solo: Member) -> None:
     assert solo.reads_served == 1
 
 
-def check_c05_deposed_leader_confirms_no_reads(cluster: Cluster) -> None:
+def check_c05_deposed_leader_confirms_no_reads(cluster: ModelCluster) -> None:
     """C-05: a leader without a quorum never confirms reads, and drops them."""
     deposed = cluster.elect(1)
     cluster.isolate(1)
@@ -262,7 +264,7 @@ def check_c05_deposed_leader_confirms_no_reads(cluster: Cluster) -> None:
     assert deposed.reads_dropped == 1
 
 
-def check_c05_follower_reads(cluster: Cluster) -> None:
+def check_c05_follower_reads(cluster: ModelCluster) -> None:
     """C-05: a follower gets a read index that includes all committed entries."""
     leader = cluster.elect(1)
     leader.machine.propose([b"a"])
@@ -273,7 +275,7 @@ def check_c05_follower_reads(cluster: Cluster) -> None:
     assert cluster.members[2].reads_served == leader.reads_served == 1
 
 
-def check_c06_returns_term_and_index(solo: Member) -> None:
+def check_c06_returns_term_and_index(solo: ModelMember) -> None:
     """C-06: proposals are committed at the term and index that ``propose`` returned."""
     proposed: dict[tuple[int, int], bytes] = {}
     for number in range(3):
@@ -287,7 +289,7 @@ def check_c06_returns_term_and_index(solo: Member) -> None:
     assert proposed.items() <= committed.items()
 
 
-def check_c06_followers_forward_proposals(cluster: Cluster) -> None:
+def check_c06_followers_forward_proposals(cluster: ModelCluster) -> None:
     """C-06: a follower returns None and forwards the proposal to its leader."""
     leader = cluster.elect(1)
     previous_index = leader.state.index
@@ -296,7 +298,7 @@ def check_c06_followers_forward_proposals(cluster: Cluster) -> None:
     assert leader.state.index == previous_index + 2
 
 
-def check_c07_dropped_proposal_has_no_effect(cluster: Cluster) -> None:
+def check_c07_dropped_proposal_has_no_effect(cluster: ModelCluster) -> None:
     """C-07: without a leader a proposal is dropped and has no effect."""
     member = cluster.members[2]
     status = member.machine.status()
@@ -311,7 +313,7 @@ def check_c07_dropped_proposal_has_no_effect(cluster: Cluster) -> None:
     assert not member.machine.has_ready()
 
 
-def check_c07_one_change_at_a_time(cluster: Cluster) -> None:
+def check_c07_one_change_at_a_time(cluster: ModelCluster) -> None:
     """C-07: a second membership change is dropped until the first one is applied."""
     leader = cluster.elect(1)
     first = conf_change(ConfChangeType.ADD_NODE, 4)
@@ -337,7 +339,7 @@ def check_c08_same_inputs_same_outputs(plugin: ConsensusPlugin) -> None:
 
 def transcript(plugin: ConsensusPlugin) -> list[Ready]:
     """Run a cluster for a while and return everything its members output."""
-    cluster = Cluster(plugin, 3 if plugin.capabilities.multi_member else 1, seed=8)
+    cluster = ModelCluster(plugin, 3 if plugin.capabilities.multi_member else 1, seed=8)
     output: list[Ready] = []
     for number in range(60):
         for member in cluster.members.values():
@@ -355,7 +357,7 @@ def transcript(plugin: ConsensusPlugin) -> list[Ready]:
     return output
 
 
-def check_c09_applied_index_is_validated(solo: Member) -> None:
+def check_c09_applied_index_is_validated(solo: ModelMember) -> None:
     """C-09: ``applied`` rejects an index that decreases or was not committed."""
     applied = solo.state.index
     assert solo.machine.status().applied == applied

@@ -179,10 +179,10 @@ class History:
             raise Violation(f"leader {member} lacks entry {newest.index}")
 
 
-class Member:
+class ModelMember:
     """A member with its disk, state machine and shell."""
 
-    def __init__(self, id: int, cluster: Cluster) -> None:
+    def __init__(self, id: int, cluster: ModelCluster) -> None:
         self.id = id
         self.history = cluster.history
         self.disk = Disk()
@@ -354,7 +354,7 @@ class Member:
 
 
 @dataclass
-class Cluster:
+class ModelCluster:
     """The members and the network between them."""
 
     plugin: ConsensusPlugin
@@ -366,7 +366,7 @@ class Cluster:
 
     def __post_init__(self) -> None:
         self.history = History()
-        self.members: dict[int, Member] = {}
+        self.members: dict[int, ModelMember] = {}
         self.wire: list[Message] = []
         self.cut: set[tuple[int, int]] = set()
         """The (sender, target) pairs whose messages are dropped."""
@@ -374,8 +374,8 @@ class Cluster:
         for id in conf_state.voters:
             self.add(id, conf_state)
 
-    def add(self, id: int, conf_state: ConfState = NO_MEMBERS) -> Member:
-        member = self.members[id] = Member(id, self)
+    def add(self, id: int, conf_state: ConfState = NO_MEMBERS) -> ModelMember:
+        member = self.members[id] = ModelMember(id, self)
         member.start(conf_state)
         return member
 
@@ -424,7 +424,7 @@ class Cluster:
                     member.machine.tick()
             self.settle()
 
-    def wait_for_leader(self, ticks_max: int, above_term: int = 0) -> Member:
+    def wait_for_leader(self, ticks_max: int, above_term: int = 0) -> ModelMember:
         """Run until there is a leader with a term higher than ``above_term``."""
         self.settle()
         for _ in range(ticks_max):
@@ -445,7 +445,7 @@ class Cluster:
     def heal(self) -> None:
         self.cut.clear()
 
-    def elect(self, id: int) -> Member:
+    def elect(self, id: int) -> ModelMember:
         member = self.members[id]
         if member.machine.status().role is not Role.LEADER:
             member.machine.campaign()
@@ -454,7 +454,7 @@ class Cluster:
             raise Violation(f"member {id} was not elected")
         return member
 
-    def leader(self) -> Member | None:
+    def leader(self) -> ModelMember | None:
         up = [m for m in self.members.values() if m.up and m.role is Role.LEADER]
         return max(up, key=lambda m: m.machine.status().term, default=None)
 

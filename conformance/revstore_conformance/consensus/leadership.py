@@ -11,13 +11,13 @@ from revstore.hookspecs import ConsensusPlugin
 from revstore.interfaces.consensus import MemberProgress, ProposalDropped, Role
 from revstore.types import EntryType
 from revstore_conformance.consensus.clauses import TICKS_MAX, needs
-from revstore_conformance.consensus.cluster import Cluster, Member
+from revstore_conformance.consensus.cluster import ModelCluster, ModelMember
 
 
 def check_c11_every_term_starts_with_an_empty_entry(plugin: ConsensusPlugin) -> None:
     """C-11: each new leader commits an empty entry, without any proposal."""
     for size in (1, 3) if plugin.capabilities.multi_member else (1,):
-        cluster = Cluster(plugin, size)
+        cluster = ModelCluster(plugin, size)
         for _ in range(3):
             leader = cluster.wait_for_leader(TICKS_MAX)
             term = leader.machine.status().term
@@ -33,7 +33,7 @@ def check_c11_every_term_starts_with_an_empty_entry(plugin: ConsensusPlugin) -> 
             leader.start()
 
 
-def check_c13_members_report_the_leader(cluster: Cluster) -> None:
+def check_c13_members_report_the_leader(cluster: ModelCluster) -> None:
     """C-13: a majority replaces a lost leader, and every member reports the new one."""
     for _ in range(3):
         leader = cluster.wait_for_leader(TICKS_MAX)
@@ -49,7 +49,7 @@ def check_c13_members_report_the_leader(cluster: Cluster) -> None:
         cluster.heal()
 
 
-def check_c14_status_describes_the_member(solo: Member) -> None:
+def check_c14_status_describes_the_member(solo: ModelMember) -> None:
     """C-14: ``status`` follows the log, the commit index and the applied index."""
     applied = solo.state.index
     solo.machine.propose([b"a", b"b"])
@@ -64,7 +64,7 @@ def check_c14_status_describes_the_member(solo: Member) -> None:
     assert status.conf_state.voters == (1,)
 
 
-def check_c14_leader_reports_progress(cluster: Cluster) -> None:
+def check_c14_leader_reports_progress(cluster: ModelCluster) -> None:
     """C-14: the leader reports how far each member is, and whether it responds."""
     leader = cluster.elect(1)
     cluster.run(2)
@@ -85,7 +85,7 @@ def check_c14_leader_reports_progress(cluster: Cluster) -> None:
 
 
 @needs("transfer_leader")
-def check_c17_leadership_is_transferred(cluster: Cluster) -> None:
+def check_c17_leadership_is_transferred(cluster: ModelCluster) -> None:
     """C-17: the target leads within an election timeout, even if it was behind."""
     leader = cluster.elect(1)
     for target, backlog in ((2, 0), (3, 50), (1, 3)):
@@ -101,7 +101,7 @@ def check_c17_leadership_is_transferred(cluster: Cluster) -> None:
 
 
 @needs("transfer_leader")
-def check_c17_failed_transfer_is_abandoned(cluster: Cluster) -> None:
+def check_c17_failed_transfer_is_abandoned(cluster: ModelCluster) -> None:
     """C-17: the leader rejects a stranger, and gives up on an unreachable target."""
     leader = cluster.elect(1)
     with pytest.raises(UsageError):
@@ -118,7 +118,7 @@ def check_c17_failed_transfer_is_abandoned(cluster: Cluster) -> None:
 
 
 @needs("pre_vote")
-def check_c19_returning_member_does_not_disrupt(cluster: Cluster) -> None:
+def check_c19_returning_member_does_not_disrupt(cluster: ModelCluster) -> None:
     """C-19: an isolated member keeps its term, and returns without an election."""
     leader = cluster.elect(1)
     term = leader.machine.status().term
@@ -132,7 +132,7 @@ def check_c19_returning_member_does_not_disrupt(cluster: Cluster) -> None:
 
 
 @needs("check_quorum")
-def check_c28_isolated_leader_steps_down(cluster: Cluster) -> None:
+def check_c28_isolated_leader_steps_down(cluster: ModelCluster) -> None:
     """C-28: a leader stays while a quorum responds, and steps down when none does."""
     leader = cluster.elect(1)
     cluster.members[3].crash()
@@ -144,7 +144,7 @@ def check_c28_isolated_leader_steps_down(cluster: Cluster) -> None:
 
 
 @needs("lease_read")
-def check_c29_lease_ends_before_the_next_term(cluster: Cluster) -> None:
+def check_c29_lease_ends_before_the_next_term(cluster: ModelCluster) -> None:
     """C-29: a leader never reads from its lease after it has been replaced."""
     for _ in range(5):
         old = cluster.wait_for_leader(TICKS_MAX)
@@ -162,7 +162,7 @@ def check_c29_lease_ends_before_the_next_term(cluster: Cluster) -> None:
 
 
 @needs("lease_read", "transfer_leader")
-def check_c29_transfer_ends_the_lease(cluster: Cluster) -> None:
+def check_c29_transfer_ends_the_lease(cluster: ModelCluster) -> None:
     """C-29: a leader that has handed over leadership no longer trusts its lease."""
     old = cluster.wait_for_leader(TICKS_MAX)
     new = cluster.members[old.id % 3 + 1]
@@ -178,7 +178,7 @@ def check_c29_transfer_ends_the_lease(cluster: Cluster) -> None:
         cluster.run(1)
 
 
-def progress(leader: Member) -> dict[int, MemberProgress]:
+def progress(leader: ModelMember) -> dict[int, MemberProgress]:
     """Return the leader's view of the other members, by ID."""
     rows = leader.machine.status().progress
     return {

@@ -16,11 +16,11 @@ from revstore.interfaces.consensus import (
 )
 from revstore.state.apply.cluster import NO_CHANGE, decode_conf_change
 from revstore_conformance.consensus.clauses import TICKS_MAX, conf_change, needs
-from revstore_conformance.consensus.cluster import Cluster, Member
+from revstore_conformance.consensus.cluster import ModelCluster, ModelMember
 from revstore_conformance.consensus.leadership import progress
 
 
-def check_c15_voters_are_added_and_removed(cluster: Cluster) -> None:
+def check_c15_voters_are_added_and_removed(cluster: ModelCluster) -> None:
     """C-15: after each change, the new voters and only they form the quorum."""
     leader = cluster.elect(1)
     cluster.add(4)
@@ -39,7 +39,7 @@ def check_c15_voters_are_added_and_removed(cluster: Cluster) -> None:
     assert _voters(cluster.wait_for_leader(TICKS_MAX, above_term=term)) == {3, 4}
 
 
-def check_c15_changes_reach_the_shell_intact(cluster: Cluster) -> None:
+def check_c15_changes_reach_the_shell_intact(cluster: ModelCluster) -> None:
     """C-15: a committed change keeps its context, and the shell can cancel it."""
     leader = cluster.elect(1)
     steps = (ConfChangeSingle(ConfChangeType.UPDATE_NODE, 2),)
@@ -51,7 +51,7 @@ def check_c15_changes_reach_the_shell_intact(cluster: Cluster) -> None:
     assert leader.machine.apply_conf_change(NO_CHANGE) == members
 
 
-def check_c15_lagging_member_gets_a_snapshot(cluster: Cluster) -> None:
+def check_c15_lagging_member_gets_a_snapshot(cluster: ModelCluster) -> None:
     """C-15: a member that needs purged entries catches up through a snapshot."""
     leader, lagging = cluster.elect(1), cluster.members[3]
     lagging.crash()
@@ -68,7 +68,7 @@ def check_c15_lagging_member_gets_a_snapshot(cluster: Cluster) -> None:
 
 
 @needs("learner")
-def check_c16_learner_follows_but_does_not_count(cluster: Cluster) -> None:
+def check_c16_learner_follows_but_does_not_count(cluster: ModelCluster) -> None:
     """C-16: a learner gets every entry, but never counts, leads or campaigns."""
     leader, learner = cluster.elect(1), cluster.add(4)
     _change(cluster, conf_change(ConfChangeType.ADD_LEARNER_NODE, 4))
@@ -91,7 +91,7 @@ def check_c16_learner_follows_but_does_not_count(cluster: Cluster) -> None:
 
 
 @needs("learner")
-def check_c16_learner_is_promoted(cluster: Cluster) -> None:
+def check_c16_learner_is_promoted(cluster: ModelCluster) -> None:
     """C-16: a promoted learner counts toward the quorum and can be elected."""
     leader, promoted = cluster.elect(1), cluster.add(4)
     _change(cluster, conf_change(ConfChangeType.ADD_LEARNER_NODE, 4))
@@ -109,7 +109,7 @@ def check_c16_learner_is_promoted(cluster: Cluster) -> None:
 
 
 @needs("joint")
-def check_c18_joint_change_needs_both_quorums(cluster: Cluster) -> None:
+def check_c18_joint_change_needs_both_quorums(cluster: ModelCluster) -> None:
     """C-18: until the joint phase is left, the old and the new voters must agree."""
     leader = cluster.elect(1)
     steps = tuple(ConfChangeSingle(ConfChangeType.ADD_NODE, id) for id in (4, 5))
@@ -133,7 +133,7 @@ def check_c18_joint_change_needs_both_quorums(cluster: Cluster) -> None:
 
 
 @needs("learner")
-def check_c16_learner_survives_restarts(cluster: Cluster) -> None:
+def check_c16_learner_survives_restarts(cluster: ModelCluster) -> None:
     """C-16: a learner is still one after the membership is restored in any way."""
     cluster.elect(1)
     cluster.add(4)
@@ -144,7 +144,7 @@ def check_c16_learner_survives_restarts(cluster: Cluster) -> None:
 
 
 @needs("joint")
-def check_c18_joint_phase_survives_restarts(cluster: Cluster) -> None:
+def check_c18_joint_phase_survives_restarts(cluster: ModelCluster) -> None:
     """C-18: both quorums are still needed after the membership is restored in any way.
 
     Usual cause: only some fields of ``ConfState`` are read at a start or in a snapshot.
@@ -162,10 +162,10 @@ def check_c18_joint_phase_survives_restarts(cluster: Cluster) -> None:
 
 
 @needs("rebuild")
-def check_c31_member_with_a_new_log_is_refilled(cluster: Cluster) -> None:
+def check_c31_member_with_a_new_log_is_refilled(cluster: ModelCluster) -> None:
     """C-31: a member's old acknowledgements stop counting, and it is sent everything."""
     for is_compacted in (False, True):
-        cluster = Cluster(cluster.plugin, 5, cluster.seed)
+        cluster = ModelCluster(cluster.plugin, 5, cluster.seed)
         leader = cluster.elect(1)
         committed = leader.state.index
         cluster.split({1, 3})
@@ -187,7 +187,7 @@ def check_c31_member_with_a_new_log_is_refilled(cluster: Cluster) -> None:
         assert rebuilt.state.index > committed
 
 
-def _restorations(cluster: Cluster, change: ConfChange) -> Iterator[Member]:
+def _restorations(cluster: ModelCluster, change: ConfChange) -> Iterator[ModelMember]:
     """Make a change, and yield the leader after each way of restoring it.
 
     The ways are a snapshot, a replay of the log, and ``ConsensusStart.conf_state``.
@@ -223,16 +223,16 @@ def _restorations(cluster: Cluster, change: ConfChange) -> Iterator[Member]:
         yield leader
 
 
-def _change(cluster: Cluster, change: ConfChange) -> None:
+def _change(cluster: ModelCluster, change: ConfChange) -> None:
     assert cluster.propose_change(change), f"the leader rejected {change}"
     cluster.run(3)
 
 
-def _voters(member: Member) -> set[int]:
+def _voters(member: ModelMember) -> set[int]:
     return set(member.machine.status().conf_state.voters)
 
 
-def _commits(cluster: Cluster, leader: Member, group: set[int]) -> bool:
+def _commits(cluster: ModelCluster, leader: ModelMember, group: set[int]) -> bool:
     """Return True if the leader commits an entry that only ``group`` receives."""
     previous_index = leader.state.index
     cluster.split(group)

@@ -8,7 +8,7 @@ from random import Random
 from revstore.errors import UsageError
 from revstore.interfaces.consensus import ProposalDropped
 from revstore_conformance.consensus.clauses import TICKS_MAX
-from revstore_conformance.consensus.cluster import Cluster, Member
+from revstore_conformance.consensus.cluster import ModelCluster, ModelMember
 from revstore_conformance.harness import PluginUnderTest
 from revstore_conformance.magnitudes import ladder
 
@@ -18,17 +18,17 @@ PROPOSALS_MAX = 30_000
 
 
 def check_c12_logs_match_under_random_faults(
-    cluster: Cluster, harness: PluginUnderTest
+    cluster: ModelCluster, harness: PluginUnderTest
 ) -> None:
     """C-12, C-04, C-05, C-06: logs agree despite crashes, partitions and lost messages."""
     for seed in range(harness.seed, harness.seed + harness.scaled(SCHEDULES)):
-        schedule = _Schedule(Cluster(cluster.plugin, 3 + seed % 2 * 2, seed), seed)
+        schedule = _Schedule(ModelCluster(cluster.plugin, 3 + seed % 2 * 2, seed), seed)
         for _ in range(STEPS):
             schedule.step()
         schedule.finish()
 
 
-def check_c12_deposed_leaders_entries_are_replaced(cluster: Cluster) -> None:
+def check_c12_deposed_leaders_entries_are_replaced(cluster: ModelCluster) -> None:
     """C-12: entries that never reached a quorum are replaced, and never applied."""
     for stranded, newer in ((3, 1), (1, 3), (40, 40)):
         old = cluster.wait_for_leader(TICKS_MAX)
@@ -48,7 +48,7 @@ def check_c12_deposed_leaders_entries_are_replaced(cluster: Cluster) -> None:
         assert old.state == new.state
 
 
-def check_c06_batches_of_any_size(solo: Member, harness: PluginUnderTest) -> None:
+def check_c06_batches_of_any_size(solo: ModelMember, harness: PluginUnderTest) -> None:
     """C-06, C-04: every proposal is committed unchanged, and again after a restart."""
     random, proposed = Random(harness.seed), list[bytes]()
     batches = [
@@ -77,7 +77,7 @@ def check_c30_works_in_members(harness: PluginUnderTest) -> None:
 class _Schedule:
     """Drives a cluster at random. Its members check the safety rules as they run."""
 
-    def __init__(self, cluster: Cluster, seed: int) -> None:
+    def __init__(self, cluster: ModelCluster, seed: int) -> None:
         self._cluster = cluster
         self._random = Random(seed)
         self._members = list(cluster.members.values())
@@ -118,21 +118,21 @@ class _Schedule:
         for position, data in self._proposed.items():
             assert cluster.history.data.get(position, data) == data, position
 
-    def _tick(self, member: Member) -> None:
+    def _tick(self, member: ModelMember) -> None:
         for each in self._members:  # Leases assume that clocks run at the same rate.
             each.machine.tick()
 
-    def _propose(self, member: Member) -> None:
+    def _propose(self, member: ModelMember) -> None:
         data = b"%d" % self._steps
         with suppress(ProposalDropped):
             position = member.machine.propose([data] * self._random.randint(1, 3))
             if position is not None:
                 self._proposed[position] = data
 
-    def _read(self, member: Member) -> None:
+    def _read(self, member: ModelMember) -> None:
         member.request_read(b"%d" % self._steps)
 
-    def _disturb(self, member: Member) -> None:
+    def _disturb(self, member: ModelMember) -> None:
         cluster = self._cluster
         leader = cluster.leader() or member
         victim = self._random.choice((member, leader))

@@ -16,7 +16,7 @@ from revstore_conformance.consensus import (
     membership,
     schedules,
 )
-from revstore_conformance.consensus.cluster import Cluster
+from revstore_conformance.consensus.cluster import ModelCluster
 from revstore_conformance.consensus.external_service import (
     scratch_service,
     shared_service,
@@ -57,9 +57,9 @@ class ConsensusHarness(PluginUnderTest):
             check(self)
         elif parameter == "cluster":
             self.require(self.capabilities.multi_member, "multi_member=False")
-            check(Cluster(plugin, 3, self.seed), *extra)
+            check(ModelCluster(plugin, 3, self.seed), *extra)
         elif parameter == "solo":
-            check(Cluster(plugin, 1).elect(1), *extra)
+            check(ModelCluster(plugin, 1).elect(1), *extra)
         else:
             check(plugin, *extra)
 

@@ -38,7 +38,7 @@ class Harness(Protocol):
         """Return a listen URL that picks a free port."""
 
 
-class Member(PeerHandler):
+class RecordingPeer(PeerHandler):
     """A member that records all callbacks."""
 
     def __init__(self, member: int) -> None:
@@ -86,13 +86,13 @@ class Member(PeerHandler):
             raise ValueError("a bug in the handler")
 
 
-class Cluster(AsyncClosing):
+class PeerGroup(AsyncClosing):
     """The members that a check has started."""
 
     def __init__(self, harness: Harness) -> None:
         self.harness = harness
         self.transport = harness.transport()
-        self.members: list[Member] = []
+        self.members: list[RecordingPeer] = []
         self.thread = threading.get_ident()
         self._probes = 0
 
@@ -103,9 +103,9 @@ class Cluster(AsyncClosing):
         cluster_id: int = DEFAULT_CLUSTER,
         urls: Sequence[str] = (),
         **options: Any,
-    ) -> Member:
+    ) -> RecordingPeer:
         """Start a member that has no peers yet."""
-        handler = Member(member)
+        handler = RecordingPeer(member)
         peer_options = PeerOptions(
             cluster_id=cluster_id,
             member_id=member,
@@ -117,14 +117,16 @@ class Cluster(AsyncClosing):
         self.members.append(handler)
         return handler
 
-    async def pair(self, **options: Any) -> tuple[Member, Member]:
+    async def pair(self, **options: Any) -> tuple[RecordingPeer, RecordingPeer]:
         """Start members 1 and 2 as each other's peers."""
         first = await self.start(1, **options)
         second = await self.start(2, **options)
         self.introduce()
         return first, second
 
-    async def connected_pair(self, **options: Any) -> tuple[Member, Member]:
+    async def connected_pair(
+        self, **options: Any
+    ) -> tuple[RecordingPeer, RecordingPeer]:
         """Like ``pair``, but wait until member 1 can reach member 2."""
         first, second = await self.pair(**options)
         await self.reach(first, second)
@@ -136,7 +138,7 @@ class Cluster(AsyncClosing):
         for member, other in permutations(self.members, 2):
             member.peers.set_peer(other.member, other.peers.addresses())
 
-    async def reach(self, source: Member, target: Member) -> None:
+    async def reach(self, source: RecordingPeer, target: RecordingPeer) -> None:
         """Send messages until one arrives."""
         self._probes += 1
         text = b"reach %d" % self._probes
@@ -170,14 +172,14 @@ class Cluster(AsyncClosing):
             await member.peers.close()
 
 
-Check = Callable[[Cluster], Awaitable[None]]
+Check = Callable[[PeerGroup], Awaitable[None]]
 
 
 def run(check: Check, harness: Harness) -> None:
     """Run a check on a fresh cluster."""
 
     async def run_check() -> None:
-        async with Cluster(harness) as cluster:
+        async with PeerGroup(harness) as cluster:
             await asyncio.wait_for(check(cluster), 3 * TIMEOUT_S)
 
     asyncio.run(run_check())

@@ -12,8 +12,8 @@ from revstore.errors import TransportError, UsageError
 from revstore.interfaces.peers import IncomingStream, Lane, OutgoingStream
 from revstore_conformance.transport.members import (
     FAILING_PAYLOAD,
-    Cluster,
-    Member,
+    PeerGroup,
+    RecordingPeer,
     make_payload,
 )
 from revstore_conformance.transport.server import until, with_timeout
@@ -23,9 +23,9 @@ WINDOW = 256 * 1024
 
 
 async def open_stream(
-    cluster: Cluster,
+    cluster: PeerGroup,
     meta: bytes = b"meta",
-    sender: Member | None = None,
+    sender: RecordingPeer | None = None,
     **options: Any,
 ) -> tuple[OutgoingStream, IncomingStream]:
     """Open a stream from member 1 to member 2, starting both if necessary."""
@@ -75,7 +75,7 @@ async def abort(writer: OutgoingStream, fill_task: asyncio.Task[None]) -> None:
     writer.abort()
 
 
-async def check_p05_bulk_does_not_block_other_lanes(cluster: Cluster) -> None:
+async def check_p05_bulk_does_not_block_other_lanes(cluster: PeerGroup) -> None:
     """P-05: an unread stream or a full lane does not delay heartbeats or entries."""
     writer, _ = await open_stream(cluster, stream_window_bytes=WINDOW)
     written: list[int] = []
@@ -96,7 +96,7 @@ async def check_p05_bulk_does_not_block_other_lanes(cluster: Cluster) -> None:
     await abort(writer, fill_task)
 
 
-async def check_p09_complete_and_in_order(cluster: Cluster) -> None:
+async def check_p09_complete_and_in_order(cluster: PeerGroup) -> None:
     """P-09, P-10: chunks arrive complete, and the writer gets the reader's response."""
     writer, reader = await open_stream(
         cluster, b"snapshot 7", stream_window_bytes=WINDOW
@@ -112,7 +112,7 @@ async def check_p09_complete_and_in_order(cluster: Cluster) -> None:
     reader.refuse("too late")
 
 
-async def check_p09_empty_stream(cluster: Cluster) -> None:
+async def check_p09_empty_stream(cluster: PeerGroup) -> None:
     """P-09: a stream can have no chunks."""
     writer, reader = await open_stream(cluster, b"")
     finish_task = await transfer(writer, reader)
@@ -120,7 +120,7 @@ async def check_p09_empty_stream(cluster: Cluster) -> None:
     assert await with_timeout(finish_task) == b""
 
 
-async def check_p09_writer_waits(cluster: Cluster) -> None:
+async def check_p09_writer_waits(cluster: PeerGroup) -> None:
     """P-09: the writer is at most one window plus two chunks ahead of the reader."""
     writer, reader = await open_stream(cluster, stream_window_bytes=WINDOW)
     written: list[int] = []
@@ -139,7 +139,7 @@ async def check_p09_writer_waits(cluster: Cluster) -> None:
     await abort(writer, fill_task)
 
 
-async def check_p09_early_accept(cluster: Cluster) -> None:
+async def check_p09_early_accept(cluster: PeerGroup) -> None:
     """P-09: a stream cannot be accepted until it has been read to the end."""
     writer, reader = await open_stream(cluster)
     await writer.write(b"x")
@@ -148,7 +148,7 @@ async def check_p09_early_accept(cluster: Cluster) -> None:
     writer.abort()
 
 
-async def check_p09_two_streams(cluster: Cluster) -> None:
+async def check_p09_two_streams(cluster: PeerGroup) -> None:
     """P-09: an unread stream does not block other streams."""
     blocked_writer, _ = await open_stream(cluster, stream_window_bytes=WINDOW)
     fill_task = asyncio.create_task(fill(blocked_writer, []))
@@ -161,7 +161,7 @@ async def check_p09_two_streams(cluster: Cluster) -> None:
     await abort(blocked_writer, fill_task)
 
 
-async def check_p10_aborted(cluster: Cluster) -> None:
+async def check_p10_aborted(cluster: PeerGroup) -> None:
     """P-10: if the writer aborts the stream, the reader gets an error."""
     writer, reader = await open_stream(cluster)
     await writer.write(b"part")
@@ -173,7 +173,7 @@ async def check_p10_aborted(cluster: Cluster) -> None:
     reader.accept(b"ignored")
 
 
-async def check_p10_rejected(cluster: Cluster) -> None:
+async def check_p10_rejected(cluster: PeerGroup) -> None:
     """P-10: if the reader rejects the stream, the writer gets the reason."""
     writer, reader = await open_stream(cluster, stream_window_bytes=WINDOW)
     fill_task = asyncio.create_task(fill(writer, []))
@@ -183,7 +183,7 @@ async def check_p10_rejected(cluster: Cluster) -> None:
     await error_message(read_all(reader))
 
 
-async def check_p10_rejected_at_the_end(cluster: Cluster) -> None:
+async def check_p10_rejected_at_the_end(cluster: PeerGroup) -> None:
     """P-10: if the reader rejects a complete stream, ``finish`` raises the reason."""
     writer, reader = await open_stream(cluster)
     await writer.write(b"x")
@@ -193,7 +193,7 @@ async def check_p10_rejected_at_the_end(cluster: Cluster) -> None:
     assert "bad contents" in await error_message(finish_task)
 
 
-async def check_p10_reader_stops(cluster: Cluster) -> None:
+async def check_p10_reader_stops(cluster: PeerGroup) -> None:
     """P-10: if the reading member stops, the writer gets an error."""
     writer, _ = await open_stream(cluster, stream_window_bytes=WINDOW)
     fill_task = asyncio.create_task(fill(writer, []))
@@ -202,7 +202,7 @@ async def check_p10_reader_stops(cluster: Cluster) -> None:
     assert "stream" in await error_message(fill_task)
 
 
-async def check_p10_writer_stops(cluster: Cluster) -> None:
+async def check_p10_writer_stops(cluster: PeerGroup) -> None:
     """P-10: if the writing member stops, the reader gets an error."""
     writer, reader = await open_stream(cluster)
     await writer.write(b"part")
@@ -221,7 +221,7 @@ async def check_p10_writer_stops(cluster: Cluster) -> None:
     await with_timeout(finish_task)
 
 
-async def check_p10_unreachable_member(cluster: Cluster) -> None:
+async def check_p10_unreachable_member(cluster: PeerGroup) -> None:
     """P-10: opening a stream to an unknown or unreachable member fails promptly."""
     first = await cluster.start(1)
     assert "not known" in await error_message(first.peers.open_stream(9, b""))
@@ -232,7 +232,7 @@ async def check_p10_unreachable_member(cluster: Cluster) -> None:
     assert "cannot be reached" in text
 
 
-async def check_p11_removal_fails_streams(cluster: Cluster) -> None:
+async def check_p11_removal_fails_streams(cluster: PeerGroup) -> None:
     """P-11: removing a member fails its streams on both ends."""
     writer, reader = await open_stream(cluster, stream_window_bytes=WINDOW)
     fill_task = asyncio.create_task(fill(writer, []))
@@ -242,7 +242,7 @@ async def check_p11_removal_fails_streams(cluster: Cluster) -> None:
     await error_message(read_all(reader))
 
 
-async def check_p14_stream_handler_raises(cluster: Cluster) -> None:
+async def check_p14_stream_handler_raises(cluster: PeerGroup) -> None:
     """P-14: an exception in ``on_stream`` fails only that stream."""
     writer, _ = await open_stream(cluster, FAILING_PAYLOAD)
     assert "internal error" in await error_message(writer.finish())

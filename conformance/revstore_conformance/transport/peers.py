@@ -14,7 +14,7 @@ from revstore_conformance.transport.members import (
     DEFAULT_CLUSTER,
     FAILING_PAYLOAD,
     TIMEOUT_S,
-    Cluster,
+    PeerGroup,
     captured_logs,
     make_payload,
     was_logged,
@@ -24,7 +24,7 @@ from revstore_conformance.transport.server import until
 OTHER_CLUSTER = 0xC2
 
 
-async def check_p01_order_and_content(cluster: Cluster) -> None:
+async def check_p01_order_and_content(cluster: PeerGroup) -> None:
     """P-01: messages of any size arrive unchanged and in order."""
     first, second = await cluster.pair()
     sizes = [0, 1, 100, 65_535, 65_536, 65_537, 3, 700_000, 0, 200_001]
@@ -38,7 +38,7 @@ async def check_p01_order_and_content(cluster: Cluster) -> None:
     assert {sender for sender, _, _ in second.messages} == {1}
 
 
-async def check_p01_routing(cluster: Cluster) -> None:
+async def check_p01_routing(cluster: PeerGroup) -> None:
     """P-01: a message is delivered only to its intended recipient."""
     first = await cluster.start(1)
     others = [await cluster.start(member) for member in (2, 3)]
@@ -53,14 +53,14 @@ async def check_p01_routing(cluster: Cluster) -> None:
         assert other.payloads(Lane.CONTROL) == expected
 
 
-async def check_p02_unknown_member(cluster: Cluster) -> None:
+async def check_p02_unknown_member(cluster: PeerGroup) -> None:
     """P-02, P-03: a message to an unknown member is dropped, reported and counted."""
     first = await cluster.start(1)
     assert first.peers.send(9, Lane.CONTROL, b"x") is False
     await until(lambda: first.unreachable == [9], "on_unreachable")
 
 
-async def check_p03_message_limit(cluster: Cluster) -> None:
+async def check_p03_message_limit(cluster: PeerGroup) -> None:
     """P-03: a full lane drops messages without affecting other lanes."""
     small = LaneLimits(messages_max=8, bytes_max=1_000_000)
     first, second = await cluster.connected_pair(limits=(small, small, small))
@@ -76,7 +76,7 @@ async def check_p03_message_limit(cluster: Cluster) -> None:
     await until(lambda: second.payloads(Lane.LOG)[-1] == b"again", "free space")
 
 
-async def check_p03_byte_limit(cluster: Cluster) -> None:
+async def check_p03_byte_limit(cluster: PeerGroup) -> None:
     """P-03: a lane has a byte limit, but accepts a single message of any size."""
     small = LaneLimits(messages_max=1000, bytes_max=10_000)
     first, second = await cluster.connected_pair(limits=(small, small, small))
@@ -89,7 +89,7 @@ async def check_p03_byte_limit(cluster: Cluster) -> None:
     await until(lambda: len(second.messages) == count + 1, "the large message")
 
 
-async def check_p03_unreachable_member(cluster: Cluster) -> None:
+async def check_p03_unreachable_member(cluster: PeerGroup) -> None:
     """P-03, P-04: messages to an unreachable member are dropped and reported."""
     first = await cluster.start(1)
     second = await cluster.start(2)
@@ -100,7 +100,7 @@ async def check_p03_unreachable_member(cluster: Cluster) -> None:
     assert not first.peers.stats(2).connected
 
 
-async def check_p04_broken_connection(cluster: Cluster) -> None:
+async def check_p04_broken_connection(cluster: PeerGroup) -> None:
     """P-04: a broken connection is reported, even if nothing was sent."""
     first, second = await cluster.connected_pair()
     first.unreachable.clear()
@@ -110,7 +110,7 @@ async def check_p04_broken_connection(cluster: Cluster) -> None:
     assert first.peers.stats(2).send_failures >= 1
 
 
-async def check_p06_reconnects(cluster: Cluster) -> None:
+async def check_p06_reconnects(cluster: PeerGroup) -> None:
     """P-06: a member that restarts at the same address becomes reachable again."""
     first, second = await cluster.connected_pair()
     urls = second.peers.addresses()
@@ -120,7 +120,7 @@ async def check_p06_reconnects(cluster: Cluster) -> None:
     await cluster.reach(first, restarted)
 
 
-async def check_p06_incoming_connection_resets_backoff(cluster: Cluster) -> None:
+async def check_p06_incoming_connection_resets_backoff(cluster: PeerGroup) -> None:
     """P-06: an incoming connection cuts the reconnect backoff short."""
     first = await cluster.start(1, retry_min_s=5000.0, retry_max_s=10_000.0)
     second = await cluster.start(2)
@@ -133,7 +133,7 @@ async def check_p06_incoming_connection_resets_backoff(cluster: Cluster) -> None
     await cluster.reach(first, restarted)
 
 
-async def check_p07_wrong_cluster(cluster: Cluster) -> None:
+async def check_p07_wrong_cluster(cluster: PeerGroup) -> None:
     """P-07: a member of a different cluster is rejected, and both sides report it."""
     first = await cluster.start(1)
     outsider = await cluster.start(2, cluster_id=OTHER_CLUSTER)
@@ -153,7 +153,7 @@ async def check_p07_wrong_cluster(cluster: Cluster) -> None:
     assert not outsider.messages
 
 
-async def check_p07_wrong_member(cluster: Cluster) -> None:
+async def check_p07_wrong_member(cluster: PeerGroup) -> None:
     """P-07: a connection that reaches the wrong member is rejected."""
     first = await cluster.start(1)
     third = await cluster.start(3)
@@ -166,7 +166,7 @@ async def check_p07_wrong_member(cluster: Cluster) -> None:
     assert not third.messages
 
 
-async def check_p07_rejection_does_not_affect_others(cluster: Cluster) -> None:
+async def check_p07_rejection_does_not_affect_others(cluster: PeerGroup) -> None:
     """P-07: rejecting a member does not affect others."""
     first, second = await cluster.connected_pair()
     outsider = await cluster.start(3, cluster_id=OTHER_CLUSTER)
@@ -176,7 +176,7 @@ async def check_p07_rejection_does_not_affect_others(cluster: Cluster) -> None:
     assert first.unreachable == []
 
 
-async def check_p08_admit(cluster: Cluster) -> None:
+async def check_p08_admit(cluster: PeerGroup) -> None:
     """P-08: a member rejected by ``admit`` gets the reason, and can try again later."""
     first = await cluster.start(1)
     second = await cluster.start(2)
@@ -188,7 +188,7 @@ async def check_p08_admit(cluster: Cluster) -> None:
     await cluster.reach(first, second)
 
 
-async def check_p11_moved(cluster: Cluster) -> None:
+async def check_p11_moved(cluster: PeerGroup) -> None:
     """P-11: a member that moves is reachable at its new address."""
     first, second = await cluster.connected_pair()
     await second.peers.close()
@@ -198,7 +198,7 @@ async def check_p11_moved(cluster: Cluster) -> None:
     await cluster.reach(first, moved)
 
 
-async def check_p11_same_address(cluster: Cluster) -> None:
+async def check_p11_same_address(cluster: PeerGroup) -> None:
     """P-11: setting the same addresses again has no effect."""
     first, second = await cluster.connected_pair()
     first.unreachable.clear()
@@ -208,7 +208,7 @@ async def check_p11_same_address(cluster: Cluster) -> None:
     assert first.unreachable == []
 
 
-async def check_p11_several_addresses(cluster: Cluster) -> None:
+async def check_p11_several_addresses(cluster: PeerGroup) -> None:
     """P-11: only one of a member's addresses needs to be reachable."""
     first = await cluster.start(1)
     stopped = await cluster.start(2)
@@ -218,7 +218,7 @@ async def check_p11_several_addresses(cluster: Cluster) -> None:
     await cluster.reach(first, second)
 
 
-async def check_p11_removed(cluster: Cluster) -> None:
+async def check_p11_removed(cluster: PeerGroup) -> None:
     """P-11: a removed member is notified and disconnected, and can be added back."""
     first, second = await cluster.connected_pair()
     await cluster.reach(second, first)
@@ -241,7 +241,7 @@ async def check_p11_removed(cluster: Cluster) -> None:
     await cluster.reach(second, first)
 
 
-async def check_p11_bad_addresses(cluster: Cluster) -> None:
+async def check_p11_bad_addresses(cluster: PeerGroup) -> None:
     """P-11: an empty or invalid address list is rejected and has no effect."""
     first, second = await cluster.connected_pair()
     for urls in ([], ["not a URL"]):
@@ -250,7 +250,7 @@ async def check_p11_bad_addresses(cluster: Cluster) -> None:
     await cluster.reach(first, second)
 
 
-async def check_p12_closed(cluster: Cluster) -> None:
+async def check_p12_closed(cluster: PeerGroup) -> None:
     """P-12: after ``close`` there are no callbacks and no tasks."""
     tasks = asyncio.all_tasks()
     first, second = await cluster.connected_pair()
@@ -266,7 +266,7 @@ async def check_p12_closed(cluster: Cluster) -> None:
     assert asyncio.all_tasks() <= tasks
 
 
-async def check_p12_address_is_released(cluster: Cluster) -> None:
+async def check_p12_address_is_released(cluster: PeerGroup) -> None:
     """P-12: the address can be used again after ``close``, but not before."""
     first = await cluster.start(1)
     urls = first.peers.addresses()
@@ -277,7 +277,7 @@ async def check_p12_address_is_released(cluster: Cluster) -> None:
     await cluster.start(2, urls=urls)
 
 
-async def check_p13_garbage(cluster: Cluster) -> None:
+async def check_p13_garbage(cluster: PeerGroup) -> None:
     """P-13: invalid data is rejected and logged each time; others are not affected."""
     first, second = await cluster.connected_pair()
     first.unreachable.clear()
@@ -289,7 +289,7 @@ async def check_p13_garbage(cluster: Cluster) -> None:
     assert first.unreachable == []
 
 
-async def check_p13_over_the_limit(cluster: Cluster) -> None:
+async def check_p13_over_the_limit(cluster: PeerGroup) -> None:
     """P-13: a message over the size limit is logged and closes only its connection."""
     first, second = await cluster.connected_pair(message_bytes_max=100_000)
     with captured_logs() as log_records:
@@ -302,7 +302,7 @@ async def check_p13_over_the_limit(cluster: Cluster) -> None:
     assert len(second.payloads(Lane.LOG)[0]) == 100_000
 
 
-async def check_p14_exceptions(cluster: Cluster) -> None:
+async def check_p14_exceptions(cluster: PeerGroup) -> None:
     """P-14: an exception in a callback is logged and has no other effect."""
     first, second = await cluster.connected_pair()
     with captured_logs() as log_records:
@@ -314,7 +314,7 @@ async def check_p14_exceptions(cluster: Cluster) -> None:
     assert second.threads == {cluster.thread}
 
 
-async def check_p15_non_member_request(cluster: Cluster) -> None:
+async def check_p15_non_member_request(cluster: PeerGroup) -> None:
     """P-15: a server that is not a member yet can send requests to members.
 
     Oversized or undeliverable requests fail. If the handler raises, the reply is empty.
@@ -336,7 +336,7 @@ async def check_p15_non_member_request(cluster: Cluster) -> None:
         await ask("gopher://nowhere:1", b"who?", None, TIMEOUT_S)
 
 
-async def check_stats(cluster: Cluster) -> None:
+async def check_stats(cluster: PeerGroup) -> None:
     """P-16: statistics count all messages, and probes measure the round-trip time."""
     first, second = await cluster.connected_pair()
     previous, received = first.peers.stats(2), second.peers.stats(1)

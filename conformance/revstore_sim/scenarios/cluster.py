@@ -19,7 +19,7 @@ from revstore_sim.scenarios.script import CommandError
 ROUNDS_MAX = 10_000
 
 
-class Cluster:
+class ScriptedCluster:
     def __init__(self) -> None:
         self.members: dict[int, RawNode] = {}
         self.messages: list[Message] = []

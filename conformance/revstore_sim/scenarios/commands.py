@@ -23,7 +23,7 @@ from revstore_raft.config import NO_LIMIT, RaftConfig
 from revstore_raft.membership import Changer, encode_v1, encode_v2
 from revstore_raft.tracker import Tracker
 from revstore_sim.scenarios import describe, quorum_commands
-from revstore_sim.scenarios.cluster import Cluster
+from revstore_sim.scenarios.cluster import ScriptedCluster
 from revstore_sim.scenarios.rawnode import RawNode
 from revstore_sim.scenarios.script import CommandError, Directive, ScriptError
 
@@ -55,7 +55,7 @@ class Session:
     """The state for one file. A command such as ``raft-log`` runs ``do_raft_log``."""
 
     def __init__(self) -> None:
-        self._cluster = Cluster()
+        self._cluster = ScriptedCluster()
         self._write = self._cluster.write
         self._tracker = Tracker()
         """The membership for ``simple``, ``enter-joint`` and ``leave-joint``."""

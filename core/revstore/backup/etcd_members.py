@@ -20,14 +20,14 @@ from revstore.errors import CorruptionError
 from revstore.interfaces.consensus import ConfChange, ConfChangeSingle, ConfChangeType
 from revstore.interfaces.wal import Wal
 from revstore.proto import raft_pb2
-from revstore.state.apply.cluster import Cluster, decode_conf_change
+from revstore.state.apply.cluster import ClusterState, decode_conf_change
 from revstore.state.mvcc.records import read_varint
 from revstore.types import ConfState, EntryType
 
 READ_BYTES = 4 << 20
 
 
-def load_v2_members(cluster: Cluster, snap: Path, wal: Wal, applied: int) -> None:
+def load_v2_members(cluster: ClusterState, snap: Path, wal: Wal, applied: int) -> None:
     """Fill an empty ``cluster`` with the membership as of entry ``applied``.
 
     Raises:

@@ -22,7 +22,7 @@ from revstore.proto import rpc_pb2
 from revstore.proto.auth_pb2 import Role, User
 from revstore.proto.lease_pb2 import Lease
 from revstore.state.apply.alarms import Alarms
-from revstore.state.apply.cluster import Cluster, parse_member_context
+from revstore.state.apply.cluster import ClusterState, parse_member_context
 from revstore.state.auth.state import AuthState
 from revstore.state.mvcc.export_import import LogLoader
 from revstore.state.mvcc.meta_row import StoreState
@@ -130,7 +130,7 @@ def _load_auth(database: Database, store: Store) -> None:
         auth.bump()  # This also stores the revision.
 
 
-def add_member(cluster: Cluster, context: bytes) -> None:
+def add_member(cluster: ClusterState, context: bytes) -> None:
     """Add a member described in etcd's JSON format."""
     if (member := parse_member_context(context)) is not None:
         learner = member.raft_attributes.is_learner
@@ -144,7 +144,7 @@ def load_member(
 ) -> Store:
     """Load all of a member's data, including the cluster membership."""
     store = load_store(database, backend, progress)
-    cluster = Cluster(store)
+    cluster = ClusterState(store)
     for _, row in _rows(database, schema.MEMBERS):
         add_member(cluster, row)
     for key, _ in _rows(database, schema.REMOVED):
@@ -165,7 +165,7 @@ def load_member(
     return store
 
 
-def load_cluster_version(database: Database, cluster: Cluster) -> None:
+def load_cluster_version(database: Database, cluster: ClusterState) -> None:
     """Load the cluster version, if the members have agreed on one."""
     rows = dict(_rows(database, schema.CLUSTER))
     if schema.VERSION in rows:

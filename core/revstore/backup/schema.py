@@ -24,7 +24,7 @@ from typing import cast
 from revstore.backup.bolt.writer import Rows
 from revstore.interfaces.backend import Pair
 from revstore.state.apply.alarms import Alarms
-from revstore.state.apply.cluster import Cluster, member_context
+from revstore.state.apply.cluster import ClusterState, member_context
 from revstore.state.auth.state import AuthState
 from revstore.state.mvcc.export_import import StoreView
 from revstore.state.mvcc.meta_row import StoreState
@@ -51,7 +51,7 @@ the same schema and bumps this version itself."""
 def export_buckets(view: StoreView) -> dict[bytes, Rows]:
     """Return a store's contents as etcd buckets."""
     rows = cast("Store", view)  # Safe because we only read.
-    cluster = Cluster(rows)
+    cluster = ClusterState(rows)
     auth = AuthState(rows)
     small_buckets: dict[bytes, Iterable[Pair]] = {
         META: _meta(view.state, cluster.conf_state()),
@@ -99,7 +99,7 @@ def _meta(state: StoreState, conf: ConfState | None) -> list[Pair]:
     return rows
 
 
-def _cluster(cluster: Cluster) -> list[Pair]:
+def _cluster(cluster: ClusterState) -> list[Pair]:
     rows: list[Pair] = []
     if version := cluster.version:
         rows.append((VERSION, version.encode()))

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from revstore.config import load_config
-from revstore.offline.inspection import inspect_manifest
+from revstore.offline.member_files import inspect_manifest
 from revstore.offline.source import SourceOptions
 from revstore.replica.settings import MemberSettings
 from revstore.server.server import member_settings

@@ -42,7 +42,7 @@ DECODE_BATCH_ROWS = 128
 """Kept small so that the first pair is available quickly."""
 
 
-class AsyncMember(AsyncConnection):
+class AsyncMemberConnection(AsyncConnection):
     """The connection to the thread that runs the member.
 
     That thread holds no reference to this object. When the program drops the store
@@ -220,9 +220,9 @@ class AsyncMemberRenewal(AsyncRenewal):
 class AsyncEmbeddedStore(AsyncStore):
     """An in-process store, as returned by ``open``."""
 
-    _connection: AsyncMember
+    _connection: AsyncMemberConnection
 
-    def __init__(self, member: AsyncMember) -> None:
+    def __init__(self, member: AsyncMemberConnection) -> None:
         super().__init__(member)
         self._shell, self._head = member.shell, member.head
 
@@ -300,7 +300,7 @@ async def _open(
 ) -> AsyncBaseStore[Any, Any]:
     if codec is not None:
         check_codec(codec)
-    member = AsyncMember(make_shell(path, **options))
+    member = AsyncMemberConnection(make_shell(path, **options))
     await member.open()
     store = AsyncEmbeddedStore(member)
     return store if codec is None else store.with_codec(codec)

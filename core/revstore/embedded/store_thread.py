@@ -56,7 +56,7 @@ from revstore.replica.mode import EMBEDDED
 from revstore.replica.repair_files import check_in_place
 from revstore.replica.replica import Replica
 from revstore.replica.settings import MemberSettings
-from revstore.replica.startup.bootstrap import Member, close_member, open_member
+from revstore.replica.startup.bootstrap import OpenMember, close_member, open_member
 
 LOG = logs.get(__name__)
 
@@ -112,7 +112,7 @@ class EmbeddedShell:
         self._exited = False
         self._opening: Promise | None = None
         self._head: HeadReader | None = None
-        self._member: Member | None = None
+        self._member: OpenMember | None = None
 
     # ----- called by application threads
 

@@ -43,7 +43,7 @@ DECODE_BATCH_ROWS = 128
 """Kept small so that the first pair is available quickly."""
 
 
-class Member(Connection):
+class MemberConnection(Connection):
     """The connection to the thread that runs the member.
 
     That thread holds no reference to this object. When the program drops the store
@@ -217,9 +217,9 @@ class MemberRenewal(Renewal):
 class EmbeddedStore(Store):
     """An in-process store, as returned by ``open``."""
 
-    _connection: Member
+    _connection: MemberConnection
 
-    def __init__(self, member: Member) -> None:
+    def __init__(self, member: MemberConnection) -> None:
         super().__init__(member)
         self._shell, self._head = member.shell, member.head
 
@@ -297,7 +297,7 @@ def _open(
 ) -> BaseStore[Any, Any]:
     if codec is not None:
         check_codec(codec)
-    member = Member(make_shell(path, **options))
+    member = MemberConnection(make_shell(path, **options))
     member.open()
     store = EmbeddedStore(member)
     return store if codec is None else store.with_codec(codec)

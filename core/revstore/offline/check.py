@@ -12,7 +12,7 @@ from revstore.backup.readable import ReadableBackup
 from revstore.common.damage import ADVICE
 from revstore.errors import ConfigError, CorruptionError, DivergedError
 from revstore.interfaces.backend import Pair
-from revstore.offline.inspection import InspectionView, MemberFiles
+from revstore.offline.member_files import InspectionView, MemberFiles
 from revstore.offline.source import NO_OPTIONS, OPTIONS_HINT, SourceOptions
 from revstore.plugin.manager import PluginManager
 from revstore.replica.external.cache import is_cache
@@ -22,7 +22,7 @@ from revstore.replica.repair_files import DAMAGED, RepairFiles
 from revstore.replica.snapshot_inbox import FileInbox
 from revstore.replica.startup.bootstrap import MemberStorage, check_log_range
 from revstore.replica.startup.conf_entries import draft_store
-from revstore.state.apply.cluster import Cluster
+from revstore.state.apply.cluster import ClusterState
 from revstore.state.apply.entries import decode_log_id, decode_metadata
 from revstore.state.mvcc import tables
 from revstore.state.mvcc.scrub import check_view
@@ -114,14 +114,14 @@ def check_member(files: MemberFiles, progress: OnProgress) -> Report:
         applied = state.applied_index
         report.problems += _mismatches(files, applied)
         if tables.CLUSTER not in report.damaged_keyspaces:
-            cluster = Cluster(draft_store(membership))
+            cluster = ClusterState(draft_store(membership))
     report.shortfall = _shortfall(files, cluster, applied)
     report.problems += filter(None, [report.shortfall])
     report.damaged_keys = sorted(set(report.damaged_keys))
     return _finish(report, progress)
 
 
-def _shortfall(files: MemberFiles, cluster: Cluster | None, applied: int) -> str:
+def _shortfall(files: MemberFiles, cluster: ClusterState | None, applied: int) -> str:
     """Say why the member lacks acknowledged writes, if it does.
 
     ``cluster`` is None if its rows are damaged; the notes outlive them.

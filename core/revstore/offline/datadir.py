@@ -25,7 +25,7 @@ from revstore.replica.snapshot_inbox import FileInbox
 from revstore.replica.startup.bootstrap import PluginFactory, read_applied_index
 from revstore.replica.startup.datadir import DataDir, has_data
 from revstore.state.apply import entries
-from revstore.state.apply.cluster import Cluster
+from revstore.state.apply.cluster import ClusterState
 from revstore.state.mvcc import tables
 from revstore.state.mvcc.store import Store
 from revstore.state.snapshot.writer import describe, write_snapshot
@@ -105,7 +105,7 @@ class MemberBuilder:
                 raise _in_use_error("backend", choice.name)
             store = load(backend)
             store.flush(sync=True)
-            conf = Cluster(store).conf_state() or ConfState()
+            conf = ClusterState(store).conf_state() or ConfState()
             store.close()
             if not backend.capabilities.persistent:
                 self._save_snapshot(backend)

@@ -49,7 +49,7 @@ from revstore.replica.settings import MemberSettings
 from revstore.replica.startup.bootstrap import PluginFactory
 from revstore.replica.startup.datadir import manifest_backend
 from revstore.state.apply import entries
-from revstore.state.apply.cluster import Cluster
+from revstore.state.apply.cluster import ClusterState
 from revstore.state.mvcc import tables
 from revstore.state.mvcc.export_import import StoreView
 from revstore.state.mvcc.store import Store
@@ -165,8 +165,8 @@ def _open_etcd(
             store = load_member(database, backend, progress)
         else:
             store = load_store(database, backend, progress)
-            load_cluster_version(database, Cluster(store))
-            load_v2_members(Cluster(store), snap, wal, store.applied_index)
+            load_cluster_version(database, ClusterState(store))
+            load_v2_members(ClusterState(store), snap, wal, store.applied_index)
         if not store.applied_term:  # etcd 3.4 does not store it in the database.
             store.set_applied(store.applied_index, wal.term(store.applied_index) or 0)
         return store

@@ -34,7 +34,7 @@ from revstore.plugin.manager import PluginManager
 from revstore.replica.startup.datadir import MEMBER
 from revstore.replica.startup.manifest import has_data
 from revstore.state.apply.alarms import Alarms
-from revstore.state.apply.cluster import Cluster
+from revstore.state.apply.cluster import ClusterState
 from revstore.state.apply.dispatch import StateMachine
 from revstore.state.auth.store import AuthStore
 from revstore.state.lease.lessor import Lessor
@@ -85,7 +85,9 @@ class ScratchStore(Replayer, Closing):
         # The minimum TTL was applied before each grant was proposed.
         lessor = Lessor(store, clock, min_ttl_s=0, random=random)
         auth = AuthStore(store, clock=clock, random=random)
-        self._machine = StateMachine(store, lessor, auth, Alarms(store), Cluster(store))
+        self._machine = StateMachine(
+            store, lessor, auth, Alarms(store), ClusterState(store)
+        )
 
     def apply(self, data: bytes) -> int:
         store = self._machine.store

@@ -28,7 +28,7 @@ from revstore.replica.startup.bootstrap import (
     PluginFactory,
     initial_members,
 )
-from revstore.state.apply.cluster import Cluster, member_context
+from revstore.state.apply.cluster import ClusterState, member_context
 from revstore.state.mvcc.store import Store
 from revstore.types import ConfState, Entry, HardState
 
@@ -77,7 +77,7 @@ def build_new_cluster(
     def load(backend: Backend) -> Store:
         store = load_data(backend)
         # Record the initial membership as if its log entries had been applied.
-        cluster = Cluster(store)
+        cluster = ClusterState(store)
         for member in members:
             add_member(cluster, member_context(member))
         cluster.set_conf_state(ConfState(voters))

@@ -26,7 +26,7 @@ from revstore.interfaces.backend import Backend, Durability, Pair, WriteBatch
 from revstore.interfaces.wal import WalRecovery
 from revstore.offline.check import OnProgress, Report, check, check_member, no_progress
 from revstore.offline.datadir import BuildResult, check_is_new
-from revstore.offline.inspection import (
+from revstore.offline.member_files import (
     DEFAULT_BACKEND,
     DEFAULT_WAL,
     InspectionView,

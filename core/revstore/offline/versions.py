@@ -15,7 +15,7 @@ from revstore.backup.load import read_state
 from revstore.common.platform import try_lock
 from revstore.errors import ConfigError, CorruptionError, LockedError
 from revstore.interfaces.backend import Pair
-from revstore.offline.inspection import InspectionView, MemberFiles
+from revstore.offline.member_files import InspectionView, MemberFiles
 from revstore.offline.source import SourceOptions
 from revstore.plugin.manager import PluginManager
 from revstore.proto.kv_pb2 import KeyValue

@@ -31,7 +31,7 @@ from revstore.replica.peers.calls import NOT_SENT, PeerCalls
 from revstore.replica.proposals import Proposer
 from revstore.replica.shared_state import ReplicaView
 from revstore.requests import OnResponse, Tag
-from revstore.state.apply.cluster import Cluster
+from revstore.state.apply.cluster import ClusterState
 from revstore.state.apply.entries import FIELD_TAGS, decode
 from revstore.types import ApplyResult, Entry, EntryType
 
@@ -60,7 +60,7 @@ _NUMBER = Struct(">Q")
 Publication = membership_pb2.ClusterMemberAttrSetRequest
 
 
-def has_lost_log(cluster: Cluster, message: Message) -> bool:
+def has_lost_log(cluster: ClusterState, message: Message) -> bool:
     """Return whether a vote or vote request must be ignored."""
     if _matches_published(cluster, message.sender, message.vote):
         return False
@@ -68,13 +68,13 @@ def has_lost_log(cluster: Cluster, message: Message) -> bool:
     return True
 
 
-def check_log_not_lost(cluster: Cluster, member_id: int, log_id: int) -> None:
+def check_log_not_lost(cluster: ClusterState, member_id: int, log_id: int) -> None:
     """Raise OutdatedError if this member has published a different log ID."""
     if log_id and not _matches_published(cluster, member_id, log_id):
         raise OutdatedError(f"member {member_id:x} has lost its original log")
 
 
-def is_rebuilding(cluster: Cluster, member_id: int, log_id: int) -> bool:
+def is_rebuilding(cluster: ClusterState, member_id: int, log_id: int) -> bool:
     """Return whether the log replaces a damaged one and has not caught up yet."""
     if not is_replacement(log_id):
         return False
@@ -271,14 +271,14 @@ class RebuildService:
             respond(_NUMBER.pack(replica.term) + _NUMBER.pack(replica.commit))
 
 
-def _find_peer(cluster: Cluster, member_id: int) -> membership_pb2.Member | None:
+def _find_peer(cluster: ClusterState, member_id: int) -> membership_pb2.Member | None:
     """Return a member, or a removed voter that joint consensus still needs."""
     if (member := cluster.member(member_id)) is not None:
         return member
     return next((voter for voter in cluster.leaving() if member_id == voter.ID), None)
 
 
-def _matches_published(cluster: Cluster, member_id: int, log_id: int) -> bool:
+def _matches_published(cluster: ClusterState, member_id: int, log_id: int) -> bool:
     if is_replacement(log_id):
         return True
     member = cluster.member(member_id)

@@ -20,7 +20,7 @@ from revstore.replica.shell_interface import GuardedShell, Shell
 from revstore.replica.snapshot_inbox import Inbox
 from revstore.requests import ReplicaStatus
 from revstore.state.apply.alarms import Alarms
-from revstore.state.apply.cluster import Cluster
+from revstore.state.apply.cluster import ClusterState
 from revstore.state.apply.entries import decode_log_id
 from revstore.state.auth.store import AuthStore
 from revstore.state.lease.lessor import Lessor
@@ -82,7 +82,7 @@ class ReplicaView(ABC):
         self.backend = parts.store.backend
         self.hub, self.lessor, self.auth = parts[4:7]
         self.alarms = Alarms(parts.store)
-        self.cluster = Cluster(parts.store)
+        self.cluster = ClusterState(parts.store)
         self.shell: Shell = GuardedShell(shell, self.fail)
         self.clock = shell.clock
         self.read_scheduler = ReadScheduler(self.shell)

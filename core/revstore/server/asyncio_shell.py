@@ -38,7 +38,7 @@ from revstore.replica.replica import Replica
 from revstore.replica.settings import MemberSettings
 from revstore.replica.startup.bootstrap import (
     JoinInfo,
-    Member,
+    OpenMember,
     announce,
     close_member,
     is_announced,
@@ -82,7 +82,7 @@ class AsyncNode:
         self._thread_idle.set()
         self.pump = Pump(self, mode)
         self._woken = False
-        self._member: Member | None = None
+        self._member: OpenMember | None = None
         self._ticker: asyncio.TimerHandle | None = None
         self.loop_delays = Histogram(NETWORK_BOUNDS_S)
         """Event loop lag, sampled at each heartbeat."""
@@ -397,7 +397,7 @@ class AsyncNode:
                 await asyncio.sleep(LINGER_HEARTBEATS * settings.heartbeat_s)
 
 
-async def _open_in_thread(opening: Callable[[], Member]) -> Member:
+async def _open_in_thread(opening: Callable[[], OpenMember]) -> OpenMember:
     """Open a member while the loop goes on answering probes."""
     opened = asyncio.get_running_loop().run_in_executor(None, opening)
     try:

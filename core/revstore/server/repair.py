@@ -35,7 +35,7 @@ from revstore.replica.settings import MemberSettings
 from revstore.replica.startup.bootstrap import RejoinInfo
 from revstore.replica.startup.datadir import DataDir, has_data
 from revstore.server.asyncio_shell import AsyncNode
-from revstore.server.listeners import Listener, groups_calls
+from revstore.server.client_sockets import Listener, groups_calls
 from revstore.server.startup_probes import report_damage, serve_startup_probes
 from revstore.state.apply.entries import decode_metadata
 from revstore.state.mvcc.tables import KEYSPACES

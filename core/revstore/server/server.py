@@ -33,8 +33,8 @@ from revstore.replica.link_ages import HEALTH_INTERVAL_S
 from revstore.replica.peers.peering import PeerSettings
 from revstore.replica.settings import FLUSH_INTERVAL_S, MemberSettings
 from revstore.server.asyncio_shell import AsyncNode, RemovedError
+from revstore.server.client_sockets import Listener, listen, make_listeners
 from revstore.server.hash_thread import run_hash
-from revstore.server.listeners import Listener, listen, make_listeners
 from revstore.server.plugin_choices import plugin_choice
 from revstore.server.repair import Repairs
 from revstore.server.security_warnings import security_warnings

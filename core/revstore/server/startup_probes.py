@@ -32,7 +32,7 @@ from revstore.plugin.manager import PluginManager
 from revstore.proto import health_pb2, rpc_pb2, v3election_pb2, v3lock_pb2
 from revstore.replica.replica import Replica
 from revstore.server.asyncio_shell import AsyncNode
-from revstore.server.listeners import HTTP_TRANSPORT, Listener
+from revstore.server.client_sockets import HTTP_TRANSPORT, Listener
 
 CLIENT_DELAY_S = 3.0
 """How long a startup may take before the client addresses open for probes. Scripts take

@@ -19,7 +19,7 @@ from revstore.interfaces.wal import Wal
 from revstore.replica import ids
 from revstore.replica.settings import MemberSettings
 from revstore.state.apply import entries
-from revstore.state.apply.cluster import Cluster
+from revstore.state.apply.cluster import ClusterState
 from revstore.state.mvcc.store import Store
 from revstore.state.snapshot.format import encode_header
 from revstore.state.snapshot.writer import describe, write_snapshot
@@ -76,7 +76,7 @@ def recover(
     start = ConsensusStart(
         id=member_id(settings, cluster_id),
         hard_state=HardState(store.applied_term, 0, store.applied_index),
-        conf_state=Cluster(store).conf_state() or ConfState(),
+        conf_state=ClusterState(store).conf_state() or ConfState(),
         applied=store.applied_index,
         log=wal,
         random=random,

@@ -54,7 +54,7 @@ from revstore.replica.startup.conf_entries import (
 from revstore.replica.startup.datadir import DataDir
 from revstore.requests import Tag
 from revstore.state.apply import entries
-from revstore.state.apply.cluster import Cluster
+from revstore.state.apply.cluster import ClusterState
 from revstore.state.auth.store import AuthStore
 from revstore.state.lease.lessor import Lessor
 from revstore.state.mvcc import tables
@@ -71,7 +71,7 @@ BOOTSTRAP_TERM = 1
 Members = Sequence[membership_pb2.Member]
 
 
-class Member(NamedTuple):
+class OpenMember(NamedTuple):
     """An open member. Close it with ``close_member``."""
 
     replica: Replica
@@ -145,7 +145,7 @@ def open_member(
     mode: Mode = MANUAL,
     joining: JoinInfo | None = None,
     external: cache.ExternalStart | None = None,
-) -> Member:
+) -> OpenMember:
     """Open a member's data and create its replica, which the shell must pump.
 
     A newly created data directory is removed on failure. If ``threaded`` is true, the
@@ -186,7 +186,7 @@ def open_member(
             directory.remove_new_log()
         directory.close()
         raise
-    member = Member(replica, directory)
+    member = OpenMember(replica, directory)
     try:
         # Later, this could remove a note that the running member has just written.
         is_forced = settings.force_new_cluster and replica.wal.last_index()
@@ -317,7 +317,7 @@ def _recover(
     hard_state = recovery.hard_state
     log_id = entries.decode_log_id(recovery.metadata)
     is_incomplete = False
-    if is_rebuilding(Cluster(store), local_id, log_id):
+    if is_rebuilding(ClusterState(store), local_id, log_id):
         is_incomplete = not has_published(wal, store.applied_index, log_id)
         if settings.force_new_cluster and is_incomplete:
             raise ConfigError(
@@ -327,7 +327,9 @@ def _recover(
     elif initial and wal.last_index() == 0 and store.applied_index == 0:
         changes = [add_voter(member) for member in initial]
         hard_state = append_changes(wal, changes, BOOTSTRAP_TERM, vote=0)
-    if Cluster(store).is_outdated() and not settings.force_new_cluster:  # Invariant 4.
+    if (
+        ClusterState(store).is_outdated() and not settings.force_new_cluster
+    ):  # Invariant 4.
         raise OutdatedError(f"data directory {settings.data_dir} is outdated")
     # Neither the flags nor a partly rebuilt member list need have this member's ID.
     if not is_incomplete:
@@ -335,14 +337,14 @@ def _recover(
     if settings.force_new_cluster and wal.last_index():
         hard_state = force_new_cluster(wal, store, local_id, settings.peer_urls)
         # No peers are left to rely on entries that we acknowledged and then lost.
-        Cluster(store).set_outdated(False)
+        ClusterState(store).set_outdated(False)
     if recovery.truncated_bytes:
         LOG.warn("discarded a torn write", bytes=recovery.truncated_bytes)
     election_ticks = round(settings.election_timeout_s / settings.heartbeat_s)
     start = ConsensusStart(
         id=local_id,
         hard_state=hard_state,
-        conf_state=Cluster(store).conf_state() or ConfState(),
+        conf_state=ClusterState(store).conf_state() or ConfState(),
         applied=store.applied_index,
         log=wal,
         random=random,
@@ -425,7 +427,7 @@ def _check_owner(
     settings: MemberSettings, local_id: int, initial: Members, store: Store
 ) -> None:
     """Check invariant 4. Raises: ConfigError."""
-    cluster = Cluster(store)
+    cluster = ClusterState(store)
     urls = set(settings.peer_urls)
     # As in etcd, --initial-cluster is ignored once a membership is stored. The ID of
     # a member that joined later cannot be computed from its URLs.
@@ -505,7 +507,7 @@ def announce(replica: Replica, done: Callable[[], None]) -> None:
     replica.proposer.propose_internal(Tag.CLUSTER_MEMBER_ATTR_SET, request, on_result)
 
 
-def close_member(member: Member) -> None:
+def close_member(member: OpenMember) -> None:
     """Stop the replica, make its data durable, and close it.
 
     If the replica has failed, nothing is written and further errors are suppressed,

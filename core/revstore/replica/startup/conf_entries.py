@@ -13,7 +13,7 @@ from revstore.interfaces.wal import Wal
 from revstore.proto import membership_pb2
 from revstore.replica.scrubber import verify_rows
 from revstore.state.apply.cluster import (
-    Cluster,
+    ClusterState,
     decode_conf_change,
     encode_conf_change,
     member_context,
@@ -61,7 +61,7 @@ def force_new_cluster(
         CorruptionError: a row is damaged; nothing was written.
     """
     state = wal.recovery().hard_state
-    draft = Cluster(draft_store(store.system_scan(tables.CLUSTER)))
+    draft = ClusterState(draft_store(store.system_scan(tables.CLUSTER)))
     changes = [ConfChange(())] if _replay(wal, store.applied_index, draft) else []
     if draft.is_removed(local_id):
         raise ConfigError(
@@ -119,7 +119,7 @@ class _Draft:
         self._rows.pop(key, None)
 
 
-def _replay(wal: Wal, applied_index: int, draft: Cluster) -> bool:
+def _replay(wal: Wal, applied_index: int, draft: ClusterState) -> bool:
     """Apply the unapplied changes; return True if they end in joint consensus."""
     joint = bool((draft.conf_state() or ConfState()).voters_outgoing)
     index = max(applied_index + 1, wal.first_index())

@@ -155,7 +155,7 @@ def decode_conf_state(row: bytes) -> ConfState:
     )
 
 
-class Cluster:
+class ClusterState:
     """The membership at the applied index."""
 
     def __init__(self, store: Store) -> None:

@@ -27,7 +27,7 @@ from revstore.errors import ApiError
 from revstore.requests import Tag
 from revstore.state.apply import entries, kv, txn
 from revstore.state.apply.alarms import RANGE, Alarms
-from revstore.state.apply.cluster import Cluster
+from revstore.state.apply.cluster import ClusterState
 from revstore.state.apply.comparisons import Prescans
 from revstore.state.apply.deferred_responses import Applied, DeferredResult
 from revstore.state.apply.faults import is_deterministic, is_out_of_memory
@@ -108,7 +108,7 @@ class StateMachine:
         lessor: Lessor,
         auth: AuthStore,
         alarms: Alarms,
-        cluster: Cluster,
+        cluster: ClusterState,
     ) -> None:
         self.store = store
         self.lessor = lessor
