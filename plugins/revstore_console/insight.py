@@ -39,7 +39,9 @@ async def usage(context: Context, query: UsageQuery) -> AsyncGenerator[Json]:
             unescape(query.prefix),
             shape=TREEMAP,
             history=query.history,
-            progress=lambda phase, rows: progress.update(phase=phase, rows=rows),
+            progress=lambda phase, rows, total=None: progress.update(
+                phase=phase, rows=rows
+            ),
         )
     )
     try:

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
-Progress = Callable[[str, int], None]
-"""Called with the name of a phase, and the number of rows that it has handled."""
+from typing import Protocol
 
 
-def no_progress(phase: str, rows: int) -> None:
+class Progress(Protocol):
+    """Called with a phase's name, the rows it has handled, and their total if known."""
+
+    def __call__(self, phase: str, rows: int, total: int | None = None, /) -> None: ...
+
+
+def no_progress(phase: str, rows: int, total: int | None = None, /) -> None:
     """A progress callback that does nothing."""

@@ -16,15 +16,15 @@ from revstore.cli import output
 from revstore.cli.output import bytes_fields
 from revstore.client.raw import make_span
 from revstore.errors import CompactedError, FutureRevisionError, RevstoreError
-from revstore.interfaces.plugin_tools import escape, unescape
+from revstore.interfaces.plugin_tools import unescape
+from revstore_ctl.commands.diff_view import diff_lines, print_lines
 from revstore_ctl.commands.session import Session, command, escaper
 from revstore_ctl.commands.values import format_size, pair_fields
-from revstore_ctl.queries.diff import Difference, diff_prefix, diff_values
+from revstore_ctl.queries.diff import Difference, diff_prefix
 from revstore_ctl.queries.history import KeyHistory, key_history
 from revstore_ctl.queries.reading import current_revision, revision_bounds
 
 PREVIEW_CHARACTERS = 60
-_COLORS = {"+": "green", "-": "red", "@": "cyan"}
 _REVISION = click.IntRange(0)
 
 
@@ -71,7 +71,7 @@ async def history(
         for pair, previous in zip_longest(shown, found.versions[1:]):
             if pair is not None:
                 click.secho(f"revision {pair.mod_revision}: {_change(pair)}", bold=True)
-                _print_lines(_version_lines(pair, previous))
+                print_lines(_version_lines(pair, previous))
     elif shown:
         show = escaper(session.flags)
         header = ("REVISION", "CHANGE", "VERSION", "SIZE", "LEASE", "VALUE")
@@ -121,7 +121,7 @@ async def diff(
             key = escaper(session.flags)(difference.key)
             click.secho(f"{difference.kind} {key}", bold=True)
             if not keys_only:
-                _print_lines(_diff_lines(difference.old, difference.new))
+                print_lines(diff_lines(difference.old, difference.new))
     if not session.as_json:
         totals = (f"{counts[kind]} {kind}" for kind in ("added", "removed", "changed"))
         click.echo(f"revision {first} to {last}: {', '.join(totals)}")
@@ -173,29 +173,7 @@ def _version_lines(pair: KeyValue, previous: KeyValue | None) -> Iterator[str]:
     if previous is None and pair.version != 1:
         yield "(the previous version was compacted)"
     old = previous if previous is not None and previous.version else None
-    yield from _diff_lines(old, pair if pair.version else None)
-
-
-def _diff_lines(old: KeyValue | None, new: KeyValue | None) -> Iterator[str]:
-    before, after = (b"" if pair is None else pair.value for pair in (old, new))
-    if old is not None and new is not None:
-        if old.lease != new.lease:
-            yield f"(the lease changed from {old.lease:x} to {new.lease:x})"
-        if before == after:
-            yield "(the value is the same)"
-            return
-    if (lines := diff_values(before, after)) is None:
-        sizes = (
-            format_size(len(pair.value)) for pair in (old, new) if pair is not None
-        )
-        yield f"(binary value: {' -> '.join(sizes)})"
-    else:
-        yield from lines
-
-
-def _print_lines(lines: Iterator[str]) -> None:
-    for line in lines:
-        click.secho(escape(line, multiline=True), fg=_COLORS.get(line[0]))
+    yield from diff_lines(old, pair if pair.version else None)
 
 
 def _fields(difference: Difference, keys_only: bool) -> dict[str, Any]:

@@ -21,11 +21,22 @@ def show_progress(enabled: bool = True) -> Iterator[Progress]:
     with bars.Progress(
         bars.SpinnerColumn(),
         bars.TextColumn("{task.description}"),
+        bars.BarColumn(),
         bars.TimeElapsedColumn(),
         console=Console(stderr=True),
         transient=True,
         redirect_stdout=False,
         refresh_per_second=4,
     ) as bar:
-        task = bar.add_task("starting", total=None)
-        yield lambda phase, rows: bar.update(task, description=f"{phase}: {rows:,}")
+        task, known = bar.add_task("starting", total=None), False
+
+        def show(phase: str, rows: int, total: int | None = None, /) -> None:
+            nonlocal task, known
+            if known and (total is None or rows < bar.tasks[0].completed):
+                bar.remove_task(task)  # Rich cannot forget a total, or that it was met.
+                task = bar.add_task(phase, total=None)
+            known = total is not None
+            text = f"{phase}: {rows:,}" + (f" of {total:,}" if known else "")
+            bar.update(task, description=text, completed=rows, total=total)
+
+        yield show

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import signal
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, nullcontext
@@ -23,6 +22,8 @@ from revstore_ctl.commands.session import (
     execute,
     with_connection_options,
 )
+from revstore_ctl.commands.signals import cancel_on_sigterm
+from revstore_ctl.commands.values import count_keys
 from revstore_ctl.transfer.export import export_keys, replace_file
 from revstore_ctl.transfer.importer import Existing, Importer, Leases
 from revstore_ctl.transfer.staging import stage_file
@@ -65,7 +66,7 @@ async def export(
     target = nullcontext(sys.stdout.buffer) if to_stdout else replace_file(Path(file))
     shown = not (to_stdout and sys.stdout.isatty())
     async with explain_revisions(session, prefix):
-        with _cancel_on_sigterm(), target as stream, show_progress(shown) as progress:
+        with cancel_on_sigterm(), target as stream, show_progress(shown) as progress:
             result = await export_keys(
                 session.client,
                 stream,
@@ -78,7 +79,7 @@ async def export(
         leased = f" ({result.leased_keys:,} with a lease)" if result.leased_keys else ""
         session.print(
             {"file": file, **result._asdict()},
-            f"exported {_keys(result.keys)}{leased} at revision {result.revision} "
+            f"exported {count_keys(result.keys)}{leased} at revision {result.revision} "
             f"to {escape(file)}",
         )
 
@@ -108,7 +109,7 @@ def import_keys(file: IO[bytes], existing: str, leases: str, dry_run: bool) -> i
 
     async def run(session: Session) -> None:
         policies = Existing(existing), Leases(leases)
-        with _cancel_on_sigterm(), show_progress() as progress:
+        with cancel_on_sigterm(), show_progress() as progress:
             importer = Importer(session.client, staged, *policies, progress)
             with _nothing_written():
                 await importer.check()
@@ -116,7 +117,7 @@ def import_keys(file: IO[bytes], existing: str, leases: str, dry_run: bool) -> i
                 await _write(importer)
         counts = importer.counts
         text = (
-            f"imported {_keys(counts.written)}; {counts.unchanged:,} unchanged, "
+            f"imported {count_keys(counts.written)}; {counts.unchanged:,} unchanged, "
             f"{counts.skipped:,} skipped"
         )
         session.print(
@@ -139,7 +140,7 @@ async def _write(importer: Importer) -> None:
         await importer.write()
     except BaseException:
         output.warn(
-            f"the import stopped after writing {_keys(importer.counts.written)}, and "
+            f"the import stopped after writing {count_keys(importer.counts.written)}, and "
             "possibly one more batch; it is safe to run it again"
         )
         raise
@@ -151,20 +152,3 @@ def _nothing_written() -> Iterator[None]:
         yield
     except ConfigError as error:
         raise RevstoreError(f"{error} (nothing was written)") from error
-
-
-@contextmanager
-def _cancel_on_sigterm() -> Iterator[None]:
-    """Treat SIGTERM like Ctrl-C, so that the command cleans up and reports."""
-    interrupt = signal.getsignal(signal.SIGINT)
-    # A shell's background jobs ignore SIGINT.
-    handler = interrupt if callable(interrupt) else signal.default_int_handler
-    previous = signal.signal(signal.SIGTERM, handler)
-    try:
-        yield
-    finally:
-        signal.signal(signal.SIGTERM, previous)
-
-
-def _keys(count: int) -> str:
-    return f"{count:,} key{'s' * (count != 1)}"

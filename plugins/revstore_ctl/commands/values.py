@@ -92,3 +92,8 @@ def format_size(size: int) -> str:
     """Format a size with a binary unit, such as 1.5 MiB."""
     power = min(max(size.bit_length() - 1, 0) // 10, len(UNITS) - 1)
     return f"{size / 1024**power:.1f} {UNITS[power]}" if power else f"{size} B"
+
+
+def count_keys(count: int) -> str:
+    """Return "1 key" or "2,000 keys"."""
+    return f"{count:,} key{'s' * (count != 1)}"

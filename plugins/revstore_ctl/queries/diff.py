@@ -13,7 +13,6 @@ import msgspec
 from revstore import KeyValue
 from revstore.client import AsyncClient
 from revstore.client.raw import Span, make_pair, make_span, to_number
-from revstore.proto import kv_pb2
 from revstore_ctl.queries.reading import read_pairs
 
 CONTEXT_LINES = 3
@@ -50,30 +49,49 @@ async def diff_prefix(
         CompactedError, FutureRevisionError: a revision cannot be read.
     """
     span = make_span(None, prefix, None, None)
-    olds = _each_pair(client, span, to_number(from_revision, "from_revision", 1))
-    news = _each_pair(client, span, to_number(to_revision, "to_revision", 1))
+    joined = join_pairs(
+        each_pair(client, span, to_number(from_revision, "from_revision", 1)),
+        each_pair(client, span, to_number(to_revision, "to_revision", 1)),
+    )
+    async with aclosing(joined):
+        async for key, old, new in joined:
+            if not is_same(old, new):
+                yield Difference(key, old, new)
+
+
+def is_same(old: KeyValue | None, new: KeyValue | None) -> bool:
+    """Return True if both are absent, or have the same value and lease."""
+    if old is None or new is None:
+        return old is new
+    return old.value == new.value and old.lease == new.lease
+
+
+async def join_pairs(
+    olds: AsyncGenerator[KeyValue, None], news: AsyncGenerator[KeyValue, None]
+) -> AsyncGenerator[tuple[bytes, KeyValue | None, KeyValue | None], None]:
+    """Yield each key of two sorted streams with its pair in each; closes both."""
     async with aclosing(olds), aclosing(news):
         old, new = await anext(olds, None), await anext(news, None)
         while old is not None or new is not None:
             if old is not None and (new is None or old.key < new.key):
-                yield Difference(old.key, make_pair(old), None)
+                yield old.key, old, None
                 old = await anext(olds, None)
             elif new is not None and (old is None or new.key < old.key):
-                yield Difference(new.key, None, make_pair(new))
+                yield new.key, None, new
                 new = await anext(news, None)
-            elif old is not None and new is not None:
-                if old.value != new.value or old.lease != new.lease:
-                    yield Difference(new.key, make_pair(old), make_pair(new))
+            elif old is not None:
+                yield old.key, old, new
                 old, new = await anext(olds, None), await anext(news, None)
 
 
-async def _each_pair(
+async def each_pair(
     client: AsyncClient, span: Span, revision: int
-) -> AsyncGenerator[kv_pb2.KeyValue, None]:
+) -> AsyncGenerator[KeyValue, None]:
+    """Yield a range in key order. Raises: CompactedError, FutureRevisionError."""
     async with aclosing(read_pairs(client, span, revision)) as blocks:
         async for pairs in blocks:
             for pair in pairs:
-                yield pair
+                yield make_pair(pair)
 
 
 def diff_values(old: bytes, new: bytes) -> list[str] | None:

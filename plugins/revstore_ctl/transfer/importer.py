@@ -10,8 +10,7 @@ Invariants:
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
 from enum import StrEnum
 
 import msgspec
@@ -19,13 +18,10 @@ import msgspec
 from revstore import Compare, Get, KeyValue, Put, RangeResult, errors
 from revstore.client import AsyncClient
 from revstore.errors import ApiError
+from revstore_ctl.batches import Batches, is_too_large
 from revstore_ctl.progress import Progress, no_progress
 from revstore_ctl.transfer.records import Record
 from revstore_ctl.transfer.staging import StagedFile
-
-BATCH_KEYS_MAX = 128
-BATCH_BYTES_MAX = 1 << 20
-"""Both fit etcd's default limits. They shrink if the server rejects a batch."""
 
 
 class Existing(StrEnum):
@@ -69,7 +65,7 @@ class Importer:
         self.counts = ImportCounts()
         self._client, self._staged, self._progress = client, staged, progress
         self._existing, self._leases = existing, leases
-        self._batch_keys, self._batch_bytes = BATCH_KEYS_MAX, BATCH_BYTES_MAX
+        self._batches = Batches(_size)
 
     async def check(self) -> None:
         """Check leases, sizes, permissions and existing keys. Raises: ConfigError."""
@@ -104,7 +100,7 @@ class Importer:
         try:
             await self._rehearse([Put(record.key, record.value)])
         except ApiError as error:
-            if _is_too_large(error):
+            if is_too_large(error):
                 problem = (
                     f"has {len(record.key) + len(record.value):,} bytes, which is too "
                     "large for the server; raise its --max-request-bytes"
@@ -153,7 +149,7 @@ class Importer:
         try:
             return (await self._client.txn(guards, puts)).succeeded
         except ApiError as error:
-            if len(batch) > 1 or not _is_too_large(error):
+            if len(batch) > 1 or not is_too_large(error):
                 raise
         _, key, value, lease = batch[0]
         if guarded and await self._client.count(key):
@@ -182,38 +178,9 @@ class Importer:
     async def _for_each_batch(
         self, phase: str, handle: Callable[[list[Record]], Awaitable[None]]
     ) -> None:
-        records, done = self._staged.records(), 0
-        queue: deque[Record] = deque()
-        while batch := self._next_batch(queue, records):
-            try:
-                await handle(batch)
-            except ApiError as error:
-                if len(batch) > 1 and error == errors.TOO_MANY_OPS:
-                    self._batch_keys = len(batch) // 2
-                elif len(batch) > 1 and _is_too_large(error):
-                    self._batch_bytes = sum(map(_size, batch)) // 2
-                else:
-                    raise
-                queue.extendleft(reversed(batch))
-            else:
-                done += len(batch)
-                self._progress(phase, done)
-
-    def _next_batch(
-        self, queue: deque[Record], records: Iterator[Record]
-    ) -> list[Record]:
-        """Take records from the queue, and then from ``records``."""
-        batch: list[Record] = []
-        size = 0
-        while len(batch) < self._batch_keys and (
-            record := queue.popleft() if queue else next(records, None)
-        ):
-            size += _size(record)
-            if batch and size > self._batch_bytes:
-                queue.appendleft(record)
-                break
-            batch.append(record)
-        return batch
+        await self._batches.for_each(
+            self._staged.records(), handle, lambda done: self._progress(phase, done)
+        )
 
 
 def _size(record: Record) -> int:
@@ -222,11 +189,3 @@ def _size(record: Record) -> int:
 
 def _is_equal(pair: KeyValue, record: Record) -> bool:
     return (pair.value, pair.lease) == (record.value, record.lease)
-
-
-def _is_too_large(error: ApiError) -> bool:
-    """Return True for the limit of etcd's API, and for that of the transport."""
-    is_exhausted = error.code == errors.Code.RESOURCE_EXHAUSTED
-    return error == errors.REQUEST_TOO_LARGE or (
-        is_exhausted and "larger" in error.message
-    )
