@@ -46,6 +46,9 @@ COMMANDS_GROUP = "revstore.commands"
 LISTENERS_GROUP = "revstore.listeners"
 """Entry point group for modules that follow committed entries."""
 
+RENDERERS_GROUP = "revstore.renderers"
+"""Entry point group for modules that show values as text."""
+
 API_VERSION = 2
 """The current plugin API version; see ``docs/plugins/versions.md``."""
 
@@ -163,6 +166,28 @@ class ListenerPlugin(msgspec.Struct, frozen=True, kw_only=True):
     restorer: Restorer | None = None
 
 
+class Rendering(msgspec.Struct, frozen=True):
+    """A renderer's result for a value that it recognizes."""
+
+    content: str | bytes
+    """Text, or the bytes inside a wrapper, which are then rendered in turn."""
+    hidden: Mapping[str, bytes] = {}
+    """The parts left out, by name. A diff names those that changed."""
+    is_cut: bool = False
+
+
+class RendererPlugin(msgspec.Struct, frozen=True, kw_only=True):
+    """Describes a renderer, which shows values of one format as text."""
+
+    name: str
+    target: str
+    """``render(key, value, reveal) -> Rendering | None``, as ``module:name``."""
+    prefixes: tuple[bytes, ...] = (b"",)
+    """The renderer gets only the values that start with one of these."""
+    secret_markers: tuple[bytes, ...] = ()
+    """If rendering fails, a value is hidden if it or its key contains one of these."""
+
+
 Plugin = BackendPlugin | WalPlugin | ConsensusPlugin | TransportPlugin
 
 
@@ -194,3 +219,8 @@ def revstore_register_command(register: Callable[[CommandPlugin], None]) -> None
 @hookspec
 def revstore_register_listener(register: Callable[[ListenerPlugin], None]) -> None:
     """Register listeners by calling ``register`` once for each."""
+
+
+@hookspec
+def revstore_register_renderer(register: Callable[[RendererPlugin], None]) -> None:
+    """Register renderers by calling ``register`` once for each."""

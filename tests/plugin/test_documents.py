@@ -34,7 +34,12 @@ def test_registration_example() -> None:
     exec(example, {})
 
 
-ALL_HOOKS = {*HOOKS.values(), "revstore_register_command", "revstore_register_listener"}
+ALL_HOOKS = {
+    *HOOKS.values(),
+    "revstore_register_command",
+    "revstore_register_listener",
+    "revstore_register_renderer",
+}
 
 
 @pytest.mark.parametrize("hook", sorted(ALL_HOOKS))

@@ -6,9 +6,11 @@ from random import Random
 
 import pytest
 
-from revstore_ctl.queries import diff, tally
-from revstore_ctl.queries.diff import diff_values
+from revstore_ctl import line_diff
+from revstore_ctl.queries import tally
 from revstore_ctl.queries.usage_tree import Shape, TreeBuilder
+from revstore_ctl.rendering import diff_values
+from revstore_render import indented
 
 
 def totals(node):
@@ -103,7 +105,7 @@ def patch(old, lines):
 @pytest.mark.parametrize("matched_max", [5, 4000])
 def test_a_value_diff_turns_the_old_text_into_the_new(matched_max, monkeypatch):
     """Trimming and the fallback for long changes keep the diff valid."""
-    monkeypatch.setattr(diff, "MATCHED_LINES_MAX", matched_max)
+    monkeypatch.setattr(line_diff, "MATCHED_LINES_MAX", matched_max)
     for seed in range(150):
         random = Random(seed)
         old = random.choices(["a", "b", "@@ -1 c"], k=random.randrange(30))
@@ -135,6 +137,6 @@ def test_json_is_compared_by_field_without_hiding_any_change():
 @pytest.mark.parametrize("head", [b"", b'"\\"%s",' % (b"]" * 200)])
 def test_deep_json_is_not_indented_without_bound(head, monkeypatch):
     """A value of 1.5 MB could grow to over a gigabyte; strings cannot hide the depth."""
-    monkeypatch.setattr(diff, "INDENTATION_BYTES_MAX", 10_000)
+    monkeypatch.setattr(indented, "INDENTATION_BYTES_MAX", 10_000)
     value = b"[" + head + b"[" * 100 + b"1," * 100 + b"1" + b"]" * 101
-    assert diff_values(b"", value)[1:] == [f"+{value.decode()}"]
+    assert indented.render(b"", value, False).content == value.decode()

@@ -9,7 +9,7 @@ import click
 from revstore import KeyValue
 from revstore.interfaces.plugin_tools import escape
 from revstore_ctl.commands.values import format_size
-from revstore_ctl.queries.diff import diff_values
+from revstore_ctl.rendering import diff_values
 
 _COLORS = {"+": "green", "-": "red", "@": "cyan"}
 

@@ -1,12 +1,9 @@
-"""Compares the keys under a prefix at two revisions, and two values line by line."""
+"""Compares the keys under a prefix at two revisions."""
 
 from __future__ import annotations
 
-import difflib
-import re
 from collections.abc import AsyncGenerator
-from contextlib import aclosing, suppress
-from itertools import accumulate
+from contextlib import aclosing
 
 import msgspec
 
@@ -14,15 +11,7 @@ from revstore import KeyValue
 from revstore.client import AsyncClient
 from revstore.client.raw import Span, make_pair, make_span, to_number
 from revstore_ctl.queries.reading import read_pairs
-
-CONTEXT_LINES = 3
-MATCHED_LINES_MAX = 4000
-"""Matching takes quadratic time, so a longer change is shown as one replacement."""
-INDENTATION_BYTES_MAX = 32 << 20
-"""Deep nesting can make JSON a thousand times larger; such a value is not indented."""
-_JSON_STRING = re.compile(rb'"[^"\\]*+(?:\\.[^"\\]*+)*+"')
-_NOT_BRACKETS = bytes(set(range(256)) - set(b"[]{}"))
-_HUNK_START = re.compile(r"(?<=[-+])\d+")
+from revstore_ctl.rendering import diff_values as diff_values
 
 
 class Difference(msgspec.Struct, frozen=True):
@@ -92,63 +81,3 @@ async def each_pair(
         async for pairs in blocks:
             for pair in pairs:
                 yield make_pair(pair)
-
-
-def diff_values(old: bytes, new: bytes) -> list[str] | None:
-    """Return a unified diff without its file header, or None if a value is binary.
-
-    JSON is indented first, so that a change to one field is a change to one line.
-    """
-    if not (_is_text(old) and _is_text(new)):
-        return None
-    with suppress(msgspec.DecodeError, RecursionError):
-        indented = [value and _indent(value) for value in (old, new)]
-        if indented[0] != indented[1]:
-            old, new = indented
-    before, after = (
-        value.decode().split("\n") if value else [] for value in (old, new)
-    )
-    if before[-1:] in ([], [""]) and after[-1:] in ([], [""]):
-        before, after = before[:-1], after[:-1]  # Both end in a line feed.
-    return _unified(before, after) if before != after else []
-
-
-def _indent(value: bytes) -> bytes:
-    """Indent JSON, unless it would grow too much. Raises: DecodeError."""
-    bare = _JSON_STRING.sub(b"", msgspec.json.format(value, indent=-1))
-    brackets = bare.translate(None, _NOT_BRACKETS)
-    depth = max(accumulate(1 if each in b"[{" else -1 for each in brackets), default=0)
-    lines = len(brackets) + bare.count(b",")
-    fits = 2 * depth * lines <= INDENTATION_BYTES_MAX
-    return msgspec.json.format(value) if fits else value
-
-
-def _is_text(value: bytes) -> bool:
-    try:
-        return "\x00" not in value.decode()
-    except UnicodeDecodeError:
-        return False
-
-
-def _unified(old: list[str], new: list[str]) -> list[str]:
-    start = max(_common_lines(old, new) - CONTEXT_LINES, 0)
-    old, new = old[start:], new[start:]
-    shared = _common_lines(old[CONTEXT_LINES:][::-1], new[CONTEXT_LINES:][::-1])
-    if (unchanged := shared - CONTEXT_LINES) > 0:
-        old, new = old[:-unchanged], new[:-unchanged]
-    if len(old) + len(new) > MATCHED_LINES_MAX and old and new:
-        header = f"@@ -1,{len(old)} +1,{len(new)} @@"
-        lines = [header, *(f"-{line}" for line in old), *(f"+{line}" for line in new)]
-    else:
-        lines = list(difflib.unified_diff(old, new, n=CONTEXT_LINES, lineterm=""))[2:]
-    return [
-        _HUNK_START.sub(lambda number: str(int(number[0]) + start), line)
-        if line.startswith("@@")
-        else line
-        for line in lines
-    ]
-
-
-def _common_lines(old: list[str], new: list[str]) -> int:
-    pairs = enumerate(zip(old, new, strict=False))
-    return next((at for at, (a, b) in pairs if a != b), min(len(old), len(new)))

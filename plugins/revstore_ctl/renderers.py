@@ -1,0 +1,148 @@
+"""Offers a value to the installed renderers, and limits the time that each may use."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from hashlib import sha256
+
+from revstore.hookspecs import RendererPlugin
+from revstore_ctl.render_process import Call, RenderProcess, Reply
+
+LAYERS_MAX = 4
+HEX_BYTES_MAX = 4096
+CALL_S, BYTE_S = 0.001, 4e-6
+"""A call's allowance: the time that it may take without using up credit."""
+OVERRUN_S, CALL_S_MAX = 2.0, 10.0
+"""A call is stopped this long after its allowance, and after this long in any case."""
+CREDIT_S, REFILL_RATE = 3.0, 0.05
+"""A token bucket for each renderer's time beyond its allowance."""
+WITHHELD = "(this value cannot be rendered, and is hidden because it may be secret)"
+
+
+@dataclass
+class Outcome:
+    """A value as text, after all of its layers."""
+
+    text: str = ""
+    formats: list[str] = field(default_factory=list)
+    hidden: dict[str, bytes] = field(default_factory=dict)
+    """A digest of each hidden part."""
+    is_cut: bool = False
+
+
+@dataclass
+class _Renderer:
+    plugin: RendererPlugin
+    refilled_at: float
+    credit_s: float = CREDIT_S
+    has_warned: bool = False
+
+
+class Renderers:
+    """Renders values, one at a time; thread-safe."""
+
+    def __init__(
+        self,
+        plugins: Sequence[RendererPlugin],
+        warn: Callable[[str], None],
+        clock: Callable[[], float] = time.monotonic,
+    ) -> None:
+        self.process = RenderProcess()
+        self._renderers = [_Renderer(plugin, clock()) for plugin in plugins]
+        self._markers = [marker for each in plugins for marker in each.secret_markers]
+        self._warn, self._clock, self._lock = warn, clock, threading.Lock()
+
+    def render(self, key: bytes, value: bytes, reveal: bool) -> Outcome | None:
+        """Return None if no renderer recognizes the value, or one fails on text."""
+        outcome = Outcome()
+        for _ in range(LAYERS_MAX):
+            with self._lock:
+                name, reply = self._offer(key, value, reveal)
+            if reply.text is None and reply.content is None:
+                return self._fall_back(outcome, key, value, bool(reply.error), reveal)
+            outcome.formats.append(name)
+            outcome.hidden |= reply.hidden
+            outcome.is_cut |= reply.is_cut
+            if reply.content is None:
+                outcome.text = reply.text or ""
+                return outcome
+            value = reply.content
+        return self._fall_back(outcome, key, value, True, reveal)
+
+    def _offer(self, key: bytes, value: bytes, reveal: bool) -> tuple[str, Reply]:
+        """Return the first result, or else a failure, if there was one."""
+        failure = Reply()
+        for renderer in self._renderers:
+            plugin = renderer.plugin
+            if not value.startswith(plugin.prefixes):
+                continue
+            reply = self._call(renderer, key, value, reveal)
+            if reply.text is not None or reply.content is not None:
+                return plugin.name, reply
+            if reply.error:
+                failure = reply
+                if not reveal and _is_marked(key, value, plugin.secret_markers):
+                    break  # The next renderer would show what this one hides.
+        return "", failure
+
+    def _call(
+        self, renderer: _Renderer, key: bytes, value: bytes, reveal: bool
+    ) -> Reply:
+        now = self._clock()
+        refill_s, renderer.refilled_at = (now - renderer.refilled_at) * REFILL_RATE, now
+        renderer.credit_s = min(renderer.credit_s + refill_s, CREDIT_S)
+        if renderer.credit_s <= 0:
+            reply = Reply(error="it is too slow, and is skipped for a while")
+        else:
+            allowance_s = min(CALL_S + BYTE_S * len(value), CALL_S_MAX - OVERRUN_S)
+            call = Call(
+                renderer.plugin.target, key, value, reveal, allowance_s + OVERRUN_S
+            )
+            reply = self.process.call(call)
+            renderer.credit_s += allowance_s - reply.spent_s
+        if reply.error and not renderer.has_warned:
+            renderer.has_warned = True
+            # An exception's arguments can quote the value.
+            is_secret = not reveal and _is_marked(key, value, self._markers)
+            reason = reply.error.partition("(")[0] if is_secret else reply.error
+            self._warn(f"the renderer {renderer.plugin.name!r} failed: {reason}")
+        return reply
+
+    def _fall_back(
+        self, outcome: Outcome, key: bytes, value: bytes, has_failed: bool, reveal: bool
+    ) -> Outcome | None:
+        """Complete an outcome with the bytes that no renderer turned into text."""
+        if has_failed and not reveal and _is_marked(key, value, self._markers):
+            outcome.text = WITHHELD
+            outcome.formats.append("hidden")
+            outcome.hidden["the whole value"] = sha256(value).digest()
+        elif (text := to_text(value, outcome.is_cut)) is not None:
+            outcome.text = text
+        elif has_failed or outcome.formats:
+            outcome.text = _hex_dump(value[:HEX_BYTES_MAX])
+            outcome.formats.append("hex")
+            outcome.is_cut |= len(value) > HEX_BYTES_MAX
+        return outcome if outcome.formats else None
+
+
+def to_text(value: bytes, is_cut: bool = False) -> str | None:
+    """Return the value as text, or None if it is binary."""
+    try:
+        text = value.decode()
+    except UnicodeDecodeError as error:
+        if not (is_cut and error.reason == "unexpected end of data"):
+            return None
+        text = value[: error.start].decode()
+    return None if "\0" in text else text
+
+
+def _is_marked(key: bytes, value: bytes, markers: Sequence[bytes]) -> bool:
+    return any(marker in key or marker in value for marker in markers)
+
+
+def _hex_dump(value: bytes) -> str:
+    rows = range(0, len(value), 16)
+    return "\n".join(f"{at:08x}  {value[at : at + 16].hex(' ')}" for at in rows)

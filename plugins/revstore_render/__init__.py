@@ -1,0 +1,1 @@
+"""The shipped renderers: JSON, gzip and Kubernetes objects."""

@@ -1,0 +1,25 @@
+"""The renderers for gzip, Kubernetes objects and JSON."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from revstore.hookspecs import RendererPlugin, hookimpl
+
+_JSON = (b"{", b"[", b" ", b"\t", b"\r", b"\n")
+
+
+@hookimpl
+def revstore_register_renderer(register: Callable[[RendererPlugin], None]) -> None:
+    register(
+        RendererPlugin(
+            name="gzip",
+            target="revstore_render.gzipped:render",
+            prefixes=(b"\x1f\x8b\x08",),
+        )
+    )
+    register(
+        RendererPlugin(
+            name="json", target="revstore_render.indented:render", prefixes=_JSON
+        )
+    )
