@@ -5,12 +5,15 @@ from __future__ import annotations
 import asyncio
 import signal
 from contextlib import AbstractAsyncContextManager
+from typing import Any
 
 import click
 
 from revstore.cli import output
+from revstore.errors import UsageError
 from revstore_console.server import DEFAULT_PORT, open_console
 from revstore_ctl.commands import CONNECTION_OPTIONS, Flags, ctl
+from revstore_ctl.commands.stored import STORED_OPTIONS, flags_for_stored
 
 OUTPUT_OPTIONS = ("flag_output", "flag_hex")
 
@@ -38,15 +41,18 @@ class ConsoleCommand(click.Command):
 )
 @click.option("--allow-writes", is_flag=True, help="Allow editing and deleting keys.")
 @click.pass_context
-def ui(ctx: click.Context, port: int | None, allow_writes: bool) -> int:
+def ui(
+    ctx: click.Context, /, port: int | None, allow_writes: bool, **source: Any
+) -> int:
     """Serve a web console for a revstore or etcd cluster until Ctrl-C.
 
     Open the printed address in a browser; it contains a secret token. The connection
     flags and environment variables are those of 'revstore ctl'.
     """
-    flags = ctx.ensure_object(Flags)
+    if allow_writes and source["stored"] is not None:
+        raise UsageError("--allow-writes needs a server; files are only read")
 
-    async def serve() -> None:
+    async def serve(flags: Flags) -> None:
         async with open_console(flags, port=port, allow_writes=allow_writes) as address:
             stop = asyncio.Event()
             loop = asyncio.get_running_loop()
@@ -58,8 +64,10 @@ def ui(ctx: click.Context, port: int | None, allow_writes: bool) -> int:
             click.echo(f"{mode}; press Ctrl-C to stop")
             await stop.wait()
 
-    asyncio.run(serve())
+    with flags_for_stored(source, ctx.ensure_object(Flags)) as flags:
+        asyncio.run(serve(flags))
     return output.OK
 
 
+ui.params += STORED_OPTIONS
 ui.params += [each for each in CONNECTION_OPTIONS if each.name not in OUTPUT_OPTIONS]

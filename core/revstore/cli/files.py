@@ -6,29 +6,70 @@
 
 from __future__ import annotations
 
-from contextlib import AbstractContextManager
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
-from revstore.backup.file import BLOCK_BYTES, open_snapshot
+import click
+
+from revstore.backup.file import BLOCK_BYTES, Progress, open_snapshot
 from revstore.backup.summary import summarize
+from revstore.cli import output
 from revstore.cli.source import Flags, source_options, source_settings
+from revstore.common.paths import absolute_path
+from revstore.common.url_secrets import split_url
+from revstore.errors import ConfigError
 from revstore.offline import versions
 from revstore.offline.defragment import defragment
-from revstore.offline.source import NO_OPTIONS
+from revstore.offline.readable_copy import make_copy
+from revstore.offline.replay import replayed, scratch_directory
+from revstore.offline.source import NO_OPTIONS, SourceOptions
 from revstore.offline.versions import StoredVersions
+from revstore.plugin.listeners import find_restorer, restore_flags
 from revstore.plugin.manager import PluginManager
 
 __all__ = [
     "Flags", "StoredVersions", "defragment_directory", "open_versions",
-    "summarize_backup",
+    "restore_flags", "summarize_backup", "temporary_copy",
 ]  # fmt: skip
 
 
 def open_versions(path: Path, flags: Flags) -> AbstractContextManager[StoredVersions]:
     """Open revstore's or etcd's files without changing them. Raises: RevstoreError."""
-    options = source_options(source_settings(path, flags)) if flags else NO_OPTIONS
-    return versions.open_versions(path, options)
+    return versions.open_versions(path, _options(path, flags))
+
+
+@contextmanager
+def temporary_copy(
+    source: str, flags: Flags, progress: Progress
+) -> Iterator[tuple[Path, list[str]]]:
+    """Yield a data directory with the keys and history of a path or URL, and notes.
+
+    It needs no login, and its leases never expire. For a URL, ``flags`` are those of
+    ``restore_flags``. Raises: RevstoreError.
+    """
+    with scratch_directory() as scratch:
+        with ExitStack() as stack:
+            if split_url(source) is None:
+                path, notes = absolute_path(source), []
+                if not path.exists():
+                    raise ConfigError(f"{path} does not exist")
+                options = _options(path, flags)
+            else:
+                history = find_restorer(source).open(source, flags)
+                history.on_status = lambda text: output.warn(*filter(None, [text]))
+                path, text = stack.enter_context(
+                    replayed(history, scratch / "url", progress)
+                )
+                notes, options = [*history.warnings], NO_OPTIONS
+                click.echo(text, err=True)
+            notes += make_copy(path, scratch / "data", options, progress)
+        yield scratch / "data", notes
+
+
+def _options(path: Path, flags: Flags) -> SourceOptions:
+    return source_options(source_settings(path, flags)) if flags else NO_OPTIONS
 
 
 def defragment_directory(path: Path, flags: Flags) -> tuple[int, int]:

@@ -94,7 +94,7 @@ def migrate(
             scratch = stack.enter_context(
                 TemporaryDirectory(dir=directory.path / "member")
             )
-            wal, load = _open_etcd(source, wal_dir, plugins, Path(scratch), stack)
+            wal, load = open_etcd(source, wal_dir, plugins, Path(scratch), stack)
         else:
             wal, load = _open_revstore(source, options, plugins, stack)
         recovery = wal.recovery()
@@ -111,7 +111,7 @@ def migrate(
                 f"is at entry {meta.index}, but its log has entries {first} to {last}. "
                 "Copy it while the server is stopped, or restore a snapshot"
             )
-        batches = _read_entries(wal, meta.index + 1, is_etcd)
+        batches = read_entries(wal, meta.index + 1, is_etcd)
         builder.write_log(meta, recovery.hard_state, batches)
     return datadir.BuildResult(identity, revision, last - meta.index)
 
@@ -138,7 +138,7 @@ def _open_revstore(
     return wal, load
 
 
-def _open_etcd(
+def open_etcd(
     source: Path,
     wal_dir: Path | None,
     plugins: PluginFactory,
@@ -174,7 +174,7 @@ def _open_etcd(
     return wal, load
 
 
-def _read_entries(wal: Wal, index: int, is_etcd: bool) -> Iterator[list[Entry]]:
+def read_entries(wal: Wal, index: int, is_etcd: bool) -> Iterator[list[Entry]]:
     while index <= wal.last_index():
         batch = wal.read(index, wal.last_index() + 1, READ_BYTES)
         yield list(map(_drop_v2_request, batch)) if is_etcd else batch

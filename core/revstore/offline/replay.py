@@ -54,6 +54,29 @@ class Replayed(NamedTuple):
     description: str
 
 
+def make_machine(store: Store) -> StateMachine:
+    """Return a state machine that runs without a member."""
+    clock, random = MonotonicClock(), Random(0)
+    # The minimum TTL was applied before each grant was proposed.
+    lessor = Lessor(store, clock, min_ttl_s=0, random=random)
+    auth = AuthStore(store, clock=clock, random=random)
+    return StateMachine(store, lessor, auth, Alarms(store), ClusterState(store))
+
+
+def apply_entry(machine: StateMachine, data: bytes) -> int:
+    """Apply an entry's data and do the background work; return the revision."""
+    store = machine.store
+    machine.apply_entry(data)
+    store.drain_events()
+    # The clock stands still, so only the amount of data makes a flush due.
+    if store.needs_flush(0.0) or store.overloaded():
+        store.flush(sync=False)
+    while store.compaction_pending():
+        if not store.compaction_step() or store.needs_flush(0.0):
+            store.flush(sync=False)
+    return store.revision
+
+
 class ScratchStore(Replayer, Closing):
     """See ``Replayer``. Its memory use does not depend on the amount of data."""
 
@@ -81,25 +104,10 @@ class ScratchStore(Replayer, Closing):
 
     def _use(self, store: Store) -> None:
         self._open.callback(store.close)
-        clock, random = MonotonicClock(), Random(0)
-        # The minimum TTL was applied before each grant was proposed.
-        lessor = Lessor(store, clock, min_ttl_s=0, random=random)
-        auth = AuthStore(store, clock=clock, random=random)
-        self._machine = StateMachine(
-            store, lessor, auth, Alarms(store), ClusterState(store)
-        )
+        self._machine = make_machine(store)
 
     def apply(self, data: bytes) -> int:
-        store = self._machine.store
-        self._machine.apply_entry(data)
-        store.drain_events()
-        # The clock stands still, so only the amount of data makes a flush due.
-        if store.needs_flush(0.0) or store.overloaded():
-            store.flush(sync=False)
-        while store.compaction_pending():
-            if not store.compaction_step() or store.needs_flush(0.0):
-                store.flush(sync=False)
-        return store.revision
+        return apply_entry(self._machine, data)
 
     def hashes(self) -> StateHashes:
         store = self._machine.store

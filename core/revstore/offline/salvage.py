@@ -97,7 +97,7 @@ def salvage(
         if path.is_dir():
             files = MemberFiles(path, options, plugins, stack)
             report = check_member(files, lambda done: progress(done / 2))
-            load, requests = _plan(files, report, losses)
+            load, requests = plan_salvage(files, report, losses)
             # Any other backend may keep its data elsewhere, in the place of the old.
             if plugins.find("backend", files.manifest["backend"]).inspect:
                 backend = files.manifest["backend"]
@@ -131,7 +131,7 @@ def _load_backup(backup: ReadableBackup, backend: Backend) -> Store:
     return load_store(database, backend, backup_file.no_progress)
 
 
-def _plan(
+def plan_salvage(
     files: MemberFiles, report: Report, losses: list[str]
 ) -> tuple[Callable[[Backend], Store], list[bytes]]:
     """Return how to fill the new backend, and the requests to apply after that."""
@@ -182,7 +182,7 @@ def _read_requests(files: MemberFiles, applied: int, losses: list[str]) -> list[
         losses.append(f"any log entries after {applied} are lost")
     elif applied < log.last_index:
         losses.append(f"log entries {applied + 1} to {log.last_index} are lost")
-    return [entry.data for entry in tail if _is_request(entry)]
+    return [entry.data for entry in tail if is_request(entry)]
 
 
 def _passes(alarms: Alarms, data: bytes) -> bool:
@@ -199,7 +199,7 @@ def _passes(alarms: Alarms, data: bytes) -> bool:
     return alarms.check_request(entry.tag, entry.request) is None
 
 
-def _is_request(entry: Entry) -> bool:
+def is_request(entry: Entry) -> bool:
     if entry.type is EntryType.NORMAL and entry.data:
         with suppress(DecodeError):
             return entries.decode(entry.data).tag not in _OLD_CLUSTER_TAGS

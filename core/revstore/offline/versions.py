@@ -10,7 +10,7 @@ from typing import Protocol
 from google.protobuf.message import DecodeError
 
 from revstore.backup import schema
-from revstore.backup.file import BLOCK_BYTES, open_snapshot
+from revstore.backup.file import BLOCK_BYTES, Database, open_snapshot
 from revstore.backup.load import read_state
 from revstore.common.platform import try_lock
 from revstore.errors import ConfigError, CorruptionError, LockedError
@@ -64,16 +64,21 @@ def open_versions(path: Path, options: SourceOptions) -> Iterator[StoredVersions
         )
 
 
+def open_database(path: Path, stack: ExitStack) -> Database:
+    """Open a backup, or a stopped etcd's database, which has no checksum."""
+    if not try_lock(stack.enter_context(path.open("rb")).fileno(), shared=True):
+        raise LockedError(f"{path} is open in a running process; stop it first")
+    is_bare = path.stat().st_size % BLOCK_BYTES == 0
+    database = open_snapshot(path, skip_hash_check=is_bare)
+    stack.callback(database.close)
+    return database
+
+
 class _Database:
     """A backup, or the database in etcd's data directory."""
 
     def __init__(self, path: Path, stack: ExitStack) -> None:
-        if not try_lock(stack.enter_context(path.open("rb")).fileno(), shared=True):
-            raise LockedError(f"{path} is open in a running process; stop it first")
-        is_bare = path.stat().st_size % BLOCK_BYTES == 0
-        self._path = path
-        self._database = open_snapshot(path, skip_hash_check=is_bare)
-        stack.callback(self._database.close)
+        self._path, self._database = path, open_database(path, stack)
         self.compact_revision = read_state(self._database).compact_revision
         self.revision = 0
         self.notes: list[str] = []

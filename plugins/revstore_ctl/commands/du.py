@@ -21,6 +21,7 @@ from revstore_ctl.commands.session import (
     execute,
     with_connection_options,
 )
+from revstore_ctl.commands.stored import STORED_OPTIONS, take_member_flags
 from revstore_ctl.commands.values import format_size
 from revstore_ctl.queries.usage import measure_usage
 from revstore_ctl.queries.usage_tree import Node, Shape, Usage
@@ -31,7 +32,7 @@ _COMMON_SEPARATORS = b"/:.|_-"
 
 
 @with_connection_options
-@click.command()
+@click.command(params=list(STORED_OPTIONS))
 @click.argument("prefix", default="", type=unescape)
 @click.option(
     "--depth",
@@ -63,32 +64,15 @@ _COMMON_SEPARATORS = b"/:.|_-"
     metavar="REV",
     help="Count only the versions replaced from this revision on.",
 )
-@click.option(
-    "--file",
-    "--data-dir",
-    "path",
-    metavar="PATH",
-    help="Read a backup or a stopped member's directory instead of a server.",
-)
-@click.option(
-    "--wal-dir", metavar="PATH", help="The stopped member's log, if it moved."
-)
-@click.option("--config", metavar="FILE", help="The stopped member's configuration.")
-@click.option(
-    "--set", multiple=True, metavar="PLUGIN.OPTION=VALUE", help="As for serve."
-)
 @click.make_pass_decorator(Flags, ensure=True)
-def du(flags: Flags, /, prefix: bytes, path: str | None, **options: Any) -> int:
+def du(flags: Flags, /, prefix: bytes, stored: str | None, **options: Any) -> int:
     """Show the keys, live bytes and history bytes under PREFIX, largest first.
 
     Bytes are those of keys and values. History is the replaced and deleted versions,
     which a compaction frees. The most rewritten keys are listed below the tree.
     """
     shape = Shape(options["depth"], options["top"], options["separator"])
-    names = ("wal-dir", "config", "set")
-    member = {
-        name: value for name in names if (value := options[name.replace("-", "_")])
-    }
+    member = take_member_flags(options, stored)
     history, since = not options["no_history"], options["since"]
 
     async def measure(session: Session) -> None:
@@ -103,13 +87,11 @@ def du(flags: Flags, /, prefix: bytes, path: str | None, **options: Any) -> int:
             )
         _print(usage, flags)
 
-    if path is None:
-        if member:
-            raise UsageError(f"--{min(member)} needs --data-dir")
+    if stored is None:
         return execute(measure, unbounded=True)
     if since or not history:
         raise UsageError("--since and --no-history work only with a server")
-    _print(_measure_stored(path, prefix, shape, member), flags)
+    _print(_measure_stored(stored, prefix, shape, member), flags)
     return output.OK
 
 

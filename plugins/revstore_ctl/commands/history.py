@@ -28,7 +28,7 @@ PREVIEW_CHARACTERS = 60
 _REVISION = click.IntRange(0)
 
 
-@command(None, "history", unbounded=True)
+@command(None, "history", unbounded=True, stored=True)
 @click.argument("key", type=unescape)
 @click.option(
     "--limit",
@@ -82,7 +82,7 @@ async def history(
         click.echo("for the keys under a prefix, use 'diff PREFIX --from REV'")
 
 
-@command(None, "diff", unbounded=True)
+@command(None, "diff", unbounded=True, stored=True)
 @click.argument("prefix", type=unescape)
 @click.option(
     "--from",

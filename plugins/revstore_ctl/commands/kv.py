@@ -27,7 +27,7 @@ _SORT_TARGETS = {
 }
 
 
-@command(None, "get")
+@command(None, "get", stored=True)
 @key_arguments
 @click.option("--rev", default=0, help="Read at this revision (default: current).")
 @click.option("--limit", default=0, help="Maximum results (default: no limit).")

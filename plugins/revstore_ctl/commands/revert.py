@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
+from dataclasses import replace
+from typing import Any
 
 import click
 
 from revstore.cli import output
+from revstore.cli.files import restore_flags
+from revstore.client import AsyncClient, connect
+from revstore.client.raw import ALL
 from revstore.errors import UsageError
-from revstore.interfaces.plugin_tools import unescape
+from revstore.interfaces.plugin_tools import split_url, unescape
 from revstore_ctl.changes.plan import Plan, open_plan
 from revstore_ctl.changes.planning import EndedLeases, State, plan_revert, select
 from revstore_ctl.commands.history import explain_revisions
@@ -20,12 +26,22 @@ from revstore_ctl.commands.preview import (
 )
 from revstore_ctl.commands.progress import show_progress
 from revstore_ctl.commands.session import Session, command
+from revstore_ctl.commands.signals import cancel_on_sigterm, interruptible
+from revstore_ctl.commands.stored import MEMBER_OPTIONS, open_copy, take_member_flags
 from revstore_ctl.commands.values import count_keys
 from revstore_ctl.queries.reading import current_revision
+
+COPY_TIMEOUT_S = 120.0
 
 
 @command(None, "revert", unbounded=True)
 @click.argument("prefixes", metavar="PREFIX...", nargs=-1, required=True, type=unescape)
+@click.option(
+    "--from",
+    "source",
+    metavar="PATH|URL",
+    help="Take the state from a backup, a stopped member's directory or an archive.",
+)
 @click.option(
     "--to-revision", type=click.IntRange(1), metavar="REV", help="The wanted revision."
 )
@@ -41,29 +57,85 @@ from revstore_ctl.queries.reading import current_revision
 async def revert(
     session: Session,
     prefixes: Sequence[bytes],
+    source: str | None,
     to_revision: int | None,
     exact: bool,
     leases: str,
-    **choices: bool,
+    **options: Any,
 ) -> int:
     """Recreate, change and delete the keys under PREFIX to match an earlier state.
 
     The changes are shown first, and become new revisions. A key that someone changes
     after the preview is not overwritten.
     """
-    if to_revision is None:
-        raise UsageError("choose the state with --to-revision")
+    flags = _take_source_flags(options, source, to_revision)
     client, spans = session.client, [select(name, not exact) for name in prefixes]
-    with open_plan(await current_revision(client, spans[0])) as plan:
-        async with explain_revisions(session, prefixes[0]):
+    with cancel_on_sigterm(), ExitStack() as keeping_plan:
+        async with _open_state(client, source, flags, to_revision) as wanted:
+            revision = await current_revision(client, spans[0])
+            plan = keeping_plan.enter_context(open_plan(revision))
+            async with explain_revisions(
+                replace(session, client=wanted.client), prefixes[0]
+            ):
+                await wanted.client.count(spans[0][0], revision=wanted.revision)
             with show_progress() as progress:
-                wanted = State(client, to_revision)
                 await plan_revert(
                     plan, client, spans, wanted, EndedLeases(leases), progress
                 )
         _warn(plan)
-        request = Request(prefixes, not exact, **choices)
+        request = Request(prefixes, not exact, **options)
         return await preview_and_write(session, plan, request)
+
+
+_URL_FLAGS = {
+    name: flag for name, flag in restore_flags().items() if name != "to-revision"
+}
+revert.params[3:3] = [
+    click.Option(
+        [f"--{name}"],
+        metavar=flag.metavar,
+        is_flag=not flag.metavar,
+        help=flag.description,
+    )
+    for name, flag in _URL_FLAGS.items()
+]
+revert.params += MEMBER_OPTIONS
+
+
+def _take_source_flags(
+    options: dict[str, Any], source: str | None, to_revision: int | None
+) -> dict[str, Any]:
+    """Remove the options that select the state; return those for ``open_copy``."""
+    is_url = source is not None and split_url(source) is not None
+    member = take_member_flags(options, None if is_url else source, "--from DIRECTORY")
+    values = {name: options.pop(name.replace("-", "_")) for name in _URL_FLAGS}
+    given = {
+        name: value for name, value in values.items() if value not in (None, False)
+    }
+    if is_url:
+        return given | ({"to-revision": str(to_revision)} if to_revision else {})
+    if given:
+        raise UsageError(
+            f"--{min(given)} needs --from with an archive's URL; a store's history and "
+            "a backup have only revisions, so use --to-revision"
+        )
+    if source is None and to_revision is None:
+        raise UsageError("choose the state with --to-revision, --from or both")
+    return member
+
+
+@asynccontextmanager
+async def _open_state(
+    client: AsyncClient, source: str | None, flags: dict[str, Any], revision: int | None
+) -> AsyncIterator[State]:
+    if source is None:
+        yield State(client, revision or 0)
+        return
+    async with AsyncExitStack() as stack:
+        with interruptible():
+            url = stack.enter_context(open_copy(source, flags))
+        copy = await stack.enter_async_context(connect(url, timeout_s=COPY_TIMEOUT_S))
+        yield State(copy, revision or await current_revision(copy, ALL))
 
 
 def _warn(plan: Plan) -> None:

@@ -7,6 +7,7 @@ import functools
 import getpass
 import sys
 from collections.abc import Awaitable, Callable, Iterable
+from contextlib import nullcontext
 from dataclasses import dataclass
 from typing import Any
 
@@ -28,6 +29,7 @@ from revstore.errors import ApiError, RevstoreError, Unavailable, UsageError
 from revstore.interfaces.channel import ChannelTls
 from revstore.interfaces.plugin_tools import escape
 from revstore_ctl.commands import CONNECTION_OPTIONS, DEFAULT_ENDPOINT, Flags
+from revstore_ctl.commands.stored import STORED_OPTIONS, flags_for_stored
 
 Line = str | bytes
 
@@ -156,17 +158,31 @@ CommandFunction = Callable[..., Awaitable[int | None]]
 
 
 def command(
-    group: click.Group | None, name: str, *, wait: bool = True, unbounded: bool = False
+    group: click.Group | None,
+    name: str,
+    *,
+    wait: bool = True,
+    unbounded: bool = False,
+    stored: bool = False,
 ) -> Callable[[CommandFunction], click.Command]:
-    """Turn a coroutine function into a click command; see ``execute``."""
+    """Turn a coroutine function into a click command; see ``execute``.
+
+    With ``stored``, the command can read a backup or a stopped member instead.
+    """
 
     def decorate(function: CommandFunction) -> click.Command:
         @click.command(name)
         @functools.wraps(function)
         def callback(**arguments: Any) -> int:
-            bound = functools.partial(function, **arguments)
-            return execute(bound, wait=wait, unbounded=unbounded)
+            flags = click.get_current_context().ensure_object(Flags)
+            source = (
+                flags_for_stored(arguments, flags) if stored else nullcontext(flags)
+            )
+            with source as flags:
+                bound = functools.partial(function, **arguments)
+                return execute(bound, wait=wait, unbounded=unbounded, flags=flags)
 
+        callback.params += STORED_OPTIONS * stored
         with_connection_options(callback)
         if group is not None:
             group.add_command(callback)
@@ -182,13 +198,17 @@ def with_connection_options(callback: click.Command) -> click.Command:
 
 
 def execute(
-    function: CommandFunction, *, wait: bool = True, unbounded: bool = False
+    function: CommandFunction,
+    *,
+    wait: bool = True,
+    unbounded: bool = False,
+    flags: Flags | None = None,
 ) -> int:
     """Connect, call ``function`` with a ``Session``, and return the exit code.
 
     ``wait`` first waits for an endpoint to respond. ``unbounded`` disables the timeout.
     """
-    flags = click.get_current_context().ensure_object(Flags)
+    flags = flags or click.get_current_context().ensure_object(Flags)
     tls = tls_for(flags)
     user, password = credentials_for(flags)
     limit = None if unbounded else CALLS_PER_COMMAND_MAX * flags.command_timeout

@@ -31,7 +31,7 @@ from revstore_ctl.transfer.staging import stage_file
 _STANDARD_STREAM = "-"
 
 
-@command(None, "export", unbounded=True)
+@command(None, "export", unbounded=True, stored=True)
 @click.argument(
     "file", type=click.Path(dir_okay=False, allow_dash=True, readable=False)
 )

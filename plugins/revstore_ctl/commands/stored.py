@@ -1,0 +1,72 @@
+"""The options with which a command reads files instead of a server."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from dataclasses import replace
+from typing import Any
+
+import click
+
+from revstore.errors import UsageError
+from revstore_ctl.commands import Flags
+from revstore_ctl.commands.progress import show_progress
+from revstore_ctl.commands.signals import cancel_on_sigterm
+
+MEMBER_OPTIONS = (
+    click.Option(
+        ["--wal-dir"], metavar="PATH", help="The stopped member's log, if it moved."
+    ),
+    click.Option(
+        ["--config"], metavar="FILE", help="The stopped member's configuration."
+    ),
+    click.Option(
+        ["--set"], multiple=True, metavar="PLUGIN.OPTION=VALUE", help="As for serve."
+    ),
+)
+STORED_OPTIONS = (
+    click.Option(
+        ["--file", "--data-dir", "stored"],
+        metavar="PATH",
+        help="Read a backup or a stopped member's directory instead of a server.",
+    ),
+    *MEMBER_OPTIONS,
+)
+
+
+def take_member_flags(
+    arguments: dict[str, Any], source: str | None, needed: str = "--data-dir"
+) -> dict[str, Any]:
+    """Remove the values of ``MEMBER_OPTIONS``; return the given ones by flag name."""
+    values = {
+        each.opts[0][2:]: arguments.pop(str(each.name)) for each in MEMBER_OPTIONS
+    }
+    given = {name: value for name, value in values.items() if value}
+    if given and source is None:
+        raise UsageError(f"--{min(given)} needs {needed}")
+    return given
+
+
+@contextmanager
+def open_copy(source: str, member: Mapping[str, Any]) -> Iterator[str]:
+    """Yield the endpoint of a copy, with a progress line while it is made."""
+    from revstore_ctl.copies import serve_copy
+
+    with ExitStack() as stack:
+        with show_progress() as progress:
+            url = stack.enter_context(serve_copy(source, member, progress))
+        yield url
+
+
+@contextmanager
+def flags_for_stored(arguments: dict[str, Any], flags: Flags) -> Iterator[Flags]:
+    """Remove the values of ``STORED_OPTIONS``; yield the flags that reach the data."""
+    source = arguments.pop("stored")
+    member = take_member_flags(arguments, source)
+    if source is None:
+        yield flags
+        return
+    with cancel_on_sigterm(), open_copy(source, member) as url:
+        plain = Flags(endpoints=url, output=flags.output, hex=flags.hex)
+        yield replace(plain, command_timeout=flags.command_timeout)
