@@ -1,13 +1,17 @@
 """``revert``, ``copy`` and ``move``, as commands."""
 
 import io
+import itertools
 import shlex
 import sys
+from functools import partial
 
 import click
 import pytest
 
 import revstore
+from revstore.client import AsyncClient, OutcomeUnknown
+from revstore.errors import Code
 from tests.queries.conftest import REQUEST_BYTES_MAX, TXN_OPS_MAX
 from tests.support.server import start_server
 
@@ -99,6 +103,40 @@ def test_one_transaction_exactly_if_it_fits(store, ctl, count, atomic):
     code, _, errors = ctl.run(f"revert /app/ --to-revision {revision} -y")
     assert (code, store.count(prefix="/app/")) == (0, count)
     assert (store.revision == last + 1, errors == "") == (atomic, atomic)
+
+
+@pytest.mark.parametrize("change", ["put", "delete"])
+def test_change_to_another_key_is_reported(store, ctl, monkeypatch, change):
+    """It is not overwritten, so the prefix is not in the wanted state."""
+    revision = store.put_many({"a": "1", "b": "1"}).revision
+    store.put("a", "2")
+    act = (
+        partial(store.put, "b", "2") if change == "put" else partial(store.delete, "b")
+    )
+    monkeypatch.setattr(click, "confirm", lambda *_, **options: act())
+    code, _, errors = ctl.run(f"revert '' --to-revision {revision}")
+    assert (code, store.get("a").value) == (1, b"1")
+    assert "after the preview; wrote 1 of 1 key" in errors
+
+
+def test_every_answer_is_lost_once(store, ctl, monkeypatch):
+    """The command finds its own writes, and every revision has each moved key once."""
+    fill(store, 3 * TXN_OPS_MAX + 1)
+    first, send, calls = store.revision, AsyncClient.txn, itertools.count()
+
+    async def txn(*arguments):
+        result = await send(*arguments)
+        if next(calls) % 2 == 0:
+            raise OutcomeUnknown(Code.UNAVAILABLE, "the answer was lost")
+        return result
+
+    monkeypatch.setattr(AsyncClient, "txn", txn)
+    monkeypatch.setattr("revstore_ctl.batches.ITEMS_MAX", 15)
+    code, text, _ = ctl.run("move /app/ /new/ --prefix -y")
+    assert (code, "wrote 302 keys" in text) == (0, True)
+    monkeypatch.undo()
+    revisions = range(first, store.put("z", "").revision)
+    assert {store.count(prefix="/", revision=n) for n in revisions} == {151}
 
 
 def test_large_values(store, ctl):

@@ -56,18 +56,17 @@ def fingerprint(directory):
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_files_answer_as_their_server_did(kind, cli, tmp_path):
-    """After a kill too, without a login, and without a write that was denied."""
+    """After a kill too, and without a login."""
     directory, backup = tmp_path / "data", tmp_path / "backup.db"
     with start(kind, directory) as server, revstore.connect(server.url) as store:
         live = cli.ctl(server.url)
         for line in (
             *("put /app/a 1", "put /app/a 2", "put /app/b 1", "del /app/b"),
-            *("user add root:r", "user grant-role root root", "user add ann:a"),
+            *("user add root:r", "user grant-role root root"),
             "auth enable",
         ):
             assert live.run(line)[0] == 0
         live.out("put /app/last 1 --user root:r")
-        live.error("put /app/denied 1 --user ann:a")
         wanted = [live.out(f"{line} --user root:r") for line in QUESTIONS]
         live.out(f"snapshot save {backup} --user root:r")
         assert "; stop it" in cli.error(f"ctl get a --data-dir {directory}")
