@@ -23,11 +23,11 @@ import msgspec
 from revstore.common.closing import Closing
 from revstore.errors import PluginError, UsageError
 from revstore.interfaces import channel, external_log, peers
-from revstore.plugin.document import clauses
 from revstore.plugin.manager import PluginManager
 from revstore.plugin.options import OptionText, convert_options, redact_options
 from revstore_conformance.failures import Unsupported, child_error, summarize
 from revstore_conformance.recorder import recordable
+from revstore_conformance.reference import clauses
 from revstore_conformance.system_calls import (
     CHILD_TIMEOUT_S,
     child_environment,

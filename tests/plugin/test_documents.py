@@ -14,8 +14,8 @@ import pytest
 from revstore import hookspecs
 from revstore.errors import PluginError
 from revstore.plugin import KINDS, PluginManager
-from revstore.plugin.document import clauses, methods, with_interfaces
 from revstore.plugin.kinds import HOOKS, TYPES
+from revstore_conformance.reference import clauses, methods, with_interfaces
 
 PAGES = Path(__file__).resolve().parents[2] / "docs" / "plugins"
 
@@ -76,7 +76,7 @@ def test_hook_examples_register_and_report_missing_driver(
 
 
 def test_interfaces_page_is_up_to_date() -> None:
-    """The page is current; regenerate it with ``revstore.plugin.document``."""
+    """The page is current; regenerate it with ``revstore_conformance.reference``."""
     text = page("interfaces.md")
     assert with_interfaces(text) == text
 
