@@ -12,7 +12,7 @@ KERNELS := build_kernels.py $(shell find core plugins backends transports -name 
 # spend most of its startup compiling the editable install.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup tools serve test test-python test-slow test-install check fix bench targets vs-etcd growth large bench-docs choose soak fuzz mutation proto lock build clean
+.PHONY: help setup tools serve test test-python test-slow test-install check fix bench targets vs-etcd growth large bench-docs choose soak fuzz mutation proto kubernetes lock build clean
 
 help: ## list the available targets
 	@grep -E '^[a-z-]+:.*##' Makefile | sed -E 's/:.*## /\t/' | expand -t 14
@@ -123,6 +123,13 @@ proto: ## regenerate the protobuf code with the pinned compiler version
 	.proto-venv/bin/pip install -q 'grpcio-tools==1.74.0' setuptools
 	PYTHONPATH=core .proto-venv/bin/python tests/tools/make_proto.py
 	rm -rf .proto-venv
+
+SAMPLED := v1/Pod,v1/Event,v1/Node,apps/v1/ControllerRevision,certificates.k8s.io/v1/CertificateSigningRequest,apiextensions.k8s.io/v1/CustomResourceDefinition
+
+kubernetes: ## regenerate the table of Kubernetes' fields, and the samples that test it (needs Go)
+	cd tests/tools/kubernetes && go build -o $(TOOLS)/kubernetes-fields .
+	$(TOOLS)/kubernetes-fields >plugins/revstore_render/kubernetes/fields.txt
+	$(TOOLS)/kubernetes-fields -samples 4 -only $(SAMPLED) | gzip -9n >tests/render/samples.jsonl.gz
 
 lock: $(STAMP) ## refresh constraints.txt
 	$(BIN)/uv pip compile pyproject.toml --all-extras --group dev --universal --no-header --no-annotate -U -o constraints.txt

@@ -70,7 +70,7 @@ def diff_values(
     elif before.is_cut or after.is_cut:
         notes.append("(only the start of the value is compared)")
     elif old != new and not (lines or notes):
-        notes.append("(only the encoding changed)")
+        notes.append("(the bytes changed, but not the rendered text)")
     return lines + notes
 
 

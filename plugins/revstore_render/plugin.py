@@ -7,6 +7,7 @@ from collections.abc import Callable
 from revstore.hookspecs import RendererPlugin, hookimpl
 
 _JSON = (b"{", b"[", b" ", b"\t", b"\r", b"\n")
+_YAML = (b"apiVersion:", b"kind:", b"---")
 
 
 @hookimpl
@@ -16,6 +17,14 @@ def revstore_register_renderer(register: Callable[[RendererPlugin], None]) -> No
             name="gzip",
             target="revstore_render.gzipped:render",
             prefixes=(b"\x1f\x8b\x08",),
+        )
+    )
+    register(
+        RendererPlugin(
+            name="kubernetes",
+            target="revstore_render.kubernetes.renderer:render",
+            prefixes=(b"k8s\0", b"k8s:enc:", b"\xd9\xd9\xf7", *_JSON, *_YAML),
+            secret_markers=(b"Secret", b"/secrets/"),
         )
     )
     register(

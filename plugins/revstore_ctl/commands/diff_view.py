@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 import click
 
@@ -14,7 +14,9 @@ from revstore_ctl.rendering import diff_values
 _COLORS = {"+": "green", "-": "red", "@": "cyan"}
 
 
-def diff_lines(old: KeyValue | None, new: KeyValue | None) -> Iterator[str]:
+def diff_lines(
+    key: bytes, old: KeyValue | None, new: KeyValue | None, reveal: bool
+) -> Iterator[str]:
     before, after = (b"" if pair is None else pair.value for pair in (old, new))
     if old is not None and new is not None:
         if old.lease != new.lease:
@@ -22,7 +24,7 @@ def diff_lines(old: KeyValue | None, new: KeyValue | None) -> Iterator[str]:
         if before == after:
             yield "(the value is the same)"
             return
-    if (lines := diff_values(before, after)) is None:
+    if (lines := diff_values(before, after, key=key, reveal=reveal)) is None:
         sizes = (
             format_size(len(pair.value)) for pair in (old, new) if pair is not None
         )
@@ -31,6 +33,6 @@ def diff_lines(old: KeyValue | None, new: KeyValue | None) -> Iterator[str]:
         yield from lines
 
 
-def print_lines(lines: Iterator[str]) -> None:
+def print_lines(lines: Iterable[str]) -> None:
     for line in lines:
-        click.secho(escape(line, multiline=True), fg=_COLORS.get(line[0]))
+        click.secho(escape(line, multiline=True), fg=_COLORS.get(line[:1]))

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import aclosing, asynccontextmanager
 from itertools import zip_longest
 from typing import Any
@@ -16,13 +17,15 @@ from revstore.cli import output
 from revstore.cli.output import bytes_fields
 from revstore.client.raw import make_span
 from revstore.errors import CompactedError, FutureRevisionError, RevstoreError
-from revstore.interfaces.plugin_tools import unescape
+from revstore.interfaces.plugin_tools import escape, unescape
 from revstore_ctl.commands.diff_view import diff_lines, print_lines
 from revstore_ctl.commands.session import Session, command, escaper
+from revstore_ctl.commands.value_view import reveal_option
 from revstore_ctl.commands.values import format_size, pair_fields
 from revstore_ctl.queries.diff import Difference, diff_prefix
 from revstore_ctl.queries.history import KeyHistory, key_history
 from revstore_ctl.queries.reading import current_revision, revision_bounds
+from revstore_ctl.rendering import render
 
 PREVIEW_CHARACTERS = 60
 _REVISION = click.IntRange(0)
@@ -43,8 +46,9 @@ _REVISION = click.IntRange(0)
     help="Go back from this revision (default: now).",
 )
 @click.option("--diff", "as_diff", is_flag=True, help="Show what each version changed.")
+@reveal_option
 async def history(
-    session: Session, key: bytes, limit: int, rev: int, as_diff: bool
+    session: Session, key: bytes, limit: int, rev: int, as_diff: bool, reveal: bool
 ) -> None:
     """List the versions of KEY that the store still has, newest first.
 
@@ -71,11 +75,11 @@ async def history(
         for pair, previous in zip_longest(shown, found.versions[1:]):
             if pair is not None:
                 click.secho(f"revision {pair.mod_revision}: {_change(pair)}", bold=True)
-                print_lines(_version_lines(pair, previous))
+                print_lines(_version_lines(pair, previous, reveal))
     elif shown:
-        show = escaper(session.flags)
         header = ("REVISION", "CHANGE", "VERSION", "SIZE", "LEASE", "VALUE")
-        session.print(None, *output.table(header, (_row(pair, show) for pair in shown)))
+        rows = (_row(session, pair, reveal) for pair in shown)
+        session.print(None, *output.table(header, rows))
     if note := _ending(found, shown):
         click.echo(note)
     if not shown and key.endswith(b"/"):
@@ -101,13 +105,19 @@ async def history(
     help="The new revision (default: current).",
 )
 @click.option("--keys-only", is_flag=True, help="List the keys without their changes.")
+@reveal_option
 async def diff(
-    session: Session, prefix: bytes, first: int, last: int, keys_only: bool
+    session: Session,
+    prefix: bytes,
+    first: int,
+    last: int,
+    keys_only: bool,
+    reveal: bool,
 ) -> None:
     """Show the keys under PREFIX that were added, removed or changed.
 
-    Text and JSON values are shown as unified diffs. With -w json, each key is printed
-    on one line.
+    Text, JSON, Kubernetes objects and gzip are shown as unified diffs. With -w json,
+    each key is printed on one line.
     """
     client, counts = session.client, Counter[str]()
     last = last or await current_revision(client, make_span(None, prefix, None, None))
@@ -121,7 +131,10 @@ async def diff(
             key = escaper(session.flags)(difference.key)
             click.secho(f"{difference.kind} {key}", bold=True)
             if not keys_only:
-                print_lines(diff_lines(difference.old, difference.new))
+                old, new = difference.old, difference.new
+                lines = diff_lines(difference.key, old, new, reveal)
+                # A slow renderer must not stall the streams that are being read.
+                print_lines(await asyncio.to_thread(list, lines))
     if not session.as_json:
         totals = (f"{counts[kind]} {kind}" for kind in ("added", "removed", "changed"))
         click.echo(f"revision {first} to {last}: {', '.join(totals)}")
@@ -142,10 +155,15 @@ def _change(pair: KeyValue) -> str:
     return {0: "deleted", 1: "created"}.get(pair.version, "updated")
 
 
-def _row(pair: KeyValue, show: Callable[[bytes], str]) -> tuple[object, ...]:
+def _row(session: Session, pair: KeyValue, reveal: bool) -> tuple[object, ...]:
     if not pair.version:
         return pair.mod_revision, _change(pair), "-", "-", "-", ""
-    preview = show(pair.value[: 4 * PREVIEW_CHARACTERS + 4])
+    shown = None if session.flags.hex else render(pair.key, pair.value, reveal=reveal)
+    if shown is None or shown.format == "json":
+        preview = escaper(session.flags)(pair.value[: 4 * PREVIEW_CHARACTERS + 4])
+    else:
+        words = shown.text.split(maxsplit=PREVIEW_CHARACTERS)
+        preview = escape(" ".join(words)[: PREVIEW_CHARACTERS + 1])
     if len(preview) > PREVIEW_CHARACTERS:
         preview = f"{preview[:PREVIEW_CHARACTERS]}..."
     size, lease = format_size(len(pair.value)), f"{pair.lease:x}" if pair.lease else "-"
@@ -169,11 +187,13 @@ def _ending(found: KeyHistory, shown: list[KeyValue]) -> str:
     return compacted
 
 
-def _version_lines(pair: KeyValue, previous: KeyValue | None) -> Iterator[str]:
+def _version_lines(
+    pair: KeyValue, previous: KeyValue | None, reveal: bool
+) -> Iterator[str]:
     if previous is None and pair.version != 1:
         yield "(the previous version was compacted)"
     old = previous if previous is not None and previous.version else None
-    yield from diff_lines(old, pair if pair.version else None)
+    yield from diff_lines(pair.key, old, pair if pair.version else None, reveal)
 
 
 def _fields(difference: Difference, keys_only: bool) -> dict[str, Any]:

@@ -9,13 +9,14 @@ from typing import Any
 
 import click
 
-from revstore import KeyValue
+from revstore import KeyValue, WatchEvent
 from revstore.cli import output
 from revstore.cli.output import bytes_fields
 from revstore.client import AsyncClient
 from revstore.client.raw import RANGE, make_pair, make_span, to_number
 from revstore.proto.rpc_pb2 import RangeRequest
 from revstore_ctl.commands.session import Line, Session, command
+from revstore_ctl.commands.value_view import ValueView, is_rendering, render_options
 from revstore_ctl.commands.values import Span, key_arguments, pair_fields, parse_id
 
 _SORT_TARGETS = {
@@ -27,7 +28,7 @@ _SORT_TARGETS = {
 }
 
 
-@command(None, "get", stored=True)
+@command(None, "get", unbounded=is_rendering, stored=True)
 @key_arguments
 @click.option("--rev", default=0, help="Read at this revision (default: current).")
 @click.option("--limit", default=0, help="Maximum results (default: no limit).")
@@ -52,6 +53,7 @@ _SORT_TARGETS = {
     default="l",
     help="l: linearizable; s: serializable (may be stale).",
 )
+@render_options
 async def get(session: Session, span: Span, rev: int, **options: Any) -> None:
     """Read a key, the keys from KEY up to RANGE_END, or a prefix."""
     client = session.client.with_options(serializable=options["consistency"] == "s")
@@ -59,6 +61,7 @@ async def get(session: Session, span: Span, rev: int, **options: Any) -> None:
         count = await client.count(**span, revision=rev)
         session.print({"count": count}, str(count))
         return
+    view = ValueView(session, options)
     if options["sort_by"] == "key":
         pairs, revision = _read(client, span, rev, options), 0
     else:
@@ -69,23 +72,25 @@ async def get(session: Session, span: Span, rev: int, **options: Any) -> None:
             if options["keys_only"] or not options["print_value_only"]:
                 click.echo(session.show(pair.key))
             if not options["keys_only"]:
-                click.echo(session.show(pair.value, multiline=True))
+                click.echo(await view.show(pair))
             elif session.as_simple:
                 click.echo()
         return
     found = [pair async for pair in pairs]
-    documents = list(map(pair_fields, found))
+    if session.as_json:
+        documents = [pair_fields(pair) | await view.fields(pair) for pair in found]
+        session.print({"revision": revision or client.revision, "pairs": documents})
+        return
     rows = [
         (
-            *(session.show(pair.key), session.show(pair.value)),
+            *(session.show(pair.key), await view.show(pair, multiline=False)),
             *(pair.create_revision, pair.mod_revision, pair.version),
             f"{pair.lease:x}" if pair.lease else "-",
         )
         for pair in found
     ]
     header = ("KEY", "VALUE", "CREATED", "CHANGED", "VERSION", "LEASE")
-    document = {"revision": revision or client.revision, "pairs": documents}
-    output.result(session.as_json, document, output.table(header, rows))
+    session.print(None, *output.table(header, rows))
 
 
 async def _read(
@@ -172,18 +177,14 @@ async def compaction(session: Session, revision: int, physical: bool) -> None:
 @click.option("--prev-kv", is_flag=True, help="Print the previous key-value pair.")
 @click.option("--progress-notify", is_flag=True, help="Print progress notifications.")
 @click.option("--events", default=0, help="Exit after this many events.")
+@render_options
 async def watch(session: Session, span: Span, rev: int, **options: Any) -> None:
     """Print changes to a key, the keys from KEY up to RANGE_END, or a prefix.
 
     If a member fails, the watch resumes on another without losing or repeating events.
     With --output json, each event is printed on one line.
     """
-
-    def emit(document: dict[str, Any], *lines: Line) -> None:
-        for line in [json.dumps(document)] if session.as_json else lines:
-            click.echo(line)
-
-    count = 0
+    count, view = 0, ValueView(session, options)
     async with session.client.watch(
         **span,
         start_revision=rev,
@@ -193,15 +194,26 @@ async def watch(session: Session, span: Span, rev: int, **options: Any) -> None:
         while (batch := await watcher.next_batch()) is not None:
             if not batch.events:
                 document = {"type": "progress", "revision": batch.revision}
-                emit(document, f"progress notify: {batch.revision}")
+                text = f"progress notify: {batch.revision}"
+                click.echo(json.dumps(document) if session.as_json else text)
             for event in batch.events:
-                document = {"type": str(event.type), "revision": event.revision}
-                document |= bytes_fields("key", event.key)
-                document |= bytes_fields("value", event.kv.value)
-                if event.prev is not None:
-                    document["prev"] = pair_fields(event.prev)
-                lines = session.pair_lines(event.prev, event.kv)
-                emit(document, event.type.upper(), *lines)
+                for line in await _event_lines(view, event):
+                    click.echo(line)
                 count += 1
                 if count == options["events"]:
                     return
+
+
+async def _event_lines(view: ValueView, event: WatchEvent) -> list[Line]:
+    if not view.session.as_json:
+        lines: list[Line] = [event.type.upper()]
+        for pair in filter(None, (event.prev, event.kv)):
+            lines += view.session.show(pair.key), await view.show(pair)
+        return lines
+    document: dict[str, Any] = {"type": str(event.type), "revision": event.revision}
+    document |= bytes_fields("key", event.key)
+    document |= bytes_fields("value", event.kv.value)
+    document |= await view.fields(event.kv)
+    if event.prev is not None:
+        document["prev"] = pair_fields(event.prev) | await view.fields(event.prev)
+    return [json.dumps(document)]

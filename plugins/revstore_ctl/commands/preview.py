@@ -20,6 +20,7 @@ from revstore_ctl.commands.diff_view import diff_lines, print_lines
 from revstore_ctl.commands.progress import show_progress
 from revstore_ctl.commands.session import CommandFunction, Session, escaper
 from revstore_ctl.commands.signals import cancel_on_sigterm, interruptible
+from revstore_ctl.commands.value_view import reveal_option
 from revstore_ctl.commands.values import count_keys
 
 CHANGES_SHOWN = 100
@@ -36,17 +37,18 @@ class Request:
     dry_run: bool
     yes: bool
     keys_only: bool
+    reveal: bool
 
 
 def preview_options(function: CommandFunction) -> CommandFunction:
-    """Add the options for the last three fields of ``Request``."""
+    """Add the options for the last four fields of ``Request``."""
     for names, text in (
         ("--keys-only", "List the keys without their changes."),
         ("--yes -y", "Do not ask before writing."),
         ("--dry-run", "Show every change and run the checks, but write nothing."),
     ):
         function = click.option(*names.split(), is_flag=True, help=text)(function)
-    return function
+    return reveal_option(function)
 
 
 async def preview_and_write(session: Session, plan: Plan, request: Request) -> int:
@@ -82,7 +84,7 @@ def _print_plan(flags: Flags, plan: Plan, request: Request) -> None:
     for change in islice(plan.changes(), shown):
         click.secho(f"{_VERBS[change.kind]} {escaper(flags)(change.key)}", bold=True)
         if not request.keys_only:
-            print_lines(diff_lines(change.old, change.new))
+            print_lines(diff_lines(change.key, change.old, change.new, request.reveal))
     if shown and (rest := plan.counts.total() - shown) > 0:
         click.echo(f"... and {rest:,} more; --dry-run shows all")
     click.echo(f"as of revision {plan.revision}: {_summary(plan)}")

@@ -162,7 +162,7 @@ def command(
     name: str,
     *,
     wait: bool = True,
-    unbounded: bool = False,
+    unbounded: bool | Callable[[dict[str, Any]], bool] = False,
     stored: bool = False,
 ) -> Callable[[CommandFunction], click.Command]:
     """Turn a coroutine function into a click command; see ``execute``.
@@ -180,7 +180,8 @@ def command(
             )
             with source as flags:
                 bound = functools.partial(function, **arguments)
-                return execute(bound, wait=wait, unbounded=unbounded, flags=flags)
+                is_long = unbounded(arguments) if callable(unbounded) else unbounded
+                return execute(bound, wait=wait, unbounded=is_long, flags=flags)
 
         callback.params += STORED_OPTIONS * stored
         with_connection_options(callback)

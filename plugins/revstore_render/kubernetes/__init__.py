@@ -1,0 +1,1 @@
+"""Shows the values that Kubernetes stores as the YAML that kubectl prints."""
