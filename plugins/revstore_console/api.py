@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from typing import Any, NamedTuple
 
-from revstore_console import editing, insight, keys, leases
+from revstore_console import actions, editing, insight, keys, leases, value_search
 from revstore_console.context import Context
 from revstore_console.wire import Json, Query
 
@@ -35,8 +35,9 @@ ROUTES = {
     "cluster": Route(_cluster, Query),
     "children": Route(keys.children, keys.PageQuery),
     "search": Route(keys.search, keys.SearchQuery),
+    "search-values": Route(value_search.search, value_search.ValueSearchQuery),
     "revisions": Route(keys.revisions, Query),
-    "key": Route(keys.read, keys.KeyQuery),
+    "key": Route(keys.read, keys.ValueQuery),
     "history": Route(keys.history, keys.KeyQuery),
     "change": Route(keys.change, keys.ChangeQuery),
     "differences": Route(keys.differences, keys.PrefixQuery),
@@ -47,4 +48,9 @@ ROUTES = {
     "activity": Route(insight.activity, insight.ActivityQuery),
     "put": Route(editing.put, editing.PutQuery, writes=True),
     "delete": Route(editing.delete, editing.DeleteQuery, writes=True),
+    "preview": Route(actions.preview, actions.PreviewQuery, writes=True),
+    "apply": Route(actions.apply, actions.ApplyQuery, writes=True),
+    "stop": Route(actions.stop, actions.RunQuery, writes=True),
+    "interrupted": Route(actions.interrupted, Query, writes=True),
+    "dismiss": Route(actions.dismiss, actions.RunQuery, writes=True),
 }

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 
 import aiohttp
@@ -14,6 +14,7 @@ from revstore.client import AsyncClient
 from revstore.client.raw import cancel_all, open_client, parse_endpoints
 from revstore_console.members import Prober
 from revstore_console.monitor import Monitor
+from revstore_console.runs import Runs
 from revstore_console.scrape import Scraper
 from revstore_ctl.commands import DEFAULT_ENDPOINT, Flags
 from revstore_ctl.commands.session import credentials_for, tls_for
@@ -28,6 +29,7 @@ class Context:
     monitor: Monitor
     user: str
     allow_writes: bool
+    runs: Runs = field(default_factory=Runs, kw_only=True)
 
 
 @asynccontextmanager

@@ -2,23 +2,28 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from typing import Annotated
 
 import msgspec
 
-from revstore.client.raw import cancel_all
+from revstore.client import AsyncClient
 from revstore.interfaces.plugin_tools import escape, unescape
 from revstore_console.context import Context
+from revstore_console.listing import list_children
+from revstore_console.names import make_reader
+from revstore_console.tracking import Tracker
 from revstore_console.wire import Json, Query, RejectedError
+from revstore_ctl.progress import Progress
 from revstore_ctl.queries.activity import ActivityUnsupported, watch_activity
 from revstore_ctl.queries.usage import measure_usage
 from revstore_ctl.queries.usage_tree import Node, Shape
 
-PROGRESS_INTERVAL_S = 0.5
-TREEMAP = Shape(depth=3, top=24)
+TREEMAP_DEPTH = 3
+TREEMAP_CHILDREN = 24
+SINGLE_FOLDERS_MAX = 6
+"""The map goes deeper by up to this many levels to reach the first that branches."""
 
 
 class UsageQuery(Query, frozen=True):
@@ -32,32 +37,11 @@ class ActivityQuery(Query, frozen=True):
 
 async def usage(context: Context, query: UsageQuery) -> AsyncGenerator[Json]:
     """Yield the progress of a measurement, and then its result."""
-    progress: Json = {"phase": "", "rows": 0}
-    task = asyncio.create_task(
-        measure_usage(
-            context.client,
-            unescape(query.prefix),
-            shape=TREEMAP,
-            history=query.history,
-            progress=lambda phase, rows, total=None: progress.update(
-                phase=phase, rows=rows
-            ),
-        )
-    )
-    try:
-        while not (await asyncio.wait([task], timeout=PROGRESS_INTERVAL_S))[0]:
-            yield {"progress": progress}
-    finally:
-        await cancel_all([task])
-    result = task.result()
-    yield {
-        "root": _describe_node(result.root),
-        "revision": str(result.revision),
-        "oldest": str(result.oldest_revision),
-        "most_rewritten": list(map(_describe_node, result.most_rewritten)),
-        "largest": list(map(_describe_node, result.largest)),
-        "notes": result.notes,
-    }
+    tracker = Tracker()
+    work = _measure(context.client, query, tracker)
+    async with aclosing(tracker.follow(work)) as reports:
+        async for report in reports:
+            yield report
 
 
 async def activity(context: Context, query: ActivityQuery) -> AsyncGenerator[Json]:
@@ -70,6 +54,37 @@ async def activity(context: Context, query: ActivityQuery) -> AsyncGenerator[Jso
                 yield msgspec.to_builtins(report)
     except ActivityUnsupported as error:
         raise RejectedError(501, "unsupported", str(error)) from error
+
+
+async def _measure(client: AsyncClient, query: UsageQuery, progress: Progress) -> Json:
+    prefix = unescape(query.prefix)
+    depth = max(TREEMAP_DEPTH, await _count_single_folders(client, prefix) + 2)
+    result = await measure_usage(
+        client,
+        prefix,
+        shape=Shape(depth=depth, top=TREEMAP_CHILDREN),
+        history=query.history,
+        progress=progress,
+    )
+    return {
+        "root": _describe_node(result.root),
+        "revision": str(result.revision),
+        "oldest": str(result.oldest_revision),
+        "most_rewritten": list(map(_describe_node, result.most_rewritten)),
+        "largest": list(map(_describe_node, result.largest)),
+        "notes": result.notes,
+    }
+
+
+async def _count_single_folders(client: AsyncClient, prefix: bytes) -> int:
+    """Return the number of levels below a prefix that hold nothing but one folder."""
+    read = await make_reader(client, prefix)
+    for count in range(SINGLE_FOLDERS_MAX):
+        page = await list_children(read, prefix)
+        if [entry["folder"] for entry in page["entries"]] != [True]:
+            return count
+        prefix = unescape(page["entries"][0]["key"])
+    return SINGLE_FOLDERS_MAX
 
 
 def _describe_node(node: Node) -> Json:

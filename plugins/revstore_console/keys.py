@@ -2,18 +2,16 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 
-from revstore.client import AsyncClient
 from revstore.client.raw import ALL, make_span
 from revstore.interfaces.plugin_tools import escape, unescape
-from revstore_console import listing, live
+from revstore_console import listing, live, values
 from revstore_console.context import Context
-from revstore_console.names import NameReader
+from revstore_console.names import make_reader
 from revstore_console.wire import Json, Query, Revision, describe_pair
-from revstore_ctl.queries.diff import diff_prefix, diff_values
+from revstore_ctl.queries.diff import diff_prefix
 from revstore_ctl.queries.history import key_history
 from revstore_ctl.queries.reading import (
     current_revision,
@@ -23,8 +21,6 @@ from revstore_ctl.queries.reading import (
 
 HISTORY_VERSIONS = 20
 DIFFERENCES_MAX = 200
-DIFF_LINES_MAX = 500
-DIFF_COLUMNS_MAX = 1_000
 
 
 class PrefixQuery(Query, frozen=True):
@@ -46,21 +42,27 @@ class KeyQuery(Query, frozen=True):
     revision: Revision = 0
 
 
+class ValueQuery(KeyQuery, frozen=True):
+    reveal: bool = True
+    """The pages send False until the user asks for the hidden parts."""
+
+
 class ChangeQuery(Query, frozen=True):
     key: str
     old: Revision
     new: Revision
+    reveal: bool = False
 
 
 async def children(context: Context, query: PageQuery) -> Json:
     prefix, start = unescape(query.prefix), unescape(query.start)
-    read = await _make_reader(context.client, prefix)
+    read = await make_reader(context.client, prefix)
     return await listing.list_children(read, prefix, start, query.revision)
 
 
 async def search(context: Context, query: SearchQuery) -> Json:
     text, prefix, start = map(unescape, (query.text, query.prefix, query.start))
-    read = await _make_reader(context.client, prefix)
+    read = await make_reader(context.client, prefix)
     return await listing.search(read, text, prefix, start, query.revision)
 
 
@@ -71,9 +73,9 @@ async def revisions(context: Context, _: Query) -> Json:
     return {"oldest": str(oldest), "current": str(current)}
 
 
-async def read(context: Context, query: KeyQuery) -> Json:
+async def read(context: Context, query: ValueQuery) -> Json:
     pair = await context.client.get(unescape(query.key), revision=query.revision)
-    return {"pair": pair and describe_pair(pair) | {"value": pair.value}}
+    return {"pair": pair and await values.describe_value(pair, query.reveal)}
 
 
 async def history(context: Context, query: KeyQuery) -> Json:
@@ -91,17 +93,11 @@ async def history(context: Context, query: KeyQuery) -> Json:
 
 async def change(context: Context, query: ChangeQuery) -> Json:
     """Return the diff of a key between two revisions; 0 stands for no value."""
-    values = []
+    key, found = unescape(query.key), []
     for revision in (query.old, query.new):
-        key = unescape(query.key)
         pair = await context.client.get(key, revision=revision) if revision else None
-        values.append(pair.value if pair else b"")
-    lines = await asyncio.to_thread(diff_values, *values)
-    result: Json = {"sizes": list(map(len, values)), "same": values[0] == values[1]}
-    if lines is None:
-        return result | {"lines": None}
-    shown = [line[:DIFF_COLUMNS_MAX] for line in lines[:DIFF_LINES_MAX]]
-    return result | {"lines": shown, "cut": shown != lines}
+        found.append(pair.value if pair else b"")
+    return await values.describe_diff(key, found[0], found[1], query.reveal)
 
 
 async def differences(context: Context, query: PrefixQuery) -> Json:
@@ -121,8 +117,3 @@ async def differences(context: Context, query: PrefixQuery) -> Json:
 
 def watch(context: Context, query: PrefixQuery) -> AsyncGenerator[Json]:
     return live.follow(context.client, unescape(query.prefix))
-
-
-async def _make_reader(client: AsyncClient, prefix: bytes) -> NameReader:
-    spans = await readable_spans(client, make_span(None, prefix, None, None))
-    return NameReader(client, spans)

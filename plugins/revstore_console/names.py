@@ -6,10 +6,15 @@ import asyncio
 
 from revstore import errors
 from revstore.client import AsyncClient
-from revstore.client.raw import RANGE, Span, connection_of
+from revstore.client.raw import RANGE, Span, connection_of, make_span
 from revstore.errors import ApiError, Code
 from revstore.proto import rpc_pb2
-from revstore_ctl.queries.reading import RANGE_STREAM, intersect, open_stream
+from revstore_ctl.queries.reading import (
+    RANGE_STREAM,
+    intersect,
+    open_stream,
+    readable_spans,
+)
 
 
 class NameReader:
@@ -63,3 +68,9 @@ class NameReader:
                 raise errors.DEADLINE_EXCEEDED.fresh() from None
         del response.kvs[request.limit :]
         return response
+
+
+async def make_reader(client: AsyncClient, prefix: bytes) -> NameReader:
+    """Return a reader for the keys under a prefix that the user may read."""
+    spans = await readable_spans(client, make_span(None, prefix, None, None))
+    return NameReader(client, spans)

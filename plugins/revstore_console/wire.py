@@ -15,6 +15,8 @@ from revstore.client import OutcomeUnknown
 from revstore.client.raw import INT64_MAX
 from revstore.errors import ApiError, Code, RevstoreError, Unavailable, UsageError
 from revstore.interfaces.plugin_tools import escape
+from revstore_ctl.changes.planning import ExistsError
+from revstore_ctl.changes.writing import ConflictError
 from revstore_ctl.commands.session import hint
 
 Json = dict[str, Any]
@@ -51,6 +53,10 @@ def describe_error(error: RevstoreError) -> tuple[int, Json]:
     """Return the HTTP status and the body for an error."""
     if isinstance(error, RejectedError):
         status, kind = error.status, error.kind
+    elif isinstance(error, ConflictError):
+        status, kind = 409, "conflict"
+    elif isinstance(error, ExistsError):
+        status, kind = 409, "exists"
     elif isinstance(error, OutcomeUnknown):
         status, kind = 504, "unknown"
     elif isinstance(error, ApiError):

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import json
-from contextlib import asynccontextmanager
+import threading
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from dataclasses import dataclass
 
 import aiohttp
 
 from revstore_console.server import open_console
+from revstore_ctl.changes.writing import Writer
 from revstore_ctl.commands import Flags
 from tests.support.process import READY_S
 
@@ -47,6 +49,11 @@ class Api:
             start = page["next"]
         return found
 
+    async def stream(self, route, **query):
+        """Return all documents of a stream."""
+        async with self.post(route, query) as response:
+            return [json.loads(line) for line in (await response.text()).splitlines()]
+
     async def cluster(self, condition):
         """Wait for a state of the cluster; a probe can time out on a busy machine."""
         async with asyncio.timeout(READY_S):
@@ -66,3 +73,40 @@ async def open_api(endpoints, *, allow_writes=False, **flags):
         aiohttp.ClientSession() as http,
     ):
         yield Api(http, *address.split("/#token="))
+
+
+@contextmanager
+def console_thread(endpoints, *, allow_writes=False):
+    """Yield the address of a console that runs in this process, so tests can patch it."""
+    flags = Flags(endpoints, command_timeout=READY_S, dial_timeout=READY_S)
+    stack, loop = AsyncExitStack(), asyncio.new_event_loop()
+    thread = threading.Thread(target=loop.run_forever)
+    thread.start()
+
+    def run(coroutine):
+        return asyncio.run_coroutine_threadsafe(coroutine, loop).result()
+
+    try:
+        console = open_console(flags, port=0, allow_writes=allow_writes)
+        yield run(stack.enter_async_context(console))
+    finally:
+        run(stack.aclose())
+        run(loop.shutdown_default_executor())
+        loop.call_soon_threadsafe(loop.stop)
+        thread.join()
+        loop.close()
+
+
+class WriteGate:
+    """Holds an action before its second transaction, until ``is_open`` is set."""
+
+    def __init__(self, monkeypatch):
+        self.is_open = False
+        commit = Writer._commit
+
+        async def held(writer, changes):
+            while writer.written_count and not self.is_open:  # noqa: ASYNC110
+                await asyncio.sleep(0.01)
+            await commit(writer, changes)
+
+        monkeypatch.setattr(Writer, "_commit", held)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from urllib.parse import urlencode
 
+import pytest
 from selenium import webdriver
 from selenium.common.exceptions import StaleElementReferenceException
 from selenium.webdriver.chrome.service import Service
@@ -13,7 +14,10 @@ from tests.support.process import wait_for
 
 CHROMIUM = Path("/usr/bin/chromium")
 CHROMEDRIVER = Path("/usr/bin/chromedriver")
-NO_CHROMIUM = "no Chromium (Debian: apt-get install chromium chromium-driver)"
+needs_chromium = pytest.mark.skipif(
+    not (CHROMIUM.exists() and CHROMEDRIVER.exists()),
+    reason="no Chromium (Debian: apt-get install chromium chromium-driver)",
+)
 ARGUMENTS = (
     "--headless=new",
     "--no-sandbox",  # Containers run the tests as root.
@@ -76,6 +80,17 @@ class Browser:
     def texts(self, selector):
         script = "return [...document.querySelectorAll(arguments[0])].map(e => e.textContent)"
         return self.run(script, selector)
+
+    def press(self, *keys):
+        """Type into the element that has the focus."""
+        self.driver.switch_to.active_element.send_keys(*keys)
+
+    def wait_gone(self, selector):
+        wait_for(lambda: not self.texts(selector), f"no {selector}", poll_s=0.03)
+
+    def expect_failures(self, status):
+        """Accept the lines that Chromium logs for a response with an error status."""
+        assert all(f"status of {status}" in message for message in self.errors())
 
     def errors(self):
         """Return the console's errors and warnings since the last call."""

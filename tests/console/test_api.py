@@ -22,32 +22,9 @@ from revstore_console.names import NameReader
 from revstore_console.scrape import Metrics
 from tests.console.api import open_api
 from tests.support.certificates import make_identity
-from tests.support.etcd import ETCD, needs_etcd, needs_tools, start_etcd, tool
 from tests.support.server import start_server
 
 LEASE = 2**63 - 3
-FAST_ELECTION = {"heartbeat_interval": 10, "election_timeout": 100}
-
-
-@pytest.fixture(
-    scope="module",
-    params=[
-        pytest.param(None, id="revstore"),
-        pytest.param(ETCD, id="etcd-3.4", marks=[pytest.mark.etcd, needs_etcd]),
-        pytest.param(
-            tool("etcd"), id="etcd-3.7", marks=[pytest.mark.etcd, needs_tools]
-        ),
-    ],
-)
-def target(request, tmp_path_factory):
-    """A server whose history the tests may compact, and True if it is etcd."""
-    path = tmp_path_factory.mktemp("target") / "data"
-    if request.param:
-        process = start_etcd(path, binary=request.param, **FAST_ELECTION)
-    else:
-        process = start_server("memory", path)
-    with process:
-        yield process.url, bool(request.param)
 
 
 @pytest.fixture(autouse=True)
@@ -212,16 +189,24 @@ async def test_tls_users_alarms_and_a_lost_member(tmp_path):
         "memory", tmp_path / "data", cert_file=cert, key_file=key, **flags
     ) as process:
         async with connect(process.url, tls=tls, timeout_s=60) as root:
-            await root.put_many(dict.fromkeys(["/a/1", "/b/1", "/c/d/1", "/c/e"], ""))
+            await root.put_many(dict.fromkeys(["/a/1", "/b/1", "/c/d/1", "/c/e"], "v"))
             await add_users(root)
         login = {"cacert": authority.crt, "user": "ann:secret"}
         async with open_api(process.url, **login) as api:
             assert await api.names() == ["/a/", "/c/"]
             assert await api.names("search", text="1") == ["/a/1", "/c/d/1"]
+            *reports, end = await api.stream("search-values", text="V")
+            found = [match["key"] for each in reports for match in each["matches"]]
+            assert (found, end["next"]) == (["/a/1", "/c/d/1"], None)
+            refusal = await api.error("search-values", 200, text="v", prefix="/b/")
+            assert refusal == "denied"
             assert await api.error("key", 403, key="/b/1") == "denied"
             assert await api.error("children", 403, prefix="/b/") == "denied"
             assert await api.error("watch", 200, prefix="/b/") == "denied"
             assert await api.error("activity", 200) == "denied"
+        async with open_api(process.url, allow_writes=True, **login) as api:
+            action = {"kind": "delete", "prefix": "/b/"}
+            assert await api.error("preview", 200, action=action) == "denied"
         login["user"] = "root:secret"
         async with open_api(process.url, **login) as api:
             state = await api.cluster(lambda s: s["members"][0].get("has_metrics"))

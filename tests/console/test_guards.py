@@ -78,6 +78,12 @@ async def test_read_only_by_default(server, store):
     async with open_api(server.url) as api:
         assert await api.error("put", 403, value="bmV3", **query) == "read-only"
         assert await api.error("delete", 403, **query) == "read-only"
+        action = {"kind": "delete", "prefix": "/guard/"}
+        async with open_api(server.url, allow_writes=True) as other:
+            plan = await other.call("preview", action=action)
+        confirmed = {name: plan[name] for name in ("revision", "digest")}
+        assert await api.error("preview", 403, action=action) == "read-only"
+        assert await api.error("apply", 403, action=action, **confirmed) == "read-only"
     assert store.get("/guard/key").mod_revision == revision
 
 
@@ -94,6 +100,10 @@ async def test_bad_input_is_a_client_error(server):
             ("lease", {"id": "f" * 16}),
             ("lease", {"id": "xyz"}),
             ("put", {"key": "a", "value": "bmV3"}),
+            ("search-values", {"text": ""}),
+            ("preview", {"action": {"kind": "delete", "prefix": ""}}),
+            ("preview", {"action": {"kind": "format"}}),
+            ("apply", {"action": {"kind": "delete", "prefix": "a"}, "digest": ""}),
             ("put", {"key": "a", "value": "!", "mod_revision": "0"}),
         ]:
             assert await api.error(route, 400, **query) == "invalid", query

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
-from contextlib import AsyncExitStack, closing, contextmanager
+from contextlib import AsyncExitStack, contextmanager
 from random import Random
 
 import psutil
@@ -13,16 +13,11 @@ from selenium.webdriver import Keys
 
 import revstore
 from revstore.client.aio import connect
-from tests.console.browser import CHROMEDRIVER, CHROMIUM, NO_CHROMIUM, Browser
+from tests.console.browser import needs_chromium
 from tests.support.process import REVSTORE, LoggingProcess, wait_for
 from tests.support.server import start_server
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.skipif(
-        not (CHROMIUM.exists() and CHROMEDRIVER.exists()), reason=NO_CHROMIUM
-    ),
-]
+pytestmark = [pytest.mark.slow, needs_chromium]
 
 MARKUP = "<img src=x onerror=alert(1)>"
 HOSTILE = f"/t/{MARKUP}\u202e".encode() + b"\xff\n"
@@ -67,26 +62,6 @@ def console(server, store, tmp_path_factory):
         yield address
         assert process.stop() == 0
         assert len(process.log_text.splitlines()) == 2, process.log_text
-
-
-@pytest.fixture(scope="module")
-def browser(console, tmp_path_factory):
-    with closing(Browser(tmp_path_factory.mktemp("profile"))) as tab:
-        tab.driver.get(console)
-        yield tab
-
-
-@pytest.fixture
-def page(browser):
-    """The tab; the test fails if it logs an error, or if markup became an element."""
-    yield browser
-    assert not browser.errors()
-    assert not browser.texts("main img")
-
-
-def expect_failures(page, status):
-    """Accept the lines that Chromium logs for a response with an error status."""
-    assert all(f"status of {status}" in message for message in page.errors())
 
 
 @contextmanager
@@ -141,6 +116,40 @@ def test_paging_and_search(page, store):
     page.find("[type=search]").send_keys("49")
     page.find(".rows", "3 keys found")
     assert page.texts(".row.key") == ["049", "149", "249"]
+
+
+HOLD_LATER_PAGES = """
+    const fetch = window.fetch;
+    window.held = { count: 0, release: () => (window.fetch = fetch) };
+    window.fetch = async (url, options) => {
+        if (url.endsWith("children") && JSON.parse(options.body).start && !held.count++) {
+            await new Promise((resolve) => options.signal.addEventListener("abort", resolve));
+        }
+        return fetch(url, options);
+    };
+"""
+RELOAD_TREE = "document.dispatchEvent(new Event('written'))"
+
+
+def test_show_more_survives_a_reload(page, store):
+    """A reload neither replaces the pressed button, nor drops the page that it asked for.
+
+    The watch's first report reloads the tree a second later, which used to do both.
+    """
+    for start in (0, 125):
+        store.put_many({f"/race/{n:03}": "" for n in range(start, start + 125)})
+    page.go("keys", prefix="/race/")
+    page.find(".row.key[data-key='/race/199']")
+    more = page.find(".row.more")
+    store.put("/race/-first", "")
+    page.run(RELOAD_TREE)
+    page.find(".row.key", "-first")
+    page.run(HOLD_LATER_PAGES)
+    more.click()
+    assert page.run("return held.count")
+    page.run(RELOAD_TREE)
+    page.find(".row.key", "249")
+    page.run("held.release()")
 
 
 def test_large_values(page):
@@ -208,7 +217,7 @@ def test_edit_with_a_conflict(page, store):
         b"a\r\nb\r\nc",
         LEASE,
     )
-    expect_failures(page, 409)
+    page.expect_failures(409)
 
 
 def test_create_and_delete(page, store):
@@ -218,7 +227,7 @@ def test_create_and_delete(page, store):
     page.find("#new-key").send_keys(r"\xfe", Keys.ENTER)
     page.find(".value", "The value is empty")
     assert store.get(b"/new/\xfe").value == b""
-    page.click("button", "Delete")
+    page.click(".detail button", "Delete")
     page.driver.switch_to.alert.accept()
     page.find(".detail", "does not exist")
     assert store.get(b"/new/\xfe") is None
@@ -243,6 +252,21 @@ def test_space(page, store):
     page.find("[aria-label=Contents]", SHOWN)
     page.click(".treemap a:has(.box)", "/t/large/binary")
     page.find(".detail h2", "/t/large/binary")
+
+
+def test_space_colors(page, store):
+    """The first level that branches has the colors, also beside a tiny key."""
+    kinds = ("pods", "secrets", "events")
+    for top, folder in [("/one/", "registry/"), ("/deep/", "a/b/c/d/")]:
+        keys = [f"{top}{folder}{kind}/{n}" for kind in kinds for n in range(3)]
+        store.put_many(dict.fromkeys(keys, "x" * 500))
+    store.put("/one/compact_rev_key", "1")
+    script = """return [...document.querySelectorAll(`.treemap a[href$="${arguments[0]}/"]`)]
+        .map((link) => link.parentNode.classList[0])"""
+    for top in ("/one/", "/deep/"):
+        page.go("space", prefix=top)
+        page.find(f".treemap a[href*='{top}']")
+        assert len({page.run(script, kind)[0] for kind in kinds}) == 3
 
 
 def test_load(page, server, store):
@@ -271,13 +295,13 @@ def test_errors(page, store):
     page.find(".rows [role=alert]", "has been compacted")
     page.click("button", "Latest")
     page.find(".row.key", "/last")
-    expect_failures(page, 410)
+    page.expect_failures(410)
     token = page.run("const old = localStorage.token; localStorage.clear(); return old")
     page.driver.refresh()
     page.find("[role=alert]", "not signed in")
     page.run("location.hash = arguments[0]", f"#token={token}")
     page.find(".members")
-    expect_failures(page, 401)
+    page.expect_failures(401)
 
 
 def test_phone_width(page):

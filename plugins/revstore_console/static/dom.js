@@ -19,7 +19,7 @@ export function fill(parent, ...children) {
 // Like `fill`, for content that a timer refreshes. It keeps the focus and the scroll
 // position of tables, and waits while the user is clicking or has selected text in it.
 export function refresh(parent, ...children) {
-  if (parent.querySelector("a:active") || hasSelection(parent)) return;
+  if (parent.querySelector("a:active, button:active") || hasSelection(parent)) return;
   const stops = () => [...parent.querySelectorAll("a, button, [tabindex]")];
   const tables = () => [...parent.querySelectorAll(".scroll")];
   const focused = stops().indexOf(document.activeElement);

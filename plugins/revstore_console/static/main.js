@@ -1,5 +1,6 @@
 // Starts the console, and shows the page that the address names.
 
+import { watchInterrupted } from "./actions/interrupted.js";
 import { call, takeToken } from "./api.js";
 import { fill, h } from "./dom.js";
 import { clusterPage } from "./pages/cluster.js";
@@ -8,6 +9,7 @@ import { leasesPage } from "./pages/leases.js";
 import { loadPage } from "./pages/load.js";
 import { spacePage } from "./pages/space.js";
 import { currentRoute, mayLeave } from "./router.js";
+import { latestOnly } from "./tasks.js";
 import { visible } from "./text.js";
 import { startTheme } from "./theme.js";
 import { badge } from "./widgets/parts.js";
@@ -24,6 +26,7 @@ const PAGES = {
 };
 
 const main = document.getElementById("page");
+const nextSession = latestOnly(new AbortController().signal);
 let session = null;
 let shown = null;
 
@@ -75,6 +78,8 @@ function showSession(found) {
     ),
     found.allow_writes ? badge("Writes allowed", "warn") : badge("Read-only"),
   );
+  const signal = nextSession();
+  if (found.allow_writes) watchInterrupted(document.getElementById("interrupted"), signal);
   return found;
 }
 

@@ -1,56 +1,71 @@
 // The left pane of the Keys page: the search field, and the tree or the search results.
 
+import { folderButtons } from "../actions/buttons.js";
 import { fill, h, refresh } from "../dom.js";
 import { debounce, latestOnly } from "../tasks.js";
-import { breadcrumbs } from "../widgets/parts.js";
+import { breadcrumbs, choice } from "../widgets/parts.js";
 import { arrowKeys } from "./arrows.js";
 import { searchResults } from "./search.js";
 import { Level } from "./tree.js";
+import { valueResults } from "./value_search.js";
 
 const TYPING_MS = 300;
+const SCOPES = { names: "Names", values: "Values" };
 
-export function browser(place, signal) {
+export function browser(place, session, signal) {
   const nextSignal = latestOnly(signal);
   const search = () => place.go({ q: input.value }, { replace: Boolean(place.get().q) });
   const input = h("input", {
     type: "search",
-    placeholder: "Search key names  ( / )",
-    "aria-label": "Search key names",
     spellcheck: "false",
     autocapitalize: "off",
     oninput: debounce(search, TYPING_MS, signal),
   });
-  const path = h("div");
+  const [scope, path, tools] = [h("div"), h("div"), h("div", { class: "controls folder-actions" })];
+  const setScope = (chosen) => place.go({ in: chosen === "values" && chosen, q: input.value });
   const rows = h("div", { class: "rows" });
-  const element = h("section", { class: "card browser", "aria-label": "Keys" }, input, path, rows);
+  const element = h("section", { class: "card browser", "aria-label": "Keys" }, h("div", { class: "search" }, input, scope), path, tools, rows);
   arrowKeys(rows, signal);
   document.addEventListener("keydown", focusOnSlash, { signal });
   let [tree, shown] = [null, {}];
 
   function focusOnSlash(event) {
-    if (event.key !== "/" || event.target.matches("input, textarea")) return;
+    if (event.key !== "/" || event.target.matches("input, textarea, dialog, dialog *")) return;
     event.preventDefault();
     input.select();
   }
 
+  function list(prefix, q, within) {
+    const current = nextSignal();
+    const title = (text) => h("h2", { class: "group" }, text);
+    if (q && within === "values") {
+      tree = null;
+      return fill(rows, valueResults(place, current));
+    }
+    tree = new Level(q && !q.startsWith(prefix) ? prefix + q : q || prefix, place, current, prefix);
+    if (!q) fill(rows, tree.element);
+    else fill(rows, title("Starts with"), tree.element, title("Contains"), searchResults(place, current));
+  }
+
   function update() {
     const { prefix = "", q = "", rev = "" } = place.get();
+    const within = place.get().in === "values" ? "values" : "names";
     if (document.activeElement !== input) input.value = q;
+    input.ariaLabel = within === "values" ? "Search values" : "Search key names";
+    input.placeholder = `${input.ariaLabel}  ( / )`;
+    if (within !== shown.within) refresh(scope, choice("Search in", SCOPES, within, setScope));
     refresh(path, breadcrumbs(prefix, (each) => place.href({ prefix: each, q: "", key: "" })));
-    if (prefix !== shown.prefix || q !== shown.q || (q && rev !== shown.rev)) {
-      const current = nextSignal();
-      tree = new Level(q && !q.startsWith(prefix) ? prefix + q : q || prefix, place, current, prefix);
-      const title = (text) => h("h2", { class: "group" }, text);
-      if (!q) fill(rows, tree.element);
-      else fill(rows, title("Starts with"), tree.element, title("Contains"), searchResults(place, current));
+    if (session.allow_writes && (prefix !== shown.prefix || rev !== shown.rev)) fill(tools, folderButtons(place));
+    if (prefix !== shown.prefix || q !== shown.q || (q && (rev !== shown.rev || within !== shown.within))) {
+      list(prefix, q, within);
     } else if (rev !== shown.rev) tree.reload();
-    shown = { prefix, q, rev };
-    tree.select();
+    shown = { prefix, q, rev, within };
+    tree?.select();
     for (const link of rows.querySelectorAll("a[data-key]")) {
       link.href = place.href({ key: link.dataset.key });
       link.ariaCurrent = link.dataset.key === place.get().key ? "true" : null;
     }
   }
 
-  return { element, update, reload: () => tree.reload(), apply: (report) => tree.apply(report) };
+  return { element, update, reload: () => tree?.reload(), apply: (report) => tree?.apply(report) };
 }

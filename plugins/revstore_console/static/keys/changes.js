@@ -7,9 +7,9 @@ import { repeat } from "../tasks.js";
 import { name } from "../text.js";
 import { badge, button, card, table } from "../widgets/parts.js";
 import { empty, failure, loading, show } from "../widgets/states.js";
+import { differenceButton, kindBadge } from "./difference.js";
 
 const ROWS_MAX = 100;
-const TONES = { added: "good", changed: "accent", removed: "bad" };
 
 // `onReport` receives {events, hasGap}; after a gap, any key may have changed.
 export function liveChanges(place, signal, onReport) {
@@ -27,6 +27,7 @@ export function liveChanges(place, signal, onReport) {
     ["Key", (row) => row.gap ?? [link(row.key), row.times > 1 && h("span", { class: "muted" }, ` \u00d7${count(row.times)}`)], "wide"],
     ["Size", (row) => row.type === "put" && size(row.size), "number optional"],
     ["Revision", (row) => !row.gap && count(row.mod_revision), "number"],
+    ["", (row) => !row.gap && differenceButton(row.key, row.since, row.mod_revision), "action"],
   ];
 
   function draw() {
@@ -39,7 +40,7 @@ export function liveChanges(place, signal, onReport) {
     for await (const report of stream("watch", { prefix: place.get().prefix ?? "" }, round)) {
       const added = [
         report.flooded && { gap: "Too many changes to follow; skipping ahead" },
-        ...report.events.toReversed(),
+        ...report.events.toReversed().map((event) => ({ ...event, since: revisionBefore(event) })),
         report.omitted > 0 && { gap: `${plural(report.omitted, "change")} not shown` },
         isFirst && rows.length > 0 && !rows[0].gap && { gap: "The watch was interrupted" },
       ].filter(Boolean);
@@ -62,17 +63,22 @@ export function differences(place, signal) {
     const changes = kind === "removed" ? { key } : { key, rev: "", tab: "history" };
     return h("a", { href: place.href(changes) }, name(key));
   };
-  const columns = [
-    ["Change", ({ kind }) => badge(kind, TONES[kind]), "whole"],
-    ["Key", link, "wide"],
-  ];
   show(content, signal, async () => {
-    const { keys, more } = await call("differences", { prefix, revision }, signal);
+    const { keys, more, current } = await call("differences", { prefix, revision }, signal);
     if (!keys.length) return empty("No differences", "These keys are the same today.");
+    const columns = [
+      ["Change", ({ kind }) => kindBadge(kind), "whole"],
+      ["Key", link, "wide"],
+      ["", ({ key }) => differenceButton(key, revision, current), "action"],
+    ];
     const rest = `Only the first ${keys.length} are listed; 'revstore ctl diff' prints all.`;
     return [table(columns, keys), more && h("p", { class: "muted padded" }, rest)];
   });
   return card("Changed since this revision", "", content);
+}
+
+function revisionBefore({ version, mod_revision: revision }) {
+  return version === "1" ? "0" : String(BigInt(revision) - 1n);
 }
 
 // Make one row of consecutive puts to the same key.
@@ -81,7 +87,7 @@ function joinRepeats(rows) {
   for (const row of rows) {
     const newer = joined.at(-1);
     const isRepeat = row.type === "put" && newer?.type === "put" && newer.key === row.key;
-    if (isRepeat) newer.times += row.times;
+    if (isRepeat) Object.assign(newer, { times: newer.times + row.times, since: row.since });
     else joined.push(row);
   }
   return joined;
@@ -89,6 +95,5 @@ function joinRepeats(rows) {
 
 // Return a badge for a version of a key.
 export function kindOf({ version }) {
-  const kind = { 0: "removed", 1: "added" }[version] ?? "changed";
-  return badge(kind, TONES[kind]);
+  return kindBadge({ 0: "removed", 1: "added" }[version] ?? "changed");
 }

@@ -1,5 +1,7 @@
 // The right pane of the Keys page: one key with its value or its history.
 
+import { WRITTEN } from "../actions/action.js";
+import { copyButtons, restoreButton } from "../actions/buttons.js";
 import { call } from "../api.js";
 import { fromBase64 } from "../bytes.js";
 import { fill, h, hasSelection } from "../dom.js";
@@ -18,16 +20,16 @@ const FOLLOW_BYTES_MAX = 64 * 1024;
 export function keyDetail({ place, session, signal, onWrite }) {
   const { key, rev: revision = "0", tab } = place.get();
   const [message, body] = [h("div"), h("div", { class: "body" })];
-  const viewing = {};
+  const viewing = { reveal: false };
   let [pair, isEditing, isReading] = [null, false, false];
 
-  const read = async () => (await call("key", { key, revision }, signal)).pair;
+  const read = async () => (await call("key", { key, revision, reveal: viewing.reveal }, signal)).pair;
 
   function load() {
     isEditing = false;
     fill(message);
-    show(body, signal, async () => {
-      if (tab === "history") return history(key, place, signal);
+    return show(body, signal, async () => {
+      if (tab === "history") return history(key, { place, session, signal });
       pair = await read();
       return describe();
     });
@@ -38,12 +40,32 @@ export function keyDetail({ place, session, signal, onWrite }) {
       const when = revision === "0" ? "does not exist" : "did not exist at this revision";
       return empty(`This key ${when}`, "Its history may have earlier values.");
     }
-    const bytes = fromBase64(pair.value);
-    const actions = session.allow_writes && revision === "0" && [
-      button("Edit", () => edit(bytes)),
+    const changes = () => [
+      button("Edit", edit),
+      copyButtons(key, false, place),
       button("Delete", remove, { class: "danger" }),
     ];
-    return [facts(pair, place), valueViewer(key, bytes, viewing, actions)];
+    const restore = () => restoreButton("Restore this version", key, revision, place);
+    const actions = session.allow_writes && (revision === "0" ? changes() : restore());
+    return [facts(pair, place), valueViewer(pair, viewing, { actions, onReveal, fetchWhole })];
+  }
+
+  async function onReveal(reveal) {
+    viewing.reveal = reveal;
+    await load();
+    body.querySelector(".reveal")?.focus();
+  }
+
+  // Return the pair with its hidden parts, or null after showing why there is none.
+  async function fetchWhole() {
+    try {
+      const whole = (await call("key", { key, revision, reveal: true }, signal)).pair;
+      if (!whole) load();
+      return whole;
+    } catch (error) {
+      if (!signal.aborted) fill(message, failure(error));
+      return null;
+    }
   }
 
   function written() {
@@ -51,10 +73,20 @@ export function keyDetail({ place, session, signal, onWrite }) {
     load();
   }
 
-  function edit(bytes) {
+  function edit() {
+    if (pair.value !== null) return openEditor(pair);
+    const proceed = button("Show them and edit", async () => openEditor(await fetchWhole()));
+    fill(message, notice("info", "The editor shows the stored bytes, including the hidden fields", proceed));
+    proceed.focus();
+  }
+
+  // The editor gets the stored bytes, and never the rendered text.
+  function openEditor(stored) {
+    if (!stored) return;
     isEditing = true;
     fill(message);
-    fill(body, editor({ key, bytes, modRevision: pair.mod_revision, signal, onSaved: written, onCancel: load }));
+    const bytes = fromBase64(stored.value);
+    fill(body, editor({ key, bytes, modRevision: stored.mod_revision, signal, onSaved: written, onCancel: load }));
     body.querySelector("textarea")?.focus();
   }
 
@@ -90,6 +122,7 @@ export function keyDetail({ place, session, signal, onWrite }) {
   const link = (value, text) =>
     h("a", { href: place.href({ tab: value }), "aria-current": (tab === "history") === Boolean(value) && "page" }, text);
   const tabs = h("nav", { class: "tabs", "aria-label": "Key" }, link("", "Value"), link("history", "History"));
+  document.addEventListener(WRITTEN, () => isEditing || load(), { signal });
   load();
   return { element: frame(name(key), place, tabs, message, body), apply, isEditing: () => isEditing };
 }

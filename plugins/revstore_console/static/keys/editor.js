@@ -1,13 +1,15 @@
 // The form that creates or edits a key. It saves only over the revision that it shows.
 
 import { call } from "../api.js";
-import { fromBase64, toBase64 } from "../bytes.js";
+import { decode, fromBase64, toBase64 } from "../bytes.js";
 import { fill, h } from "../dom.js";
 import { count, size } from "../format.js";
 import { guardLeaving, mayLeave } from "../router.js";
+import { visible } from "../text.js";
 import { button } from "../widgets/parts.js";
 import { failure, notice } from "../widgets/states.js";
 import { notationFor, NOTATIONS } from "./draft.js";
+import { isJson, jsonProblem } from "./json.js";
 import { valueViewer } from "./value.js";
 
 // A text field with more than this makes typing slow.
@@ -22,6 +24,16 @@ export function editor({ key, bytes, modRevision, signal, onSaved, onCancel }) {
   let isDirty = false;
   keyField.setSelectionRange(key.length, key.length);
   guardLeaving(() => isDirty && !signal.aborted);
+
+  // Save, unless that would replace valid JSON with something else.
+  function checkAndSave(expected, replaced) {
+    const text = decode(value.bytes());
+    const problem = isJson(decode(replaced) ?? "") && (text === null ? "It is not UTF-8." : jsonProblem(text));
+    if (!problem) return save(expected);
+    const detail = [h("p", {}, "The stored value is valid JSON. Nothing was saved."), h("p", { class: "muted" }, visible(problem))];
+    fill(message, notice("warn", "This is not valid JSON", detail, button("Save anyway", () => save(expected))));
+    message.scrollIntoView({ block: "nearest" });
+  }
 
   async function save(expected) {
     const target = modRevision === "0" ? keyField.value : key;
@@ -39,21 +51,24 @@ export function editor({ key, bytes, modRevision, signal, onSaved, onCancel }) {
     }
   }
 
-  async function showConflict(target) {
-    const { pair } = await call("key", { key: target }, signal);
+  async function showConflict(target, viewing = { reveal: false }) {
+    const read = async (reveal) => (await call("key", { key: target, reveal }, signal)).pair;
+    const pair = await read(viewing.reveal);
+    const onReveal = (reveal) => showConflict(target, { ...viewing, reveal }).catch(() => null);
+    const theirs = pair?.value ? fromBase64(pair.value) : bytes;
     const state = pair ? `was written at revision ${count(pair.mod_revision)}, with the value below` : "has been deleted";
-    const overwrite = button(pair ? "Overwrite it" : "Create it again", () => save(pair?.mod_revision ?? "0"));
+    const overwrite = button(pair ? "Overwrite it" : "Create it again", () => checkAndSave(pair?.mod_revision ?? "0", theirs));
     fill(
       message,
       notice("bad", "Not saved", h("p", {}, `The key ${state}. Your text is kept.`), overwrite),
-      pair && valueViewer(target, fromBase64(pair.value), {}),
+      pair && valueViewer(pair, viewing, { onReveal, fetchWhole: () => read(true).catch(() => null) }),
     );
     keyField.addEventListener("input", () => fill(message), { once: true });
   }
 
   function onsubmit(event) {
     event.preventDefault();
-    save(modRevision);
+    checkAndSave(modRevision, bytes);
   }
 
   return h(

@@ -17,6 +17,16 @@ export function isJson(text) {
   }
 }
 
+// Return the reason why a text is not JSON, or "" if it is.
+export function jsonProblem(text) {
+  try {
+    JSON.parse(text);
+    return "";
+  } catch (error) {
+    return error.message;
+  }
+}
+
 export function indent(text) {
   let [result, depth] = ["", 0];
   const newLine = () => `\n${"  ".repeat(Math.min(depth, DEPTH_MAX))}`;

@@ -25,7 +25,14 @@ export class Level {
   #items = new Map();
   #open = new Map();
   #footer = h("li");
+  // One button for good: a click is lost if its target is replaced while it is pressed.
+  #more = moreRow("Show more", () => this.#showMore());
   #next = null;
+  // The number of entries that the user has asked for. A load that cancels another one
+  // fetches them too.
+  #wanted = 1;
+  #isReplacing = false;
+  #isStale = false;
   #timer = 0;
   #revealed = "";
 
@@ -33,12 +40,12 @@ export class Level {
     Object.assign(this, { prefix, place, signal, base, nextSignal: latestOnly(signal) });
     this.element = h("ul", { class: "level" }, this.#footer);
     fill(this.#footer, loading());
-    this.#load("", 1);
+    this.#load("");
   }
 
   // Fetch this level and the open ones below it again.
   reload() {
-    this.#load("", this.#items.size);
+    this.#load("");
     for (const { level } of this.#open.values()) level.reload();
   }
 
@@ -56,15 +63,25 @@ export class Level {
   apply(report) {
     const events = report.events.filter((event) => event.key.startsWith(this.prefix));
     const isStale = (event) => event.type === "delete" || !this.#items.has(this.#entryFor(event.key));
-    const mayBeStale = report.hasGap || events.some(isStale);
-    // Reloading many pages for each change would be a load of its own.
-    if (mayBeStale && this.#next === null && this.#items.size <= 1000 && !this.#timer) {
-      this.#timer = setTimeout(async () => {
-        await this.#load("", this.#items.size);
-        this.#timer = 0;
-      }, RELOAD_MS);
-    }
+    this.#isStale ||= report.hasGap || events.some(isStale);
+    this.#reloadSoon();
     for (const { level } of this.#open.values()) level.apply({ ...report, events });
+  }
+
+  #reloadSoon() {
+    // Reloading many pages for each change would be a load of its own.
+    if (!this.#isStale || this.#timer || this.#next !== null || this.#items.size > 1000) return;
+    this.#timer = setTimeout(async () => {
+      this.#isStale = false;
+      await this.#load("");
+      this.#timer = 0;
+      this.#reloadSoon();
+    }, RELOAD_MS);
+  }
+
+  #showMore() {
+    this.#wanted = this.#items.size + 1;
+    this.#load(this.#isReplacing ? "" : this.#next);
   }
 
   #entryFor(key) {
@@ -72,9 +89,11 @@ export class Level {
     return cut < 0 ? key : key.slice(0, cut + 1);
   }
 
-  // Fetch at least `wanted` entries from `start` on. An empty `start` replaces the level.
-  async #load(start, wanted) {
+  // Fetch entries from `start` on. An empty `start` replaces the level.
+  async #load(start) {
     const signal = this.nextSignal();
+    const wanted = start ? 1 : Math.max(this.#wanted, this.#items.size);
+    this.#isReplacing = !start;
     const query = { prefix: this.prefix, revision: this.place.get().rev ?? "0" };
     let [entries, next] = [[], start];
     try {
@@ -85,17 +104,18 @@ export class Level {
     } catch (error) {
       if (signal.aborted) return;
       if (!start) this.#keepOnly([]);
-      return fill(this.#footer, failure(error, () => this.#load(start, wanted)));
+      return fill(this.#footer, failure(error, () => this.#load(start)));
     }
     const hadFocus = this.#footer.contains(document.activeElement);
+    const firstNew = entries.find((entry) => !this.#items.has(entry.key));
     if (!start) this.#keepOnly(entries);
     this.#insert(entries);
-    this.#next = next;
-    const none = !this.#items.size && h("p", { class: "muted none" }, "No keys");
-    fill(this.#footer, next === null ? none : moreRow("Show more", () => this.#load(next, 1)));
-    if (hadFocus) this.#items.get(entries[0]?.key)?.element.firstChild.focus();
+    [this.#next, this.#isReplacing] = [next, false];
+    if (next === null) fill(this.#footer, !this.#items.size && h("p", { class: "muted none" }, "No keys"));
+    else if (!this.#footer.contains(this.#more)) fill(this.#footer, this.#more);
+    if (hadFocus) this.#items.get(firstNew?.key)?.element.firstChild.focus();
     this.select();
-    if (next !== null && this.#items.size < ENTRIES_MIN) this.#load(next, 1);
+    if (next !== null && this.#items.size < ENTRIES_MIN) this.#load(next);
   }
 
   #keepOnly(entries) {

@@ -165,13 +165,17 @@ function archive(member) {
   const gaps = member.archive_gaps > 0 && badge(plural(member.archive_gaps, "gap"), "bad");
   if (member.role !== "leader") return gaps || muted("standby");
   const base = member.archive_base_at ? `base ${ago(member.archive_base_at)}` : "no base backup yet";
-  const age = member.archive_lag_s ? `${duration(member.archive_lag_s)} behind` : "Up to date";
+  const failures = member.archive_failures > 0 && plural(member.archive_failures, "failure");
   // Older members do not report the revision.
-  const revision = member.archive_revision && `restores revision ${member.archive_revision}, `;
-  return lines(
-    [member.archive_revision === 0 ? badge("Not restorable", "bad") : age, gaps && " ", gaps],
-    [revision || "", base, member.archive_failures > 0 && `, ${plural(member.archive_failures, "failure")}`],
-  );
+  const revision = member.archive_revision > 0 && `restores revision ${count(member.archive_revision)}`;
+  return lines([archiveState(member), gaps && " ", gaps], [revision, base, failures].filter(Boolean).join(", "));
+}
+
+function archiveState({ archive_revision: revision, archive_lag_s: lag, archive_failures: failures, archive_gaps: gaps }) {
+  if (revision !== 0) return lag ? `${duration(lag)} behind` : "Up to date";
+  // Every start and every new leader begins without a proved revision.
+  const state = failures || gaps ? badge("Not restorable", "bad") : badge("Not verified yet", "warn");
+  return [state, lag > 0 && ` for ${duration(lag)}`];
 }
 
 function lines(first, second) {

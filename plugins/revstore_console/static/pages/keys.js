@@ -1,5 +1,6 @@
-// The Keys page. Its address has `prefix`, `q` (a search), `key`, `tab`, `rev` and `new`.
+// The Keys page. Its address has `prefix`, `q` (a search), `in`, `key`, `tab`, `rev` and `new`.
 
+import { WRITTEN } from "../actions/action.js";
 import { fill, h } from "../dom.js";
 import { browser } from "../keys/browser.js";
 import { differences, liveChanges } from "../keys/changes.js";
@@ -19,7 +20,7 @@ export function keysPage(root, { params: initial, session, signal }) {
   };
   const [nextDetail, nextLive] = [latestOnly(signal), latestOnly(signal)];
   const slider = revisionSlider(place, signal);
-  const list = browser(place, signal);
+  const list = browser(place, session, signal);
   const side = h("div", { class: "side" });
   const create = () => place.go({ new: "1", rev: "" });
   const add = session.allow_writes && h("button", { class: "primary", onclick: create }, "New key");
@@ -52,6 +53,8 @@ export function keysPage(root, { params: initial, session, signal }) {
     if (params.new) side.querySelector("input")?.focus();
   }
 
+  // A watch does not report an action's writes while the page shows the past.
+  document.addEventListener(WRITTEN, list.reload, { signal });
   update(initial);
   return update;
 }

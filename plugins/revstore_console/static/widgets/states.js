@@ -13,6 +13,7 @@ const HEADINGS = {
   future: "This revision does not exist yet",
   unsupported: "Not available from this server",
   conflict: "Nothing was changed",
+  exists: "The destination is taken",
   unknown: "The outcome is unknown",
   invalid: "Invalid input",
 };

@@ -6,6 +6,9 @@ import { squarify } from "./squarify.js";
 const HEADER = 22;
 const GAP = 1.5;
 const CHARACTER_WIDTH = 7.3;
+// A folder with this share of its level only frames the next level, which gets the colors.
+// Kubernetes keeps a tiny key beside /registry/.
+const DOMINANT_SHARE = 0.95;
 
 // An item is {weight, label, detail, title, href, shaded, children}. `shaded` is the
 // fraction of a box that is drawn darker.
@@ -22,15 +25,17 @@ export function treemap(items, label, signal) {
 
 function layOut(items, bounds, inheritedColor) {
   const shown = items.filter((item) => item.weight > 0);
+  const total = shown.reduce((sum, item) => sum + item.weight, 0);
   return squarify(shown.map((item) => item.weight), bounds).map((outer, index) => {
-    const box = inset(outer, GAP, GAP);
-    const color = inheritedColor ?? (shown[index].href ? index % 6 : "rest");
-    return box.width >= 1 && box.height >= 1 && drawItem(shown[index], box, color);
+    const [item, box] = [shown[index], inset(outer, GAP, GAP)];
+    const isOpen = item.children.length > 0 && box.width > 90 && box.height > 70;
+    const isFrame = inheritedColor === null && isOpen && item.weight >= DOMINANT_SHARE * total;
+    const color = isFrame ? null : (inheritedColor ?? (item.href ? index % 6 : "rest"));
+    return box.width >= 1 && box.height >= 1 && drawItem(item, box, color, isOpen);
   });
 }
 
-function drawItem(item, box, color) {
-  const isOpen = item.children.length > 0 && box.width > 90 && box.height > 70;
+function drawItem(item, box, color, isOpen) {
   const shade = { ...box, y: box.y + box.height * (1 - item.shaded) };
   shade.height = box.height * item.shaded;
   const text = (content, line, kind) =>
@@ -48,7 +53,7 @@ function drawItem(item, box, color) {
     !isOpen && fit(item.detail, box) === item.detail && text(item.detail, 1, "detail"),
   );
   const inner = isOpen && layOut(item.children, inset(box, 2, HEADER), color);
-  return svg("g", { class: `series-${color}` }, link, inner);
+  return svg("g", { class: `series-${color ?? "rest"}` }, link, inner);
 }
 
 function inset({ x, y, width, height }, side, top) {

@@ -1,0 +1,108 @@
+// The contents of an action's dialog.
+
+import { fill, h } from "../dom.js";
+import { count, plural } from "../format.js";
+import { diffView, kindBadge } from "../keys/difference.js";
+import { revealButton } from "../keys/value.js";
+import { name, visible } from "../text.js";
+import { button, meter } from "../widgets/parts.js";
+import { empty, loading, notice } from "../widgets/states.js";
+
+const VERBS = { added: "create", changed: "change", removed: "delete" };
+const CHANGES_OPEN = 3;
+
+export function verbOf({ kind, move }) {
+  return { revert: "Restore", delete: "Delete", copy: move ? "Rename" : "Copy" }[kind];
+}
+
+export function titleOf(action) {
+  const verb = `${verbOf(action)} `;
+  if (action.kind === "revert") return [verb, namesOf(action), ` to revision ${count(action.to_revision)}`];
+  if (action.kind === "delete") return [verb, name(action.prefix)];
+  return [verb, name(action.source), action.destination === undefined ? [] : [" to ", name(action.destination)]];
+}
+
+export function totalOf({ counts }) {
+  return Object.values(counts).reduce((sum, each) => sum + each, 0);
+}
+
+export function hasWritten(outcome) {
+  return Boolean(outcome.written || outcome.is_uncertain || outcome.is_lost);
+}
+
+// `revise(changes, reveal)` previews a variation of the action.
+export function previewView(action, plan, reveal, revise) {
+  const total = totalOf(plan);
+  const warnings = [plan.skipped > 0 && skipped(action, plan, revise), plan.detached > 0 && detached(plan, revise)];
+  if (!total) return [warnings, empty("Nothing to write", !plan.skipped && "The keys are already as this would leave them.")];
+  const counts = Object.entries(VERBS).map(([kind, verb]) => plan.counts[kind] > 0 && kindBadge(kind, `${count(plan.counts[kind])} to ${verb}`));
+  const basis = `as of revision ${count(plan.revision)}${plan.is_atomic ? ", in one transaction" : ""}`;
+  const hiding = (reveal || plan.changes.some((change) => change.has_hidden)) && revealButton(reveal, (shown) => revise({}, shown));
+  const rest = total - plan.changes.length;
+  return [
+    h("div", { class: "toolbar" }, h("div", { class: "controls counts" }, counts, h("span", { class: "muted" }, basis)), hiding),
+    !plan.is_atomic &&
+      notice("warn", "Too large for one transaction", h("p", {}, "Other clients will see it half done. If it stops, you can finish or undo it.")),
+    warnings,
+    h("div", { class: "history" }, plan.changes.map(changeView)),
+    rest > 0 && h("p", { class: "muted" }, `and ${count(rest)} more`),
+  ];
+}
+
+// Return {element, update(report)}.
+export function progressView() {
+  const [status, bar] = [loading("Starting"), h("div")];
+  function update({ progress: { phase, rows, total }, written }) {
+    const done = rows > 0 ? `: ${count(rows)}${total ? ` of ${count(total)}` : ""}` : "";
+    status.textContent = phase[0].toUpperCase() + phase.slice(1) + done;
+    fill(bar, total > 0 && meter([rows / total, "live"]), written > 0 && h("small", {}, `${plural(written, "key")} written so far`));
+  }
+  return { element: h("div", { class: "progress" }, status, bar), update };
+}
+
+export function outcomeView(outcome) {
+  const { failure, undo } = outcome;
+  const later = `to revision ${count(undo.to_revision)}, until that is compacted.`;
+  const advice = hasWritten(outcome) && h("p", { class: "muted" }, "To undo it later, restore ", namesOf(undo), ` ${later}`);
+  if (!failure) return [notice("good", `Wrote ${plural(outcome.written, "key")}`), advice];
+  const reason = h("p", {}, failure.kind === "conflict" && "Conflict: ", visible(failure.message));
+  const lost = outcome.is_lost && h("p", {}, "The connection to the console broke. Its terminal shows how much was written.");
+  const hint = failure.hint && h("p", { class: "muted" }, failure.hint);
+  return [notice(failure.kind === "stopped" ? "warn" : "bad", amountOf(outcome), lost || reason, hint), advice];
+}
+
+// Return a sentence about how much an unfinished action wrote.
+export function amountOf(outcome) {
+  if (!hasWritten(outcome)) return "Nothing was written";
+  const amount = `${count(outcome.written)} of ${plural(outcome.total, "key")}`;
+  if (outcome.is_lost) return outcome.written ? `Wrote at least ${amount}` : "The outcome is unknown";
+  return `Wrote ${amount}${outcome.is_uncertain ? ", and possibly one more transaction" : ""}`;
+}
+
+function namesOf({ names }) {
+  return names.map((each, index) => [index ? " and " : [], each ? name(each) : "all keys"]);
+}
+
+function changeView(change, index) {
+  const [before, after] = change.leases;
+  const lease = {
+    added: after && `It gets the lease ${after}.`,
+    changed: before !== after && `The lease changes from ${before || "none"} to ${after || "none"}.`,
+  }[change.kind];
+  const summary = h("summary", {}, kindBadge(change.kind, VERBS[change.kind]), name(change.key));
+  const content = h("div", {}, lease && h("p", { class: "muted" }, lease), diffView(change));
+  return h("details", { open: index < CHANGES_OPEN }, summary, content);
+}
+
+function skipped(action, plan, revise) {
+  const more = plan.skipped > plan.skipped_keys.length && ", \u2026";
+  const keys = h("p", {}, plan.skipped_keys.map((key, index) => [index > 0 && ", ", name(key)]), more);
+  const heading = `Skipping ${plural(plan.skipped, "key")}`;
+  if (action.kind === "copy") return notice("warn", `${heading} with another value or lease`, keys);
+  return notice("warn", `${heading} whose lease has ended`, keys, button("Restore without a lease", () => revise({ leases: "detach" })));
+}
+
+function detached(plan, revise) {
+  const heading = `${plural(plan.detached, "key")} whose lease has ended will never expire`;
+  return notice("warn", heading, button("Skip such keys", () => revise({ leases: "skip" })));
+}

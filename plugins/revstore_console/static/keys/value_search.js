@@ -1,0 +1,61 @@
+// The keys whose values contain a text. The server pauses the scan, and so can the user.
+
+import { stream } from "../api.js";
+import { fill, h } from "../dom.js";
+import { count, plural } from "../format.js";
+import { latestOnly } from "../tasks.js";
+import { marked } from "../text.js";
+import { failure, loading } from "../widgets/states.js";
+import { keyRow, moreRow } from "./tree.js";
+
+export function valueResults(place, signal) {
+  const { prefix = "", q: text, rev: revision = "0" } = place.get();
+  const nextSignal = latestOnly(signal);
+  const status = h("div");
+  const toggle = moreRow("", () => (isRunning ? pause() : run()));
+  const footer = h("li", {}, status, toggle);
+  let [start, scanned, matches, partial, isRunning] = ["", 0, 0, 0, false];
+
+  async function run() {
+    const current = nextSignal();
+    const progress = loading("Searching");
+    [isRunning, toggle.textContent] = [true, "Stop"];
+    fill(status, progress);
+    try {
+      for await (const report of stream("search-values", { prefix, text, start, revision }, current)) {
+        footer.before(...report.matches.map((match) => h("li", {}, matchRow(match, prefix, place))));
+        start = report.next;
+        scanned += report.scanned;
+        matches += report.matches.length;
+        partial += report.partial;
+        progress.textContent = `Searched ${plural(scanned, "value")}`;
+      }
+      pause();
+    } catch (error) {
+      if (current.aborted) return;
+      pause();
+      status.append(failure(error));
+    }
+  }
+
+  function pause() {
+    nextSignal();
+    [isRunning, toggle.textContent] = [false, "Search further"];
+    if (start === null) toggle.remove();
+    const found = `${plural(matches, "key")} found in ${plural(scanned, "value")}${start === null ? "" : " so far"}`;
+    const skipped = partial > 0 && h("small", {}, `The hidden or shortened parts of ${plural(partial, "value")} were not searched.`);
+    fill(status, h("p", { class: "muted none", role: "status" }, found, skipped));
+  }
+
+  run();
+  return h("ul", { class: "level" }, footer);
+}
+
+function matchRow({ key, line, count: times, before, match, after }, prefix, place) {
+  const row = keyRow(key, prefix, place);
+  const excerpt = h("bdi", { class: "name", dir: "ltr" }, marked(before), h("mark", {}, marked(match)), marked(after));
+  const others = times > 1 && ` and ${count(times - 1)} more`;
+  row.classList.add("match");
+  row.append(h("small", {}, line && `line ${count(line)}: `, excerpt, others));
+  return row;
+}
