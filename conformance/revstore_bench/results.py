@@ -10,6 +10,7 @@ from typing import Any
 import msgspec
 
 from revstore.common.extras import install_hint
+from revstore.common.file_kinds import wrong_kind
 from revstore.errors import UsageError
 
 
@@ -149,7 +150,7 @@ def _load(path: Path) -> Run:
         table = parquet.read_table(path)
         run = msgspec.json.decode(table.schema.metadata[b"revstore_bench"], type=Run)
     except (OSError, ValueError, KeyError, TypeError) as exc:
-        raise UsageError(f"{path} is not a benchmark result file: {exc}") from exc
+        raise UsageError(wrong_kind(path, "a benchmark result file")) from exc
     by_name = {result.key: result for result in run.results}
     for row in table.to_pylist():
         samples = by_name[row["level"], row["contest"], row["subject"]].samples

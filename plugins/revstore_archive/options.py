@@ -13,6 +13,7 @@ from revstore.errors import ConfigError, PluginError, UsageError
 from revstore.interfaces.plugin_tools import (
     SplitUrl,
     absolute_path,
+    file_kind,
     install_hint,
     parse_boolean,
     parse_seconds,
@@ -111,7 +112,9 @@ def open_archive(
     parts = split_url(url)
     if parts is None:
         shown = os.fspath(url) if isinstance(url, os.PathLike) else url
-        raise ConfigError(f"archive: {shown!r} is not a URL; write {URL_FORMS}")
+        exists = isinstance(shown, str) and os.path.exists(shown)
+        found = f": it is {file_kind(absolute_path(str(shown)))}" if exists else ""
+        raise ConfigError(f"archive: {shown!r} is not a URL{found}; write {URL_FORMS}")
     file, bucket = values.get("archive-key-file"), _open_bucket(parts, f"{url}")
     bucket = PatientBucket(bucket, report) if report else bucket
     return Archive(bucket, KeyFile(absolute_path(file)) if file else None)

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import os
 from contextlib import suppress
 from itertools import islice
+from pathlib import Path
 
 from revstore.errors import ConfigError, StorageError
+from revstore.interfaces.plugin_tools import file_kind, wrong_kind
 from revstore_archive.catalog import Span, read_timeline, started_before, timeline_names
 from revstore_archive.objects import Archive, BaseHeader, Origin, SegmentHeader
 from revstore_archive.options import Target
@@ -23,6 +26,11 @@ def read_spans(archive: Archive, timeline: str = "") -> list[Span]:
         ConfigError: there are none, or several timelines match.
         StorageError: the bucket cannot be read.
     """
+    # The file bucket's URL is not percent-encoded.
+    path = Path(archive.url.removeprefix("file://"))
+    is_local = archive.url.startswith("file://") and os.path.exists(path)
+    if is_local and not path.is_dir():
+        raise ConfigError(wrong_kind(path, "an archive"))
     names = timeline_names(archive)
     if timeline and names:
         matches = [n for n in names if n.startswith(timeline) or n.endswith(timeline)]
@@ -34,7 +42,8 @@ def read_spans(archive: Archive, timeline: str = "") -> list[Span]:
         names = matches
     spans = [span for name in names for span in read_timeline(archive, name)]
     if not spans:
-        hint = archives_below(archive) or "check the URL"
+        found = f"it is {file_kind(path)}; " if is_local else ""
+        hint = archives_below(archive) or f"{found}check the URL"
         raise ConfigError(f"there is no archive at {archive.url}; {hint}")
     return spans
 

@@ -103,7 +103,7 @@ def test_bad_restores(url, tmp_path, capsys):
         ([url, "--to-revision=1", "--to-time=1m ago"], "not both"),
         ([url, "--to-time", "2026-12-24 09:30"], "ambiguous"),
         (["backup.db", "--to-revision=1"], "needs a URL"),
-        ([tmp_path], f"write file://{tmp_path} for an archive"),
+        ([tmp_path], "is not a backup: it is an empty directory"),
         (["ftp://host/path"], "or one of file://, s3://"),
     ]:
         target = f"--data-dir={tmp_path}/new"

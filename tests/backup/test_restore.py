@@ -100,7 +100,7 @@ def test_invalid_backup_files_are_rejected(tmp_path: Path, snapshot: Path) -> No
         "has no checksum at the end": data[:-32],
         "is not a bbolt database": b"SOMEFILE" + bytes(9000),
         "not from etcd v3": other.read_bytes() + bytes(32),
-        "is truncated": b"",
+        "it is an empty file": b"",
     }
     for number, (message, content) in enumerate(files.items()):
         file = tmp_path / f"{number}.db"

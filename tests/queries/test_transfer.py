@@ -1,35 +1,19 @@
-"""``export`` and ``import``."""
+"""``export`` and ``import`` with servers."""
 
-import io
+import gzip
 import json
 import os
 import signal
+import subprocess
 import sys
 from pathlib import Path
 
-import pyarrow
 import pytest
-from hypothesis import given, settings
-from hypothesis import strategies as st
-from pyarrow import parquet
 
-from revstore.common import text_files
-from revstore.errors import ConfigError
-from revstore.proto.kv_pb2 import KeyValue
+from revstore_ctl.transfer import importer
 from revstore_ctl.transfer.importer import Importer
-from revstore_ctl.transfer.parquet import open_writer
-from revstore_ctl.transfer.records import encode_line
-from revstore_ctl.transfer.staging import stage_file
 from tests.queries.conftest import REQUEST_BYTES_MAX, TXN_OPS_MAX
-
-AWKWARD = ' a"\\\0\n\r\x1a\x85\u2028\ufeff\U0001f600'
-BYTES = st.binary() | st.lists(st.sampled_from(AWKWARD)).map("".join).map(str.encode)
-GOOD = '{"key": "a", "value": "\xe9\u2028"}\n\n {"key": "b", "value_base64": "/w=="}\n'
-
-
-def read(content):
-    with stage_file(io.BytesIO(content), "in") as staged:
-        return list(staged.records())
+from tests.support.etcd import ETCD, needs_etcd, needs_tools, tool
 
 
 def contents(store):
@@ -39,62 +23,6 @@ def contents(store):
 def write_lines(pairs):
     lines = (json.dumps({"key": key, "value": value}) for key, value in pairs.items())
     Path("in").write_text("\n".join(lines))
-
-
-@pytest.mark.slow
-@settings(max_examples=25, deadline=None, derandomize=True)
-@given(
-    st.dictionaries(
-        BYTES.filter(bool), st.tuples(BYTES, st.integers(0, 2**63 - 1)), max_size=4
-    )
-)
-def test_both_formats_keep_any_bytes(expected):
-    """Reading an export returns its keys, values and leases."""
-    pairs = [
-        KeyValue(key=k, value=v, lease=n, version=1) for k, (v, n) in expected.items()
-    ]
-    table = io.BytesIO()
-    with open_writer(table, 1) as write:
-        write(pairs)
-    for content in (b"".join(map(encode_line, pairs)), table.getvalue()):
-        assert {r.key: (r.value, r.lease) for r in read(content)} == expected
-
-
-@pytest.mark.parametrize(
-    "encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-be", "utf-32"]
-)
-@pytest.mark.parametrize("newline", ["\n", "\r\n", "\r", "\r\r\n"])
-def test_files_are_read_however_they_were_saved(encoding, newline, monkeypatch):
-    """Encodings and line ends change no record and no line number, at any block size."""
-    expected = [(1, b"a", "\xe9\u2028".encode(), 0), (3, b"b", b"\xff", 0)]
-    for block_bytes, text in ((1, GOOD), (7, GOOD.rstrip()), (999, f"{GOOD}\x1a")):
-        monkeypatch.setattr(text_files, "_BLOCK_BYTES", block_bytes)
-        assert read(text.replace("\n", newline).encode(encoding)) == expected
-
-
-@pytest.mark.parametrize(
-    ("line", "message"),
-    [
-        (b'{"key": "c", "val', "invalid JSON at column 14"),
-        (b'{"key": "a", "value": ""}', "key 'a' is also in line 1"),
-        (b'{"key": "", "value": ""}', "the key is empty"),
-        (b'{"key": "c"}', "the value is missing"),
-        (b'{"key": "c", "value": 1}', "must be a string"),
-        (b'{"key": "c", "valeu": ""}', "did you mean 'value'"),
-        (b'{"key": "c", "key": "d", "value": ""}', "appears twice"),
-        (b'{"key": "c", "value": "\\ud800"}', "not valid Unicode"),
-        (b'{"key": "c", "value": "\xe9"}', "has the byte 0xe9"),
-        (b'{"key": "c", "value_base64": "a"}', "not valid base64"),
-        (b'{"key": "c", "value": "x", "value_base64": "/w=="}', "differ"),
-        (b'{"key": "c", "value": "", "lease": "x"}', "hexadecimal"),
-        (b'[{"key": "c", "value": ""}]', "jq -c"),
-        pytest.param(b"[" * 100_000, "recursion|JSON", id="deep"),
-    ],
-)
-def test_a_bad_line_is_reported_with_its_number(line, message):
-    """Each mistake has its own message."""
-    with pytest.raises(ConfigError, match=f"line 4.*({message})"):
-        read(GOOD.encode() + line)
 
 
 @pytest.mark.slow
@@ -183,27 +111,171 @@ def test_a_failed_export_leaves_the_old_file(own_store, revstore_url, cli, tmp_p
     """Nothing is replaced or left behind, and standard output gets only records."""
     ctl = cli.ctl(revstore_url)
     own_store.put("a", "1")
-    Path("out").write_text("old")
+    Path("out").write_text(old := '{"key": "old", "value": ""}')
     assert "compacted" in ctl.error("export out --rev 1")
-    assert {file.name: file.read_text() for file in tmp_path.iterdir()} == {
-        "out": "old"
-    }
+    assert {file.name: file.read_text() for file in tmp_path.iterdir()} == {"out": old}
     assert "cannot be written" in ctl.error("export missing/out")
     assert json.loads(ctl.out("export -"))["value"] == "1"
 
 
-def test_a_parquet_file_is_rejected_in_plain_text():
-    """One of two value columns was dropped, and a damaged byte reached the terminal."""
-    file = io.BytesIO()
-    columns = [["k"], ["1"], ["2"]]
-    parquet.write_table(pyarrow.table(columns, names=["key", "value", "value"]), file)
-    whole = file.getvalue()
-    footer = int.from_bytes(whole[-8:-4], "little")
-    damaged = whole[: -8 - footer] + b"\x0e" * footer + whole[-8:]
-    for content, problem in ((whole, "two columns"), (damaged, "not a valid Parquet")):
-        with (
-            pytest.raises(ConfigError, match=problem) as caught,
-            stage_file(io.BytesIO(content), "in"),
-        ):
-            pass
-        assert str(caught.value).isprintable()
+@pytest.mark.slow
+@pytest.mark.etcd
+@pytest.mark.parametrize(
+    "version",
+    [pytest.param("3.4", marks=needs_etcd), pytest.param("3.7", marks=needs_tools)],
+)
+def test_the_output_of_get_imports(version, own_store, revstore_url, cli):
+    """Real output comes back, whole or split, and --keys-only erases no value."""
+    program = tool("etcdctl") if version == "3.7" else f"{ETCD}ctl"
+    ctl = cli.ctl(revstore_url)
+    expected = {b"/app/cfg": b"true", b"/app/empty": b"", b"/app/\xff": b"\0\r\n"}
+    own_store.put_many(expected)
+
+    def get(*flags):
+        command = [program, "--endpoints", revstore_url, "get", "/", "--prefix", *flags]
+        return subprocess.check_output(command, env={})
+
+    whole = get("-w", "json")
+    split = "\n".join(json.dumps(pair, indent=2) for pair in json.loads(whole)["kvs"])
+    files = [whole, split.encode(), ctl.out("get / --prefix -w json").encode()]
+    for content, advice in (
+        (get("-w", "json", "--keys-only"), "--allow-empty-values"),
+        (ctl.out("get / --prefix --keys-only -w json").encode(), "--keys-only"),
+        (get(), "plain output of 'etcdctl get'"),
+        (get("-w", "fields"), "-w fields"),
+        (get("-w", "protobuf"), "-w protobuf"),
+    ):
+        Path("in").write_bytes(content)
+        assert advice in ctl.error("import in --existing=overwrite")
+    for content in files:
+        own_store.delete(prefix="")
+        Path("in").write_bytes(content)
+        ctl.out("import in")
+        assert contents(own_store) == expected
+
+
+def lease_groups(store):
+    """Return the TTL and the keys of each lease that has keys."""
+    leases = {pair.lease for pair in store.range()} - {0}
+    found = (store.time_to_live(lease, keys=True) for lease in leases)
+    return sorted((info.granted_ttl_s, sorted(info.keys)) for info in found)
+
+
+@pytest.mark.slow
+def test_new_leases_have_the_same_ttl_and_keys(store, any_url, cli):
+    """In every format, and also when a rerun adds the keys that are missing."""
+    ctl, leases = cli.ctl(any_url), [store.lease(ttl) for ttl in (600, 600, 900)]
+    for key, lease in zip("abcde", [*leases, leases[0], 0], strict=True):
+        store.put(key, "v", lease=lease)
+    expected, names = lease_groups(store), ("out.jsonl", "out.csv", "out.parquet")
+    for name in names:
+        ctl.out(f"export {name}")
+    assert ctl.json("import out.csv --leases=new")["unchanged"] == 5
+    for name in names:
+        for lease in store.leases():
+            store.revoke(lease)
+        assert "--leases=new" in ctl.error(f"import {name}")
+        ctl.out(f"import {name} --leases=new --dry-run")
+        assert store.leases() == []
+        assert ctl.json(f"import {name} --leases=new")["written"] == 4
+        store.delete("d")
+        assert ctl.json(f"import {name} --leases=new")["written"] == 1
+        ctl.out(f"import {name} --leases=new --existing=overwrite")
+        assert (lease_groups(store), len(store.leases())) == (expected, 3)
+
+
+@pytest.mark.slow
+def test_leases_without_a_ttl(store, any_url, cli):
+    """An ended lease's keys are skipped, and an unknown TTL is asked for."""
+    ctl, lease = cli.ctl(any_url), store.lease(600)
+    revision = store.put("a", "v", lease=lease).revision
+    store.revoke(lease)
+    ctl.out(f"export ended --rev {revision}")
+    code, out, warning = ctl.run("import ended --leases=new")
+    assert (code, "1 skipped" in out, "had ended" in warning) == (0, True, True)
+    Path("old").write_text('{"key": "b", "value": "v", "lease": "1f"}')
+    assert "--lease-ttl" in ctl.error("import old --leases=new")
+    assert store.count() == 0
+    for name in ("ended", "old"):
+        ctl.out(f"import {name} --leases=new --lease-ttl 5m")
+    assert lease_groups(store) == [(300, [b"a"]), (300, [b"b"])]
+
+
+@pytest.mark.slow
+def test_a_new_lease_that_expires_at_once_is_granted_again(
+    own_store, revstore_url, cli, monkeypatch
+):
+    """A short TTL can end between the grant and the write."""
+    grant, granted = importer.with_new_leases, []
+
+    async def expire_first(client, batch):
+        granted.append(await grant(client, batch))
+        if len(granted) == 1:
+            await client.revoke(granted[0][0].lease)
+        return granted[-1]
+
+    monkeypatch.setattr(importer, "with_new_leases", expire_first)
+    Path("in").write_text('{"key": "a", "value": "v", "lease": "1", "ttl": 600}')
+    cli.ctl(revstore_url).out("import in --leases=new")
+    assert (lease_groups(own_store), len(granted)) == ([(600, [b"a"])], 2)
+
+
+@pytest.mark.slow
+def test_a_rounded_lease_id_is_never_kept(own_store, revstore_url, cli):
+    """etcd's IDs are consecutive, so the rounded one may be another client's lease."""
+    ctl, lease = (
+        cli.ctl(revstore_url),
+        own_store.lease(600, lease_id=7587899849494316000),
+    )
+    pair = {"key": "L2E=", "value": "eA==", "lease": lease.id}
+    Path("in").write_text(json.dumps({"kvs": [pair]}))
+    assert "looks rounded" in ctl.error("import in --leases=keep")
+    assert "may be merged" in ctl.run("import in --leases=new --lease-ttl 600")[2]
+    assert own_store.get("/a").lease not in (0, lease.id)
+
+
+@pytest.mark.slow
+def test_the_file_name_selects_the_format(own_store, revstore_url, cli):
+    """Each export imports back and can be replaced; other formats are refused."""
+    ctl = cli.ctl(revstore_url)
+    own_store.put("a", "1")
+    lines, table = b'{"key": "a"', b"\xef\xbb\xbfkey_escaped"
+    starts = dict.fromkeys(
+        ["k", "k.ndjson", "k.2027-01-01", "k.gz", "k.jsonl.gz"], lines
+    )
+    starts |= {"k.CSV": table + b",", "k.tsv.gz": table + b"\t", "k.parquet": b"PAR1"}
+    starts |= {"k.json --format json": b"[\n{", "k.xlsx --format jsonl": lines}
+    for arguments, start in starts.items():
+        name = arguments.split()[0]
+        for _ in range(2):
+            ctl.out(f"export {arguments}")
+        content = Path(name).read_bytes()
+        assert (gzip.decompress(content) if ".gz" in name else content).startswith(
+            start
+        )
+        assert ctl.json(f"import {name}")["unchanged"] == 1
+    assert "--format=json" in ctl.run("export k.json")[2]
+    assert Path("k.json").read_bytes().startswith(lines)
+    for name in ("n.xlsx", "n.yaml", "n.jsonl.zst", "n.tar.gz", "n.db", "n.parquet.gz"):
+        ctl.error(f"export {name}", 2)
+        assert not Path(name).exists()
+    own_store.put("long", "\n" * 9000)
+    assert "Excel cuts cells" in ctl.run("export k.csv")[2]
+
+
+@pytest.mark.slow
+def test_an_export_replaces_only_exports(own_store, revstore_url, cli):
+    """``export app/`` replaced the file ``app`` with the whole store."""
+    ctl = cli.ctl(revstore_url)
+    own_store.put_many({"app/mode": "on", "none/such/key": ""})
+    Path("app").write_text("my notes")
+    own_store.backup("saved")
+    before = {path: path.read_bytes() for path in Path().iterdir()}
+    for name in ("app/", ".", "none/such"):
+        assert f"export keys.jsonl --prefix {name}" in ctl.error(f"export {name}", 2)
+    assert "it is a text file" in ctl.error("export app")
+    assert "it is a backup" in ctl.error("export saved")
+    assert {path: path.read_bytes() for path in Path().iterdir()} == before
+    code, _, warning = ctl.run("export app --force")
+    assert (code, "--prefix app/" in warning) == (0, True)
+    assert ctl.json("import app")["unchanged"] == 2

@@ -13,6 +13,7 @@ from pathlib import Path
 
 from revstore.backup.bolt.reader import BoltFile
 from revstore.backup.dump import DumpFile, is_dump
+from revstore.common.file_kinds import BACKUP_KIND, UNKNOWN_KIND, file_kind, wrong_kind
 from revstore.common.paths import AnyPath, absolute_path
 from revstore.errors import CorruptionError, StorageError
 from revstore.replica.snapshot_inbox import FileSpool
@@ -45,6 +46,8 @@ def open_snapshot(
         size = path.stat().st_size
     except OSError as exc:
         raise StorageError(f"the snapshot {path} cannot be read: {exc}") from exc
+    if not may_be_backup(path):
+        raise CorruptionError(wrong_kind(path, "a backup"))
     has_digest = size % BLOCK_BYTES == DIGEST_BYTES
     # This detects a truncated file, with a better message than the checks below.
     reader = DumpFile if is_dump(path) else BoltFile
@@ -58,13 +61,18 @@ def open_snapshot(
                 f"{path} has no checksum at the end: it is a database from a data "
                 "directory, or a partial snapshot. Save it again with 'etcdctl "
                 "snapshot save'; if you are sure that it was copied while no server "
-                "was running, use --skip-hash-check"
+                "was running, 'revstore restore --skip-hash-check' accepts it"
             )
         _check_digest(path, size - DIGEST_BYTES, progress)
     except BaseException:
         database.close()
         raise
     return database
+
+
+def may_be_backup(path: Path) -> bool:
+    """Return False for what is evidently something else, not just damaged."""
+    return file_kind(path) in (BACKUP_KIND, UNKNOWN_KIND)
 
 
 def _check_digest(path: Path, size: int, progress: Progress) -> None:

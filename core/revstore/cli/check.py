@@ -11,11 +11,13 @@ from typing import Any
 import click
 import msgspec
 
+from revstore.backup.file import BLOCK_BYTES
 from revstore.cli import output
 from revstore.cli.offline import parse_arguments
 from revstore.cli.output import bytes_fields
 from revstore.cli.serve import RAW_ARGUMENTS
 from revstore.cli.source import source_options, source_settings
+from revstore.common.file_kinds import UNKNOWN_KIND, file_kind
 from revstore.common.paths import absolute_path
 from revstore.offline import check as checking
 from revstore.offline.salvage import Salvage, salvage
@@ -86,6 +88,11 @@ def _lines(path: Path, report: checking.Report, saved: Salvage | None) -> Iterat
     if report.has_old_rows:
         yield "rows from an older release have no checksums; their values are not verified"
     verdict = "is damaged" if report.problems else "is intact"
+    if path.is_file() and len(report.problems) == 1:
+        if file_kind(path) == UNKNOWN_KIND:
+            verdict = "is of an unknown kind, or its beginning is destroyed"
+        elif report.revision and path.stat().st_size % BLOCK_BYTES == 0:
+            verdict = "is well-formed, but cannot be verified"
     yield f"{path} {verdict}: {report.keys} readable keys at revision {report.revision}"
     if saved is not None:
         yield from (f"salvage: {loss}" for loss in saved.losses)

@@ -11,6 +11,7 @@ import click
 
 from revstore.cli import output
 from revstore.common import logs
+from revstore.common.file_kinds import wrong_kind
 from revstore.errors import ConfigError, UsageError
 from revstore.offline.datadir import check_is_new
 from revstore.offline.replay import replayed
@@ -41,10 +42,7 @@ def backup_file(
                 f"{file} does not exist; if you meant a URL, write it as SCHEME://..."
             )
         if file.is_dir():
-            raise UsageError(
-                f"{file} is a directory; name a backup file, or write file://{file} for "
-                "an archive, or use 'revstore migrate' for a data directory"
-            )
+            raise UsageError(wrong_kind(file, "a backup"))
         if values:
             raise UsageError(f"--{min(values)} needs a URL, but {file} is a path")
         return file

@@ -175,9 +175,10 @@ async def open_client(
     deadline_after(connect_timeout_s, "connect_timeout_s")
     call_options = CallOptions(timeout_s=timeout_s, require_leader=require_leader)
     random = random or SystemRandom()
+    tls = None if tls is None else with_absolute_paths(tls)
     if open_channel is None:
         options = ChannelOptions(
-            tls=None if tls is None else with_absolute_paths(tls),
+            tls=tls,
             connect_timeout_s=connect_timeout_s,
             keepalive_s=KEEPALIVE_S,
             keepalive_timeout_s=KEEPALIVE_TIMEOUT_S,
@@ -186,6 +187,7 @@ async def open_client(
     pool = Pool(urls, open_channel, random)
     try:
         caller = Caller(pool, random, user, password)
+        caller.cert_file = tls.cert_file if tls else ""
         if wait:
             await pool.pick((), caller.deadline(connect_timeout_s))
             await caller.log_in(caller.deadline(timeout_s))

@@ -55,6 +55,8 @@ class Caller:
         self.token = ""
         """Empty if authentication is disabled."""
         self.user = user
+        self.cert_file = ""
+        """The client's certificate, whose common name logs it in if it has no user."""
         self.has_credentials = self._needs_login = bool(user)
         self._credentials = rpc_pb2.AuthenticateRequest(name=user, password=password)
         self._login_lock = asyncio.Lock()

@@ -6,12 +6,10 @@ import codecs
 import os
 import re
 import unicodedata
-from collections.abc import Iterator
-from functools import partial
-from itertools import chain
 from pathlib import Path
-from typing import IO, Any
+from typing import Any
 
+from revstore.common.file_kinds import TEXT_KIND, UNKNOWN_KIND, content_kind, file_kind
 from revstore.errors import ConfigError
 
 _BYTE_ORDER_MARKS = (
@@ -23,7 +21,6 @@ _BYTE_ORDER_MARKS = (
 _LOOKALIKE = re.compile("[\u00a0\u2000-\u200d\u2018-\u201f\u202f\u2060\u3000\ufeff]")
 """Spaces and quotes that word processors and web pages put in place of ASCII's."""
 _LINE_BREAK = re.compile(r"\r*\n|\r")
-_BLOCK_BYTES = 1 << 20
 _UNDECODABLE = re.compile("[\udc80-\udcff]")
 _COMMENT = re.compile(r"""^[ \t]*#.*|[ \t]#[^"'\n]*$""", re.MULTILINE)
 """A comment that cannot be part of a one-line quoted string."""
@@ -37,7 +34,10 @@ def read_text(
         data = Path(path).read_bytes()
     except (OSError, ValueError) as exc:
         reason = getattr(exc, "strerror", None) or exc
+        reason = f"it is {file_kind(Path(path))}" if os.path.isdir(path) else reason
         raise ConfigError(f"{path} cannot be read: {reason}") from exc
+    if data and (kind := content_kind(data)) not in (TEXT_KIND, UNKNOWN_KIND):
+        raise ConfigError(f"{path} is the wrong kind of file: it is {kind}")
     return decode_text(data, str(path), comments=comments, keep_newlines=keep_newlines)
 
 
@@ -53,7 +53,7 @@ def decode_text(
         ConfigError: the data has another encoding, which is never guessed. The message
             begins with ``source``.
     """
-    encoding = _detect_encoding(data)
+    encoding = detect_encoding(data)
     try:
         text = data.decode(encoding, "surrogateescape").lstrip("\ufeff")
     except UnicodeDecodeError as exc:
@@ -62,34 +62,8 @@ def decode_text(
         text = _LINE_BREAK.sub("\n", text).removesuffix("\x1a")
     if comments:
         text = _COMMENT.sub(lambda match: _UNDECODABLE.sub("?", match[0]), text)
-    _check_decoded(text, source, encoding, 1)
+    _check_decoded(text, source, encoding)
     return text
-
-
-def iter_lines(file: IO[bytes], source: str) -> Iterator[str]:
-    """Yield a seekable file's lines, decoded as by ``decode_text``, one at a time.
-
-    Raises:
-        ConfigError: as for ``decode_text``.
-    """
-    start, encoding = file.tell(), _detect_encoding(file.read(4))
-    file.seek(start)
-    blocks = iter(partial(file.read, _BLOCK_BYTES), b"")
-    number, pending = 0, ""
-    try:
-        for text in chain(codecs.iterdecode(blocks, encoding, "surrogateescape"), "\n"):
-            # A carriage return at the end may be the first half of a line break.
-            text = pending + text
-            end = len(text.rstrip("\r"))
-            *lines, pending = _LINE_BREAK.split(text[:end])
-            pending += text[end:]
-            for line in lines:
-                number += 1
-                _check_decoded(line, source, encoding, number)
-                # Concatenated files have a byte order mark each.
-                yield line.lstrip("\ufeff").removesuffix("\x1a")
-    except UnicodeDecodeError as exc:
-        raise _invalid_encoding(source, encoding, exc) from exc
 
 
 def parse_toml(text: str, source: str) -> dict[str, Any]:
@@ -122,9 +96,9 @@ def paste_hint(text: str) -> str:
     return ""
 
 
-def _check_decoded(text: str, source: str, encoding: str, first_line: int) -> None:
+def _check_decoded(text: str, source: str, encoding: str) -> None:
     if not text.isascii() and (bad := _UNDECODABLE.search(text)):
-        line = first_line + text.count("\n", 0, bad.start())
+        line = 1 + text.count("\n", 0, bad.start())
         raise ConfigError(
             f"{source} is not {encoding}: line {line} has the byte "
             f"{ord(bad[0]) & 0xFF:#x}; save it as UTF-8"
@@ -139,7 +113,8 @@ def _invalid_encoding(
     )
 
 
-def _detect_encoding(data: bytes) -> str:
+def detect_encoding(data: bytes) -> str:
+    """Return the Unicode encoding that a text's first four bytes show."""
     for mark, encoding in _BYTE_ORDER_MARKS:
         if data.startswith(mark):
             return encoding

@@ -24,6 +24,13 @@ if TYPE_CHECKING:
         parse_seconds,
     )
     from revstore.common.extras import import_x509, install_hint
+    from revstore.common.file_kinds import (
+        TEXT_KIND,
+        UNKNOWN_KIND,
+        content_kind,
+        file_kind,
+        wrong_kind,
+    )
     from revstore.common.gil import CHUNK_ITEMS, chunks, pause_if_due, use_long_pauses
     from revstore.common.histogram import DISK_BOUNDS_S, NETWORK_BOUNDS_S, Histogram
     from revstore.common.kernels import Kernel
@@ -52,7 +59,7 @@ if TYPE_CHECKING:
     from revstore.common.steps import advance
     from revstore.common.suggest import did_you_mean
     from revstore.common.terminal import escape, unescape
-    from revstore.common.text_files import iter_lines, lookalike_hint, read_text
+    from revstore.common.text_files import detect_encoding, lookalike_hint, read_text
     from revstore.common.url_secrets import SplitUrl, split_url
     from revstore.common.urls import UNIX_SCHEMES, socket_path
     from revstore.common.witness import (
@@ -64,17 +71,18 @@ if TYPE_CHECKING:
 
 __all__ = [
     "ADVICE", "CHUNK_ITEMS", "DEFAULT_CIPHERS", "DISK_BOUNDS_S", "NANOSECONDS",
-    "NETWORK_BOUNDS_S", "UNIX_SCHEMES", "WITNESS_BYTES", "WITNESS_NAME", "Closing",
-    "Fault", "Histogram", "Kernel", "SplitUrl", "absolute_path", "advance",
-    "catch_faults", "check_room_for_copy", "chunks", "damaged", "decode_witness",
-    "did_you_mean", "encode_witness", "escape", "format_decimal_size",
-    "format_duration", "format_seconds", "free_in_background", "get_logger",
-    "import_x509", "install_hint", "iter_lines", "lookalike_hint", "lookup",
-    "make_durable", "normalize_ip", "open_file_limit", "openssl_ciphers",
-    "parse_boolean", "parse_duration", "parse_seconds", "parse_whole_seconds",
-    "pause_if_due", "read_file", "read_text", "remove_file", "reserve", "resolve_all",
-    "reverse_lookup", "run_detached", "socket_path", "split_url", "sync_directory",
-    "sync_file", "unescape", "use_long_pauses", "wait_for_files",
+    "NETWORK_BOUNDS_S", "TEXT_KIND", "UNIX_SCHEMES", "UNKNOWN_KIND", "WITNESS_BYTES",
+    "WITNESS_NAME", "Closing", "Fault", "Histogram", "Kernel", "SplitUrl",
+    "absolute_path", "advance", "catch_faults", "check_room_for_copy", "chunks",
+    "content_kind", "damaged", "decode_witness", "detect_encoding", "did_you_mean",
+    "encode_witness", "escape", "file_kind", "format_decimal_size", "format_duration",
+    "format_seconds", "free_in_background", "get_logger", "import_x509", "install_hint",
+    "lookalike_hint", "lookup", "make_durable", "normalize_ip", "open_file_limit",
+    "openssl_ciphers", "parse_boolean", "parse_duration", "parse_seconds",
+    "parse_whole_seconds", "pause_if_due", "read_file", "read_text", "remove_file",
+    "reserve", "resolve_all", "reverse_lookup", "run_detached", "socket_path",
+    "split_url", "sync_directory", "sync_file", "unescape", "use_long_pauses",
+    "wait_for_files", "wrong_kind",
 ]  # fmt: skip
 
 __getattr__, __dir__ = lazy_names(
@@ -88,6 +96,7 @@ __getattr__, __dir__ = lazy_names(
         "common.durations": "NANOSECONDS format_duration format_seconds"
         " parse_duration parse_seconds",
         "common.extras": "import_x509 install_hint",
+        "common.file_kinds": "TEXT_KIND UNKNOWN_KIND content_kind file_kind wrong_kind",
         "common.gil": "CHUNK_ITEMS chunks pause_if_due use_long_pauses",
         "common.histogram": "DISK_BOUNDS_S NETWORK_BOUNDS_S Histogram",
         "common.kernels": "Kernel",
@@ -102,7 +111,7 @@ __getattr__, __dir__ = lazy_names(
         "common.steps": "advance",
         "common.suggest": "did_you_mean",
         "common.terminal": "escape unescape",
-        "common.text_files": "iter_lines lookalike_hint read_text",
+        "common.text_files": "detect_encoding lookalike_hint read_text",
         "common.url_secrets": "SplitUrl split_url",
         "common.urls": "UNIX_SCHEMES socket_path",
         "common.witness": "WITNESS_BYTES WITNESS_NAME decode_witness encode_witness",

@@ -8,8 +8,10 @@ from pathlib import Path
 
 import msgspec
 
+from revstore.backup.file import may_be_backup
 from revstore.backup.readable import ReadableBackup
 from revstore.common.damage import ADVICE
+from revstore.common.file_kinds import wrong_kind
 from revstore.errors import ConfigError, CorruptionError, DivergedError
 from revstore.interfaces.backend import Pair
 from revstore.offline.member_files import InspectionView, MemberFiles
@@ -171,6 +173,8 @@ def _mismatches(files: MemberFiles, applied: int) -> Iterator[str]:
 
 
 def _check_backup(path: Path, progress: OnProgress) -> Report:
+    if not may_be_backup(path):
+        raise ConfigError(wrong_kind(path, "a backup or a data directory"))
     size, done = max(2 * path.stat().st_size, 1), 0
 
     def advance(count: int) -> None:

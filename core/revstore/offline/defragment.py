@@ -5,6 +5,7 @@ from __future__ import annotations
 from contextlib import ExitStack
 from pathlib import Path
 
+from revstore.common.file_kinds import wrong_kind
 from revstore.errors import ConfigError
 from revstore.offline.source import (
     NO_OPTIONS,
@@ -32,7 +33,7 @@ def defragment(
     """
     check_in_place(path)
     if manifest_backend(path) is None:
-        raise ConfigError(f"{path} is not a revstore data directory")
+        raise ConfigError(wrong_kind(path, "a revstore data directory"))
     with ExitStack() as stack:
         backend = open_stopped_member(path, options, plugins, stack).backend
         if backend.capabilities.persistent and not read_applied_index(backend):

@@ -9,6 +9,7 @@ from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from revstore.common.file_kinds import wrong_kind
 from revstore.common.platform import try_lock
 from revstore.errors import ConfigError, CorruptionError, LockedError
 from revstore.interfaces.backend import Backend, Pair, Snapshot
@@ -49,7 +50,7 @@ def inspect_manifest(path: Path) -> Manifest:
             return read_manifest(path)
     names = {file.parent.name for file in path.glob(f"{MEMBER}/*/{ID_FILE}")} - {"wal"}
     if len(names) != 1:
-        raise ConfigError(f"{path} is not a revstore data directory")
+        raise ConfigError(wrong_kind(path, "a revstore data directory"))
     return {"backend": names.pop(), "wal": DEFAULT_WAL}
 
 

@@ -36,6 +36,7 @@ from revstore.backup.load import (
     load_store,
     read_state,
 )
+from revstore.common.file_kinds import wrong_kind
 from revstore.errors import ConfigError, CorruptionError
 from revstore.interfaces.backend import Backend
 from revstore.interfaces.wal import Wal
@@ -87,8 +88,7 @@ def migrate(
     check_in_place(source)
     is_etcd = manifest_backend(source) is None
     if is_etcd and not (source / "member" / "snap").is_dir():
-        reason = "it has neither revstore.json nor member/snap"
-        raise ConfigError(f"{source} is not a data directory: {reason}")
+        raise ConfigError(wrong_kind(source, "a data directory"))
     with datadir.new_directory(settings, source) as directory, ExitStack() as stack:
         if is_etcd:
             scratch = stack.enter_context(

@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from revstore.common.file_kinds import wrong_kind
 from revstore.errors import ConfigError
 from revstore.interfaces.backend import Backend
 from revstore.interfaces.wal import Wal
@@ -51,6 +52,8 @@ class StoppedMember(NamedTuple):
 
 def find_log(path: Path, manifest: Manifest, wal_dir: Path | None) -> Path:
     """Return the log's directory: the given one, the usual one, or the original one."""
+    if wal_dir is not None and wal_dir.is_file():
+        raise ConfigError(wrong_kind(wal_dir, "a log's directory"))
     usual = path / MEMBER / "wal"
     original = usual if usual.exists() else manifest.get("wal_dir", usual)
     return Path(os.path.realpath(wal_dir or original))

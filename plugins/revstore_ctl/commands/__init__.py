@@ -29,8 +29,11 @@ _COMMANDS: dict[str, tuple[str, str]] = {
     "revert": ("revert:revert", "Bring a prefix back to an earlier state."),
     "copy": ("copy:copy", "Copy a key or a prefix."),
     "move": ("copy:move", "Rename a key or a prefix."),
-    "export": ("transfer:export", "Write keys to a JSON lines or Parquet file."),
-    "import": ("transfer:import_keys", "Put the keys from an exported file."),
+    "export": ("transfer:export", "Write keys to a JSON, CSV or Parquet file."),
+    "import": (
+        "transfer:import_keys",
+        "Put the keys from a JSON, CSV or Parquet file.",
+    ),
     "lease": ("lease:lease", "Grant, renew, inspect and revoke leases."),
     "endpoint": ("maintenance:endpoint", "Show endpoint status, health or hash."),
     "member": ("member:member", "Manage cluster members."),

@@ -13,8 +13,6 @@ from revstore_ctl.commands import CONNECTION_OPTIONS, Flags, simple
 from revstore_ctl.commands.session import Session, command
 from revstore_ctl.commands.values import format_size
 
-_file_argument = click.argument("file", type=click.Path(path_type=Path, dir_okay=False))
-
 
 @click.group()
 def snapshot() -> None:
@@ -22,7 +20,7 @@ def snapshot() -> None:
 
 
 @command(snapshot, "save", unbounded=True)
-@_file_argument
+@click.argument("file", type=click.Path(path_type=Path, dir_okay=False))
 async def save(session: Session, file: Path) -> None:
     """Download a member's snapshot, verify it, and atomically save it to FILE."""
     if len(session.client.endpoints) > 1:
@@ -39,7 +37,7 @@ async def save(session: Session, file: Path) -> None:
 
 
 @snapshot.command(params=list(CONNECTION_OPTIONS))
-@_file_argument
+@click.argument("file", type=click.Path(path_type=Path))
 @click.make_pass_decorator(Flags, ensure=True)
 def status(flags: Flags, file: Path) -> None:
     """Verify a snapshot file, and show its hash, revision, keys and size.

@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
+import codecs
+import os
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, nullcontext
 from pathlib import Path
-from typing import IO
+from typing import IO, Any
 
 import click
 import msgspec
 
 from revstore.cli import output
 from revstore.errors import ConfigError, RevstoreError, UsageError
-from revstore.interfaces.plugin_tools import escape, unescape
+from revstore.interfaces.plugin_tools import escape, unescape, wrong_kind
 from revstore_ctl.commands.history import explain_revisions
 from revstore_ctl.commands.progress import show_progress
 from revstore_ctl.commands.session import (
@@ -23,18 +25,19 @@ from revstore_ctl.commands.session import (
     with_connection_options,
 )
 from revstore_ctl.commands.signals import cancel_on_sigterm
-from revstore_ctl.commands.values import count_keys
-from revstore_ctl.transfer.export import export_keys, replace_file
+from revstore_ctl.commands.values import count_keys, ttl_seconds
+from revstore_ctl.transfer import target
+from revstore_ctl.transfer.base64_choice import Base64
+from revstore_ctl.transfer.export import export_keys
 from revstore_ctl.transfer.importer import Existing, Importer, Leases
-from revstore_ctl.transfer.staging import stage_file
+from revstore_ctl.transfer.records import TTL_MAX_S
+from revstore_ctl.transfer.staging import ReadOptions, StagedFile, stage_file
 
 _STANDARD_STREAM = "-"
 
 
 @command(None, "export", unbounded=True, stored=True)
-@click.argument(
-    "file", type=click.Path(dir_okay=False, allow_dash=True, readable=False)
-)
+@click.argument("file", type=click.Path(allow_dash=True, readable=False))
 @click.option(
     "--prefix",
     default="",
@@ -48,45 +51,94 @@ _STANDARD_STREAM = "-"
 @click.option(
     "--format",
     "file_format",
-    type=click.Choice(["jsonl", "parquet"]),
-    help="Default: parquet if FILE ends in .parquet, or else jsonl.",
+    type=click.Choice(target.FORMATS),
+    help="Default: by the extension of FILE, or else jsonl.",
 )
+@click.option("--force", is_flag=True, help="Replace FILE even if it is not an export.")
 async def export(
-    session: Session, file: str, prefix: bytes, rev: int, file_format: str | None
+    session: Session,
+    file: str,
+    prefix: bytes,
+    rev: int,
+    file_format: str | None,
+    force: bool,
 ) -> None:
     """Write keys and values at one revision to FILE; - is standard output.
 
-    FILE is replaced only when the export is complete. History, leases, users and roles
-    are not exported; 'snapshot save' makes a full backup.
+    FILE is replaced only when the export is complete, and .gz compresses it. History,
+    users and roles are not exported; 'snapshot save' makes a full backup.
     """
-    as_parquet = (file_format or Path(file).suffix[1:].lower()) == "parquet"
-    to_stdout = file == _STANDARD_STREAM
-    if to_stdout and as_parquet and sys.stdout.isatty():
-        raise UsageError("Parquet is binary; name a file, or redirect the output")
-    target = nullcontext(sys.stdout.buffer) if to_stdout else replace_file(Path(file))
+    form = target.choose_format(file, file_format)
+    if to_stdout := file == _STANDARD_STREAM:
+        if form.name == "parquet" and sys.stdout.isatty():
+            raise UsageError("Parquet is binary; name a file, or redirect the output")
+    else:
+        target.check_is_file_name(file)
+        if not force:
+            target.check_is_replaceable(Path(file))
+        if not prefix and file_format is None:
+            await _check_is_no_prefix(session, file)
+    opened = (
+        nullcontext(sys.stdout.buffer) if to_stdout else target.replace_file(Path(file))
+    )
     shown = not (to_stdout and sys.stdout.isatty())
     async with explain_revisions(session, prefix):
-        with cancel_on_sigterm(), target as stream, show_progress(shown) as progress:
+        with cancel_on_sigterm(), opened as stream, show_progress(shown) as progress:
             result = await export_keys(
                 session.client,
                 stream,
                 prefix,
                 revision=rev,
-                as_parquet=as_parquet,
+                form=form,
                 progress=progress,
             )
+    output.warn(*filter(None, [form.warning]), *result.warnings)
     if not to_stdout:
         leased = f" ({result.leased_keys:,} with a lease)" if result.leased_keys else ""
+        counts = {"keys": result.keys, "leased_keys": result.leased_keys}
         session.print(
-            {"file": file, **result._asdict()},
+            {"file": file, "revision": result.revision, **counts},
             f"exported {count_keys(result.keys)}{leased} at revision {result.revision} "
             f"to {escape(file)}",
         )
 
 
+async def _check_is_no_prefix(session: Session, file: str) -> None:
+    """Warn if a name without an extension is also a folder of keys."""
+    if Path(file).suffix:
+        return
+    folder = unescape(file) + b"/"
+    async for _ in session.client.range(prefix=folder, limit=1, keys_only=True):
+        advice = target.prefix_advice(f"{file}/")
+        if not Path(file).parent.is_dir():
+            raise UsageError(f"'{escape(file)}' is a prefix, not a file name; {advice}")
+        output.warn(f"the file '{escape(file)}' gets all keys; {advice}")
+
+
+class _InputFile(click.File):
+    def convert(
+        self, value: Any, param: click.Parameter | None, ctx: click.Context | None
+    ) -> IO[Any]:
+        if value != _STANDARD_STREAM and os.path.isdir(value):
+            raise UsageError(wrong_kind(Path(value), "a file of keys"))
+        return super().convert(value, param, ctx)
+
+
+def _text_encoding(name: str) -> str:
+    try:
+        "".encode(name)  # Unlike a lookup, this rejects codecs such as base64.
+        b"a".decode(name, "replace")
+        return codecs.lookup(name).name
+    except LookupError:
+        hint = "; see --base64" * ("64" in name)
+        raise ValueError(
+            f"{name!r} is not a text encoding, such as cp1252{hint}"
+        ) from None
+
+
 @with_connection_options
 @click.command("import")
-@click.argument("file", type=click.File("rb"))
+@click.argument("file", type=_InputFile("rb"))
 @click.option(
     "--existing",
     type=click.Choice([choice.value for choice in Existing]),
@@ -97,18 +149,59 @@ async def export(
     "--leases",
     type=click.Choice([choice.value for choice in Leases]),
     default="fail",
-    help="For a key with a lease: skip it, detach it, or keep the ID (default: fail).",
+    help="For a key with a lease: skip it, detach it, keep the ID, or grant a new lease "
+    "with the same TTL (default: fail).",
+)
+@click.option(
+    "--lease-ttl",
+    type=ttl_seconds,
+    metavar="TTL",
+    help="With --leases=new, for leases whose TTL is not in FILE, or that had ended.",
+)
+@click.option(
+    "--base64",
+    type=click.Choice([choice.value for choice in Base64]),
+    help="The fields that hold base64, in records whose format does not say.",
+)
+@click.option(
+    "--encoding",
+    type=_text_encoding,
+    metavar="NAME",
+    help="The encoding of text that is not Unicode, such as cp1252.",
+)
+@click.option(
+    "--allow-empty-values",
+    is_flag=True,
+    help="Accept the output of 'get' although all its values are empty.",
 )
 @click.option("--dry-run", is_flag=True, help="Run the checks, but write no key.")
-def import_keys(file: IO[bytes], existing: str, leases: str, dry_run: bool) -> int:
-    """Write the keys in FILE, which is JSON lines or Parquet; - is standard input.
+def import_keys(
+    file: IO[bytes],
+    existing: str,
+    leases: str,
+    lease_ttl: int | None,
+    dry_run: bool,
+    **reading: Any,
+) -> int:
+    """Write the keys in FILE; - is standard input.
 
-    A line looks like {"key": "a", "value": "1"}. The whole file is checked before any
-    key is written. An interrupted import can safely be run again.
+    FILE is an export, 'get -w json' of etcdctl or revstore, 'consul kv export', JSON such
+    as {"key": "a", "value": "1"}, or CSV with the columns key and value; gzip is unpacked.
+    The whole file is checked before any key is written. An interrupted import can safely
+    be run again.
     """
+    policies = Existing(existing), Leases(leases)
+    if lease_ttl is not None and policies[1] is not Leases.NEW:
+        raise UsageError("--lease-ttl needs --leases=new")
+    if lease_ttl is not None and not 0 < lease_ttl <= TTL_MAX_S:
+        raise UsageError(f"--lease-ttl must be from 1 to {TTL_MAX_S:,} seconds")
+    options = ReadOptions(
+        Base64(reading["base64"]) if reading["base64"] else None,
+        reading["encoding"],
+        reading["allow_empty_values"],
+    )
 
     async def run(session: Session) -> None:
-        policies = Existing(existing), Leases(leases)
         with cancel_on_sigterm(), show_progress() as progress:
             importer = Importer(session.client, staged, *policies, progress)
             with _nothing_written():
@@ -129,10 +222,21 @@ def import_keys(file: IO[bytes], existing: str, leases: str, dry_run: bool) -> i
     with ExitStack() as stack:
         with _nothing_written(), show_progress(not file.isatty()) as progress:
             source = escape(str(getattr(file, "name", "<stdin>")))
-            staged = stack.enter_context(stage_file(file, source, progress))
-        if next(staged.records(), None) is None:
-            output.warn(f"{source} has no keys")
+            staged = stack.enter_context(stage_file(file, source, options, progress))
+        if lease_ttl is not None:
+            staged.fill_ttls(lease_ttl)
+        output.warn(*(f"{source} {text}" for text in _warnings(staged, policies[1])))
         return execute(run, unbounded=True)
+
+
+def _warnings(staged: StagedFile, leases: Leases) -> Iterator[str]:
+    yield from staged.findings.warnings.values()
+    if next(staged.records(), None) is None:
+        yield "has no keys"
+    if leases is Leases.NEW and staged.findings.has_rounded_leases:
+        yield "has lease IDs that look rounded, as by jq, so some leases may be merged"
+    if leases is Leases.NEW and any(each.ttl_s == 0 for each in staged.leased()):
+        yield "has keys whose lease had ended; they are skipped without --lease-ttl"
 
 
 async def _write(importer: Importer) -> None:

@@ -21,6 +21,7 @@ from revstore.client.raw import (
 from revstore.errors import ApiError, CompactedError, FutureRevisionError
 from revstore.interfaces.channel import ChannelStream
 from revstore.proto import kv_pb2, rpc_pb2
+from revstore_ctl.queries.identity import own_roles
 
 OPEN_END = b"\x00"
 RANGE_STREAM = "/etcdserverpb.KV/RangeStream"
@@ -78,12 +79,11 @@ async def readable_spans(client: AsyncClient, span: Span) -> list[Span]:
     except FutureRevisionError:
         pass
     except ApiError as error:
-        user = connection_of(client).caller.user
-        if error != errors.PERMISSION_DENIED or not user:
+        if error != errors.PERMISSION_DENIED:
             raise
         granted = [
             (grant.key or b"\x00", grant.end or grant.key + b"\x00")
-            for role in await client.auth.user_roles(user)
+            for role in await own_roles(client)
             for grant in await client.auth.role_permissions(role)
             if "READ" in grant.kind
         ]

@@ -1,21 +1,31 @@
-"""Writes the keys under a prefix, at one revision, as JSON lines or Parquet."""
+"""Writes the keys under a prefix at one revision, with the TTLs of their leases."""
 
 from __future__ import annotations
 
-import os
-import tempfile
+import asyncio
+import gzip
+import json
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, aclosing, contextmanager
-from pathlib import Path
-from typing import IO, NamedTuple
+from contextlib import ExitStack, aclosing, contextmanager
+from typing import IO, NamedTuple, cast
 
+from revstore import errors
 from revstore.client import AsyncClient
 from revstore.client.raw import make_span
-from revstore.errors import StorageError
-from revstore.interfaces.plugin_tools import sync_directory, sync_file
+from revstore.errors import ApiError
+from revstore.interfaces.plugin_tools import chunks
 from revstore_ctl.progress import Progress, no_progress
 from revstore_ctl.queries.reading import Pairs, current_revision, read_pairs
-from revstore_ctl.transfer.records import encode_line
+from revstore_ctl.transfer import tables
+from revstore_ctl.transfer.records import Exportable, export_fields
+from revstore_ctl.transfer.target import Format
+
+_GZIP_LEVEL = 6
+_LOOKUPS_MAX = 64
+_CACHED_TTLS_MAX = 100_000
+_JSON_LINES = Format()
+
+Write = Callable[[Exportable], object]
 
 
 class Exported(NamedTuple):
@@ -24,6 +34,7 @@ class Exported(NamedTuple):
     revision: int
     keys: int
     leased_keys: int
+    warnings: list[str]
 
 
 async def export_keys(
@@ -32,7 +43,7 @@ async def export_keys(
     prefix: bytes = b"",
     *,
     revision: int = 0,
-    as_parquet: bool = False,
+    form: Format = _JSON_LINES,
     progress: Progress = no_progress,
 ) -> Exported:
     """Write the keys in key order.
@@ -43,51 +54,79 @@ async def export_keys(
     span = make_span(None, prefix, None, None)
     revision = revision or await current_revision(client, span)
     keys = leased_keys = 0
-    with (_parquet_writer if as_parquet else _lines_writer)(file, revision) as write:
+    ttls: dict[int, int | None] = {}
+    is_table, has_long_cell = form.name in ("csv", "tsv"), False
+    with open_writer(file, form, revision) as write:
         async with aclosing(read_pairs(client, span, revision)) as blocks:
             async for pairs in blocks:
-                write(pairs)
+                await _look_up_ttls(client, pairs, ttls)
+                for pair in pairs:
+                    write((pair, ttls.get(pair.lease)))
+                has_long_cell |= is_table and any(map(tables.has_long_cell, pairs))
                 keys += len(pairs)
                 leased_keys += sum(pair.lease != 0 for pair in pairs)
                 progress("exporting keys", keys)
     file.flush()
-    return Exported(revision, keys, leased_keys)
+    is_large = has_long_cell or (is_table and keys >= tables.SHEET_ROWS_MAX)
+    return Exported(revision, keys, leased_keys, [tables.TOO_LARGE] * is_large)
 
 
 @contextmanager
-def replace_file(path: Path) -> Iterator[IO[bytes]]:
-    """Yield a private file that replaces ``path`` if the block succeeds.
+def open_writer(file: IO[bytes], form: Format, revision: int) -> Iterator[Write]:
+    """Yield a function that writes a pair. The file is complete after the block."""
+    with ExitStack() as stack:
+        if form.is_gzip:
+            packed = gzip.GzipFile("", "wb", _GZIP_LEVEL, file, mtime=0)
+            file = cast("IO[bytes]", stack.enter_context(packed))
+        if form.name == "parquet":
+            from revstore_ctl.transfer import parquet
 
-    A device or a pipe is written directly. Raises: StorageError.
-    """
+            yield stack.enter_context(parquet.open_writer(file, revision))
+        elif form.name == "json":
+            yield stack.enter_context(_array_writer(file))
+        elif form.name == "jsonl":
+            yield lambda item: file.write(_encode(item) + b"\n")
+        else:
+            separator = "," if form.name == "csv" else "\t"
+            file.write(tables.encode_header(separator))
+            yield lambda item: file.write(tables.encode_row(item, separator))
+
+
+@contextmanager
+def _array_writer(file: IO[bytes]) -> Iterator[Write]:
+    separator = b"\n"
+
+    def write(item: Exportable) -> None:
+        nonlocal separator
+        file.write(separator + _encode(item))
+        separator = b",\n"
+
+    file.write(b"[")
+    yield write
+    file.write(b"\n]\n")
+
+
+def _encode(item: Exportable) -> bytes:
+    """Return ASCII, which no editor or shell will convert."""
+    return json.dumps(export_fields(*item)).encode()
+
+
+async def _look_up_ttls(
+    client: AsyncClient, pairs: Pairs, ttls: dict[int, int | None]
+) -> None:
+    """Add the leases of ``pairs`` to the cache ``ttls``."""
+    if len(ttls) > _CACHED_TTLS_MAX:
+        ttls.clear()
+    unknown = [n for n in {pair.lease for pair in pairs} if n and n not in ttls]
+    for leases in chunks(unknown, size=_LOOKUPS_MAX):
+        found = await asyncio.gather(*(_granted_ttl(client, n) for n in leases))
+        ttls.update(zip(leases, found, strict=True))
+
+
+async def _granted_ttl(client: AsyncClient, lease: int) -> int | None:
     try:
-        if path.exists() and not path.is_file():
-            with path.open("wb") as stream:
-                yield stream
-            return
-        target = path.resolve()
-        handle, partial = tempfile.mkstemp(".part", f"{target.name}.", target.parent)
-        try:
-            with open(handle, "wb") as file:
-                yield file
-                file.flush()
-                sync_file(handle)
-            os.replace(partial, target)
-        finally:
-            Path(partial).unlink(missing_ok=True)
-        sync_directory(target.parent)
-    except OSError as exc:
-        raise StorageError(f"{path} cannot be written: {exc.strerror or exc}") from exc
-
-
-@contextmanager
-def _lines_writer(file: IO[bytes], revision: int) -> Iterator[Callable[[Pairs], None]]:
-    yield lambda pairs: file.writelines(map(encode_line, pairs))
-
-
-def _parquet_writer(
-    file: IO[bytes], revision: int
-) -> AbstractContextManager[Callable[[Pairs], None]]:
-    from revstore_ctl.transfer.parquet import open_writer
-
-    return open_writer(file, revision)
+        return max((await client.time_to_live(lease)).granted_ttl_s, 0)
+    except ApiError as error:
+        if error != errors.PERMISSION_DENIED:
+            raise
+    return None

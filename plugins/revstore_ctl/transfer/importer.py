@@ -20,8 +20,16 @@ from revstore.client import AsyncClient
 from revstore.errors import ApiError
 from revstore_ctl.batches import Batches, is_too_large
 from revstore_ctl.progress import Progress, no_progress
+from revstore_ctl.transfer.new_leases import with_new_leases
 from revstore_ctl.transfer.records import Record
 from revstore_ctl.transfer.staging import StagedFile
+
+_GRANTS_MAX = 3
+"""Attempts to write a batch before its new leases expire."""
+_LEASE_ADVICE = (
+    "--leases=new grants new leases, --leases=skip omits such keys, and "
+    "--leases=detach makes them permanent"
+)
 
 
 class Existing(StrEnum):
@@ -41,6 +49,8 @@ class Leases(StrEnum):
     """Import it without a lease, so that it never expires."""
     KEEP = "keep"
     """Attach it to the lease with the same ID, which must exist."""
+    NEW = "new"
+    """Attach it to a new lease with the same TTL; see ``new_leases``."""
 
 
 class ImportCounts(msgspec.Struct):
@@ -82,19 +92,26 @@ class Importer:
         if self._leases in (Leases.SKIP, Leases.DETACH):
             skip = self._leases is Leases.SKIP
             self.counts.skipped += skip * self._staged.drop_leases(with_keys=skip)
-        advice = (
-            "--leases=skip omits such keys, and --leases=detach makes them permanent"
-        )
+        elif self._leases is Leases.NEW:
+            self.counts.skipped += self._staged.drop_ended()
         for record in self._staged.leased():
-            if self._leases is Leases.FAIL:
-                problem = f"has a lease; {advice}; --leases=keep uses the same lease"
+            if problem := await self._lease_problem(record):
                 raise self._staged.error(record, problem)
-            if (
-                record.lease < 0
-                or (await self._client.time_to_live(record.lease)).ttl_s < 0
-            ):
-                problem = f"has lease {record.lease:x}, which does not exist; {advice}"
-                raise self._staged.error(record, problem)
+
+    async def _lease_problem(self, record: Record) -> str:
+        if self._leases is Leases.FAIL:
+            return f"has a lease; {_LEASE_ADVICE}; --leases=keep uses the same lease"
+        if self._leases is Leases.NEW:
+            problem = (
+                "has a lease whose TTL is not in the file; set one with --lease-ttl"
+            )
+            return problem if record.ttl_s is None else ""
+        if self._staged.findings.has_rounded_leases:
+            return f"has a lease ID that looks rounded, as by jq; {_LEASE_ADVICE}"
+        lease = record.lease
+        if lease < 0 or (await self._client.time_to_live(lease)).ttl_s < 0:
+            return f"has lease {lease:x}, which does not exist; {_LEASE_ADVICE}"
+        return ""
 
     async def _check_size(self, record: Record) -> None:
         try:
@@ -136,6 +153,8 @@ class Importer:
             self.counts.written += len(batch)
             return
         absent, unchanged = batch, 0
+        if self._needs_leases(batch):  # Renew no lease for keys that are not written.
+            absent, unchanged = await self._find_absent(batch)
         while absent and not await self._put(absent, guarded=True):
             absent, unchanged = await self._find_absent(batch)
         self.counts.written += len(absent)
@@ -144,6 +163,23 @@ class Importer:
 
     async def _put(self, batch: list[Record], *, guarded: bool) -> bool:
         """Put the keys; return False if the guard finds that one of them exists."""
+        if not self._needs_leases(batch):
+            return await self._send(batch, guarded)
+        attempts = 0
+        while True:
+            attempts += 1
+            try:
+                return await self._send(
+                    await with_new_leases(self._client, batch), guarded
+                )
+            except ApiError as error:
+                if error != errors.LEASE_NOT_FOUND or attempts == _GRANTS_MAX:
+                    raise
+
+    def _needs_leases(self, batch: list[Record]) -> bool:
+        return self._leases is Leases.NEW and any(record.lease for record in batch)
+
+    async def _send(self, batch: list[Record], guarded: bool) -> bool:
         guards = [Compare.version(record.key, "=", 0) for record in batch if guarded]
         puts = [Put(record.key, record.value, record.lease) for record in batch]
         try:
@@ -151,7 +187,7 @@ class Importer:
         except ApiError as error:
             if len(batch) > 1 or not is_too_large(error):
                 raise
-        _, key, value, lease = batch[0]
+        _, key, value, lease, _ = batch[0]
         if guarded and await self._client.count(key):
             return False
         await self._client.put(key, value, lease=lease)
@@ -165,7 +201,7 @@ class Importer:
             assert isinstance(result, RangeResult)
             if not result.kvs:
                 absent.append(record)
-            elif _is_equal(result.kvs[0], record):
+            elif self._is_equal(result.kvs[0], record):
                 unchanged += 1
             elif self._existing is Existing.FAIL:
                 problem = (
@@ -174,6 +210,12 @@ class Importer:
                 )
                 raise self._staged.error(record, problem)
         return absent, unchanged
+
+    def _is_equal(self, pair: KeyValue, record: Record) -> bool:
+        if self._leases is Leases.NEW and record.lease:
+            # Any lease will do, so that an import into its source changes nothing.
+            return pair.value == record.value and pair.lease != 0
+        return (pair.value, pair.lease) == (record.value, record.lease)
 
     async def _for_each_batch(
         self, phase: str, handle: Callable[[list[Record]], Awaitable[None]]
@@ -185,7 +227,3 @@ class Importer:
 
 def _size(record: Record) -> int:
     return 2 * len(record.key) + len(record.value)  # The guard repeats the key.
-
-
-def _is_equal(pair: KeyValue, record: Record) -> bool:
-    return (pair.value, pair.lease) == (record.value, record.lease)

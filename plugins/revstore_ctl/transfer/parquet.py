@@ -1,4 +1,4 @@
-"""Writes and reads exports as Parquet, with the columns of ``to_arrow``."""
+"""Writes and reads exports as Parquet: the columns of ``to_arrow``, and ``ttl``."""
 
 from __future__ import annotations
 
@@ -6,12 +6,10 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import IO
 
-from revstore import KeyValue
 from revstore.client.raw import make_pair
 from revstore.errors import ConfigError, PluginError
 from revstore.interfaces.plugin_tools import escape, install_hint
-from revstore_ctl.queries.reading import Pairs
-from revstore_ctl.transfer.records import Record, make_record
+from revstore_ctl.transfer.records import Exportable, Origin, Parsed, parse_fields
 
 try:
     import pyarrow as arrow
@@ -27,31 +25,38 @@ _BATCH_ROWS_MAX = 4096
 
 
 @contextmanager
-def open_writer(file: IO[bytes], revision: int) -> Iterator[Callable[[Pairs], None]]:
-    """Yield a function that writes pairs; it buffers one row group at a time."""
-    schema = pairs_table([], None).schema.with_metadata({"revision": str(revision)})
-    group: list[KeyValue] = []
+def open_writer(
+    file: IO[bytes], revision: int
+) -> Iterator[Callable[[Exportable], None]]:
+    """Yield a function that writes a pair; it buffers one row group at a time."""
+    schema = _table([]).schema.with_metadata({"revision": str(revision)})
+    group: list[Exportable] = []
     size = 0
 
-    def write(pairs: Pairs) -> None:
+    def write(item: Exportable) -> None:
         nonlocal size
-        for pair in map(make_pair, pairs):
-            group.append(pair)
-            size += len(pair.key) + len(pair.value) + _ROW_BYTES
-            if size >= GROUP_BYTES:
-                writer.write_table(pairs_table(group, None))
-                group.clear()
-                size = 0
+        group.append(item)
+        size += len(item[0].key) + len(item[0].value) + _ROW_BYTES
+        if size >= GROUP_BYTES:
+            writer.write_table(_table(group))
+            group.clear()
+            size = 0
 
     with parquet.ParquetWriter(
         file, schema, compression="zstd", use_dictionary=False, write_page_checksum=True
     ) as writer:
         yield write
         if group:
-            writer.write_table(pairs_table(group, None))
+            writer.write_table(_table(group))
 
 
-def read_records(file: IO[bytes], source: str) -> Iterator[Record]:
+def _table(items: list[Exportable]) -> arrow.Table:
+    ttls = arrow.array([ttl_s for _, ttl_s in items], arrow.int64())
+    pairs = [make_pair(pair) for pair, _ in items]
+    return pairs_table(pairs, None).append_column("ttl", ttls)
+
+
+def read_records(file: IO[bytes], source: str) -> Iterator[Parsed]:
     """Yield each row's record. Columns may be binary or text. Raises: ConfigError."""
     number = 0
     try:
@@ -65,7 +70,9 @@ def read_records(file: IO[bytes], source: str) -> Iterator[Record]:
                 for fields in batch.to_pylist():
                     number += 1
                     fields.pop("__index_level_0__", None)  # pandas adds it.
-                    yield make_record(number, fields)
+                    is_text = isinstance(fields.get("key"), str)
+                    origin = Origin.OTHER if is_text else Origin.KNOWN
+                    yield parse_fields(number, fields, origin)
     except (arrow.ArrowException, OSError) as exc:
         reason = escape(str(exc).strip())  # It may quote the file's bytes.
         raise ConfigError(f"{source} is not a valid Parquet file: {reason}") from exc

@@ -1,23 +1,40 @@
-"""The records of an export, and their form as JSON lines."""
+"""The records of exports and imports, and the fields that they have in every format."""
 
 from __future__ import annotations
 
 import base64
-import json
 import re
-from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from enum import IntEnum
 from typing import Any, NamedTuple
 
 from revstore.client.raw import INT64_MAX
-from revstore.errors import ConfigError
-from revstore.interfaces.plugin_tools import did_you_mean, lookalike_hint
+from revstore.interfaces.plugin_tools import did_you_mean
 from revstore.proto.kv_pb2 import KeyValue
 
 REVISION_FIELDS = ("create_revision", "mod_revision", "version")
 """Exported for information. An import gets new revisions."""
-_FIELDS = {"key", "key_base64", "value", "value_base64", "lease", *REVISION_FIELDS}
-_EXAMPLE = 'each line must be an object such as {"key": "a", "value": "1"}'
+FIELDS = {
+    "key", "key_base64", "value", "value_base64", "lease", "ttl", *REVISION_FIELDS,
+}  # fmt: skip
+TTL_MAX_S = 9_000_000_000
+"""etcd's limit."""
+RECORD_CHARACTERS_MAX = 1 << 27
+"""Bounds the memory that a quote or a bracket without an end can take."""
+EXAMPLE = 'each record must be an object such as {"key": "a", "value": "1"}'
+
+Exportable = tuple[KeyValue, int | None]
+"""A pair, and its ``Record.ttl_s``."""
+
+
+class Origin(IntEnum):
+    """The writer of a record, as far as its form tells. See ``base64_choice``."""
+
+    KNOWN = 0
+    """The key and the value have been decoded."""
+    EXPORT = 1
+    ETCDCTL = 2
+    OTHER = 3
 
 
 class Record(NamedTuple):
@@ -27,11 +44,22 @@ class Record(NamedTuple):
     """Its line or row, starting at 1."""
     key: bytes
     value: bytes
-    lease: int
+    lease: int = 0
+    ttl_s: int | None = None
+    """The TTL that the lease was granted with; 0 if it had ended, None if unknown."""
 
 
-def encode_line(pair: KeyValue) -> bytes:
-    """Return a pair as a line of ASCII, which no editor or shell will convert."""
+class Parsed(NamedTuple):
+    """A record as a file has it."""
+
+    record: Record
+    origin: Origin
+    lacks_value: bool = False
+    """etcdctl omits empty values. Elsewhere, a missing value is a mistake."""
+
+
+def export_fields(pair: KeyValue, ttl_s: int | None) -> dict[str, Any]:
+    """Return the fields of a pair's JSON object. Imports rely on their order."""
     fields: dict[str, Any] = {}
     for name, raw in (("key", pair.key), ("value", pair.value)):
         try:
@@ -42,64 +70,54 @@ def encode_line(pair: KeyValue) -> bytes:
         fields[name] = getattr(pair, name)
     if pair.lease:
         fields["lease"] = f"{pair.lease:x}"
-    return f"{json.dumps(fields)}\n".encode()
-
-
-def decode_lines(lines: Iterable[str], source: str) -> Iterator[Record]:
-    """Yield the record of each line that is not blank. Raises: ConfigError."""
-    decoder = json.JSONDecoder(object_pairs_hook=_unique_fields)
-    for number, line in enumerate(lines, start=1):
-        if not (text := line.strip()):
-            continue
-        try:
-            yield make_record(number, decoder.decode(text))
-        except json.JSONDecodeError as exc:
-            column = exc.pos + 1 + len(line) - len(line.lstrip())
-            problem = f"invalid JSON at column {column}: {exc.msg.removesuffix(' at')}"
-            raise ConfigError(
-                f"{source}, line {number}: {problem}{_cause(text)}"
-            ) from exc
-        except (ValueError, RecursionError) as exc:
-            raise ConfigError(f"{source}, line {number}: {exc}") from exc
-
-
-def make_record(number: int, fields: object) -> Record:
-    """Validate a line's or a row's fields. Raises: ValueError."""
-    if not isinstance(fields, dict):
-        advice = "; convert an array with jq -c '.[]'" * isinstance(fields, list)
-        raise ValueError(_EXAMPLE + advice)
-    if unknown := fields.keys() - _FIELDS:
-        name = min(unknown)
-        advice = did_you_mean(name, _FIELDS) or "; the fields are key, value and lease"
-        raise ValueError(f"unknown field {name!r}{advice}")
-    if not (key := _bytes_field(fields, "key")):
-        raise ValueError("the key is empty")
-    return Record(
-        number, key, _bytes_field(fields, "value"), _lease(fields.get("lease"))
-    )
-
-
-def _unique_fields(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    if len(fields := dict(pairs)) < len(pairs):
-        raise ValueError("a field appears twice")
+    if ttl_s is not None:
+        fields["ttl"] = ttl_s
     return fields
 
 
-def _bytes_field(fields: dict[str, Any], name: str) -> bytes:
+def parse_fields(number: int, fields: dict[str, Any], origin: Origin) -> Parsed:
+    """Validate a record's fields. Raises: ValueError."""
+    if unknown := fields.keys() - FIELDS:
+        raise unknown_field(min(unknown))
+    key, value = _bytes_field(fields, "key"), _bytes_field(fields, "value")
+    if not key:
+        raise ValueError(f"the key is {'missing' if key is None else 'empty'}")
+    lease, ttl_s = _lease(fields.get("lease")), _ttl(fields.get("ttl"))
+    if ttl_s and not lease:
+        raise ValueError('a ttl needs a lease; any ID will do, such as "1"')
+    if fields.get("key_base64") or fields.get("value_base64"):
+        origin = Origin.KNOWN
+    if value is None and origin is Origin.KNOWN:
+        raise ValueError("the value is missing")
+    return Parsed(
+        Record(number, key, value or b"", lease, ttl_s), origin, value is None
+    )
+
+
+def unknown_field(name: str) -> ValueError:
+    """Return the error for a field or column that records do not have."""
+    advice = did_you_mean(name, FIELDS) or "; the fields are key, value, lease and ttl"
+    return ValueError(f"unknown field {name[:80]!r}{advice}")
+
+
+def decode_base64(encoded: object, name: str) -> bytes:
+    """Decode the field ``name``. Raises: ValueError."""
+    with suppress(ValueError):
+        if isinstance(encoded, str | bytes):
+            return base64.b64decode(encoded, validate=True)
+    raise ValueError(f"{name} is not valid base64")
+
+
+def _bytes_field(fields: dict[str, Any], name: str) -> bytes | None:
     content, encoded = fields.get(name), fields.get(f"{name}_base64")
     if encoded is not None:
-        try:
-            raw = base64.b64decode(encoded, validate=True)
-        except (ValueError, TypeError):
-            raise ValueError(f"{name}_base64 is not valid base64") from None
+        raw = decode_base64(encoded, f"{name}_base64")
         # ``get -w json`` prints both. If they differ, someone has edited one of them.
         if content not in (None, raw.decode(errors="backslashreplace")):
             raise ValueError(f"{name} and {name}_base64 differ; remove one of them")
         return raw
-    if isinstance(content, bytes):
+    if content is None or isinstance(content, bytes):
         return content
-    if content is None:
-        raise ValueError(f"the {name} is missing")
     if not isinstance(content, str):
         raise ValueError(f"the {name} must be a string; put it in quotes")
     try:
@@ -119,13 +137,11 @@ def _lease(field: object) -> int:
     raise ValueError("the lease must be a hexadecimal ID in quotes")
 
 
-def _cause(text: str) -> str:
-    if text.startswith("```"):
-        return "; remove the Markdown fence"
-    if text.startswith(("#", "//")):
-        return "; JSON has no comments"
-    if re.search(r",\s*}$", text):
-        return "; remove the comma before the closing brace"
-    if text in ("[", "{") or text.endswith("},"):
-        return "; put each object on one line, with jq -c, or jq -c '.[]' for an array"
-    return lookalike_hint(text) or f"; {_EXAMPLE}"
+def _ttl(field: object) -> int | None:
+    if field is None or field != field:  # pandas writes NaN for a missing number.
+        return None
+    # pandas writes 60.0, but a spreadsheet's 9.000 may be nine thousand.
+    match = re.fullmatch(r" *([0-9]{1,10})(\.0)? *", str(field))
+    if match and int(match[1]) <= TTL_MAX_S:
+        return int(match[1])
+    raise ValueError("the ttl must be a whole number of seconds")

@@ -6,108 +6,168 @@ the import writes exactly what was validated, even from a pipe or a file that ch
 
 from __future__ import annotations
 
-import shutil
 import sqlite3
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
-from tempfile import TemporaryFile
-from typing import IO
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from contextlib import closing, contextmanager
+from typing import IO, NamedTuple
 
 from revstore.errors import ConfigError
-from revstore.interfaces.plugin_tools import escape, iter_lines
+from revstore.interfaces.plugin_tools import escape
 from revstore_ctl.progress import Progress, no_progress
 from revstore_ctl.scratch import scratch_database
-from revstore_ctl.transfer.records import Record, decode_lines
+from revstore_ctl.transfer.base64_choice import Base64, Evidence
+from revstore_ctl.transfer.findings import Findings
+from revstore_ctl.transfer.formats import read_file
+from revstore_ctl.transfer.records import Origin, Parsed, Record, decode_base64
 
 PROGRESS_ROWS = 1000
-_PARQUET_MAGIC = b"PAR1"
-_GZIP_MAGIC = b"\x1f\x8b"
-_SCHEMA = """CREATE TABLE records
-    (number INTEGER PRIMARY KEY, key BLOB UNIQUE, lease INTEGER, value BLOB)"""
+_SCHEMA = """CREATE TABLE records (number INTEGER, key BLOB, lease INTEGER, ttl INTEGER,
+    origin INTEGER, lacks_value INTEGER, value BLOB)"""
+_COLUMNS = "number, key, value, lease, ttl"
+
+
+class ReadOptions(NamedTuple):
+    """The user's answers to what a file may leave open."""
+
+    base64: Base64 | None = None
+    encoding: str | None = None
+    allows_empty_values: bool = False
+
+
+_NO_ANSWERS = ReadOptions()
 
 
 class StagedFile:
     """The valid records of a file."""
 
-    def __init__(self, database: sqlite3.Connection, source: str, unit: str) -> None:
+    def __init__(self, database: sqlite3.Connection, source: str) -> None:
+        self.source = source
+        self.findings = Findings()
         self._database = database
-        self._source = source
-        self._unit = unit
 
-    def add(self, record: Record) -> None:
-        """Store a record. Raises ConfigError if its key is a duplicate."""
-        try:
-            self._database.execute(
-                "INSERT INTO records (number, key, value, lease) VALUES (?, ?, ?, ?)",
-                record,
+    def load(
+        self, records: Iterable[Parsed], options: ReadOptions, progress: Progress
+    ) -> None:
+        """Store, decode and check the records. Raises: ConfigError."""
+        insert = (
+            f"INSERT INTO records ({_COLUMNS}, origin, lacks_value) "
+            "VALUES (?, ?, ?, ?, ?, ?, ?)"
+        )
+        evidence: dict[Origin, Evidence] = defaultdict(Evidence)
+        for count, parsed in enumerate(records):
+            self._database.execute(insert, (*parsed.record, *parsed[1:]))
+            if parsed.origin is not Origin.KNOWN:
+                evidence[parsed.origin].add(parsed)
+            if not count % PROGRESS_ROWS:
+                progress("reading the file", count)
+        for origin, counts in evidence.items():
+            self._decode(origin, options.base64 or counts.choose(origin, self.findings))
+        self._check_unique()
+        if (
+            self.findings.is_from_get
+            and not options.allows_empty_values
+            and self._first("")
+            and not self._first("WHERE length(value) > 0")
+        ):
+            raise ConfigError(
+                f"{self.source} has only empty values, as after 'get --keys-only'; if "
+                "they really are empty, add --allow-empty-values"
             )
-        except sqlite3.IntegrityError:
-            first = next(self._select("WHERE key = ?", record.key))
-            raise self.error(
-                record, f"is also in {self._unit} {first.number}"
-            ) from None
 
     def error(self, record: Record, problem: str) -> ConfigError:
         """Return an error that names a record's position and key."""
-        position = f"{self._source}, {self._unit} {record.number}"
+        position = f"{self.source}, {self.findings.unit} {record.number}"
         return ConfigError(f"{position}: key '{escape(record.key[:200])}' {problem}")
 
     def records(self) -> Iterator[Record]:
         """Return the records in the file's order."""
-        return self._select("ORDER BY number")
+        return self._select("ORDER BY rowid")
 
     def largest(self) -> Record | None:
         """Return the record with the most bytes."""
-        numbers = "SELECT number FROM records ORDER BY length(key) + length(value) DESC"
-        return next(self._select(f"WHERE number = ({numbers} LIMIT 1)"), None)
+        rows = "SELECT rowid FROM records ORDER BY length(key) + length(value) DESC"
+        return self._first(f"WHERE rowid = ({rows} LIMIT 1)")
 
     def leased(self) -> Iterator[Record]:
-        """Return the first record of each lease."""
-        numbers = "SELECT min(number) FROM records WHERE lease != 0 GROUP BY lease"
-        return self._select(f"WHERE number IN ({numbers}) ORDER BY number")
+        """Return the first record of each lease and TTL."""
+        rows = "SELECT min(rowid) FROM records WHERE lease != 0 GROUP BY lease, ttl"
+        return self._select(f"WHERE rowid IN ({rows}) ORDER BY rowid")
 
     def drop_leases(self, *, with_keys: bool) -> int:
         """Remove the leases, or the leased records; return how many records had one."""
         change = "DELETE FROM records" if with_keys else "UPDATE records SET lease = 0"
         return self._database.execute(f"{change} WHERE lease != 0").rowcount
 
-    def _select(self, clause: str, *values: bytes) -> Iterator[Record]:
-        query = f"SELECT number, key, value, lease FROM records {clause}"
-        return map(Record._make, self._database.execute(query, values))
+    def fill_ttls(self, ttl_s: int) -> None:
+        """Set the TTL of the leases that have none, or have ended."""
+        where = "WHERE lease != 0 AND ifnull(ttl, 0) = 0"
+        self._database.execute(f"UPDATE records SET ttl = ? {where}", (ttl_s,))
+
+    def drop_ended(self) -> int:
+        """Remove the records whose lease had ended; return their number."""
+        query = "DELETE FROM records WHERE lease != 0 AND ttl = 0"
+        return self._database.execute(query).rowcount
+
+    def _decode(self, origin: Origin, choice: Base64 | None) -> None:
+        where = f"WHERE origin = {origin:d}"
+        if choice is None:
+            first = self._first(where)
+            assert first is not None
+            raise self.error(
+                first,
+                "and the records like it may be base64 or text; choose --base64=all "
+                "(as etcdctl writes), --base64=values or --base64=none",
+            )
+        if choice is Base64.NONE:
+            if record := self._first(f"{where} AND lacks_value"):
+                raise self.error(record, "is incomplete: the value is missing")
+            return
+        # A row that is updated in place is not selected again.
+        where, origin_known = f"{where} ORDER BY rowid", Origin.KNOWN.value
+        update = "UPDATE records SET key = ?, value = ?, origin = ? WHERE rowid = ?"
+        query = f"SELECT rowid, {_COLUMNS} FROM records {where}"
+        for row, *columns in self._database.execute(query):
+            record = Record._make(columns)
+            try:
+                key, value = record.key, decode_base64(record.value, "its value")
+                if choice is Base64.ALL:
+                    key = decode_base64(key, "it")
+            except ValueError as exc:
+                raise self.error(record, f"cannot be decoded: {exc}") from None
+            self._database.execute(update, (key, value, origin_known, row))
+
+    def _check_unique(self) -> None:
+        self._database.execute("CREATE INDEX keys ON records (key)")
+        keys = "SELECT key FROM records GROUP BY key HAVING count(*) > 1 LIMIT 1"
+        if twins := list(self._select(f"WHERE key = ({keys}) ORDER BY rowid LIMIT 2")):
+            first, second = twins
+            raise self.error(second, f"is also in {self.findings.unit} {first.number}")
+
+    def _first(self, clause: str) -> Record | None:
+        return next(self._select(f"{clause} LIMIT 1"), None)
+
+    def _select(self, clause: str) -> Iterator[Record]:
+        query = f"SELECT {_COLUMNS} FROM records {clause}"
+        return map(Record._make, self._database.execute(query))
 
 
 @contextmanager
 def stage_file(
-    file: IO[bytes], source: str, progress: Progress = no_progress
+    file: IO[bytes],
+    source: str,
+    options: ReadOptions = _NO_ANSWERS,
+    progress: Progress = no_progress,
 ) -> Iterator[StagedFile]:
-    """Read JSON lines or Parquet, whichever the file contains.
+    """Read a file in any supported format.
 
     Raises:
-        ConfigError: a line is invalid. The message begins with ``source``.
+        ConfigError: it is invalid or ambiguous. The message begins with ``source``.
     """
     with scratch_database(_SCHEMA) as database:
-        with ExitStack() as stack:
-            if not file.seekable():
-                copy = stack.enter_context(TemporaryFile())
-                shutil.copyfileobj(file, copy)
-                copy.seek(0)
-                file = copy
-            unit, records = _open_records(file, source)
-            staged = StagedFile(database, source, unit)
-            for count, record in enumerate(records):
-                staged.add(record)
-                if not count % PROGRESS_ROWS:
-                    progress("reading the file", count)
+        staged = StagedFile(database, source)
+        with closing(
+            read_file(file, source, staged.findings, options.encoding)
+        ) as read:
+            staged.load(read, options, progress)
         yield staged
-
-
-def _open_records(file: IO[bytes], source: str) -> tuple[str, Iterator[Record]]:
-    start, head = file.tell(), file.read(len(_PARQUET_MAGIC))
-    file.seek(start)
-    if head == _PARQUET_MAGIC:
-        from revstore_ctl.transfer.parquet import read_records
-
-        return "row", read_records(file, source)
-    if head.startswith(_GZIP_MAGIC):
-        raise ConfigError(f"{source} is compressed; pipe it through gunzip")
-    return "line", decode_lines(iter_lines(file, source), source)

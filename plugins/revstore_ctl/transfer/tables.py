@@ -1,0 +1,222 @@
+r"""Writes and reads CSV, which may pass through a spreadsheet.
+
+A spreadsheet runs formulas, converts numbers and dates, and rewrites line breaks, even
+in quotes. So an export's cells begin with an apostrophe and use ``\xNN`` escapes, and
+each row has a checksum. Cells in the plain columns ``key`` and ``value`` are literal.
+"""
+
+from __future__ import annotations
+
+import csv
+import io
+import re
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from typing import Any, NamedTuple
+from zlib import crc32
+
+from revstore.errors import ConfigError
+from revstore.interfaces.plugin_tools import escape, unescape
+from revstore.proto.kv_pb2 import KeyValue
+from revstore_ctl.transfer.findings import Findings
+from revstore_ctl.transfer.records import (
+    FIELDS,
+    RECORD_CHARACTERS_MAX,
+    REVISION_FIELDS,
+    Exportable,
+    Origin,
+    Parsed,
+    Record,
+    parse_fields,
+    unknown_field,
+)
+from revstore_ctl.transfer.text import LINE_BREAK
+
+COLUMNS = ("key_escaped", "value_escaped", *REVISION_FIELDS, "lease", "ttl", "checksum")
+SEPARATORS = ",;\t|"
+SHEET_ROWS_MAX = 1 << 20
+CELL_CHARACTERS_MAX = 32_767
+TOO_LARGE = (
+    f"Excel cuts cells at {CELL_CHARACTERS_MAX:,} characters and sheets at "
+    f"{SHEET_ROWS_MAX:,} rows, so do not open this file in a spreadsheet"
+)
+_HEADER_LINES_MAX = 50
+# With another separator, a spreadsheet starts a cell after ";". Some trim spaces, and
+# some drop the first apostrophe, after which a second one would be taken for it.
+_FRAGILE = re.compile(r";|^[' ]| \Z")
+_LINE = re.compile(r"[^\r\n]*(?:\r*\n|\r)")
+
+
+class Header(NamedTuple):
+    """The row that names the columns."""
+
+    line: int
+    separator: str
+
+
+def encode_header(separator: str) -> bytes:
+    """Return the first line. Without a byte order mark, Excel does not assume UTF-8."""
+    return f"\ufeff{separator.join(COLUMNS)}\r\n".encode()
+
+
+def encode_row(item: Exportable, separator: str) -> bytes:
+    """Return a pair's line."""
+    pair, ttl_s = item
+    csv.writer(text := io.StringIO(), delimiter=separator).writerow(
+        [
+            _text_cell(pair.key),
+            _text_cell(pair.value),
+            *(getattr(pair, name) for name in REVISION_FIELDS),
+            f"'{pair.lease:x}" if pair.lease else "",
+            ttl_s,
+            _checksum(Record(0, pair.key, pair.value, pair.lease, ttl_s)),
+        ]
+    )
+    return text.getvalue().encode()
+
+
+def has_long_cell(pair: KeyValue) -> bool:
+    """Return True if a spreadsheet would cut the key or the value."""
+    return any(
+        4 * len(raw) >= CELL_CHARACTERS_MAX < len(_text_cell(raw))
+        for raw in (pair.key, pair.value)
+    )
+
+
+def find_header(head: str) -> Header | None:
+    """Return the first line that names a column for keys and one for values."""
+    lines = LINE_BREAK.split(head, _HEADER_LINES_MAX)[:_HEADER_LINES_MAX]
+    for number, line in enumerate(lines, start=1):
+        for separator in SEPARATORS:
+            with suppress(csv.Error):
+                cells = next(csv.reader([line], delimiter=separator), [])
+                names = {re.sub("_(base64|escaped)$", "", _name(c)) for c in cells}
+                if names >= {"key", "value"}:
+                    return Header(number, separator)
+    return None
+
+
+def read_table(
+    blocks: Iterator[str], header: Header, source: str, findings: Findings
+) -> Iterator[Parsed]:
+    """Yield each row's record. Raises: ConfigError."""
+    csv.field_size_limit(RECORD_CHARACTERS_MAX)
+    rows = csv.reader(_lines(blocks), delimiter=header.separator, strict=True)
+    columns, number = None, 1
+    try:
+        for cells in rows:
+            if not any(cell.strip() for cell in cells):
+                pass
+            elif columns is not None:
+                yield columns.parse(number, cells)
+            elif number == header.line:
+                columns = _Columns(cells, findings)
+            elif not re.match(r"\ufeff*sep=", cells[0]):  # Excel's hint.
+                raise ValueError(
+                    f"remove what is above the header (line {header.line})"
+                )
+            number = rows.line_num + 1
+    except csv.Error as exc:
+        raise ConfigError(
+            f'{source}, line {number}: invalid CSV ({exc}); close each quote, and write "" '
+            "for a quote inside quotes"
+        ) from exc
+    except ValueError as exc:
+        raise ConfigError(f"{source}, line {number}: {exc}") from exc
+
+
+class _Columns:
+    """Converts rows to records. Methods raise ValueError."""
+
+    def __init__(self, header: list[str], findings: Findings) -> None:
+        self._names = list(map(_name, header))
+        while not self._names[-1]:
+            self._names.pop()
+        self._is_padded = any(cell != cell.strip() for cell in header)
+        self._findings = findings
+        named = list(filter(None, self._names))
+        if unknown := set(named) - FIELDS - set(COLUMNS):
+            raise ValueError(f"{unknown_field(min(unknown))}; remove other CSV columns")
+        if len({name.removesuffix("_escaped") for name in named}) < len(named):
+            raise ValueError("a column appears twice")
+
+    def parse(self, number: int, cells: list[str]) -> Parsed:
+        row = self._by_name(cells)
+        checksum, origin = row.pop("checksum", "").strip(), Origin.OTHER
+        fields: dict[str, Any] = {name: cell or None for name, cell in row.items()}
+        for name in ("key", "value"):
+            if f"{name}_escaped" in row:
+                del fields[f"{name}_escaped"]
+                fields[name] = unescape(row[f"{name}_escaped"].removeprefix("'"))
+                origin = Origin.KNOWN
+            elif not fields.get(f"{name}_base64"):
+                fields[name] = self._literal(number, row.get(name, ""))
+        fields["lease"] = row.get("lease", "").strip().removeprefix("'")
+        parsed = parse_fields(number, fields, origin)
+        if checksum and checksum != _checksum(parsed.record):
+            raise ValueError(
+                "the row has changed since the export; if you edited it, empty its "
+                "checksum cell, or else a spreadsheet has converted or cut it"
+            )
+        return parsed
+
+    def _by_name(self, cells: list[str]) -> dict[str, str]:
+        names, width = self._names, len(self._names)
+        if len(cells) < width:
+            raise ValueError(
+                f"the CSV header has {width} cells, but this row has fewer"
+            )
+        row = dict(zip(names, cells, strict=False))
+        if all(cell.lower().strip('\ufeff "') == name for name, cell in row.items()):
+            raise ValueError("the header appears again; remove this line")
+        unnamed = [c for n, c in enumerate(cells) if n >= width or not names[n]]
+        if any(cell.strip() for cell in unnamed):
+            raise ValueError(
+                "a cell has no column in the CSV header; put a value that contains the "
+                "separator in quotes"
+            )
+        row.pop("", None)
+        return row
+
+    def _literal(self, number: int, cell: str) -> str:
+        if cell != cell.strip(" \t\xa0"):
+            if self._is_padded:
+                raise ValueError(
+                    "spaces around a cell would be imported; remove those of the header "
+                    "to confirm that, or else remove all of them"
+                )
+            self._findings.warn("has spaces around a cell, which are kept", number)
+        return cell
+
+
+def _name(cell: str) -> str:
+    return cell.lstrip("\ufeff").strip().strip('"').lower().replace(" ", "_")
+
+
+def _text_cell(raw: bytes) -> str:
+    text = _FRAGILE.sub(lambda match: f"\\x{ord(match[0]):02x}", escape(raw))
+    return f"'{text}" if text else ""
+
+
+def _checksum(record: Record) -> str:
+    numbers = f"{len(record.key)} {record.lease} {record.ttl_s} ".encode()
+    return f"crc{crc32(record.value, crc32(numbers + record.key)):08x}"
+
+
+def _lines(blocks: Iterable[str]) -> Iterator[str]:
+    """Yield the lines with their ends, which in quotes belong to the cell."""
+    parts: list[str] = []
+    size, is_first = 0, True
+    for block in blocks:
+        if is_first:
+            block = block.lstrip("\ufeff")
+            is_first = not block
+        end = max(block.rfind("\n"), block.rfind("\r")) + 1
+        if end:
+            yield from _LINE.findall("".join([*parts, block[:end]]))
+            parts, size = [], 0
+        parts.append(block[end:])
+        if (size := size + len(parts[-1])) > RECORD_CHARACTERS_MAX:
+            raise ValueError("the line is too long")
+    if size:
+        yield "".join(parts)
