@@ -131,9 +131,10 @@ def test_json_is_read_at_any_block_size(name, monkeypatch):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["json", "csv"])
-def test_memory_does_not_grow_with_the_file(name):
+def test_memory_does_not_grow_with_the_file(name, monkeypatch):
     """etcdctl writes everything on one line."""
-    pairs = {b"%d" % number: b"x" * 30_000 for number in range(1000)}
+    monkeypatch.setattr(formats, "BLOCK_BYTES", 1 << 16)
+    pairs = {b"%d" % number: b"x" * 5000 for number in range(1000)}
     content = export(plain(pairs), name)
     if name == "json":
         content = json.dumps({"kvs": etcdctl(pairs)}).encode()
