@@ -11,7 +11,6 @@ from revstore import KeyValue
 from revstore.client import AsyncClient
 from revstore.client.raw import Span, make_pair, make_span, to_number
 from revstore_ctl.queries.reading import read_pairs
-from revstore_ctl.rendering import diff_values as diff_values
 
 
 class Difference(msgspec.Struct, frozen=True):
