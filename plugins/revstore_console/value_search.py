@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import time
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
@@ -31,6 +32,7 @@ RUN_TIME_S = 10.0
 REPORT_TIME_S = 0.2
 BEFORE_BYTES = 24
 AFTER_BYTES = 60
+_WORD = re.compile(rb"[a-z]+")
 
 
 class ValueSearchQuery(Query, frozen=True):
@@ -45,7 +47,7 @@ class _Report(msgspec.Struct):
     matches: list[Json] = []
     scanned: int = 0
     partial: int = 0
-    """The values without a match that were not searched whole."""
+    """The values without a match whose rendered text was cut."""
     next: str | None = None
     """None at the end of the prefix."""
 
@@ -85,9 +87,10 @@ async def _read(client: AsyncClient, query: ValueSearchQuery) -> AsyncGenerator[
 def _scan(pairs: Pairs, text: bytes, room: int) -> _Report:
     """Search at least one pair, and more until a report is due."""
     report, deadline = _Report(), time.monotonic() + REPORT_TIME_S
+    words = _WORD.findall(text)
     for pair in pairs:
         report.scanned += 1
-        match, is_partial = _search_value(pair.key, pair.value, text)
+        match, is_partial = _search_value(pair.key, pair.value, text, words)
         if match:
             report.matches.append({"key": escape(pair.key), **match})
         report.partial += is_partial
@@ -97,8 +100,16 @@ def _scan(pairs: Pairs, text: bytes, room: int) -> _Report:
     return report
 
 
-def _search_value(key: bytes, value: bytes, text: bytes) -> tuple[Json | None, bool]:
-    """Return the first match, and True if there may be one in a part left out."""
+def _search_value(
+    key: bytes, value: bytes, text: bytes, words: list[bytes]
+) -> tuple[Json | None, bool]:
+    """Return the first match, and True if there may be one in a part that was cut."""
+    is_json = value.startswith((b"{", b"["))
+    # Rendering is slow, and only rearranges the words of JSON without escapes.
+    if is_json and b"\\" not in value:
+        lowered = value.lower()
+        if not all(word in lowered for word in words):
+            return None, False
     rendered = render(key, value)
     if rendered is None:
         return _find(value, text), False
@@ -106,8 +117,7 @@ def _search_value(key: bytes, value: bytes, text: bytes) -> tuple[Json | None, b
     # Even the fact that the stored bytes match would give a hidden part away.
     if not match and not rendered.has_hidden and (match := _find(value, text)):
         match["line"] = None  # The page shows the rendered lines.
-    is_partial = rendered.has_hidden or (rendered.is_cut and rendered.format != "json")
-    return match, is_partial and not match
+    return match, rendered.is_cut and not (match or is_json)
 
 
 def _find(content: bytes, text: bytes) -> Json | None:

@@ -225,8 +225,9 @@ async def test_search_in_rendered_values(target):
                 "after": ' and needle"',
             }
         ]
-        report, *_ = await api.stream("search-values", prefix="/r/j", text='"a":1')
-        assert [match["key"] for match in report["matches"]] == ["/r/json"]
+        for text in ('"A":1', '"name": "needle'):
+            report, *_ = await api.stream("search-values", prefix="/r/j", text=text)
+            assert [match["key"] for match in report["matches"]] == ["/r/json"]
 
 
 async def test_secrets_stay_hidden(target):
@@ -259,4 +260,5 @@ async def test_secrets_stay_hidden(target):
             reports = await api.stream("search-values", prefix=prefix, text=text)
             assert any(report["matches"] for report in reports) == is_found
             assert sum(report["scanned"] for report in reports) == len(forms)
+            assert not any(report["partial"] for report in reports)
             assert not leaks(str(reports))

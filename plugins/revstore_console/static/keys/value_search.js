@@ -43,7 +43,8 @@ export function valueResults(place, signal) {
     [isRunning, toggle.textContent] = [false, "Search further"];
     if (start === null) toggle.remove();
     const found = `${plural(matches, "key")} found in ${plural(scanned, "value")}${start === null ? "" : " so far"}`;
-    const skipped = partial > 0 && h("small", {}, `The hidden or shortened parts of ${plural(partial, "value")} were not searched.`);
+    const cut = partial > 0 && ` Only the start of ${plural(partial, "large value")} was searched.`;
+    const skipped = h("small", {}, "Hidden fields, such as Secrets' data, are not searched.", cut);
     fill(status, h("p", { class: "muted none", role: "status" }, found, skipped));
   }
 
