@@ -48,6 +48,9 @@ EXPORTS = "keys.jsonl keys.json keys.csv keys.parquet"
 DIRECTORIES = "data data/member data/member/wal etcd archive folder new-folder"
 STORES = "backup bare data etcd"
 OFFLINE = "--endpoints http://127.0.0.1:1"
+LOOPBACK = (
+    "--listen-client-urls http://127.0.0.1:0 --listen-peer-urls http://127.0.0.1:0"
+)
 COMMANDS = {  # The command, its arguments, and the kinds that it goes on to read.
     "check": ("{}", "backup bare data"),
     "restore": ("{} --data-dir new", "backup bare"),
@@ -63,6 +66,7 @@ COMMANDS = {  # The command, its arguments, and the kinds that it goes on to rea
     "ctl defrag": ("--data-dir {}", "data"),
     "ctl snapshot status": ("{}", "backup bare"),
     "ctl import": (f"{{}} {OFFLINE}", f"{EXPORTS} empty"),
+    "serve": (f"--data-dir {{}} {LOOPBACK}", DIRECTORIES),
     "check ": ("data --wal-dir {}", DIRECTORIES),
     "restore ": ("file://{} --data-dir new", "archive"),
 }

@@ -199,6 +199,8 @@ def test_each_writer_is_judged_separately():
     [
         ('{"kvs": [{"key": "YQ==", "value": "YQ=="}], "more": true}', "only some"),
         ('[{"key": "a", "flags": 1, "value": ""}]', "flags"),
+        ('{"key": "a\u200b", "value": "1"}', "zero-width"),
+        ("key,value\na,b\xa0c", "no-break"),
         ('{"key": "a", "value": "YQ=="}', "look like base64"),
         (
             "key,value\na,b\nc, d",

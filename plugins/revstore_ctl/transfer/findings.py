@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass, field
+
+_INVISIBLE = re.compile("[\xa0\u200b\u202f\u2060\ufeff]")
+"""Spaces that come with text pasted from a web page."""
 
 
 @dataclass
@@ -22,6 +26,11 @@ class Findings:
         """Add the end of a sentence about the file, unless it was added before."""
         where = f" (first in line {line})" if line else ""
         self.warnings.setdefault(predicate, predicate + where)
+
+    def note_invisible(self, typed: str, line: int) -> None:
+        """Warn about invisible characters in text that a person may have typed."""
+        if not typed.isascii() and _INVISIBLE.search(typed):
+            self.warn("has a no-break or zero-width space, which is kept", line)
 
     @property
     def has_rounded_leases(self) -> bool:

@@ -100,7 +100,7 @@ def _read(
 def _describe(head: bytes, text: str) -> str:
     if _PROTOBUF.match(head):
         return f"the output of 'etcdctl get -w protobuf'; {_USE_JSON}"
-    if re.match(r'"*key(_\w+)?"*[,;\t]', text):
+    if re.match(r'(?i)"*(key|value)(_\w+)?"*[,;\t\r\n]', text):
         return _NO_HEADER
     # The first line tells, since etcdctl's plain output may have binary values.
     kind, first_line = content_kind(head), text.partition("\n")[0].rstrip()

@@ -90,10 +90,10 @@ class _Reader:
         if not isinstance(fields, dict):
             raise ValueError(EXAMPLE)
         origin = Origin.KNOWN if array else _origin(fields, text)
-        if array == "kvs" or origin is Origin.ETCDCTL:
-            self._findings.is_from_get = True
-        if array != "pairs":
-            self._convert_lease(fields, array == "kvs" or origin is Origin.ETCDCTL)
+        self._findings.note_invisible(text, line)  # Exports escape them.
+        is_from_etcd = array == "kvs" or origin is Origin.ETCDCTL
+        self._findings.is_from_get |= is_from_etcd
+        self._convert_lease(fields, is_from_etcd)
         if array == "kvs":
             if "key" in fields:
                 fields["key"] = decode_base64(fields["key"], "the key")

@@ -186,6 +186,7 @@ class _Columns:
                     "to confirm that, or else remove all of them"
                 )
             self._findings.warn("has spaces around a cell, which are kept", number)
+        self._findings.note_invisible(cell, number)
         return cell
 
 

@@ -31,6 +31,7 @@ from pathlib import Path
 
 from revstore.common.damage import damaged
 from revstore.common.directory_lock import DirectoryLock
+from revstore.common.file_kinds import file_kind
 from revstore.common.platform import (
     check_platform,
     make_durable,
@@ -111,7 +112,8 @@ class DataDir:
                 self._create(backend, wal)
         except OSError as exc:
             self.close()
-            raise StorageError(f"data directory {path}: {exc}") from exc
+            reason = f"it is {file_kind(path)}" if os.path.isfile(path) else exc
+            raise StorageError(f"data directory {path}: {reason}") from exc
         except BaseException:
             self.close()
             raise
