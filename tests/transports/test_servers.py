@@ -203,7 +203,8 @@ async def test_unread_responses_pause_reading(kind: str) -> None:
             self.stream.send(bytes(200_000))
 
     async with LocalServer(kind, bidi("/t.S/Amplify", Amplifier)) as server:
-        client = connect(server)
+        # grpcio's window grows with the bandwidth that it measures; ours is fixed.
+        client = server.channel("tcp" if kind == "tcp" else "grpc")
         stream = await client.bidi_stream("/t.S/Amplify")
 
         async def send_all() -> None:
