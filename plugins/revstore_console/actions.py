@@ -27,6 +27,7 @@ from revstore_console.wire import (
     Json,
     Query,
     RejectedError,
+    Revision,
     describe_error,
     format_id,
 )
@@ -59,6 +60,7 @@ class Revert(Query, frozen=True, tag_field="kind", tag="revert"):
     is_prefix: bool
     to_revision: PastRevision
     leases: EndedLeases = EndedLeases.SKIP
+    until: Revision = 0
 
 
 class Copy(Query, frozen=True, tag_field="kind", tag="copy"):
@@ -107,6 +109,7 @@ async def apply(context: Context, query: ApplyQuery) -> AsyncGenerator[Json]:
     action = msgspec.to_builtins(query.action)
     if isinstance(query.action, Revert):
         action["to_revision"] = str(query.action.to_revision)
+        action["until"] = str(query.action.until)
     with context.runs.start(query.digest, action, undo) as run:
         work = _apply(context.client, query, run)
         async with aclosing(run.tracker.follow(work)) as reports:
@@ -149,6 +152,7 @@ async def _preview(
             ],
             "skipped": plan.skipped_count,
             "skipped_keys": list(map(escape, plan.skipped_keys)),
+            "later": plan.later_count,
             "detached": plan.detached_count,
             "is_atomic": writer.is_atomic,
             "undo": _undo(query.action, plan.revision),
@@ -183,7 +187,9 @@ async def _fill(
     if isinstance(action, Revert):
         spans = [select(unescape(name), action.is_prefix) for name in action.names]
         wanted = State(client, action.to_revision)
-        await plan_revert(plan, client, spans, wanted, action.leases, progress)
+        await plan_revert(
+            plan, client, spans, wanted, action.leases, progress, action.until
+        )
     elif isinstance(action, DeleteFolder):
         await plan_delete(plan, client, select(unescape(action.prefix), True), progress)
     elif not await plan_copy(

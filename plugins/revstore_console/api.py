@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from typing import Any, NamedTuple
 
+from revstore.interfaces.plugin_tools import escape
 from revstore_console import actions, editing, insight, keys, leases, value_search
 from revstore_console.context import Context
 from revstore_console.wire import Json, Query
@@ -22,6 +23,7 @@ async def _session(context: Context, _: Query) -> Json:
     return {
         "endpoints": context.client.endpoints,
         "user": context.user,
+        "source": escape(context.source),
         "allow_writes": context.allow_writes,
     }
 

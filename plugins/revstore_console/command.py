@@ -13,6 +13,7 @@ from revstore.cli import output
 from revstore.errors import UsageError
 from revstore_console.server import DEFAULT_PORT, open_console
 from revstore_ctl.commands import CONNECTION_OPTIONS, Flags, ctl
+from revstore_ctl.commands.signals import ending_signals
 from revstore_ctl.commands.stored import STORED_OPTIONS, flags_for_stored
 
 OUTPUT_OPTIONS = ("flag_output", "flag_hex")
@@ -56,7 +57,7 @@ def ui(
         async with open_console(flags, port=port, allow_writes=allow_writes) as address:
             stop = asyncio.Event()
             loop = asyncio.get_running_loop()
-            for number in (signal.SIGINT, signal.SIGTERM):
+            for number in (signal.SIGINT, *ending_signals()):
                 # Unlike the loop's own signal handlers, this also works on Windows.
                 signal.signal(number, lambda *_: loop.call_soon_threadsafe(stop.set))
             click.echo(f"console: {address}")

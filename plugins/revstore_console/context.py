@@ -29,6 +29,8 @@ class Context:
     monitor: Monitor
     user: str
     allow_writes: bool
+    source: str = field(default="", kw_only=True)
+    """See ``Flags.source``."""
     runs: Runs = field(default_factory=Runs, kw_only=True)
 
 
@@ -54,4 +56,4 @@ async def open_context(flags: Flags, allow_writes: bool) -> AsyncIterator[Contex
         scraper = Scraper(await enter(aiohttp.ClientSession()), tls)
         monitor = Monitor(Prober(probing, scraper, flags.dial_timeout))
         stack.push_async_callback(cancel_all, [asyncio.create_task(monitor.run())])
-        yield Context(client, monitor, user, allow_writes)
+        yield Context(client, monitor, user, allow_writes, source=flags.source)

@@ -28,11 +28,15 @@ class Run:
 
     def describe(self) -> Json:
         """Return what has been written so far."""
+        undo = self.undo
+        if self.writer:
+            revision, until = map(str, self.writer.undo_revisions())
+            undo = undo | {"to_revision": revision, "until": until}
         return {
             "written": self.writer.written_count if self.writer else 0,
             "total": self.total,
             "is_uncertain": bool(self.writer and self.writer.is_uncertain),
-            "undo": self.undo,
+            "undo": undo,
         }
 
 

@@ -7,6 +7,7 @@ socket in a directory that no other user can enter.
 from __future__ import annotations
 
 import os
+import re
 import socket
 import subprocess
 import sys
@@ -22,7 +23,8 @@ from revstore.errors import StorageError
 from revstore_ctl.progress import Progress, no_progress
 
 POLL_S = 0.02
-SOCKET_PATH_BYTES_MAX = 100
+_SOCKET_PATH = re.compile(r"[\w./-]{1,100}", re.ASCII)
+"""A path that is short enough for a socket, and means the same in a list of URLs."""
 KEPT_VARIABLES = ("REVSTORE_KERNELS", "REVSTORE_PLUGINS")
 
 
@@ -41,7 +43,7 @@ def serve_copy(
         directory, notes = stack.enter_context(temporary_copy(source, flags, count))
         output.warn(*notes)
         path = directory.with_name("socket")
-        if len(bytes(path)) > SOCKET_PATH_BYTES_MAX:
+        if not _SOCKET_PATH.fullmatch(str(path)):
             path = Path(stack.enter_context(TemporaryDirectory(dir="/tmp")), "socket")
         log = directory.with_name("server.log")
         server = stack.enter_context(_start(directory, f"unix://{path}", log))

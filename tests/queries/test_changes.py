@@ -2,8 +2,10 @@
 
 import io
 import itertools
+import json
 import shlex
 import sys
+from contextlib import suppress
 from functools import partial
 
 import click
@@ -12,7 +14,8 @@ import pytest
 import revstore
 from revstore.client import AsyncClient, OutcomeUnknown
 from revstore.errors import Code
-from tests.queries.conftest import REQUEST_BYTES_MAX, TXN_OPS_MAX
+from tests.queries.conftest import ETCD_KIND, REQUEST_BYTES_MAX, TXN_OPS_MAX, start
+from tests.support.process import wait_for
 from tests.support.server import start_server
 
 pytestmark = pytest.mark.slow
@@ -29,8 +32,8 @@ def contents(store):
 
 
 def fill(store, count, value="old", prefix="/app/"):
-    for start in range(0, count, TXN_OPS_MAX):
-        numbers = range(start, min(start + TXN_OPS_MAX, count))
+    for first in range(0, count, TXN_OPS_MAX):
+        numbers = range(first, min(first + TXN_OPS_MAX, count))
         store.put_many({f"{prefix}{n:04}": value for n in numbers})
 
 
@@ -139,6 +142,77 @@ def test_every_answer_is_lost_once(store, ctl, monkeypatch):
     assert {store.count(prefix="/", revision=n) for n in revisions} == {151}
 
 
+def test_undo_keeps_what_others_wrote(store, ctl, cli, monkeypatch):
+    """Before the first write or after the last, to the same keys or to others."""
+    store.put_many({"a/1": "1", "a/2": "1", "b/x": "1"})
+    monkeypatch.setattr(click, "confirm", lambda *_, **options: store.put("b/x", "2"))
+    text = ctl.out("copy a/ b/ --prefix")
+    store.put_many({"b/2": "later", "b/y": "later"})
+    run_undo(cli, text)
+    values = {pair.key: pair.value for pair in store.range(prefix="b/")}
+    assert values == {b"b/2": b"later", b"b/x": b"2", b"b/y": b"later"}
+
+
+def test_copy_guards_a_destination_that_is_already_equal(store, ctl, monkeypatch):
+    """Otherwise it would succeed with a key missing."""
+    store.put_many({"a/1": "1", "a/2": "1", "b/1": "1"})
+    monkeypatch.setattr(click, "confirm", lambda *_, **options: store.delete("b/1"))
+    code, _, errors = ctl.run("copy a/ b/ --prefix")
+    assert (code, "'b/1' was changed" in errors) == (1, True)
+
+
+@pytest.mark.parametrize("case", ["deleted after a lost answer", "written by another"])
+def test_only_own_writes_count(store, ctl, monkeypatch, case):
+    """Neither a resent transaction nor an equal value hides someone else's change."""
+    store.put("a", "1")
+    send, done = AsyncClient.txn, []
+
+    async def txn(client, guards, success, *failure):
+        if done or not any(isinstance(each, revstore.Put) for each in success):
+            return await send(client, guards, success, *failure)
+        done.append(store.put("b", "1") if "another" in case else None)
+        result = await send(client, guards, success)
+        if "another" in case:
+            return result
+        store.delete("b")
+        raise OutcomeUnknown(Code.UNAVAILABLE, "the answer was lost")
+
+    monkeypatch.setattr(AsyncClient, "txn", txn)
+    code, _, errors = ctl.run("copy a b -y")
+    assert (code, store.count("b")) == (1, "another" in case)
+    assert ("nothing was written" in errors) == ("another" in case)
+
+
+def test_json_dry_run_lists_every_change(store, ctl):
+    """A real run lists the first hundred."""
+    fill(store, 150)
+    for flag, count in (("--dry-run", 150), ("-y", 100)):
+        text = ctl.run(f"copy /app/ /b/ --prefix {flag} -w json")[1]
+        assert len(json.loads(text)["changes"]) == count
+
+
+@pytest.mark.parametrize("kind", ["memory", ETCD_KIND])
+def test_checks_use_no_quota(kind, cli, tmp_path):
+    """A dry run raises no alarm, and a full store can be reverted by deleting keys."""
+    with (
+        start(kind, tmp_path / "data", quota_backend_bytes=2_700_000) as server,
+        revstore.connect(server.url) as store,
+    ):
+        ctl, revision = cli.ctl(server.url), store.put("z", "").revision
+        fill(store, 200)
+        store.put("big", "v" * 1_400_000)
+        ctl.out("export big.jsonl --prefix big")
+        wait_for(lambda: store.maintenance.status().db_size > 1_400_000, "a flush")
+        ctl.out("copy big other --dry-run --keys-only")
+        ctl.out("import big.jsonl --dry-run")
+        assert not store.maintenance.alarms()
+        with suppress(revstore.ApiError):
+            while True:
+                store.put("/app/pad", "v" * 500_000)
+        assert ctl.run(f"revert /app/ --to-revision {revision} -y --keys-only")[0] == 0
+        assert store.count(prefix="/app/") == 0
+
+
 def test_large_values(store, ctl):
     """Values that exceed a request together are split; one that does alone is refused."""
     for name in "abc":
@@ -231,7 +305,9 @@ def test_missing_permission_writes_nothing(cli, tmp_path):
         with revstore.connect(server.url) as store:
             fill(store, 300)
             revision = store.revision
-            store.delete(prefix="")
+            store.put("/lease/a", "", lease=(lease := store.lease(600).id))
+            leased = store.put("/app/0298", "old", lease=lease).revision
+            store.delete(prefix="/app/")
         root = cli.ctl(server.url)
         for line in (
             *("user add root:r", "user grant-role root root", "user add ann:secret"),
@@ -243,6 +319,9 @@ def test_missing_permission_writes_nothing(cli, tmp_path):
         line = f"revert --to-revision {revision} -y --user ann:secret"
         code, _, errors = root.run(f"{line} /app/")
         assert (code, "permission denied" in errors) == (1, True)
+        with_lease = f"revert --to-revision {leased} --user ann:secret --dry-run"
+        assert root.run(f"{with_lease} /app/0297")[0] == 0
+        assert "permission denied" in root.run(f"{with_lease} /app/0298")[2]
         code, text, _ = root.run(f"{line} /app/000")
         assert "10 to create" in text
         assert "--user=ann " in text

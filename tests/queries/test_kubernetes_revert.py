@@ -3,8 +3,7 @@
 import pytest
 
 import revstore
-from tests.queries.test_stored import start
-from tests.support.etcd import needs_tools
+from tests.queries.conftest import ETCD_KIND, start
 from tests.support.kubernetes import needs_apiserver, start_apiserver
 from tests.support.process import wait_for
 
@@ -14,9 +13,7 @@ NAMESPACES = "/api/v1/namespaces"
 MAPS = f"{NAMESPACES}/shop/configmaps"
 
 
-@pytest.mark.parametrize(
-    "kind", ["lmdb", pytest.param("etcd-3.7", marks=[pytest.mark.etcd, needs_tools])]
-)
+@pytest.mark.parametrize("kind", ["lmdb", ETCD_KIND])
 def test_deleted_namespace_comes_back(kind, cli, tmp_path):
     """From the history, and after a compaction from a backup."""
     with (

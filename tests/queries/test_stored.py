@@ -3,6 +3,7 @@
 import hashlib
 import os
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
@@ -14,9 +15,9 @@ import pytest
 import revstore
 from revstore_ctl.copies import serve_copy
 from tests.archive.support import open_store
-from tests.support.etcd import ETCD, needs_etcd, needs_tools, start_etcd, tool
+from tests.queries.conftest import ETCD_KIND, start
+from tests.support.etcd import needs_etcd
 from tests.support.process import wait_for
-from tests.support.server import start_server
 
 pytestmark = pytest.mark.slow
 
@@ -24,27 +25,19 @@ QUESTIONS = ("get /app/ --prefix", "history /app/a", "diff /app/ --from 2", "exp
 KINDS = [
     *("lmdb", "rocksdb", "memory"),
     pytest.param("etcd-3.4", marks=[pytest.mark.etcd, needs_etcd]),
-    pytest.param("etcd-3.7", marks=[pytest.mark.etcd, needs_tools]),
+    ETCD_KIND,
 ]
 
 
 @pytest.fixture(autouse=True)
 def scratch(tmp_path, monkeypatch):
     """A long TMPDIR, which must be empty again after each test."""
-    path = tmp_path / ("t" * 120)
+    path = tmp_path / ("t" * 120 + ", x")
     path.mkdir()
     monkeypatch.setenv("TMPDIR", str(path))
     monkeypatch.setattr(tempfile, "tempdir", None)
     yield path
     assert not list(path.iterdir())
-
-
-def start(kind, directory):
-    if kind.startswith("etcd"):
-        binary = ETCD if kind == "etcd-3.4" else tool("etcd")
-        fast = {"heartbeat_interval": 10, "election_timeout": 100}
-        return start_etcd(directory, binary=binary, bcrypt_cost=4, **fast)
-    return start_server(kind, directory, bcrypt_cost=4)
 
 
 def fingerprint(directory):
@@ -75,6 +68,13 @@ def test_files_answer_as_their_server_did(kind, cli, tmp_path):
     before = fingerprint(directory)
     assert [cli.out(f"ctl {q} --data-dir {directory}") for q in QUESTIONS] == wanted
     assert cli.out(f"ctl {QUESTIONS[1]} --file {backup} --user x:y") == wanted[1]
+    for name in (directory / "inside", backup):
+        line = f"ctl export {name} --force --format=jsonl --file {backup if name == backup else directory}"
+        assert "is in the source" in cli.error(line, 2)
+    if kind.startswith("etcd"):
+        for line in ("du", "get a"):
+            errors = cli.run(f"ctl {line} --file {directory}/member/snap/db")[2]
+            assert "may be only in its log" in errors
     assert fingerprint(directory) == before
 
 
@@ -118,6 +118,20 @@ def test_killed_command_leaves_no_server(tmp_path, scratch, cli):
     assert "files are only read" in cli.error("ui --data-dir data --allow-writes", 2)
 
 
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP])
+def test_signal_removes_the_copy(tmp_path, cli, number):
+    """The ``scratch`` fixture finds nothing, also after the terminal has closed."""
+    revstore.open(tmp_path / "data").close()
+    command = [sys.executable, "-m", "revstore", "ui", "--port=0", "--data-dir=data"]
+    previous = signal.signal(signal.SIGHUP, signal.SIG_DFL)  # As without nohup.
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
+        signal.signal(signal.SIGHUP, previous)
+        assert process.stdout.readline().startswith("console: http")
+        process.send_signal(number)
+        process.communicate()
+    assert process.returncode == 0
+
+
 def test_damaged_directory_is_not_a_source(own_store, revstore_url, cli, tmp_path):
     """A revert would delete the keys that the damage hides."""
     with revstore.open(tmp_path / "data") as store:
@@ -125,7 +139,7 @@ def test_damaged_directory_is_not_a_source(own_store, revstore_url, cli, tmp_pat
     for file in (tmp_path / "data").rglob("*.mdb"):
         file.write_bytes(file.read_bytes().replace(b"unmistakable", b"unmistakablE"))
     own_store.put("a", "1")
-    assert "damaged" in cli.ctl(revstore_url).error("revert a --from data -y")
+    assert "revstore check" in cli.ctl(revstore_url).error("revert a --from data -y")
     assert own_store.get("a").value == b"1"
 
 

@@ -53,7 +53,7 @@ def make_copy(
             )
         files = MemberFiles(path, options, plugins, stack)
         if (report := check_member(files, lambda done: None)).problems:
-            raise CorruptionError(f"{path} is damaged; run 'revstore check' on it")
+            raise CorruptionError(f"{report.problems[0]}; run 'revstore check {path}'")
         load_files, requests = plan_salvage(files, report, notes)
         return _freeze(load_files(backend), requests)
 

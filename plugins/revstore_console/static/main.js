@@ -8,7 +8,7 @@ import { keysPage } from "./pages/keys.js";
 import { leasesPage } from "./pages/leases.js";
 import { loadPage } from "./pages/load.js";
 import { spacePage } from "./pages/space.js";
-import { currentRoute, mayLeave } from "./router.js";
+import { currentRoute, go, mayLeave } from "./router.js";
 import { latestOnly } from "./tasks.js";
 import { visible } from "./text.js";
 import { startTheme } from "./theme.js";
@@ -24,6 +24,9 @@ const PAGES = {
   space: ["Space", spacePage],
   load: ["Load", loadPage],
 };
+
+// These would describe the temporary server of a file's copy.
+const LIVE_PAGES = ["cluster", "load"];
 
 const main = document.getElementById("page");
 const nextSession = latestOnly(new AbortController().signal);
@@ -49,6 +52,7 @@ async function route() {
     if (!controller.signal.aborted) fill(main, failure(error, route));
     return;
   }
+  if (session.source && LIVE_PAGES.includes(page)) return go("keys", {}, { replace: true });
   if (!Object.hasOwn(PAGES, page)) {
     return fill(main, empty("No such page", "Choose one from the menu."));
   }
@@ -66,7 +70,8 @@ function markNavigation(page) {
 }
 
 function showSession(found) {
-  const [first, ...others] = found.endpoints;
+  const [first, ...others] = found.source ? [`Copy of ${found.source}`] : found.endpoints;
+  for (const page of LIVE_PAGES) document.querySelector(`.top nav a[href="#/${page}"]`).hidden = Boolean(found.source);
   fill(
     document.getElementById("session"),
     h(

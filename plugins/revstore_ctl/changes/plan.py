@@ -48,6 +48,8 @@ class Plan:
         self.skipped_count = 0
         self.skipped_keys: list[bytes] = []
         """The first of the keys that differ but are left as they are."""
+        self.later_count = 0
+        """The keys that an undo leaves as they are, because they changed again."""
         self.detached_count = 0
         """The keys that lose a lease because it has ended."""
         self.spans: Sequence[Span] = ()

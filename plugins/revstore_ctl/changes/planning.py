@@ -63,15 +63,21 @@ async def plan_revert(
     wanted: State,
     leases: EndedLeases = EndedLeases.SKIP,
     progress: Progress = no_progress,
+    until: int = 0,
 ) -> None:
-    """Plan to make the ranges equal to ``wanted``, in values and leases."""
-    plan.spans = intersect(list(spans), ALL)
+    """Plan to make the ranges equal to ``wanted``, in values and leases.
+
+    With ``until``, only the changes up to that revision are taken back.
+    """
+    spans = intersect(list(spans), ALL)
+    plan.spans = [] if until else spans
     live, rows = _LiveLeases(client), 0
-    for span in plan.spans:
-        joined = join_pairs(
-            each_pair(client, span, plan.revision),
-            each_pair(wanted.client, span, wanted.revision),
-        )
+    for span in spans:
+        news = each_pair(wanted.client, span, wanted.revision)
+        if until:
+            joined = _undone(plan, client, span, until, news)
+        else:
+            joined = join_pairs(each_pair(client, span, plan.revision), news)
         async with aclosing(joined):
             async for key, old, new in joined:
                 rows = _count(rows, progress)
@@ -82,9 +88,31 @@ async def plan_revert(
                     else:
                         new = replace(new, lease=0)
                         plan.detached_count += not is_same(old, new)
-                plan.final_count += new is not None
+                plan.final_count += new is not None and not until
                 if not is_same(old, new):
                     plan.add(Difference(key, old, new))
+
+
+async def _undone(
+    plan: Plan,
+    client: AsyncClient,
+    span: Span,
+    until: int,
+    news: AsyncGenerator[KeyValue, None],
+) -> AsyncGenerator[tuple[bytes, KeyValue | None, KeyValue | None], None]:
+    """Join ``news`` with the present, for the keys that last changed by ``until``."""
+    joined = join_pairs(each_pair(client, span, until), news)
+    presents = each_pair(client, span, plan.revision)
+    async with aclosing(joined), aclosing(presents):
+        present = await anext(presents, None)
+        async for key, then, new in joined:
+            while present is not None and present.key < key:
+                present = await anext(presents, None)
+            old = present if present is not None and present.key == key else None
+            if is_same(old, then):
+                yield key, old, new
+            elif not (is_same(then, new) or is_same(old, new)):
+                plan.later_count += 1
 
 
 async def plan_delete(
@@ -147,7 +175,7 @@ async def plan_copy(
             elif move:
                 removal = Difference(origin, replace(new, key=origin), None)
                 plan.add(Difference(key, old, new), removal)
-            elif not is_same(old, new):
+            else:
                 plan.add(Difference(key, old, new))
     return found
 

@@ -2,8 +2,8 @@
 
 Invariants:
 
-1. A key is written only by a transaction that finds it as the plan saw it. Sending a
-   transaction again is therefore harmless.
+1. A key is written only by a transaction that finds it as the plan saw it. A
+   transaction without an answer is sent again only if it has left no trace.
 2. A plan that the server accepts as one transaction is written as one.
 3. Every check that can be made in advance is made before the first write.
 4. ``write`` returns only if the plan's ranges held the wanted state after the last write.
@@ -13,25 +13,31 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import aclosing
+from functools import partial
+from typing import TypeVar
 
-from revstore import Compare, Delete, Operation, Put, TxnResult, errors
+from revstore import Compare, Delete, Operation, Put, errors
 from revstore.client import AsyncClient, OutcomeUnknown
-from revstore.client.raw import INT64_MAX, connection_of
+from revstore.client.raw import connection_of
 from revstore.errors import ApiError, CompactedError, RevstoreError, Unavailable
 from revstore.interfaces.plugin_tools import escape
-from revstore_ctl.batches import Batches, is_too_large
+from revstore_ctl.batches import Batches
 from revstore_ctl.changes.plan import Plan, Step, step_bytes
 from revstore_ctl.progress import Progress, no_progress
 from revstore_ctl.queries.diff import Difference, each_pair, is_same
+from revstore_ctl.queries.events import read_events
 from revstore_ctl.queries.reading import current_revision
+from revstore_ctl.rehearsal import check_access, fits
 
 ATOMIC_STEPS_MAX = 20_000
 ATOMIC_BYTES_MAX = 16 << 20
 """A larger plan is not offered as one transaction, which bounds the memory."""
 ATTEMPTS_MAX = 6
 PROGRESS_ROWS = 1000
-_IMPOSSIBLE_REVISION = INT64_MAX
-"""No key has it, and no revision takes more bytes in a request."""
+PUT_OVERHEAD_BYTES = 20
+"""At least what a value's length and a lease add to a request."""
+
+T = TypeVar("T")
 
 
 class ConflictError(RevstoreError):
@@ -48,20 +54,17 @@ class Writer:
         """The keys whose writes were acknowledged."""
         self.is_uncertain = False
         """True if one more transaction may have been applied."""
-        self.revision = plan.revision
-        """The store's revision after the last acknowledged transaction."""
+        self.first_revision = self.revision = plan.revision
+        """The store's revisions before the first write, and after the last known one."""
         self._client, self._plan = client, plan
         self._batches = Batches(step_bytes)
-        self._unanswered = 0
 
     async def rehearse(self, progress: Progress = no_progress) -> None:
         """Have the server check limits and permissions. Raises: RevstoreError."""
         plan = self._plan
         if plan.step_count <= ATOMIC_STEPS_MAX and plan.size_bytes <= ATOMIC_BYTES_MAX:
             self.is_atomic = await self._fits(_flatten(plan.steps()))
-        if self.is_atomic:
-            return
-        if not await self._fits(plan.largest):
+        if not (self.is_atomic or await self._fits(plan.largest)):
             raise RevstoreError(
                 f"the change to '{escape(plan.largest[0].key)}' is too large for the "
                 "server; raise its --max-request-bytes or --max-txn-ops"
@@ -82,6 +85,11 @@ class Writer:
             latest = await current_revision(self._client, self._plan.spans[0])
             await self._verify(latest, progress)
 
+    def undo_revisions(self) -> tuple[int, int]:
+        """Return ``plan_revert``'s revision and ``until`` for undoing what was written."""
+        is_known = self.written_count and not self.is_uncertain
+        return self.first_revision, self.revision if is_known else 0
+
     async def _for_each(
         self,
         phase: str,
@@ -99,56 +107,72 @@ class Writer:
             await handle(_flatten(steps))
 
     async def _fits(self, changes: Sequence[Difference]) -> bool:
-        """Send the transaction with guards that cannot hold."""
-        guards = [Compare.mod(c.key, "=", _IMPOSSIBLE_REVISION) for c in changes]
-        try:
-            if changes:
-                await self._txn(guards, _operations(changes))
-        except ApiError as error:
-            if error != errors.TOO_MANY_OPS and not is_too_large(error):
-                raise
-            return False
-        return True
+        keys = [change.key for change in changes]
+        size = sum(len(c.new.value) + PUT_OVERHEAD_BYTES for c in changes if c.new)
+        return not keys or await self._retry(
+            partial(fits, self._client, keys, size, guarded=True)
+        )
 
     async def _check_access(self, changes: Sequence[Difference]) -> None:
-        guards = [Compare.mod(changes[0].key, "=", _IMPOSSIBLE_REVISION)]
-        await self._txn(guards, [Put(c.key, b"") for c in changes if _writes(c)])
+        writes = [(c.key, c.new.lease if c.new else 0) for c in changes if _writes(c)]
+        await self._retry(partial(check_access, self._client, writes))
 
     async def _check_unchanged(self, changes: Sequence[Difference]) -> None:
-        if not (await self._txn(_guards(changes), [])).succeeded:
+        result = await self._retry(partial(self._client.txn, _guards(changes), []))
+        if not result.succeeded:
             raise await self._conflict(changes)
+        self.first_revision = self.revision = result.revision
 
     async def _commit(self, changes: Sequence[Difference]) -> None:
-        operations, unanswered = _operations(changes), self._unanswered
-        self.is_uncertain = True
-        try:
-            result = await self._txn(_guards(changes), operations)
-        except ApiError as error:
-            self.is_uncertain = self._unanswered > unanswered
-            if error == errors.LEASE_NOT_FOUND:
-                raise ConflictError("a lease has ended since the preview") from error
-            raise
-        # If an attempt got no answer, it may be the change that the guards have found.
-        self.is_uncertain = self._unanswered > unanswered
-        if not (result.succeeded or await self._is_applied(changes)):
+        operations, attempts = _operations(changes), 0
+
+        async def send() -> tuple[bool, int]:
+            nonlocal attempts
+            if attempts and (revision := await self._find_trace(changes)):
+                return False, revision
+            attempts, self.is_uncertain = attempts + 1, bool(operations)
+            try:
+                result = await self._client.txn(_guards(changes), operations)
+            except ApiError as error:
+                self.is_uncertain &= attempts > 1 or _is_transient(error)
+                if error == errors.LEASE_NOT_FOUND:
+                    text = "a lease has ended since the preview"
+                    raise ConflictError(text) from error
+                raise
+            self.is_uncertain &= attempts > 1
+            return result.succeeded, result.revision
+
+        succeeded, revision = await self._retry(send)
+        # An attempt without an answer may be the change that was found.
+        if not (succeeded or (self.is_uncertain and await self._is_applied(changes))):
             raise await self._conflict(changes)
         self.is_uncertain = False
         self.written_count += len(operations)
-        self.revision = result.revision
+        self.revision = revision
 
-    async def _txn(
-        self, guards: Sequence[Compare[bytes]], operations: Sequence[Operation[bytes]]
-    ) -> TxnResult[bytes]:
-        """Send a transaction until it gets an answer; see invariant 1."""
+    async def _find_trace(self, changes: Sequence[Difference]) -> int:
+        """Return the store's revision if a key that was to be created has any history.
+
+        Its guard would hold again if someone had deleted it in the meantime.
+        """
+        if any(change.old and _writes(change) for change in changes):
+            return 0  # That key's guard cannot hold twice.
+        for change in filter(_writes, changes):
+            span = change.key, b""
+            now = await current_revision(self._client, span)
+            events = read_events(self._client, span, self.revision + 1, now)
+            async with aclosing(events):
+                return now if await anext(events, None) else 0
+        return 0
+
+    async def _retry(self, call: Callable[[], Awaitable[T]]) -> T:
         attempts = 0
         while True:
             try:
-                return await self._client.txn(guards, operations)
+                return await call()
             except RevstoreError as error:
-                if not _is_transient(error):
-                    raise
-                self._unanswered += 1
-                if (attempts := attempts + 1) == ATTEMPTS_MAX:
+                attempts += 1
+                if attempts == ATTEMPTS_MAX or not _is_transient(error):
                     raise
             await connection_of(self._client).caller.back_off(attempts)
 

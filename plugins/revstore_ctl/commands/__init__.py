@@ -66,6 +66,8 @@ class Flags:
     dial_timeout: float = 2.0
     output: str = "text"
     hex: bool = False
+    source: str = ""
+    """The file or directory whose copy ``endpoints`` serves, if any."""
 
 
 def duration(text: str) -> float:

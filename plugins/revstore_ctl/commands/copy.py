@@ -7,7 +7,7 @@ from typing import Any
 import click
 
 from revstore.cli import output
-from revstore.errors import RevstoreError
+from revstore.errors import CompactedError, RevstoreError
 from revstore.interfaces.plugin_tools import escape, unescape
 from revstore_ctl.changes.plan import open_plan
 from revstore_ctl.changes.planning import ExistsError, plan_copy, select
@@ -81,6 +81,9 @@ async def _copy(
                     existing=Existing(existing),
                     progress=progress,
                 )
+        except CompactedError as error:
+            text = "the store was compacted while it was read; run the command again"
+            raise RevstoreError(text) from error
         except ExistsError as error:
             advice = "use --existing=overwrite or --existing=skip"
             raise ExistsError(f"{error}; {advice} (nothing was written)") from error

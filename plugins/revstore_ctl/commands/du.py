@@ -21,7 +21,7 @@ from revstore_ctl.commands.session import (
     execute,
     with_connection_options,
 )
-from revstore_ctl.commands.stored import STORED_OPTIONS, take_member_flags
+from revstore_ctl.commands.stored import STORED_OPTIONS, take_member_flags, warn_if_bare
 from revstore_ctl.commands.values import format_size
 from revstore_ctl.queries.usage import measure_usage
 from revstore_ctl.queries.usage_tree import Node, Shape, Usage
@@ -92,6 +92,7 @@ def du(flags: Flags, /, prefix: bytes, stored: str | None, **options: Any) -> in
     if since or not history:
         raise UsageError("--since and --no-history work only with a server")
     _print(_measure_stored(stored, prefix, shape, member), flags)
+    warn_if_bare(stored)
     return output.OK
 
 

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import json
 import shlex
-from collections.abc import Sequence
+import sys
+from collections.abc import Callable, Sequence
+from contextlib import redirect_stdout
 from dataclasses import dataclass
+from functools import partial
 from itertools import islice
-from typing import Any
 
 import click
 
@@ -54,28 +57,31 @@ def preview_options(function: CommandFunction) -> CommandFunction:
 async def preview_and_write(session: Session, plan: Plan, request: Request) -> int:
     """Return the exit code. Raises: RevstoreError, and says what was written."""
     writer = Writer(session.client, plan)
-    undo = _undo_command(session.flags, plan.revision, request)
-    if not session.as_json:
-        _print_plan(session.flags, plan, request)
+    undo = partial(_undo_command, session.flags, writer, request)
+    must_write = bool(plan.counts) and not request.dry_run
+    if not session.as_json or (must_write and not request.yes):
+        with redirect_stdout(sys.stderr if session.as_json else sys.stdout):
+            _print_plan(session.flags, plan, request)
     with cancel_on_sigterm():
         with show_progress() as progress:
             await writer.rehearse(progress)
-        if not writer.is_atomic:
+        if plan.counts and not writer.is_atomic:
             output.warn(
                 "this is too large for one transaction: other clients will see it half "
                 "done, and if it stops, running it again completes it"
             )
-        if plan.step_count and not request.dry_run:
-            if not (request.yes or _confirm(plan, session.as_json)):
+        if must_write:
+            if not (request.yes or _confirm()):
                 raise RevstoreError("nothing was written; answer y, or add --yes")
             if not writer.is_atomic:  # A kill would leave no chance to print it.
-                click.echo(f"to undo it, whole or in part: {undo}", err=True)
+                click.echo(f"to undo it, whole or in part: {undo()}", err=True)
             await _write(writer, plan, undo)
-    if writer.written_count:
-        lines = [f"wrote {count_keys(writer.written_count)}", f"to undo it: {undo}"]
+    if session.as_json:
+        _print_document(plan, writer, request, undo())
+    elif writer.written_count:
+        click.echo(f"wrote {count_keys(writer.written_count)}\nto undo it: {undo()}")
     else:
-        lines = ["nothing was written"]
-    session.print(_document(plan, writer, request, undo), *lines)
+        click.echo("nothing was written")
     return output.OK
 
 
@@ -96,17 +102,16 @@ def _summary(plan: Plan) -> str:
     )
 
 
-def _confirm(plan: Plan, as_json: bool) -> bool:
-    question = f"{_summary(plan)}. Write this?" if as_json else "Write this?"
+def _confirm() -> bool:
     try:
         with interruptible():
-            return click.confirm(question, err=True)
+            return click.confirm("Write this?", err=True)
     except click.Abort:  # Ctrl-C, or the end of the input.
         click.echo(err=True)
         return False
 
 
-async def _write(writer: Writer, plan: Plan, undo: str) -> None:
+async def _write(writer: Writer, plan: Plan, undo: Callable[[], str]) -> None:
     try:
         with show_progress() as progress:
             await writer.write(progress)
@@ -117,7 +122,7 @@ async def _write(writer: Writer, plan: Plan, undo: str) -> None:
                 f"wrote {writer.written_count:,} of {count_keys(plan.counts.total())}"
                 f"{', and possibly one more transaction' * writer.is_uncertain}"
             )
-            click.echo(f"to undo it: {undo}", err=True)
+            click.echo(f"to undo it: {undo()}", err=True)
         advice = f"{outcome}; run the command again to see and write what remains"
         if isinstance(error, ConflictError):
             raise ConflictError(f"conflict: {error}; {advice}") from error
@@ -125,9 +130,11 @@ async def _write(writer: Writer, plan: Plan, undo: str) -> None:
         raise
 
 
-def _undo_command(flags: Flags, revision: int, request: Request) -> str:
+def _undo_command(flags: Flags, writer: Writer, request: Request) -> str:
     """Return a shell command for the same cluster and user, without the password."""
+    revision, until = writer.undo_revisions()
     words = ["revstore", "ctl", "revert", f"--to-revision={revision}"]
+    words += [f"--until={until}"] * bool(until)
     words += ["--exact"] * (not request.is_prefix)
     for name in ("endpoints", "user", "cacert", "cert", "key", "server_name"):
         value = getattr(flags, name)
@@ -139,23 +146,27 @@ def _undo_command(flags: Flags, revision: int, request: Request) -> str:
     return shlex.join([*words, *names])
 
 
-def _document(
-    plan: Plan, writer: Writer, request: Request, undo: str
-) -> dict[str, Any]:
-    return {
+def _print_document(plan: Plan, writer: Writer, request: Request, undo: str) -> None:
+    """Print one JSON object, whose list of changes is not kept in memory."""
+    document = {
         "preview_revision": plan.revision,
         "revision": writer.revision,
         **{kind: plan.counts[kind] for kind in _VERBS},
-        "skipped": plan.skipped_count,
+        "skipped": plan.skipped_count + plan.later_count,
         "written": writer.written_count,
         "one_transaction": writer.is_atomic,
         "dry_run": request.dry_run,
         "undo": undo if writer.written_count else None,
-        "changes": [
-            {"change": change.kind, **output.bytes_fields("key", change.key)}
-            for change in islice(plan.changes(), CHANGES_SHOWN)
-        ],
     }
+    click.echo(
+        json.dumps(document, indent=2).removesuffix("\n}") + ',\n  "changes": [',
+        nl=False,
+    )
+    shown = None if request.dry_run else CHANGES_SHOWN
+    for number, change in enumerate(islice(plan.changes(), shown)):
+        fields = {"change": change.kind, **output.bytes_fields("key", change.key)}
+        click.echo(f"{',' * bool(number)}\n    {json.dumps(fields)}", nl=False)
+    click.echo("\n  ]\n}")
 
 
 def name_skipped(plan: Plan) -> str:

@@ -45,6 +45,12 @@ COPY_TIMEOUT_S = 120.0
 @click.option(
     "--to-revision", type=click.IntRange(1), metavar="REV", help="The wanted revision."
 )
+@click.option(
+    "--until",
+    type=click.IntRange(1),
+    metavar="REV",
+    help="Take back only the changes up to this revision, and keep later ones.",
+)
 @click.option("--exact", is_flag=True, help="Each PREFIX is one key.")
 @click.option(
     "--leases",
@@ -59,6 +65,7 @@ async def revert(
     prefixes: Sequence[bytes],
     source: str | None,
     to_revision: int | None,
+    until: int | None,
     exact: bool,
     leases: str,
     **options: Any,
@@ -69,19 +76,25 @@ async def revert(
     after the preview is not overwritten.
     """
     flags = _take_source_flags(options, source, to_revision)
+    if until and (source is not None or until < (to_revision or 0)):
+        raise UsageError("--until needs an earlier --to-revision, and no --from")
     client, spans = session.client, [select(name, not exact) for name in prefixes]
     with cancel_on_sigterm(), ExitStack() as keeping_plan:
         async with _open_state(client, source, flags, to_revision) as wanted:
             revision = await current_revision(client, spans[0])
             plan = keeping_plan.enter_context(open_plan(revision))
-            async with explain_revisions(
-                replace(session, client=wanted.client), prefixes[0]
-            ):
-                await wanted.client.count(spans[0][0], revision=wanted.revision)
-            with show_progress() as progress:
-                await plan_revert(
-                    plan, client, spans, wanted, EndedLeases(leases), progress
-                )
+            readable = replace(session, client=wanted.client)
+            async with explain_revisions(readable, prefixes[0]):
+                with show_progress() as progress:
+                    await plan_revert(
+                        plan,
+                        client,
+                        spans,
+                        wanted,
+                        EndedLeases(leases),
+                        progress,
+                        until or 0,
+                    )
         _warn(plan)
         request = Request(prefixes, not exact, **options)
         return await preview_and_write(session, plan, request)
@@ -90,7 +103,7 @@ async def revert(
 _URL_FLAGS = {
     name: flag for name, flag in restore_flags().items() if name != "to-revision"
 }
-revert.params[3:3] = [
+revert.params[4:4] = [
     click.Option(
         [f"--{name}"],
         metavar=flag.metavar,
@@ -148,5 +161,7 @@ def _warn(plan: Plan) -> None:
         output.warn(
             f"{count_keys(plan.detached_count)} whose lease has ended will never expire"
         )
-    if plan.counts["removed"] and not plan.final_count:
+    if plan.later_count:
+        output.warn(f"skipping {count_keys(plan.later_count)} changed after --until")
+    if plan.spans and plan.counts["removed"] and not plan.final_count:
         output.warn("the wanted state has no such keys, so all of them are deleted")

@@ -3,30 +3,36 @@
 from __future__ import annotations
 
 import signal
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import AbstractContextManager, ExitStack, contextmanager
+from types import FrameType
 
 
-@contextmanager
-def cancel_on_sigterm() -> Iterator[None]:
-    """Treat SIGTERM like Ctrl-C, so that the command cleans up and reports."""
+def ending_signals() -> list[int]:
+    """Return SIGTERM, and SIGHUP unless the system lacks it or nohup ignores it."""
+    hangup = getattr(signal, "SIGHUP", None)
+    is_heard = hangup is not None and signal.getsignal(hangup) != signal.SIG_IGN
+    return [signal.SIGTERM, *([hangup] if hangup and is_heard else [])]
+
+
+def cancel_on_sigterm() -> AbstractContextManager[None]:
+    """Treat the ending signals like Ctrl-C, so that the command cleans up and reports."""
     interrupt = signal.getsignal(signal.SIGINT)
     # A shell's background jobs ignore SIGINT.
     handler = interrupt if callable(interrupt) else signal.default_int_handler
-    previous = signal.signal(signal.SIGTERM, handler)
-    try:
-        yield
-    finally:
-        signal.signal(signal.SIGTERM, previous)
+    return _handling(ending_signals(), handler)
+
+
+def interruptible() -> AbstractContextManager[None]:
+    """Let those signals end a blocking call, which the event loop cannot cancel."""
+    return _handling([signal.SIGINT, *ending_signals()], signal.default_int_handler)
 
 
 @contextmanager
-def interruptible() -> Iterator[None]:
-    """Let Ctrl-C and SIGTERM end a blocking call, which the event loop cannot cancel."""
-    numbers = signal.SIGINT, signal.SIGTERM
-    previous = [signal.signal(n, signal.default_int_handler) for n in numbers]
-    try:
+def _handling(
+    numbers: Iterable[int], handler: Callable[[int, FrameType | None], object]
+) -> Iterator[None]:
+    with ExitStack() as stack:
+        for number in numbers:
+            stack.callback(signal.signal, number, signal.signal(number, handler))
         yield
-    finally:
-        for number, handler in zip(numbers, previous, strict=True):
-            signal.signal(number, handler)

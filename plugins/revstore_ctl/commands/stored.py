@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
@@ -9,11 +10,14 @@ from typing import Any
 
 import click
 
+from revstore.cli import output
 from revstore.errors import UsageError
+from revstore.interfaces.plugin_tools import escape, split_url
 from revstore_ctl.commands import Flags
 from revstore_ctl.commands.progress import show_progress
 from revstore_ctl.commands.signals import cancel_on_sigterm
 
+BLOCK_BYTES = 512
 MEMBER_OPTIONS = (
     click.Option(
         ["--wal-dir"], metavar="PATH", help="The stopped member's log, if it moved."
@@ -48,6 +52,16 @@ def take_member_flags(
     return given
 
 
+def warn_if_bare(source: str) -> None:
+    """Warn about a database file. A backup's checksum makes its size uneven."""
+    if os.path.isfile(source) and os.path.getsize(source) % BLOCK_BYTES == 0:
+        output.warn(
+            f"{escape(source)} has no checksum, so it cannot be verified; if it is from "
+            "etcd's data directory, name that, because the newest writes may be only in "
+            "its log"
+        )
+
+
 @contextmanager
 def open_copy(source: str, member: Mapping[str, Any]) -> Iterator[str]:
     """Yield the endpoint of a copy, with a progress line while it is made."""
@@ -56,6 +70,7 @@ def open_copy(source: str, member: Mapping[str, Any]) -> Iterator[str]:
     with ExitStack() as stack:
         with show_progress() as progress:
             url = stack.enter_context(serve_copy(source, member, progress))
+        warn_if_bare(source)
         yield url
 
 
@@ -67,6 +82,8 @@ def flags_for_stored(arguments: dict[str, Any], flags: Flags) -> Iterator[Flags]
     if source is None:
         yield flags
         return
+    if split_url(source) is not None:
+        raise UsageError("--file takes a path; 'revstore restore' reads an archive")
     with cancel_on_sigterm(), open_copy(source, member) as url:
-        plain = Flags(endpoints=url, output=flags.output, hex=flags.hex)
+        plain = Flags(endpoints=url, output=flags.output, hex=flags.hex, source=source)
         yield replace(plain, command_timeout=flags.command_timeout)

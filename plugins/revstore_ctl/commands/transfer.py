@@ -74,6 +74,7 @@ async def export(
             raise UsageError("Parquet is binary; name a file, or redirect the output")
     else:
         target.check_is_file_name(file)
+        target.check_is_outside(file, session.flags.source)
         if not force:
             target.check_is_replaceable(Path(file))
         if not prefix and file_format is None:

@@ -20,6 +20,7 @@ from revstore.client import AsyncClient
 from revstore.errors import ApiError
 from revstore_ctl.batches import Batches, is_too_large
 from revstore_ctl.progress import Progress, no_progress
+from revstore_ctl.rehearsal import check_access, fits
 from revstore_ctl.transfer.new_leases import with_new_leases
 from revstore_ctl.transfer.records import Record
 from revstore_ctl.transfer.staging import StagedFile
@@ -114,25 +115,17 @@ class Importer:
         return ""
 
     async def _check_size(self, record: Record) -> None:
-        try:
-            await self._rehearse([Put(record.key, record.value)])
-        except ApiError as error:
-            if is_too_large(error):
-                problem = (
-                    f"has {len(record.key) + len(record.value):,} bytes, which is too "
-                    "large for the server; raise its --max-request-bytes"
-                )
-                raise self._staged.error(record, problem) from error
-            if error != errors.PERMISSION_DENIED:  # ``_check_batch`` reports that.
-                raise
-
-    async def _rehearse(self, puts: list[Put]) -> None:
-        """Have the server check puts without running them: this branch is never taken."""
-        await self._client.txn([], [], puts)
+        if not await fits(self._client, [record.key], len(record.value), guarded=False):
+            problem = (
+                f"has {len(record.key) + len(record.value):,} bytes, which is too "
+                "large for the server; raise its --max-request-bytes"
+            )
+            raise self._staged.error(record, problem)
 
     async def _check_batch(self, batch: list[Record]) -> None:
         try:
-            await self._rehearse([Put(record.key, b"") for record in batch])
+            keeps = self._leases is Leases.KEEP
+            await check_access(self._client, ((r.key, r.lease * keeps) for r in batch))
             if self._existing is not Existing.OVERWRITE:
                 await self._find_absent(batch)
         except ApiError as error:

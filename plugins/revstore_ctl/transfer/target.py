@@ -46,6 +46,12 @@ def check_is_file_name(file: str) -> None:
         raise UsageError(f"'{escape(file)}' is not a file name; {prefix_advice(file)}")
 
 
+def check_is_outside(file: str, source: str) -> None:
+    """Raise UsageError if the export would write to the backup or directory it reads."""
+    if source and Path(file).resolve().is_relative_to(Path(source).resolve()):
+        raise UsageError(f"{escape(file)} is in the source; choose another name")
+
+
 def prefix_advice(prefix: str) -> str:
     """Return the command that exports the keys under ``prefix``."""
     command = f"revstore ctl export keys.jsonl --prefix {escape(shlex.quote(prefix))}"

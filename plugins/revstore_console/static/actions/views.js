@@ -34,7 +34,8 @@ export function hasWritten(outcome) {
 export function previewView(action, plan, reveal, revise) {
   const total = totalOf(plan);
   const warnings = [plan.skipped > 0 && skipped(action, plan, revise), plan.detached > 0 && detached(plan, revise)];
-  if (!total) return [warnings, empty("Nothing to write", !plan.skipped && "The keys are already as this would leave them.")];
+  if (plan.later) warnings.push(notice("warn", `Skipping ${plural(plan.later, "key")} that changed again afterwards`));
+  if (!total) return [warnings, empty("Nothing to write", !plan.skipped && !plan.later && "The keys are already as this would leave them.")];
   const counts = Object.entries(VERBS).map(([kind, verb]) => plan.counts[kind] > 0 && kindBadge(kind, `${count(plan.counts[kind])} to ${verb}`));
   const basis = `as of revision ${count(plan.revision)}${plan.is_atomic ? ", in one transaction" : ""}`;
   const hiding = (reveal || plan.changes.some((change) => change.has_hidden)) && revealButton(reveal, (shown) => revise({}, shown));

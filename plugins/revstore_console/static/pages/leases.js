@@ -11,35 +11,35 @@ import { empty, failure, loading } from "../widgets/states.js";
 
 const POLL_MS = 2000;
 
-export function leasesPage(root, { params, signal }) {
+export function leasesPage(root, { params, signal, session }) {
   const content = h("div", { class: "stack" }, loading());
   const back = (params.id || params.start) && h("a", { href: href("leases") }, "All leases");
   const title = params.id ? ["Lease ", name(params.id)] : "Leases";
   fill(root, heading(title, "A lease deletes its keys when it expires.", back), content);
 
   async function poll(round) {
-    if (params.id) refresh(content, details(await call("lease", { id: params.id }, round)));
-    else refresh(content, list(await call("leases", { start: params.start }, round)));
+    if (params.id) refresh(content, details(await call("lease", { id: params.id }, round), session));
+    else refresh(content, list(await call("leases", { start: params.start }, round), session));
   }
 
   repeat(signal, POLL_MS, poll, (error) => refresh(content, failure(error)));
 }
 
-function list({ leases, count: total, next }) {
+function list({ leases, count: total, next }, { source }) {
   if (!leases.length) return empty("No leases", "Clients grant them for locks and registrations.");
   const columns = [
     ["ID", ({ id }) => h("a", { href: href("leases", { id }), class: "whole" }, name(id))],
-    ["Time left", timeLeft, "whole"],
+    source ? ["Granted", (lease) => seconds(lease.granted_s), "whole"] : ["Time left", timeLeft, "whole"],
     ["Keys", (lease) => keys(lease), "wide"],
   ];
   const more = next && h("a", { href: href("leases", { start: next }) }, "Next page");
   return card(plural(total, "lease"), more, table(columns, leases));
 }
 
-function details(lease) {
+function details(lease, { source }) {
   if (lease.ttl_s < 0) return empty("No such lease", "It has expired or was revoked.");
   return [
-    tiles(["Time left", seconds(lease.ttl_s)], ["Granted", seconds(lease.granted_s)]),
+    tiles(["Time left", source ? "unknown" : seconds(lease.ttl_s)], ["Granted", seconds(lease.granted_s)]),
     card("Keys", lease.count ? count(lease.count) : "", h("div", { class: "padded" }, keys(lease))),
   ];
 }
