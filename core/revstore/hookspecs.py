@@ -183,9 +183,9 @@ class RendererPlugin(msgspec.Struct, frozen=True, kw_only=True):
     target: str
     """``render(key, value, reveal) -> Rendering | None``, as ``module:name``."""
     prefixes: tuple[bytes, ...] = (b"",)
-    """The renderer gets only the values that start with one of these."""
+    """The renderer gets the values that start with one of these."""
     secret_markers: tuple[bytes, ...] = ()
-    """If rendering fails, a value is hidden if it or its key contains one of these."""
+    """It also gets values with these in them or their key; a failure hides those."""
 
 
 Plugin = BackendPlugin | WalPlugin | ConsensusPlugin | TransportPlugin

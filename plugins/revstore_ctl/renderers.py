@@ -19,6 +19,8 @@ OVERRUN_S, CALL_S_MAX = 2.0, 10.0
 """A call is stopped this long after its allowance, and after this long in any case."""
 CREDIT_S, REFILL_RATE = 3.0, 0.05
 """A token bucket for each renderer's time beyond its allowance."""
+SLOW_FAILURE_S, RETRY_S = 0.1, 300.0
+"""A call that fails this far beyond its allowance is not repeated for a while."""
 WITHHELD = "(this value cannot be rendered, and is hidden because it may be secret)"
 
 
@@ -31,6 +33,8 @@ class Outcome:
     hidden: dict[str, bytes] = field(default_factory=dict)
     """A digest of each hidden part."""
     is_cut: bool = False
+    has_failed: bool = False
+    """True if a renderer failed or was skipped, so that this is a fallback."""
 
 
 @dataclass
@@ -39,6 +43,8 @@ class _Renderer:
     refilled_at: float
     credit_s: float = CREDIT_S
     has_warned: bool = False
+    retry_at: dict[int, float] = field(default_factory=dict)
+    """The slow failures, by the hash of their arguments."""
 
 
 class Renderers:
@@ -55,14 +61,15 @@ class Renderers:
         self._markers = [marker for each in plugins for marker in each.secret_markers]
         self._warn, self._clock, self._lock = warn, clock, threading.Lock()
 
-    def render(self, key: bytes, value: bytes, reveal: bool) -> Outcome | None:
-        """Return None if no renderer recognizes the value, or one fails on text."""
+    def render(self, key: bytes, value: bytes, reveal: bool) -> Outcome:
+        """Return an outcome, without formats if the value is best shown as it is."""
         outcome = Outcome()
         for _ in range(LAYERS_MAX):
             with self._lock:
-                name, reply = self._offer(key, value, reveal)
+                name, reply, has_failed = self._offer(key, value, reveal)
+            outcome.has_failed |= has_failed
             if reply.text is None and reply.content is None:
-                return self._fall_back(outcome, key, value, bool(reply.error), reveal)
+                return self._fall_back(outcome, key, value, has_failed, reveal)
             outcome.formats.append(name)
             outcome.hidden |= reply.hidden
             outcome.is_cut |= reply.is_cut
@@ -72,21 +79,22 @@ class Renderers:
             value = reply.content
         return self._fall_back(outcome, key, value, True, reveal)
 
-    def _offer(self, key: bytes, value: bytes, reveal: bool) -> tuple[str, Reply]:
-        """Return the first result, or else a failure, if there was one."""
-        failure = Reply()
+    def _offer(self, key: bytes, value: bytes, reveal: bool) -> tuple[str, Reply, bool]:
+        """Return the first result with its name, and True if a renderer failed."""
+        has_failed = False
         for renderer in self._renderers:
             plugin = renderer.plugin
-            if not value.startswith(plugin.prefixes):
+            is_marked = _is_marked(key, value, plugin.secret_markers)
+            if not (is_marked or value.startswith(plugin.prefixes)):
                 continue
             reply = self._call(renderer, key, value, reveal)
             if reply.text is not None or reply.content is not None:
-                return plugin.name, reply
+                return plugin.name, reply, has_failed
             if reply.error:
-                failure = reply
-                if not reveal and _is_marked(key, value, plugin.secret_markers):
+                has_failed = True
+                if is_marked and not reveal:
                     break  # The next renderer would show what this one hides.
-        return "", failure
+        return "", Reply(), has_failed
 
     def _call(
         self, renderer: _Renderer, key: bytes, value: bytes, reveal: bool
@@ -94,7 +102,10 @@ class Renderers:
         now = self._clock()
         refill_s, renderer.refilled_at = (now - renderer.refilled_at) * REFILL_RATE, now
         renderer.credit_s = min(renderer.credit_s + refill_s, CREDIT_S)
-        if renderer.credit_s <= 0:
+        arguments = hash((key, value, reveal))
+        if renderer.retry_at.get(arguments, now) > now:
+            reply = Reply(error="it failed on this value before")
+        elif renderer.credit_s <= 0:
             reply = Reply(error="it is too slow, and is skipped for a while")
         else:
             allowance_s = min(CALL_S + BYTE_S * len(value), CALL_S_MAX - OVERRUN_S)
@@ -103,6 +114,9 @@ class Renderers:
             )
             reply = self.process.call(call)
             renderer.credit_s += allowance_s - reply.spent_s
+            if reply.error and reply.spent_s > allowance_s + SLOW_FAILURE_S:
+                waiting = {a: at for a, at in renderer.retry_at.items() if at > now}
+                renderer.retry_at = waiting | {arguments: now + RETRY_S}
         if reply.error and not renderer.has_warned:
             renderer.has_warned = True
             # An exception's arguments can quote the value.
@@ -113,7 +127,7 @@ class Renderers:
 
     def _fall_back(
         self, outcome: Outcome, key: bytes, value: bytes, has_failed: bool, reveal: bool
-    ) -> Outcome | None:
+    ) -> Outcome:
         """Complete an outcome with the bytes that no renderer turned into text."""
         if has_failed and not reveal and _is_marked(key, value, self._markers):
             outcome.text = WITHHELD
@@ -125,7 +139,7 @@ class Renderers:
             outcome.text = _hex_dump(value[:HEX_BYTES_MAX])
             outcome.formats.append("hex")
             outcome.is_cut |= len(value) > HEX_BYTES_MAX
-        return outcome if outcome.formats else None
+        return outcome
 
 
 def to_text(value: bytes, is_cut: bool = False) -> str | None:

@@ -34,11 +34,20 @@ class Rendered(NamedTuple):
 
 def render(key: bytes, value: bytes, *, reveal: bool = False) -> Rendered | None:
     """Return a value as text of a bounded size, or None if no renderer knows it."""
-    if (outcome := _render(key, value, reveal)) is None:
-        return None
+    return try_render(key, value, reveal=reveal)[0]
+
+
+def try_render(
+    key: bytes, value: bytes, *, reveal: bool = False
+) -> tuple[Rendered | None, bool]:
+    """Return the result of ``render``, and True if a renderer failed on the value."""
+    outcome = _render(key, value, reveal)
+    if not outcome.formats:
+        return None, outcome.has_failed
     text = _cut(outcome.text)
     is_cut = outcome.is_cut or len(text) < len(outcome.text)
-    return Rendered(text, ", ".join(outcome.formats), is_cut, bool(outcome.hidden))
+    shown = Rendered(text, ", ".join(outcome.formats), is_cut, bool(outcome.hidden))
+    return shown, outcome.has_failed
 
 
 def diff_values(
@@ -50,17 +59,17 @@ def diff_values(
     changes that it cannot show.
     """
     texts = to_text(old), to_text(new)
-    outcomes = _render(key, old, reveal), _render(key, new, reveal)
-    before, after = (
-        outcome or (None if text is None else Outcome(text))
-        for outcome, text in zip(outcomes, texts, strict=True)
-    )
-    if before is None or after is None:
+    before, after = _render(key, old, reveal), _render(key, new, reveal)
+    if not all(
+        o.formats or t is not None for o, t in zip((before, after), texts, strict=True)
+    ):
         return None
     notes = _hidden_changes(before, after) if old and new else []
     lines = diff_texts(before.text, after.text)
     # The stored texts show a change of white space, or a syntax error, more clearly.
-    is_clearer = not lines or bool(old and new and None in outcomes)
+    is_clearer = not lines or bool(
+        old and new and not (before.formats and after.formats)
+    )
     if is_clearer and not (before.hidden or after.hidden or None in texts):
         lines = diff_texts(old.decode(), new.decode())
     whole = "\n".join(lines)
@@ -87,9 +96,9 @@ def _cut(text: str) -> str:
     return "\n".join(text[:CHARACTERS_MAX].split("\n", LINES_MAX)[:LINES_MAX])
 
 
-def _render(key: bytes, value: bytes, reveal: bool) -> Outcome | None:
+def _render(key: bytes, value: bytes, reveal: bool) -> Outcome:
     if not value:
-        return None
+        return Outcome()
     with _LOADING:
         renderers = _installed()
     return renderers.render(key, value, reveal)

@@ -18,5 +18,5 @@ def render(key: bytes, value: bytes, reveal: bool) -> Rendering:
         content += member.decompress(value, CONTENT_BYTES_MAX - len(content))
         if not member.eof:
             break
-        value = member.unused_data.lstrip(b"\0")
+        value = member.unused_data.lstrip(b"\0 \t\r\n")
     return Rendering(bytes(content), is_cut=bool(value))

@@ -7,7 +7,6 @@ from collections.abc import Callable
 from revstore.hookspecs import RendererPlugin, hookimpl
 
 _JSON = (b"{", b"[", b" ", b"\t", b"\r", b"\n")
-_YAML = (b"apiVersion:", b"kind:", b"---")
 
 
 @hookimpl
@@ -23,7 +22,7 @@ def revstore_register_renderer(register: Callable[[RendererPlugin], None]) -> No
         RendererPlugin(
             name="kubernetes",
             target="revstore_render.kubernetes.renderer:render",
-            prefixes=(b"k8s\0", b"k8s:enc:", b"\xd9\xd9\xf7", *_JSON, *_YAML),
+            prefixes=(b"k8s\0", b"k8s:enc:", b"\xd9\xd9\xf7", *_JSON),
             secret_markers=(b"Secret", b"/secrets/"),
         )
     )

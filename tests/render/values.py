@@ -81,6 +81,17 @@ def secret_forms(password):
         + field(4, b"application/json"),
         "cbor": b"\xd9\xd9\xf7" + cbor2.dumps(tagged),
         "yaml": yaml.dump_all([secret, {"kind": "Other"}]).encode(),
+        "yaml after a comment": b"# Source: chart\n" + yaml.dump(secret).encode(),
+        "yaml with data first": yaml.dump(
+            {"data": 0} | secret, sort_keys=False
+        ).encode(),
+        "yaml with a BOM": yaml.dump(secret).encode("utf-8-sig"),
+        "json with a BOM": manifest.decode().encode("utf-8-sig"),
+        "json lines": b'{"kind":"Pod"}\n' + manifest,
+        "broken by an alias": b"a: &a %s\nkind: Secret\ndata: {a: *a}" % password,
+        "broken by a merge": b"kind: Secret\n<<: {data: {a: %s}}" % password,
+        "broken by a repeat": b'{"kind":"Secret","data":"%s","data":1}' % password,
+        "broken start": b"K" + protobuf[1:],
         "gzip": gzip.compress(protobuf, mtime=0),
         "broken json": manifest[:-1],
         "broken protobuf": protobuf + b"\xff",

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from datetime import date
 from decimal import Decimal
 from functools import cmp_to_key, lru_cache
-from typing import Any
+from typing import Any, Self
 
 import yaml
 
@@ -33,6 +33,18 @@ _TIMESTAMP = re.compile(
 )
 _DIGITS = re.compile(r"[0-9]*")
 _SURROGATE = re.compile("[\ud800-\udfff]")
+
+
+class Verbatim(str):
+    """A scalar that is printed as it was written."""
+
+    style: str
+    tag: str | None
+
+    def __new__(cls, text: str, style: str = "", tag: str | None = None) -> Self:
+        scalar = super().__new__(cls, text)
+        scalar.style, scalar.tag = style, tag
+        return scalar
 
 
 class _FullError(Exception):
@@ -61,10 +73,20 @@ def to_yaml(documents: list[Any]) -> tuple[str, bool]:
     return text.getvalue(), False
 
 
+def read_float(text: str) -> float | Verbatim:
+    """Return a JSON number as a float only if that keeps all of its digits."""
+    number = float(text)
+    if number.is_integer() or math.isinf(number):
+        return Verbatim(text)
+    is_exact = Decimal(text).as_tuple() == Decimal(repr(number)).as_tuple()
+    return number if is_exact else Verbatim(text)
+
+
 def _emit(node: Any, emit: Callable[[yaml.Event], None]) -> None:
     if isinstance(node, dict):
         emit(yaml.MappingStartEvent(None, None, True, flow_style=False))
-        for key in _sort(tuple(node)):
+        keys = tuple(node)
+        for key in map(keys.__getitem__, _order(keys)):
             emit(_scalar(key))
             _emit(node[key], emit)
         emit(yaml.MappingEndEvent())
@@ -78,6 +100,11 @@ def _emit(node: Any, emit: Callable[[yaml.Event], None]) -> None:
 
 
 def _scalar(value: Any) -> yaml.ScalarEvent:
+    if isinstance(value, Verbatim):
+        implicit = (value.tag is None,) * 2
+        return yaml.ScalarEvent(
+            None, value.tag, implicit, str(value), style=value.style
+        )
     style = ""
     if value is None or isinstance(value, bool):
         text = "null" if value is None else str(value).lower()
@@ -118,14 +145,15 @@ def _looks_typed(text: str) -> bool:
 
 
 @lru_cache(maxsize=256)
-def _sort(keys: tuple[Any, ...]) -> list[Any]:
-    """Return names in Go's order, and then the numbers of unknown fields."""
+def _order(keys: tuple[Any, ...]) -> list[int]:
+    """Return the indexes of names in Go's order, and then of unknown fields."""
     names = sorted(key for key in keys if isinstance(key, str))
     others = sorted(
         (key for key in keys if not isinstance(key, str)),
         key=lambda key: (len(str(key)), str(key)),
     )
-    return [*sorted(names, key=cmp_to_key(_compare)), *others]
+    indexes = {key: index for index, key in enumerate(keys)}
+    return [indexes[key] for key in sorted(names, key=cmp_to_key(_compare)) + others]
 
 
 def _compare(a: str, b: str) -> int:

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from datetime import datetime, timedelta
 from typing import Any
 
+from revstore_render.kubernetes.kubectl_yaml import read_float
 from revstore_render.kubernetes.wire import (
     Raw,
     as_bytes,
@@ -65,7 +66,7 @@ def _int_or_string(raw: Raw) -> int | str:
 def _embedded_json(raw: Raw) -> Any:
     content = last_bytes(split(as_bytes(raw)), 1)
     try:
-        return json.loads(content) if content else None
+        return json.loads(content, parse_float=read_float) if content else None
     except ValueError:
         return to_base64(content)
 

@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import Any
 
 from revstore_render.kubernetes import wire
+from revstore_render.kubernetes.kubectl_yaml import read_float
 from revstore_render.kubernetes.leaves import LEAVES, to_base64, to_text
 from revstore_render.kubernetes.schema import fields_of, message_of
 from revstore_render.kubernetes.wire import DamageError, Raw, last_bytes, split
@@ -29,7 +30,7 @@ def decode_envelope(data: bytes) -> Any:
         raise DamageError("the envelope has no kind, or no object")
     body, document = last_bytes(envelope, 2), {"apiVersion": api_version, "kind": kind}
     if last_bytes(envelope, 4) == b"application/json":
-        return json.loads(body) | document
+        return json.loads(body, parse_float=read_float) | document
     if message := message_of(api_version, kind):
         return _message(message, body) | document
     fields, known = split(body), Document(document)
