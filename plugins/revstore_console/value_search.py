@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 import time
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Iterator
 from contextlib import aclosing
 from typing import Annotated
 
@@ -24,7 +24,7 @@ from revstore_ctl.queries.reading import (
     read_pairs,
     readable_spans,
 )
-from revstore_ctl.rendering import render
+from revstore_ctl.rendering import Rendered, may_be_secret, try_render
 
 MATCHES_MAX = 100
 RUN_TIME_S = 10.0
@@ -33,6 +33,12 @@ REPORT_TIME_S = 0.2
 BEFORE_BYTES = 24
 AFTER_BYTES = 60
 _WORD = re.compile(rb"[a-z]+")
+_FOLDED = re.compile(rb"^(?:.{80,}\n +)+.*", re.MULTILINE)
+"""YAML breaks a line at the first space after column 80."""
+_ESCAPE = re.compile(
+    rb"(?i:\\ud[89ab][0-9a-f]{2}\\ud[c-f][0-9a-f]{2})"
+    rb'|\\(?:u[0-9a-fA-F]{4}|U[0-9A-F]{8}|x[0-9A-F]{2}|["\\/ ])'
+)
 
 
 class ValueSearchQuery(Query, frozen=True):
@@ -47,7 +53,7 @@ class _Report(msgspec.Struct):
     matches: list[Json] = []
     scanned: int = 0
     partial: int = 0
-    """The values without a match whose rendered text was cut."""
+    """The values without a match whose rendered text was cut, or whose renderer failed."""
     next: str | None = None
     """None at the end of the prefix."""
 
@@ -103,21 +109,61 @@ def _scan(pairs: Pairs, text: bytes, room: int) -> _Report:
 def _search_value(
     key: bytes, value: bytes, text: bytes, words: list[bytes]
 ) -> tuple[Json | None, bool]:
-    """Return the first match, and True if there may be one in a part that was cut."""
+    """Return the first match, and True if there may be one in text that is missing."""
     is_json = value.startswith((b"{", b"["))
     # Rendering is slow, and only rearranges the words of JSON without escapes.
-    if is_json and b"\\" not in value:
+    # For a secret, this shortcut would let its words change the count of failures.
+    if is_json and b"\\" not in value and not may_be_secret(key, value):
         lowered = value.lower()
         if not all(word in lowered for word in words):
             return None, False
-    rendered = render(key, value)
+    rendered, has_failed = try_render(key, value)
     if rendered is None:
-        return _find(value, text), False
-    match = _find(rendered.text.encode(errors="replace"), text)
+        return (match := _find(value, text)), has_failed and not match
+    match = next(filter(None, (_find(s, text) for s in _spellings(rendered))), None)
     # Even the fact that the stored bytes match would give a hidden part away.
-    if not match and not rendered.has_hidden and (match := _find(value, text)):
-        match["line"] = None  # The page shows the rendered lines.
-    return match, rendered.is_cut and not (match or is_json)
+    may_read = not rendered.has_hidden
+    if not match and may_read:
+        match = _find(value, text)
+        if not match and is_json and rendered.is_cut:
+            match = _find(_unescape(value), text)
+        if match:
+            match["line"] = None  # The page shows the rendered lines.
+    is_cut = rendered.is_cut and not (is_json and may_read)
+    return match, (has_failed or is_cut) and not match
+
+
+def _spellings(rendered: Rendered) -> Iterator[bytes]:
+    """Yield the text as it is shown, and then without folds and escapes."""
+    yield (text := rendered.text.encode(errors="replace"))
+    if rendered.format.endswith("kubernetes"):
+        yield (text := _unfold(text))
+        yield text.replace(b"''", b"'")
+    if rendered.format.endswith(("kubernetes", "json")):
+        yield _unescape(text)
+
+
+def _unfold(yaml: bytes) -> bytes:
+    """Join folded lines. Empty lines follow, so that other lines keep their numbers."""
+
+    def join(folded: re.Match[bytes]) -> bytes:
+        first, *rest = folded[0].split(b"\n")
+        return b" ".join([first, *map(bytes.lstrip, rest)]) + b"\n" * len(rest)
+
+    return _FOLDED.sub(join, yaml)
+
+
+def _unescape(content: bytes) -> bytes:
+    """Replace the escapes of JSON and YAML, except for line feeds."""
+
+    def replace(found: re.Match[bytes]) -> bytes:
+        if len(found[0]) == 2:
+            return found[0][1:]
+        units = found[0].decode("unicode_escape", "replace")
+        text = units.encode("utf-16", "surrogatepass").decode("utf-16", "replace")
+        return found[0] if text == "\n" else text.encode()
+
+    return _ESCAPE.sub(replace, content)
 
 
 def _find(content: bytes, text: bytes) -> Json | None:

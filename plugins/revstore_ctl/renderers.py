@@ -79,6 +79,9 @@ class Renderers:
             value = reply.content
         return self._fall_back(outcome, key, value, True, reveal)
 
+    def may_be_secret(self, key: bytes, value: bytes) -> bool:
+        return _is_marked(key, value, self._markers)
+
     def _offer(self, key: bytes, value: bytes, reveal: bool) -> tuple[str, Reply, bool]:
         """Return the first result with its name, and True if a renderer failed."""
         has_failed = False
@@ -120,7 +123,7 @@ class Renderers:
         if reply.error and not renderer.has_warned:
             renderer.has_warned = True
             # An exception's arguments can quote the value.
-            is_secret = not reveal and _is_marked(key, value, self._markers)
+            is_secret = not reveal and self.may_be_secret(key, value)
             reason = reply.error.partition("(")[0] if is_secret else reply.error
             self._warn(f"the renderer {renderer.plugin.name!r} failed: {reason}")
         return reply
@@ -129,7 +132,7 @@ class Renderers:
         self, outcome: Outcome, key: bytes, value: bytes, has_failed: bool, reveal: bool
     ) -> Outcome:
         """Complete an outcome with the bytes that no renderer turned into text."""
-        if has_failed and not reveal and _is_marked(key, value, self._markers):
+        if has_failed and not reveal and self.may_be_secret(key, value):
             outcome.text = WITHHELD
             outcome.formats.append("hidden")
             outcome.hidden["the whole value"] = sha256(value).digest()

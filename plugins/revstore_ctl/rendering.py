@@ -50,6 +50,11 @@ def try_render(
     return shown, outcome.has_failed
 
 
+def may_be_secret(key: bytes, value: bytes) -> bool:
+    """Return True if a value has a renderer's secret marker. This renders nothing."""
+    return _renderers().may_be_secret(key, value)
+
+
 def diff_values(
     old: bytes, new: bytes, *, key: bytes = b"", reveal: bool = False
 ) -> list[str] | None:
@@ -97,11 +102,12 @@ def _cut(text: str) -> str:
 
 
 def _render(key: bytes, value: bytes, reveal: bool) -> Outcome:
-    if not value:
-        return Outcome()
+    return _renderers().render(key, value, reveal) if value else Outcome()
+
+
+def _renderers() -> Renderers:
     with _LOADING:
-        renderers = _installed()
-    return renderers.render(key, value, reveal)
+        return _installed()
 
 
 @functools.cache

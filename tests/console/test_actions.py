@@ -260,5 +260,7 @@ async def test_secrets_stay_hidden(target):
             reports = await api.stream("search-values", prefix=prefix, text=text)
             assert any(report["matches"] for report in reports) == is_found
             assert sum(report["scanned"] for report in reports) == len(forms)
-            assert not any(report["partial"] for report in reports)
+            broken = sum(form.startswith("broken") for form in forms)
+            partial = sum(report["partial"] for report in reports)
+            assert partial == (0 if is_found else broken)  # Their notice says "secret".
             assert not leaks(str(reports))

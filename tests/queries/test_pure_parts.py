@@ -102,23 +102,48 @@ def patch(old, lines):
     return new + old[at:]
 
 
-@pytest.mark.parametrize("matched_max", [5, 4000])
-def test_a_value_diff_turns_the_old_text_into_the_new(matched_max, monkeypatch):
+@pytest.mark.parametrize("steps_max", [-20, 0, 4000])
+def test_a_value_diff_turns_the_old_text_into_the_new(steps_max, monkeypatch):
     """Trimming and the fallback for long changes keep the diff valid."""
-    monkeypatch.setattr(line_diff, "MATCHED_LINES_MAX", matched_max)
-    for seed in range(150):
+    monkeypatch.setattr(line_diff, "STEPS_MAX", steps_max)
+    for seed in range(300):
         random = Random(seed)
-        old = random.choices(["a", "b", "@@ -1 c"], k=random.randrange(30))
+        words = ["a", "b", "@@ -1 c", *map(str, range(seed % 2 * 40))]
+        old = random.choices(words, k=random.randrange(30))
         new = list(old)
-        for _ in range(random.randrange(3)):
+        for _ in range(random.randrange(6)):
             at = random.randint(0, len(new))
             new[at : at + random.randrange(3)] = random.choices(
-                "ax", k=random.randrange(3)
+                words, k=random.randrange(3)
             )
         texts = (
             "".join(f"{line}\n" for line in lines).encode() for lines in (old, new)
         )
         assert patch(old, diff_values(*texts)) == new, seed
+
+
+@pytest.mark.parametrize("period", [7, 10_000])
+def test_distant_changes_give_a_short_diff(period):
+    """The lines between them can be unique or repetitive."""
+    middle = "".join(f"{n % period}\n" for n in range(5000))
+    lines = line_diff.diff_texts(f"a\n{middle}b\n", f"b\n{middle}a\n")
+    assert [line for line in lines if line[0] in "+-"] == ["-a", "+b", "-b", "+a"]
+
+
+def test_a_hard_diff_takes_bounded_steps_and_keeps_the_easy_part(monkeypatch):
+    """Unique lines still match after the search has given up."""
+    random, steps = Random(1), []
+    monkeypatch.setattr(line_diff, "STEPS_MAX", 5000)
+    after_edit = line_diff._after_edit
+    monkeypatch.setattr(
+        line_diff, "_after_edit", lambda *a: steps.append(0) or after_edit(*a)
+    )
+    unique = list(map(str, range(1000)))
+    old, new = (random.choices("abc", k=2000) + unique + [end] for end in "ab")
+    lines = line_diff.diff_texts("\n".join(old), "\n".join(new))
+    assert patch(old, lines) == new
+    assert not any(line[1:] == "500" for line in lines)
+    assert len(steps) < 2 * (5000 + 6002)
 
 
 def test_json_is_compared_by_field_without_hiding_any_change():

@@ -39,6 +39,22 @@ def test_changes_are_shown_as_yaml(ctl, own_store):
     assert "data: mode: staging kind: ConfigMap" in ctl.out("history map")
 
 
+def test_the_history_table_says_what_changed(ctl, own_store):
+    """JSON without hidden parts is shown as it is stored."""
+    for mode in (b"staging", b"production"):
+        own_store.put("map", config_map(mode))
+    assert (
+        ctl.out("history map --limit 1").split("\n")[1].endswith(" +mode: production")
+    )
+    for generation, spec in enumerate([{"a": 1, "b": 1}, {"a": 2}]):
+        metadata = {"generation": generation, "managedFields": []}
+        header = {"apiVersion": "a/v1", "kind": "A"}
+        own_store.put("managed", json.dumps(header | {"metadata": metadata, "s": spec}))
+        own_store.put("plain", json.dumps(header | spec))
+    assert "  -b: 1 +a: 2 +generation: 1\n" in ctl.out("history managed")
+    assert '{"apiVersion": "a/v1", "kind": "A", "a": 2}\n' in ctl.out("history plain")
+
+
 def test_get_and_watch_render_by_a_flag(ctl, own_store):
     """Without it they print the bytes; JSON keeps its fields, and gains one."""
     value = config_map(b"production")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator
 
 import click
@@ -12,6 +13,10 @@ from revstore_ctl.commands.values import format_size
 from revstore_ctl.rendering import diff_values
 
 _COLORS = {"+": "green", "-": "red", "@": "cyan"}
+_BOOKKEEPING = re.compile(
+    r"(\b(generation|observedGeneration|time)|Time|io/revision):|metadata.managedFields"
+)
+"""Fields of a Kubernetes object that change as a result of other changes."""
 
 
 def diff_lines(
@@ -31,6 +36,19 @@ def diff_lines(
         yield f"(binary value: {' -> '.join(sizes)})"
     else:
         yield from lines
+
+
+def summarize(old: KeyValue, new: KeyValue, reveal: bool) -> str:
+    """Return the change of a Kubernetes object in one line, the main part first."""
+    lines = [line for line in diff_lines(new.key, old, new, reveal) if line[0] in "+-("]
+    changes = [(line[0], line[1:].strip().removeprefix("- ")) for line in lines]
+    rewritten = {text.partition(":")[0] for sign, text in changes if sign == "+"}
+    parts = [
+        sign + text
+        for sign, text in changes
+        if sign != "-" or text.partition(":")[0] not in rewritten
+    ]
+    return " ".join(sorted(parts, key=lambda part: bool(_BOOKKEEPING.search(part))))
 
 
 def print_lines(lines: Iterable[str]) -> None:

@@ -18,13 +18,14 @@ from revstore.cli.output import bytes_fields
 from revstore.client.raw import make_span
 from revstore.errors import CompactedError, FutureRevisionError, RevstoreError
 from revstore.interfaces.plugin_tools import escape, unescape
-from revstore_ctl.commands.diff_view import diff_lines, print_lines
+from revstore_ctl.commands.diff_view import diff_lines, print_lines, summarize
 from revstore_ctl.commands.session import Session, command, escaper
 from revstore_ctl.commands.value_view import reveal_option
 from revstore_ctl.commands.values import format_size, pair_fields
 from revstore_ctl.queries.diff import Difference, diff_prefix
 from revstore_ctl.queries.history import KeyHistory, key_history
 from revstore_ctl.queries.reading import current_revision, revision_bounds
+from revstore_ctl.renderers import to_text
 from revstore_ctl.rendering import render
 
 PREVIEW_CHARACTERS = 60
@@ -54,8 +55,8 @@ async def history(
 
     Deletions are listed too. Long values are cut; -w json prints them in full.
     """
-    # The diff of the last version needs the one before it.
-    extra = as_diff and limit > 0 and not session.as_json
+    # The change of the last version needs the one before it.
+    extra = limit > 0 and not session.as_json
     async with explain_revisions(session, key):
         found = await key_history(
             session.client, key, limit=limit + extra, revision=rev
@@ -78,7 +79,8 @@ async def history(
                 print_lines(_version_lines(pair, previous, reveal))
     elif shown:
         header = ("REVISION", "CHANGE", "VERSION", "SIZE", "LEASE", "VALUE")
-        rows = (_row(session, pair, reveal) for pair in shown)
+        pairs = zip(shown, [*found.versions[1:], None], strict=False)
+        rows = (_row(session, pair, previous, reveal) for pair, previous in pairs)
         session.print(None, *output.table(header, rows))
     if note := _ending(found, shown):
         click.echo(note)
@@ -155,14 +157,19 @@ def _change(pair: KeyValue) -> str:
     return {0: "deleted", 1: "created"}.get(pair.version, "updated")
 
 
-def _row(session: Session, pair: KeyValue, reveal: bool) -> tuple[object, ...]:
+def _row(
+    session: Session, pair: KeyValue, previous: KeyValue | None, reveal: bool
+) -> tuple[object, ...]:
     if not pair.version:
         return pair.mod_revision, _change(pair), "-", "-", "-", ""
     shown = None if session.flags.hex else render(pair.key, pair.value, reveal=reveal)
-    if shown is None or shown.format == "json":
+    if shown is None or not (shown.has_hidden or to_text(pair.value) is None):
         preview = escaper(session.flags)(pair.value[: 4 * PREVIEW_CHARACTERS + 4])
     else:
-        words = shown.text.split(maxsplit=PREVIEW_CHARACTERS)
+        text = shown.text
+        if shown.format.endswith("kubernetes") and previous and previous.version:
+            text = summarize(previous, pair, reveal) or text
+        words = text.split(maxsplit=PREVIEW_CHARACTERS)
         preview = escape(" ".join(words)[: PREVIEW_CHARACTERS + 1])
     if len(preview) > PREVIEW_CHARACTERS:
         preview = f"{preview[:PREVIEW_CHARACTERS]}..."

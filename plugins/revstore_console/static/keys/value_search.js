@@ -43,7 +43,7 @@ export function valueResults(place, signal) {
     [isRunning, toggle.textContent] = [false, "Search further"];
     if (start === null) toggle.remove();
     const found = `${plural(matches, "key")} found in ${plural(scanned, "value")}${start === null ? "" : " so far"}`;
-    const cut = partial > 0 && ` Only the start of ${plural(partial, "large value")} was searched.`;
+    const cut = partial > 0 && ` ${plural(partial, "value")} could not be searched in full: too large, or not rendered.`;
     const skipped = h("small", {}, "Hidden fields, such as Secrets' data, are not searched.", cut);
     fill(status, h("p", { class: "muted none", role: "status" }, found, skipped));
   }
