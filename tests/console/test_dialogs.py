@@ -262,7 +262,7 @@ def test_secret_is_hidden_until_asked_for(page, store):
 def test_search_can_be_stopped(page, store, monkeypatch):
     """Stop ends a scan that is under way, and it resumes without losing a match."""
     store.put_many(dict.fromkeys(["/stop/1", "/stop/2", "/stop/3"], "needle"))
-    gate, render = threading.Event(), value_search.render
+    gate, render = threading.Event(), value_search.try_render
 
     def held(key, value):
         if key == b"/stop/2":
@@ -270,7 +270,7 @@ def test_search_can_be_stopped(page, store, monkeypatch):
         return render(key, value)
 
     monkeypatch.setattr(value_search, "REPORT_TIME_S", -1)
-    monkeypatch.setattr(value_search, "render", held)
+    monkeypatch.setattr(value_search, "try_render", held)
     page.go("keys", prefix="/stop/", q="needle", **{"in": "values"})
     page.find(".rows .loading", "Searched 1 value")
     page.click(".row.more", "Stop")
