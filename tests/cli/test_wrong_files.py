@@ -11,9 +11,11 @@ from pathlib import Path
 import pytest
 
 import revstore
+from revstore.common.file_kinds import wrong_kind
+from revstore.common.text_files import read_text
 from revstore.proto.kv_pb2 import KeyValue
 from revstore_ctl.transfer.export import open_writer
-from revstore_ctl.transfer.target import Format
+from revstore_ctl.transfer.target import Format, replace_file
 from tests.archive.support import open_store
 
 pytestmark = pytest.mark.slow
@@ -154,3 +156,35 @@ def test_damage_is_still_called_damage(samples, cli):
     assert "is damaged: 1 readable keys" in cli.out("check backup", 1)
     with pytest.raises(revstore.errors.CorruptionError, match="it is an export"):
         revstore.restore(samples / "keys.csv", "new")
+
+
+@pytest.mark.parametrize("fill", [b"\xff", b"\xaa", b" "])
+def test_an_erased_beginning_is_not_text(fill, samples, cli):
+    """Flash memory reads as 0xFF, which has no control character."""
+    Path("erased").write_bytes(fill * (128 << 10) + (samples / "backup").read_bytes())
+    _, out, errors = cli.run("check erased")
+    assert ("destroyed" in out or "damaged" in out, "text" in errors) == (True, False)
+
+
+@pytest.mark.parametrize(
+    "text", ['{"key_file": "a"}', "key,value", "PAR1secret", "%PDF-", "RVSTDUMP", ""]
+)
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
+def test_text_is_read_whatever_it_begins_with(text, encoding, tmp_path):
+    """A password may begin like any format."""
+    (tmp_path / "text").write_text(text, encoding)
+    assert read_text(tmp_path / "text") == text
+
+
+def test_paths_are_escaped(samples, cli):
+    """A name's control characters reached the terminal."""
+    shutil.copytree(samples / "archive", folder := Path("d\x1b[31mx"))
+    with pytest.raises(revstore.errors.StorageError) as unwritten:
+        replace_file(folder / "no/such").__enter__()
+    with pytest.raises(revstore.errors.ConfigError) as unread:
+        read_text(folder)
+    for message in (wrong_kind(folder, "a file"), unwritten.value, unread.value):
+        assert (str(message).isprintable(), r"d\x1b[31mx" in str(message)) == (
+            True,
+            True,
+        )

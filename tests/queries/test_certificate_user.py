@@ -1,9 +1,13 @@
 """A restricted user who logs in with a client certificate."""
 
 import asyncio
+import base64
+import ssl
+from pathlib import Path
 
 import pytest
 
+from revstore_ctl.queries.identity import _common_name
 from tests.console.api import open_api
 from tests.support.certificates import make_identity
 from tests.support.etcd import (
@@ -76,3 +80,18 @@ async def test_a_certificate_shows_what_a_password_does(kind, tmp_path, cli):
         ) as api:
             assert await api.names() == ["/a/", "/c/"]
         await asyncio.to_thread(check_du, *runners)
+
+
+@pytest.mark.parametrize(
+    ("label", "trust"),
+    [("X509", ""), ("TRUSTED", ""), ("TRUSTED", "300c300a06082b06010505070302")],
+)
+def test_every_label_that_openssl_loads_names_the_user(label, trust, tmp_path):
+    """``openssl x509 -addtrust clientAuth`` changes the label, and appends settings."""
+    amy = make_identity(tmp_path, ca=True).issue(common_name="amy")
+    encoded = ssl.PEM_cert_to_DER_cert((path := Path(amy.crt)).read_text())
+    body = base64.encodebytes(encoded + bytes.fromhex(trust)).decode()
+    name = f"{label} CERTIFICATE"
+    path.write_text(f"-----BEGIN {name}-----\n{body}-----END {name}-----\n")
+    ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_cert_chain(path, amy.key)
+    assert _common_name(str(path)) == "amy"

@@ -5,6 +5,7 @@ import csv
 import gzip
 import io
 import json
+import random
 import re
 import tracemalloc
 
@@ -102,7 +103,9 @@ def documents():
     return {
         "whole": lines([response]),
         "sorted": lines([response], indent=2, sort_keys=True),
-        "pages": lines([{"kvs": kvs[:1]}, {"header": {}}, {"kvs": kvs[1:]}]),
+        "pages": lines(
+            [{"kvs": kvs[:1]}, {"header": {"revision": 3}}, {"kvs": kvs[1:]}]
+        ),
         "split": lines(kvs),
         "split and indented": lines(kvs, indent=2),
         "array": lines([kvs], indent=2),
@@ -323,6 +326,10 @@ def test_a_bad_line_is_reported_with_its_number(line, message):
         ("a,1\nb,2\n", "CSV without a header"),
         ('"key,value"\n"a,1"\n', "separate columns"),
         ("key,value,lease,ttl\na,b,1,9.000\n", "whole number"),
+        ("key,value,version\n/a,red,green,\n", "line 2: the version is not a number"),
+        ("|key|value|\n|---|:-:|\n|/a|1|\n", "line 2: .*Markdown"),
+        ('{"count": "5", "revision": "abc"}', "not the output of 'get"),
+        ('{"header": {"alg": "none"}}', "not the output of 'get"),
         ("# keys\napp:\n  mode: on\n", "YAML"),
         ("- key: a\n  value: b\n", "YAML"),
         ("[app]\nmode = 'on'\n", "TOML"),
@@ -353,3 +360,128 @@ def test_a_parquet_file_is_rejected_in_plain_text():
         with pytest.raises(ConfigError, match=problem) as caught:
             read(content)
         assert str(caught.value).isprintable()
+
+
+@pytest.mark.parametrize(
+    "value", [b"a: 1\nb: 2", b"a\tb", b"\x01\x02\x03", b"\0" * 6, bytes(range(99))]
+)
+def test_unpadded_base64_is_never_stored_silently(value):
+    """Values with several lines, or binary ones, passed as text."""
+    for record in (
+        {"key": "/cfg/a.yaml", **REVISIONS, "value": b64(value)},
+        {"key": "/cfg/a.yaml", "value": b64(value)},
+        {"key_base64": "/w==", "value": b64(value)},
+        {"key": b64(b"/a"), "value": "decoded", "version": 1},
+    ):
+        try:
+            message = read(lines([record]))[1]
+        except ConfigError as error:
+            message = str(error)
+        assert "--base64" in message, record
+
+
+@pytest.mark.parametrize("value", ["true", "8080", "on", "/var/lib"])
+def test_decoded_values_are_not_decoded_again(value):
+    """Consul's records and whole responses were decoded even with --base64=none."""
+    pair = {"key": "/a", **REVISIONS, "value": value}
+    consul = {"key": "/a", "flags": 0, "value": value}
+    half = pair | {"key": "L2E="}
+    for document in ([consul], {"kvs": [half]}, half):
+        with pytest.raises(ConfigError, match="choose --base64"):
+            read(lines([document]))
+    for document in ([consul], {"kvs": [pair]}):
+        assert pairs_in(lines([document]), base64=Base64.NONE) == {
+            b"/a": value.encode()
+        }
+
+
+def test_the_flag_decodes_every_field_once():
+    """It applies to any format, but not to a field that is named as base64."""
+    expected = {b"a": b"bar"}
+    for content, choice in (
+        ('{"key_base64": "YQ==", "value": "YmFy"}', Base64.VALUES),
+        ('{"key_base64": "YQ==", "value": "YmFy"}', Base64.ALL),
+        ('{"key": "YQ==", "value_base64": "YmFy"}', Base64.ALL),
+        ('{"pairs": [{"key": "a", "value": "YmFy"}]}', Base64.VALUES),
+        *((export(plain({b"a": b"YmFy"}), name), Base64.VALUES) for name in FORMATS),
+    ):
+        assert pairs_in(content, base64=choice) == expected
+    records, warning = read('{"key": "a", "flags": 0, "value": "INFO"}')
+    assert (len(records[0].value), "may be text" in warning) == (3, True)
+
+
+@pytest.mark.parametrize("key", ["User", "Site", "HOST", "name"])
+@pytest.mark.parametrize("value", ["root", "INFO", ""])
+def test_words_are_never_refused(key, value):
+    """Some words decode to printable text, and earlier releases imported them."""
+    records, _ = read(lines([{"key": key, "value": value}]))
+    assert records == [Record(1, key.encode(), value.encode())]
+
+
+@pytest.mark.parametrize("choice", [None, *Base64])
+def test_keys_without_values_are_refused_in_any_order(choice):
+    """After ``jq -S``, the advised --base64=all emptied every value."""
+    kvs = etcdctl({b"/foo": b""})
+    own = [{"key": "/foo", "value": "", **REVISIONS, "lease": ""}]
+    contents = [lines(kvs, sort_keys=True), lines(own)]
+    if choice is Base64.ALL:
+        contents += ['{"key": "L2Zvbw==", "value": null}', "key,value\nL2Zvbw==,\n"]
+    for content in contents:
+        with pytest.raises(ConfigError, match="--keys-only"):
+            read(content, base64=choice)
+    assert pairs_in(contents[0], base64=Base64.ALL, allows_empty_values=True) == {
+        b"/foo": b""
+    }
+
+
+def test_a_total_is_no_key():
+    """An export's total row is refused, and one in a plain table gets a warning."""
+    for name, separator in (("csv", ","), ("tsv", "\t")):
+        content = export(plain({b"a": b"1"}), name).decode()
+        row = "Summe,,2,3,1,,,\r\n".replace(",", separator)
+        with pytest.raises(ConfigError, match="line 3: this looks like a total"):
+            read(content + row)
+        assert pairs_in(f"{content}'{row}") == {b"a": b"1", b"Summe": b""}
+    assert "like a total" in read("key,value\na,1\nTotal,1\n")[1]
+
+
+def test_rendered_values_are_ignored():
+    """``get -w json --render`` adds a field to each pair."""
+    pair = {"key": "a", "value": "1", **REVISIONS, "rendered": {"text": "2"}}
+    assert pairs_in(lines([{"revision": 3, "pairs": [pair]}, pair | {"key": "b"}])) == {
+        b"a": b"1",
+        b"b": b"1",
+    }
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_repeated", [False, True])
+def test_parquet_is_read_in_bounded_memory(is_repeated):
+    """Other programs write large row groups, and store a repeated value once."""
+    count, size, rng = 1000, 20_000, random.Random(1)
+    values = [b"x" * size if is_repeated else rng.randbytes(size) for _ in range(count)]
+    table = pyarrow.table({"key": [b"%d" % n for n in range(count)], "value": values})
+    parquet.write_table(table, file := io.BytesIO(), write_batch_size=10)
+    file.seek(0)
+    before = pyarrow.total_allocated_bytes()
+    tracemalloc.start()
+    try:
+        peak = max(
+            pyarrow.total_allocated_bytes()
+            - before
+            + tracemalloc.get_traced_memory()[0]
+            for _ in formats.read_file(file, "in", Findings())
+        )
+    finally:
+        tracemalloc.stop()
+    assert peak < count * size / 2
+
+
+def test_a_parquet_time_out_of_range_is_refused():
+    """It raised OverflowError."""
+    times = pyarrow.array([2**62], pyarrow.timestamp("us"))
+    parquet.write_table(
+        pyarrow.table({"key": ["a"], "value": times}), file := io.BytesIO()
+    )
+    with pytest.raises(ConfigError, match="out of range"):
+        read(file.getvalue())

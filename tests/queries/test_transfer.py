@@ -7,6 +7,7 @@ import signal
 import subprocess
 import sys
 from pathlib import Path
+from urllib.request import urlopen
 
 import pytest
 
@@ -111,7 +112,7 @@ def test_a_failed_export_leaves_the_old_file(own_store, revstore_url, cli, tmp_p
     """Nothing is replaced or left behind, and standard output gets only records."""
     ctl = cli.ctl(revstore_url)
     own_store.put("a", "1")
-    Path("out").write_text(old := '{"key": "old", "value": ""}')
+    Path("out").write_text(old := ctl.out("export -"))
     assert "compacted" in ctl.error("export out --rev 1")
     assert {file.name: file.read_text() for file in tmp_path.iterdir()} == {"out": old}
     assert "cannot be written" in ctl.error("export missing/out")
@@ -208,8 +209,8 @@ def test_a_new_lease_that_expires_at_once_is_granted_again(
     """A short TTL can end between the grant and the write."""
     grant, granted = importer.with_new_leases, []
 
-    async def expire_first(client, batch):
-        granted.append(await grant(client, batch))
+    async def expire_first(client, *arguments):
+        granted.append(await grant(client, *arguments))
         if len(granted) == 1:
             await client.revoke(granted[0][0].lease)
         return granted[-1]
@@ -279,3 +280,62 @@ def test_an_export_replaces_only_exports(own_store, revstore_url, cli):
     code, _, warning = ctl.run("export app --force")
     assert (code, "--prefix app/" in warning) == (0, True)
     assert ctl.json("import app")["unchanged"] == 2
+
+
+@pytest.mark.slow
+def test_other_files_with_keys_are_not_replaced(own_store, revstore_url, cli):
+    """Whatever ``import`` began to read was taken for an export."""
+    ctl = cli.ctl(revstore_url)
+    for name in ("empty.jsonl", "empty.csv", "empty.pq", "empty --format=json") * 2:
+        ctl.out(f"export {name}")
+    for content in (
+        *('{"key": "sk-live-123"}', '{"key": "a", "value": "1"}', "key,value\na,1\n"),
+        *('{"header": {"alg": "none"}}', '{"revision": "abc", "count": 7}'),
+        *('{"header": {"revision": 1}}', '{"key": "a", "value": "'),
+    ):
+        Path("mine").write_text(content)
+        message = ctl.error("export mine")
+        assert ("--force" in message, "it is an export" in message) == (True, False)
+        assert Path("mine").read_text() == content
+
+
+@pytest.mark.slow
+def test_a_negative_lease_is_exported(store, any_url, cli):
+    """The API allows such IDs, although the client's methods do not."""
+    for path, body in (
+        ("lease/grant", {"ID": "-6", "TTL": 600}),
+        ("kv/put", {"key": "YQ==", "value": "MQ==", "lease": "-6"}),
+    ):
+        urlopen(f"{any_url}/v3/{path}", json.dumps(body).encode()).close()
+    try:
+        record = json.loads(cli.ctl(any_url).out("export -"))
+    finally:
+        urlopen(f"{any_url}/v3/lease/revoke", b'{"ID": "-6"}').close()
+    assert (record["lease"], record["ttl"]) == ("-6", 600)
+
+
+@pytest.mark.slow
+def test_two_files_do_not_share_a_new_lease(own_store, revstore_url, cli):
+    """Both use the ID that the error message suggests."""
+    for key in "aba":
+        record = {"key": key, "value": "v", "lease": "1", "ttl": 600}
+        Path("in").write_text(json.dumps(record))
+        cli.ctl(revstore_url).out("import in --leases=new --existing=overwrite")
+    assert lease_groups(own_store) == [(600, [b"a"]), (600, [b"b"])]
+
+
+@pytest.mark.slow
+def test_a_descriptor_is_appended_to(own_store, revstore_url, tmp_path):
+    """``export /dev/stdout >> file`` replaced the file, and added its summary."""
+    own_store.put("a", "1")
+    command = [sys.executable, "-m", "revstore", "ctl", "--endpoints", revstore_url]
+    (path := tmp_path / "out").write_text("first\n")
+    for stream in ("stdout", "stderr"):
+        with path.open("ab") as file:
+            arguments = [*command, "export", f"/dev/{stream}"]
+            subprocess.run(arguments, check=True, **{stream: file})
+    first, *records = path.read_text().splitlines()
+    assert (first, [json.loads(line)["key"] for line in records]) == (
+        "first",
+        ["a"] * 2,
+    )

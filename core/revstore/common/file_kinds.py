@@ -6,11 +6,14 @@ import re
 from contextlib import suppress
 from pathlib import Path
 
+from revstore.common.terminal import escape
+
 BACKUP_KIND = "a backup or a bbolt database, which 'revstore restore' reads"
+EXPORT_KIND = "an export, which 'revstore ctl import' reads"
 UNKNOWN_KIND = "data of an unknown kind"
 TEXT_KIND = "a text file"
 _MEMBER = "a revstore data directory, which 'revstore check' reads"
-_EXPORT = rb'[\s\[{"\xef\xbb\xbf]*(key(_\w+)?(":|"?[,;\t]"?value)|header":)'
+_EXPORT = rb'[\s\[{"\xef\xbb\xbf]*(key(_\w+)?(":.*"|"?[,;\t]"?)value|header":.*"rev)'
 _SIGNATURES = {
     rb"RVSTDUMP|(.{4096}|.{16384}|.{65536})?.{16}\xed\xda\x0c\xed": BACKUP_KIND,
     rb".{8}\x08\x04\x10": "a WAL segment, which is one file of a data directory",
@@ -25,9 +28,10 @@ _SIGNATURES = {
     rb"SQLite format 3\0": "an SQLite database",
     rb"%PDF-|\x89PNG|\xff\xd8\xff": "a PDF document or an image",
     rb"PAR1": "a Parquet file; 'revstore ctl import' reads exports",
-    _EXPORT: "an export, which 'revstore ctl import' reads",
+    _EXPORT: EXPORT_KIND,
     rb"\Z": "an empty file",
-    rb"([^\0-\x08\x0e-\x19]+|(\xff\xfe|\xfe\xff).*)\Z": TEXT_KIND,
+    # A run of one byte is not text, but an erased block.
+    rb"(?!(.)\1{511})([^\0-\x08\x0e-\x19]+|(\xff\xfe|\xfe\xff).*)\Z": TEXT_KIND,
 }
 _CONTENTS = {
     "member/*/directory.id": _MEMBER,
@@ -51,7 +55,7 @@ def file_kind(path: Path) -> str:
     with suppress(OSError):
         if path.is_dir():
             kinds = (kind for rule, kind in _CONTENTS.items() if any(path.glob(rule)))
-            return next(kinds, "an empty directory").format(path.absolute())
+            return escape(next(kinds, "an empty directory").format(path.absolute()))
         if not path.is_file():
             return "a pipe or a device" if path.exists() else "missing"
         with path.open("rb") as file:
@@ -61,4 +65,4 @@ def file_kind(path: Path) -> str:
 
 def wrong_kind(path: Path, wanted: str) -> str:
     """Return the message for a path that is not what a command needs."""
-    return f"{path} is not {wanted}: it is {file_kind(path)}"
+    return f"{escape(str(path))} is not {wanted}: it is {file_kind(path)}"

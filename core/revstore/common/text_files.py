@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from revstore.common.file_kinds import TEXT_KIND, UNKNOWN_KIND, content_kind, file_kind
+from revstore.common.terminal import escape
 from revstore.errors import ConfigError
 
 _BYTE_ORDER_MARKS = (
@@ -30,15 +31,17 @@ def read_text(
     path: str | os.PathLike[str], *, comments: bool = False, keep_newlines: bool = False
 ) -> str:
     """Return a file's text; see ``decode_text``. Raises: ConfigError."""
+    source = escape(str(path))
     try:
         data = Path(path).read_bytes()
     except (OSError, ValueError) as exc:
         reason = getattr(exc, "strerror", None) or exc
         reason = f"it is {file_kind(Path(path))}" if os.path.isdir(path) else reason
-        raise ConfigError(f"{path} cannot be read: {reason}") from exc
-    if data and (kind := content_kind(data)) not in (TEXT_KIND, UNKNOWN_KIND):
-        raise ConfigError(f"{path} is the wrong kind of file: it is {kind}")
-    return decode_text(data, str(path), comments=comments, keep_newlines=keep_newlines)
+        raise ConfigError(f"{source} cannot be read: {reason}") from exc
+    is_binary = re.search("[\0\ufffd]", data.decode(detect_encoding(data), "replace"))
+    if is_binary and (kind := content_kind(data)) not in (TEXT_KIND, UNKNOWN_KIND):
+        raise ConfigError(f"{source} is the wrong kind of file: it is {kind}")
+    return decode_text(data, source, comments=comments, keep_newlines=keep_newlines)
 
 
 def decode_text(

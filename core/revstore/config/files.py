@@ -5,10 +5,12 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
+from revstore.common.file_kinds import EXPORT_KIND, file_kind, wrong_kind
 from revstore.common.suggest import did_you_mean
 from revstore.common.text_files import parse_toml, read_text
 from revstore.config.builder import ConfigBuilder, PluginOption
 from revstore.config.formats import convert_toml
+from revstore.errors import ConfigError
 from revstore.plugin.kinds import KINDS
 
 YAML_SUFFIXES = (".yaml", ".yml", ".json")
@@ -22,6 +24,8 @@ def read_file(path: Path, config: ConfigBuilder) -> None:
         ConfigError: the file cannot be read or parsed.
     """
     text, suffix = read_text(path, comments=True), path.suffix.lower()
+    if file_kind(path) == EXPORT_KIND:  # One record would pass as YAML.
+        raise ConfigError(wrong_kind(path, "a configuration file"))
     if suffix in YAML_SUFFIXES or (suffix != ".toml" and _YAML_START.match(text)):
         _add_yaml(text, path, config)
     else:

@@ -69,7 +69,7 @@ async def export(
     users and roles are not exported; 'snapshot save' makes a full backup.
     """
     form = target.choose_format(file, file_format)
-    if to_stdout := file == _STANDARD_STREAM:
+    if to_stdout := file == _STANDARD_STREAM or target.is_standard_output(file):
         if form.name == "parquet" and sys.stdout.isatty():
             raise UsageError("Parquet is binary; name a file, or redirect the output")
     else:
@@ -162,7 +162,7 @@ def _text_encoding(name: str) -> str:
 @click.option(
     "--base64",
     type=click.Choice([choice.value for choice in Base64]),
-    help="The fields that hold base64, in records whose format does not say.",
+    help="The fields that hold base64 (default: detected).",
 )
 @click.option(
     "--encoding",

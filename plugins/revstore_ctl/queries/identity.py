@@ -12,7 +12,9 @@ from revstore.client import AsyncClient
 from revstore.client.raw import connection_of
 from revstore.errors import ApiError
 
-_FIRST_CERTIFICATE = re.compile(rb"-----BEGIN CERTIFICATE-----([^-]*)-----END")
+_FIRST_CERTIFICATE = re.compile(
+    rb"-----BEGIN (?:TRUSTED |X509 )?CERTIFICATE-----([^-]*)-----END"
+)
 
 
 async def own_roles(client: AsyncClient) -> Sequence[str]:
@@ -32,9 +34,13 @@ async def own_roles(client: AsyncClient) -> Sequence[str]:
 def _common_name(cert_file: str) -> str:
     """Return the name that a server takes from the file's certificate, or ""."""
     from revstore_net.x509.certificate import parse_certificate
+    from revstore_net.x509.der import Reader
 
     try:
         match = cert_file and _FIRST_CERTIFICATE.search(Path(cert_file).read_bytes())
-        return parse_certificate(b64decode(match[1])).common_name if match else ""
+        if not match:
+            return ""
+        # OpenSSL's trust settings may follow the certificate.
+        return parse_certificate(Reader(b64decode(match[1])).element()).common_name
     except (OSError, ValueError):
         return ""

@@ -8,14 +8,18 @@ from __future__ import annotations
 
 import re
 from base64 import b64decode
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import StrEnum
 
 from revstore_ctl.transfer.findings import Findings
 from revstore_ctl.transfer.records import Origin, Parsed
 
 _BASE64 = re.compile(rb"[A-Za-z0-9+/]*={0,2}")
-_SILENCE = "which is imported as text; --base64 chooses otherwise, or confirms that"
+_WORD = re.compile(rb"[A-Z]?[a-z]+|[A-Z]+|[0-9]+")
+_PLAIN = re.compile(rb"[A-Z]?(?:/?[a-z0-9]++)*+/?")
+"""Words, numbers and paths, which lack the mixed case of base64."""
+_LONG_BYTES = 64
+_SILENCE = "--base64 chooses otherwise, or confirms that"
 
 
 class Base64(StrEnum):
@@ -27,54 +31,101 @@ class Base64(StrEnum):
 
 
 @dataclass
+class Column:
+    """Counts of the keys, or of the values, that are not empty."""
+
+    total: int = 0
+    valid: int = 0
+    plain: int = 0
+    """Valid base64 that reads as text, and does not decode to text."""
+    telling: int = 0
+    """Valid base64 that is hardly anything else."""
+
+    def add(self, content: bytes) -> None:
+        """Count a key or a value."""
+        if not content:
+            return
+        self.total += 1
+        if len(content) % 4 or not _BASE64.fullmatch(content):
+            return
+        self.valid += 1
+        is_plain = _PLAIN.fullmatch(content) is not None
+        if content.endswith(b"=") or (len(content) >= _LONG_BYTES and not is_plain):
+            self.telling += 1
+        elif _is_text(b64decode(content)):
+            self.telling += not _WORD.fullmatch(content)  # "User" decodes to text.
+        else:
+            self.plain += is_plain
+
+    @property
+    def fits(self) -> bool:
+        """All are valid base64."""
+        return self.valid == self.total
+
+    @property
+    def is_plain(self) -> bool:
+        """Most are words, numbers or paths."""
+        return 2 * self.plain > self.total
+
+    @property
+    def is_telling(self) -> bool:
+        """At least half are hardly anything but base64."""
+        return 2 * self.telling >= self.total > 0
+
+
+@dataclass
 class Evidence:
     """Counts of the records of one origin."""
 
-    records: int = 0
-    valid_keys: int = 0
-    telling_keys: int = 0
-    """Base64 that is padded or decodes to printable text, which words rarely do."""
-    valid_values: int = 0
-    telling_values: int = 0
-    missing_values: int = 0
+    keys: Column = field(default_factory=Column)
+    values: Column = field(default_factory=Column)
 
     def add(self, parsed: Parsed) -> None:
         """Count a record."""
-        key, value = parsed.record.key, parsed.record.value
-        self.records += 1
-        self.missing_values += parsed.lacks_value
-        if _is_valid(key):
-            self.valid_keys += 1
-            self.telling_keys += _is_telling(key)
-        if _is_valid(value):
-            self.valid_values += 1
-            self.telling_values += self.telling_values > 0 or _is_telling(value)
+        if not parsed.has_key_base64:
+            self.keys.add(parsed.record.key)
+        if not parsed.has_value_base64:
+            self.values.add(parsed.record.value)
 
     def choose(self, origin: Origin, findings: Findings) -> Base64 | None:
         """Return the encoded fields, or None if the records are ambiguous."""
-        keys_fit = self.valid_keys == self.records
-        values_fit = self.valid_values == self.records
-        keys_tell = 2 * self.telling_keys >= self.records
-        values_tell = values_fit and self.telling_values > 0
+        keys, values = self.keys, self.values
+        if origin is Origin.CONSUL:
+            return Base64.VALUES if _confirm(findings, values) else None
+        looks_encoded = keys.is_telling or (values.fits and values.valid > values.plain)
         if origin is Origin.ETCDCTL:
-            if keys_fit and values_fit:
-                return Base64.ALL if keys_tell or self.missing_values else None
-            # Someone has decoded the records, but perhaps only the keys.
-            return None if keys_tell or values_tell else Base64.NONE
-        if origin is Origin.EXPORT:
-            if keys_fit and keys_tell and values_fit:
-                findings.warn(f"is an export of what looks like base64, {_SILENCE}")
-        elif keys_tell and 2 * self.valid_values >= self.records:
+            if keys.fits and values.fits:
+                is_encoded = keys.telling + values.telling > 0
+                is_encoded = is_encoded and _confirm(findings, keys, values)
+                return Base64.ALL if is_encoded else None
+            # Someone has decoded the records, but perhaps only one field.
+            if keys.is_telling or (values.fits and values.telling):
+                return None
+            looks_encoded = (
+                keys.fits and keys.valid > keys.plain
+            ) or values.valid == values.total > 0
+        elif origin is Origin.EXPORT:
+            looks_encoded = keys.fits and keys.is_telling and values.fits
+        elif keys.is_telling and 2 * (values.valid - values.plain) >= values.total:
             return None
-        elif values_tell:
-            findings.warn(f"has values that all look like base64, {_SILENCE}")
+        if looks_encoded:
+            findings.warn(
+                "has keys or values that look like base64, which are imported as text; "
+                f"{_SILENCE}"
+            )
         return Base64.NONE
 
 
-def _is_valid(field: bytes) -> bool:
-    return len(field) % 4 == 0 and _BASE64.fullmatch(field) is not None
+def _confirm(findings: Findings, *columns: Column) -> bool:
+    """Return False if columns that were written in base64 seem to have been decoded."""
+    if any(column.is_plain or not column.fits for column in columns):
+        return False
+    if any(column.total and not column.telling for column in columns):
+        findings.warn(
+            f"has keys or values that may be text, but are decoded as base64; {_SILENCE}"
+        )
+    return True
 
 
-def _is_telling(field: bytes) -> bool:
-    text = b64decode(field).decode(errors="surrogateescape")
-    return field.endswith(b"=") or (text != "" and text.isprintable())
+def _is_text(raw: bytes) -> bool:
+    return raw.translate(None, b"\t\r\n").decode(errors="surrogateescape").isprintable()

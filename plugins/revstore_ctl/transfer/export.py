@@ -11,9 +11,10 @@ from typing import IO, NamedTuple, cast
 
 from revstore import errors
 from revstore.client import AsyncClient
-from revstore.client.raw import make_span
+from revstore.client.raw import TIME_TO_LIVE, connection_of, make_span
 from revstore.errors import ApiError
 from revstore.interfaces.plugin_tools import chunks
+from revstore.proto.rpc_pb2 import LeaseTimeToLiveRequest
 from revstore_ctl.progress import Progress, no_progress
 from revstore_ctl.queries.reading import Pairs, current_revision, read_pairs
 from revstore_ctl.transfer import tables
@@ -124,8 +125,11 @@ async def _look_up_ttls(
 
 
 async def _granted_ttl(client: AsyncClient, lease: int) -> int | None:
+    # The client's method rejects negative IDs, which the API allows.
+    connection, request = connection_of(client), LeaseTimeToLiveRequest(ID=lease)
     try:
-        return max((await client.time_to_live(lease)).granted_ttl_s, 0)
+        found = await connection.caller.call(TIME_TO_LIVE, request, connection.options)
+        return max(int(found.grantedTTL), 0)
     except ApiError as error:
         if error != errors.PERMISSION_DENIED:
             raise

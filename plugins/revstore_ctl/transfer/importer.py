@@ -77,6 +77,7 @@ class Importer:
         self._client, self._staged, self._progress = client, staged, progress
         self._existing, self._leases = existing, leases
         self._batches = Batches(_size)
+        self._lease_digest = staged.lease_digest() if leases is Leases.NEW else b""
 
     async def check(self) -> None:
         """Check leases, sizes, permissions and existing keys. Raises: ConfigError."""
@@ -162,9 +163,8 @@ class Importer:
         while True:
             attempts += 1
             try:
-                return await self._send(
-                    await with_new_leases(self._client, batch), guarded
-                )
+                leased = await with_new_leases(self._client, batch, self._lease_digest)
+                return await self._send(leased, guarded)
             except ApiError as error:
                 if error != errors.LEASE_NOT_FOUND or attempts == _GRANTS_MAX:
                     raise

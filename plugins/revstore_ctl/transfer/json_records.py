@@ -19,12 +19,13 @@ from revstore_ctl.transfer.records import (
     REVISION_FIELDS,
     Origin,
     Parsed,
-    decode_base64,
     parse_fields,
     unknown_field,
 )
 
-_RESPONSE_FIELDS = {"header", "kvs", "more", "count", "revision", "pairs"}
+_ARRAY_ORIGINS = {"kvs": Origin.ETCDCTL, "pairs": Origin.KNOWN}
+_RESPONSE_FIELDS = {"header", "more", "count", "revision", *_ARRAY_ORIGINS}
+_HEADER_FIELDS = {"cluster_id", "member_id", "revision", "raft_term"}
 _EXPORT_ORDER = ["key", "value", *REVISION_FIELDS]
 _ETCDCTL_ORDER = ["key", *REVISION_FIELDS]
 _CONSUL_API = "the output of Consul's HTTP API; use 'consul kv export'"
@@ -70,15 +71,24 @@ class _Reader:
                     raise _foreign_field(name)
 
     def _response(self) -> Iterator[Parsed]:
+        self._findings.is_from_get = True
+        is_response = False
         for name in self.stream.fields():
-            if name in ("kvs", "pairs"):
-                self._findings.is_from_get = True
+            if name in _ARRAY_ORIGINS:
+                is_response = True
                 for _ in self.stream.items():
                     yield self._record(name)
-            elif name not in _RESPONSE_FIELDS:
+                continue
+            if name not in _RESPONSE_FIELDS:
                 raise _foreign_field(name)
-            elif self.stream.value()[0] and name == "more":
+            content, _text = self.stream.value()
+            if name == "more" and content:
                 self._findings.warn("has only some of the keys, since get had a limit")
+            elif name == "header" and isinstance(content, dict):
+                # etcd omits "kvs" if it found no key.
+                is_response |= {"revision"} <= content.keys() <= _HEADER_FIELDS
+        if not is_response:
+            raise ValueError(f"this is not the output of 'get -w json'; {EXAMPLE}")
 
     def _record(self, array: str) -> Parsed:
         """Read a record; ``array`` is the field of a response that contains it."""
@@ -89,21 +99,13 @@ class _Reader:
         self.record_line = line
         if not isinstance(fields, dict):
             raise ValueError(EXAMPLE)
-        origin = Origin.KNOWN if array else _origin(fields, text)
+        origin = _ARRAY_ORIGINS[array] if array else _origin(fields, text)
         self._findings.note_invisible(text, line)  # Exports escape them.
-        is_from_etcd = array == "kvs" or origin is Origin.ETCDCTL
-        self._findings.is_from_get |= is_from_etcd
-        self._convert_lease(fields, is_from_etcd)
-        if array == "kvs":
-            if "key" in fields:
-                fields["key"] = decode_base64(fields["key"], "the key")
-            fields["value"] = decode_base64(fields.get("value", ""), "the value")
-        elif "flags" in fields:
-            origin = Origin.KNOWN
-            if fields.pop("flags"):
-                self._findings.warn("has Consul's flags, which are not imported")
-            if "value" in fields:
-                fields["value"] = decode_base64(fields["value"], "Consul's value")
+        self._findings.is_from_get |= _is_from_get(fields, origin)
+        self._convert_lease(fields, origin is Origin.ETCDCTL)
+        fields.pop("rendered", None)  # ``get --render`` adds it.
+        if origin is Origin.CONSUL and fields.pop("flags"):
+            self._findings.warn("has Consul's flags, which are not imported")
         parsed = parse_fields(line, fields, origin)
         self.record_line = 0
         return parsed
@@ -127,11 +129,21 @@ class _Reader:
 
 def _origin(fields: dict[str, Any], text: str) -> Origin:
     """Tell the writer from the fields' order. jq keeps it, but not an export's spaces."""
-    names = list(fields)
+    if "flags" in fields:
+        return Origin.CONSUL
+    names = [name.removesuffix("_base64") for name in fields]
     if names[:4] == _ETCDCTL_ORDER:
         return Origin.ETCDCTL
     is_export = names[:5] == _EXPORT_ORDER and text == json.dumps(fields)
     return Origin.EXPORT if is_export else Origin.OTHER
+
+
+def _is_from_get(fields: dict[str, Any], origin: Origin) -> bool:
+    """In any order: only etcdctl omits a value, and only ``ctl`` has an empty lease."""
+    if origin is not Origin.OTHER or fields.keys().isdisjoint(REVISION_FIELDS):
+        return origin is Origin.ETCDCTL
+    has_value = fields.get("value", fields.get("value_base64")) is not None
+    return not has_value or fields.get("lease") == ""
 
 
 def _foreign_field(name: str) -> ValueError:

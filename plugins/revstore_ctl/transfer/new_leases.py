@@ -1,7 +1,8 @@
 """Grants the leases that replace those in an import file.
 
-A new lease's ID is a hash of the old ID and the TTL. So keys that shared a lease share
-the new one, even if an interrupted import is run again, and nothing must be remembered.
+A new lease's ID is a hash of the old ID, the TTL and the file's leased keys. So keys that
+shared a lease share the new one, even if an interrupted import is run again, and nothing
+must be remembered. Another file that uses the same ID gets another lease.
 """
 
 from __future__ import annotations
@@ -15,9 +16,11 @@ from revstore.errors import ApiError
 from revstore_ctl.transfer.records import Record
 
 
-async def with_new_leases(client: AsyncClient, batch: list[Record]) -> list[Record]:
+async def with_new_leases(
+    client: AsyncClient, batch: list[Record], file_digest: bytes
+) -> list[Record]:
     """Return the records with their new leases, which have just been granted or renewed."""
-    batch = [r._replace(lease=_new_id(r)) if r.lease else r for r in batch]
+    batch = [r._replace(lease=_new_id(r, file_digest)) if r.lease else r for r in batch]
     ttls = {record.lease: record.ttl_s or 0 for record in batch if record.lease}
     calls = (_grant(client, lease, ttl_s) for lease, ttl_s in ttls.items())
     for result in await asyncio.gather(*calls, return_exceptions=True):
@@ -26,8 +29,9 @@ async def with_new_leases(client: AsyncClient, batch: list[Record]) -> list[Reco
     return batch
 
 
-def _new_id(record: Record) -> int:
-    digest = blake2b(f"{record.lease} {record.ttl_s}".encode(), digest_size=8).digest()
+def _new_id(record: Record, file_digest: bytes) -> int:
+    lease = f"{record.lease} {record.ttl_s}".encode()
+    digest = blake2b(file_digest + lease, digest_size=8).digest()
     return int.from_bytes(digest) >> 2 | 1 << 62  # Positive, and never 0.
 
 

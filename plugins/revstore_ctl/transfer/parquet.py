@@ -21,7 +21,9 @@ from revstore.client.raw import pairs_table
 
 GROUP_BYTES = 8 << 20
 _ROW_BYTES = 200
-_BATCH_ROWS_MAX = 4096
+_BUFFER_BYTES = 1 << 20
+_BATCH_ROWS_MAX = 32
+"""Few, since the metadata does not show how large compressed or repeated values are."""
 
 
 @contextmanager
@@ -60,9 +62,18 @@ def read_records(file: IO[bytes], source: str) -> Iterator[Parsed]:
     """Yield each row's record. Columns may be binary or text. Raises: ConfigError."""
     number = 0
     try:
-        reader = parquet.ParquetFile(file, page_checksum_verification=True)
+        reader = parquet.ParquetFile(
+            file,
+            buffer_size=_BUFFER_BYTES,
+            pre_buffer=False,
+            page_checksum_verification=True,
+        )
         if len(set(names := reader.schema_arrow.names)) < len(names):
             raise ConfigError(f"{source} has two columns with the same name")
+        is_export = "version" in names and b"revision" in (
+            reader.schema_arrow.metadata or {}
+        )
+        binary_origin = Origin.EXPORT if is_export else Origin.KNOWN
         for group in range(reader.num_row_groups):
             for batch in reader.iter_batches(
                 _BATCH_ROWS_MAX, [group], use_threads=False
@@ -71,10 +82,15 @@ def read_records(file: IO[bytes], source: str) -> Iterator[Parsed]:
                     number += 1
                     fields.pop("__index_level_0__", None)  # pandas adds it.
                     is_text = isinstance(fields.get("key"), str)
-                    origin = Origin.OTHER if is_text else Origin.KNOWN
+                    origin = Origin.OTHER if is_text else binary_origin
                     yield parse_fields(number, fields, origin)
     except (arrow.ArrowException, OSError) as exc:
         reason = escape(str(exc).strip())  # It may quote the file's bytes.
         raise ConfigError(f"{source} is not a valid Parquet file: {reason}") from exc
+    except OverflowError as exc:
+        raise ConfigError(
+            f"{source} has a date or time that is out of range; keys and values must be "
+            "text or binary"
+        ) from exc
     except ValueError as exc:
         raise ConfigError(f"{source}, row {number}: {exc}") from exc

@@ -31,10 +31,11 @@ class Origin(IntEnum):
     """The writer of a record, as far as its form tells. See ``base64_choice``."""
 
     KNOWN = 0
-    """The key and the value have been decoded."""
+    """A format that never has base64 in ``key`` or ``value``."""
     EXPORT = 1
     ETCDCTL = 2
-    OTHER = 3
+    CONSUL = 3
+    OTHER = 4
 
 
 class Record(NamedTuple):
@@ -56,6 +57,9 @@ class Parsed(NamedTuple):
     origin: Origin
     lacks_value: bool = False
     """etcdctl omits empty values. Elsewhere, a missing value is a mistake."""
+    has_key_base64: bool = False
+    """True if the key came from ``key_base64``, and so has been decoded."""
+    has_value_base64: bool = False
 
 
 def export_fields(pair: KeyValue, ttl_s: int | None) -> dict[str, Any]:
@@ -85,12 +89,14 @@ def parse_fields(number: int, fields: dict[str, Any], origin: Origin) -> Parsed:
     lease, ttl_s = _lease(fields.get("lease")), _ttl(fields.get("ttl"))
     if ttl_s and not lease:
         raise ValueError('a ttl needs a lease; any ID will do, such as "1"')
-    if fields.get("key_base64") or fields.get("value_base64"):
-        origin = Origin.KNOWN
-    if value is None and origin is Origin.KNOWN:
+    if value is None and origin in (Origin.KNOWN, Origin.CONSUL):
         raise ValueError("the value is missing")
     return Parsed(
-        Record(number, key, value or b"", lease, ttl_s), origin, value is None
+        Record(number, key, value or b"", lease, ttl_s),
+        origin,
+        value is None,
+        fields.get("key_base64") is not None,
+        fields.get("value_base64") is not None,
     )
 
 

@@ -10,6 +10,7 @@ import sqlite3
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from contextlib import closing, contextmanager
+from hashlib import blake2b
 from typing import IO, NamedTuple
 
 from revstore.errors import ConfigError
@@ -23,7 +24,8 @@ from revstore_ctl.transfer.records import Origin, Parsed, Record, decode_base64
 
 PROGRESS_ROWS = 1000
 _SCHEMA = """CREATE TABLE records (number INTEGER, key BLOB, lease INTEGER, ttl INTEGER,
-    origin INTEGER, lacks_value INTEGER, value BLOB)"""
+    origin INTEGER, lacks_value INTEGER, has_key_base64 INTEGER,
+    has_value_base64 INTEGER, value BLOB)"""
 _COLUMNS = "number, key, value, lease, ttl"
 
 
@@ -51,21 +53,19 @@ class StagedFile:
     ) -> None:
         """Store, decode and check the records. Raises: ConfigError."""
         insert = (
-            f"INSERT INTO records ({_COLUMNS}, origin, lacks_value) "
-            "VALUES (?, ?, ?, ?, ?, ?, ?)"
+            f"INSERT INTO records ({_COLUMNS}, origin, lacks_value, has_key_base64, "
+            "has_value_base64) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)"
         )
         evidence: dict[Origin, Evidence] = defaultdict(Evidence)
         for count, parsed in enumerate(records):
             self._database.execute(insert, (*parsed.record, *parsed[1:]))
+            counts = evidence[parsed.origin]
             if parsed.origin is not Origin.KNOWN:
-                evidence[parsed.origin].add(parsed)
+                counts.add(parsed)
             if not count % PROGRESS_ROWS:
                 progress("reading the file", count)
-        for origin, counts in evidence.items():
-            self._decode(origin, options.base64 or counts.choose(origin, self.findings))
-        self._check_unique()
         if (
-            self.findings.is_from_get
+            (self.findings.is_from_get or options.base64 in (Base64.VALUES, Base64.ALL))
             and not options.allows_empty_values
             and self._first("")
             and not self._first("WHERE length(value) > 0")
@@ -74,6 +74,9 @@ class StagedFile:
                 f"{self.source} has only empty values, as after 'get --keys-only'; if "
                 "they really are empty, add --allow-empty-values"
             )
+        for origin, counts in evidence.items():
+            self._decode(origin, options.base64 or counts.choose(origin, self.findings))
+        self._check_unique()
 
     def error(self, record: Record, problem: str) -> ConfigError:
         """Return an error that names a record's position and key."""
@@ -93,6 +96,14 @@ class StagedFile:
         """Return the first record of each lease and TTL."""
         rows = "SELECT min(rowid) FROM records WHERE lease != 0 GROUP BY lease, ttl"
         return self._select(f"WHERE rowid IN ({rows}) ORDER BY rowid")
+
+    def lease_digest(self) -> bytes:
+        """Return a hash of the keys that have leases, which tells files apart."""
+        digest = blake2b()
+        query = "SELECT lease, key FROM records WHERE lease != 0 ORDER BY key"
+        for lease, key in self._database.execute(query):
+            digest.update(b"%d %d %b" % (lease, len(key), key))
+        return digest.digest()
 
     def drop_leases(self, *, with_keys: bool) -> int:
         """Remove the leases, or the leased records; return how many records had one."""
@@ -117,25 +128,29 @@ class StagedFile:
             raise self.error(
                 first,
                 "and the records like it may be base64 or text; choose --base64=all "
-                "(as etcdctl writes), --base64=values or --base64=none",
+                "(as etcdctl writes), --base64=values (as Consul does) or --base64=none",
             )
         if choice is Base64.NONE:
             if record := self._first(f"{where} AND lacks_value"):
                 raise self.error(record, "is incomplete: the value is missing")
             return
         # A row that is updated in place is not selected again.
-        where, origin_known = f"{where} ORDER BY rowid", Origin.KNOWN.value
-        update = "UPDATE records SET key = ?, value = ?, origin = ? WHERE rowid = ?"
-        query = f"SELECT rowid, {_COLUMNS} FROM records {where}"
-        for row, *columns in self._database.execute(query):
+        update = "UPDATE records SET key = ?, value = ? WHERE rowid = ?"
+        query = (
+            f"SELECT rowid, has_key_base64, has_value_base64, {_COLUMNS} FROM records"
+        )
+        rows = self._database.execute(f"{query} {where} ORDER BY rowid")
+        for row, has_key_base64, has_value_base64, *columns in rows:
             record = Record._make(columns)
+            key, value = record.key, record.value
             try:
-                key, value = record.key, decode_base64(record.value, "its value")
-                if choice is Base64.ALL:
+                if not has_value_base64:
+                    value = decode_base64(value, "its value")
+                if choice is Base64.ALL and not has_key_base64:
                     key = decode_base64(key, "it")
             except ValueError as exc:
                 raise self.error(record, f"cannot be decoded: {exc}") from None
-            self._database.execute(update, (key, value, origin_known, row))
+            self._database.execute(update, (key, value, row))
 
     def _check_unique(self) -> None:
         self._database.execute("CREATE INDEX keys ON records (key)")

@@ -45,6 +45,10 @@ _HEADER_LINES_MAX = 50
 # some drop the first apostrophe, after which a second one would be taken for it.
 _FRAGILE = re.compile(r";|^[' ]| \Z")
 _LINE = re.compile(r"[^\r\n]*(?:\r*\n|\r)")
+_NUMBER = re.compile(r"[\d\s.,']*(?:[Ee]\+\d+)?")
+"""An empty cell, or a number as any spreadsheet formats it."""
+_RULE = re.compile(r"\s*(?::?-+:?\s*)?")
+_TOTAL = re.compile(r"(?i)\s*(?:(?:grand |sub)?totals?|sum):?\s*")
 
 
 class Header(NamedTuple):
@@ -134,6 +138,7 @@ class _Columns:
             self._names.pop()
         self._is_padded = any(cell != cell.strip() for cell in header)
         self._findings = findings
+        self._is_first_row = True
         named = list(filter(None, self._names))
         if unknown := set(named) - FIELDS - set(COLUMNS):
             raise ValueError(f"{unknown_field(min(unknown))}; remove other CSV columns")
@@ -142,13 +147,15 @@ class _Columns:
 
     def parse(self, number: int, cells: list[str]) -> Parsed:
         row = self._by_name(cells)
+        self._check_is_record(number, row)
+        escaped_origin = Origin.EXPORT if "checksum" in row else Origin.KNOWN
         checksum, origin = row.pop("checksum", "").strip(), Origin.OTHER
         fields: dict[str, Any] = {name: cell or None for name, cell in row.items()}
         for name in ("key", "value"):
             if f"{name}_escaped" in row:
                 del fields[f"{name}_escaped"]
                 fields[name] = unescape(row[f"{name}_escaped"].removeprefix("'"))
-                origin = Origin.KNOWN
+                origin = escaped_origin
             elif not fields.get(f"{name}_base64"):
                 fields[name] = self._literal(number, row.get(name, ""))
         fields["lease"] = row.get("lease", "").strip().removeprefix("'")
@@ -159,6 +166,31 @@ class _Columns:
                 "checksum cell, or else a spreadsheet has converted or cut it"
             )
         return parsed
+
+    def _check_is_record(self, number: int, row: dict[str, str]) -> None:
+        """Detect shifted cells, and the rows that a table has for its readers."""
+        if self._is_first_row and all(map(_RULE.fullmatch, row.values())):
+            raise ValueError(
+                "this is the rule under a heading, as in Markdown; remove this line"
+            )
+        self._is_first_row = False
+        key = row.get("key_escaped", row.get("key", ""))
+        if not row.get("checksum", "").strip():
+            if row.get("value_escaped") == "" and key[:1] not in ("", "'"):
+                raise ValueError(
+                    "this looks like a total or a note; remove the row, or begin the key "
+                    "with an apostrophe to import it with an empty value"
+                )
+            if _TOTAL.fullmatch(key):
+                self._findings.warn(
+                    "has what looks like a total, which is kept", number
+                )
+        for name in REVISION_FIELDS:
+            if not _NUMBER.fullmatch(row.get(name, "")):
+                raise ValueError(
+                    f"the {name} is not a number; put a value that contains the "
+                    "separator in quotes"
+                )
 
     def _by_name(self, cells: list[str]) -> dict[str, str]:
         names, width = self._names, len(self._names)

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import os
+import re
 import shlex
+import sys
 import tempfile
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import IO, NamedTuple
 
@@ -19,6 +21,7 @@ from revstore.interfaces.plugin_tools import (
 )
 from revstore_ctl.transfer.findings import Findings
 from revstore_ctl.transfer.formats import read_file
+from revstore_ctl.transfer.records import Origin
 
 FORMATS = ("jsonl", "json", "csv", "tsv", "parquet")
 _EXTENSIONS = {name: name for name in FORMATS} | {"ndjson": "jsonl", "pq": "parquet"}
@@ -30,6 +33,7 @@ _OTHER_EXTENSIONS = {
         "use .jsonl, .csv or .parquet"
     ),
 }
+_DESCRIPTOR = re.compile(r"/dev/std(out|err)|/(dev|proc/\w+)/fd/\d+")
 
 
 class Format(NamedTuple):
@@ -38,6 +42,13 @@ class Format(NamedTuple):
     name: str = "jsonl"
     is_gzip: bool = False
     warning: str = ""
+
+
+def is_standard_output(file: str) -> bool:
+    """Return True for another name of standard output, such as /dev/stdout."""
+    with suppress(OSError, ValueError):
+        return os.path.samestat(os.stat(file), os.fstat(sys.stdout.fileno()))
+    return False
 
 
 def check_is_file_name(file: str) -> None:
@@ -85,17 +96,31 @@ def choose_format(file: str, chosen: str | None) -> Format:
 
 def check_is_replaceable(path: Path) -> None:
     """Raise ConfigError if a file has content that does not begin as an export does."""
-    if not path.is_file():
+    if not path.exists() or _is_stream(path) or _is_export(path):
         return
+    kind = file_kind(path).partition(";")[0]
+    if kind.startswith("an export"):
+        kind = "a list of keys that is damaged, edited or from another program"
+    raise ConfigError(
+        f"{escape(str(path))} exists, and is not a readable export: it is {kind}; "
+        "choose another name, or replace it with --force"
+    )
+
+
+def _is_export(path: Path) -> bool:
+    findings = Findings()
     try:
-        with path.open("rb") as file, closing(read_file(file, "", Findings())) as read:
-            next(read, None)
+        with path.open("rb") as file, closing(read_file(file, "", findings)) as read:
+            first = next(read, None)
     except (ConfigError, OSError):
-        kind = file_kind(path).partition(";")[0]
-        raise ConfigError(
-            f"{escape(str(path))} exists, and is not a readable export: it is {kind}; "
-            "choose another name, or replace it with --force"
-        ) from None
+        return False
+    return first.origin is Origin.EXPORT if first else not findings.is_from_get
+
+
+def _is_stream(path: Path) -> bool:
+    """Return True for a device, a pipe, or a file that the shell has opened."""
+    is_descriptor = _DESCRIPTOR.fullmatch(os.path.abspath(path)) is not None
+    return is_descriptor or (path.exists() and not path.is_file())
 
 
 @contextmanager
@@ -105,8 +130,8 @@ def replace_file(path: Path) -> Iterator[IO[bytes]]:
     A device or a pipe is written directly. Raises: StorageError.
     """
     try:
-        if path.exists() and not path.is_file():
-            with path.open("wb") as stream:
+        if _is_stream(path):
+            with path.open("ab") as stream:
                 yield stream
             return
         target = path.resolve()
@@ -121,4 +146,5 @@ def replace_file(path: Path) -> Iterator[IO[bytes]]:
             Path(partial).unlink(missing_ok=True)
         sync_directory(target.parent)
     except OSError as exc:
-        raise StorageError(f"{path} cannot be written: {exc.strerror or exc}") from exc
+        problem = f"{path} cannot be written: {exc.strerror or exc}"
+        raise StorageError(escape(problem)) from exc
