@@ -403,6 +403,7 @@ def test_the_flag_decodes_every_field_once():
         ('{"key_base64": "YQ==", "value": "YmFy"}', Base64.ALL),
         ('{"key": "YQ==", "value_base64": "YmFy"}', Base64.ALL),
         ('{"pairs": [{"key": "a", "value": "YmFy"}]}', Base64.VALUES),
+        ('{"kvs": [{"key": "YQ==", "value": "bar"}]}', Base64.KEYS),
         *((export(plain({b"a": b"YmFy"}), name), Base64.VALUES) for name in FORMATS),
     ):
         assert pairs_in(content, base64=choice) == expected

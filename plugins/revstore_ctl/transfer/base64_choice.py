@@ -26,6 +26,7 @@ class Base64(StrEnum):
     """The fields that hold base64."""
 
     NONE = "none"
+    KEYS = "keys"
     VALUES = "values"
     ALL = "all"
 

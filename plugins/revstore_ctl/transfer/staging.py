@@ -65,7 +65,7 @@ class StagedFile:
             if not count % PROGRESS_ROWS:
                 progress("reading the file", count)
         if (
-            (self.findings.is_from_get or options.base64 in (Base64.VALUES, Base64.ALL))
+            (self.findings.is_from_get or options.base64 not in (None, Base64.NONE))
             and not options.allows_empty_values
             and self._first("")
             and not self._first("WHERE length(value) > 0")
@@ -128,7 +128,8 @@ class StagedFile:
             raise self.error(
                 first,
                 "and the records like it may be base64 or text; choose --base64=all "
-                "(as etcdctl writes), --base64=values (as Consul does) or --base64=none",
+                "(as etcdctl writes), --base64=values (as Consul does), --base64=keys or "
+                "--base64=none",
             )
         if choice is Base64.NONE:
             if record := self._first(f"{where} AND lacks_value"):
@@ -144,9 +145,9 @@ class StagedFile:
             record = Record._make(columns)
             key, value = record.key, record.value
             try:
-                if not has_value_base64:
+                if choice is not Base64.KEYS and not has_value_base64:
                     value = decode_base64(value, "its value")
-                if choice is Base64.ALL and not has_key_base64:
+                if choice is not Base64.VALUES and not has_key_base64:
                     key = decode_base64(key, "it")
             except ValueError as exc:
                 raise self.error(record, f"cannot be decoded: {exc}") from None
