@@ -279,6 +279,7 @@ def test_a_csv_export_survives_a_spreadsheet_or_is_refused():
     for old, new in (("'007", "7"), ("\xe9", "?"), ("'1-2", "'1-")):
         with pytest.raises(ConfigError, match="changed since the export"):
             read(text.replace(old, new))
+    assert pairs_in(text.replace(",0,0,", ",#N/A,0,")) == pairs
     edited = re.sub(r",'007(.*)crc\w+", r",8\1", text)
     assert pairs_in(edited) == pairs | {b"007": b"8"}
 

@@ -168,23 +168,22 @@ class _Columns:
         return parsed
 
     def _check_is_record(self, number: int, row: dict[str, str]) -> None:
-        """Detect shifted cells, and the rows that a table has for its readers."""
-        if self._is_first_row and all(map(_RULE.fullmatch, row.values())):
+        """Detect shifted cells, rules and totals, unless a checksum will do that."""
+        is_first_row, self._is_first_row = self._is_first_row, False
+        if row.get("checksum", "").strip():
+            return
+        key = row.get("key_escaped", row.get("key", ""))
+        if is_first_row and key and all(map(_RULE.fullmatch, row.values())):
             raise ValueError(
                 "this is the rule under a heading, as in Markdown; remove this line"
             )
-        self._is_first_row = False
-        key = row.get("key_escaped", row.get("key", ""))
-        if not row.get("checksum", "").strip():
-            if row.get("value_escaped") == "" and key[:1] not in ("", "'"):
-                raise ValueError(
-                    "this looks like a total or a note; remove the row, or begin the key "
-                    "with an apostrophe to import it with an empty value"
-                )
-            if _TOTAL.fullmatch(key):
-                self._findings.warn(
-                    "has what looks like a total, which is kept", number
-                )
+        if row.get("value_escaped") == "" and key[:1] not in ("", "'"):
+            raise ValueError(
+                "this looks like a total or a note; remove the row, or begin the key "
+                "with an apostrophe to import it with an empty value"
+            )
+        if _TOTAL.fullmatch(key):
+            self._findings.warn("has what looks like a total, which is kept", number)
         for name in REVISION_FIELDS:
             if not _NUMBER.fullmatch(row.get(name, "")):
                 raise ValueError(
