@@ -16,7 +16,6 @@ import msgspec
 
 from revstore.config import checks, unsupported
 from revstore.config.builder import ConfigBuilder, PluginOption
-from revstore.config.files import read_file, read_yaml
 from revstore.config.flags import PLUGIN_GROUP, SECURITY_GROUP, SETTINGS, ServerConfig
 from revstore.config.parser import COMMAND_FLAGS, KNOWN_FLAGS
 from revstore.errors import ConfigError
@@ -91,6 +90,8 @@ def load_config(
     environ = os.environ if environ is None else environ
     config = ConfigBuilder()
     if file := file or str(flags.get("config") or environ.get("REVSTORE_CONFIG", "")):
+        from revstore.config.files import read_file
+
         read_file(Path(file), config)
     etcd_file = (
         flags.get("config-file")
@@ -98,6 +99,8 @@ def load_config(
         or environ.get("ETCD_CONFIG_FILE")
     )
     if etcd_file:
+        from revstore.config.files import read_yaml
+
         read_yaml(Path(str(etcd_file)), config)
     _add_overrides(config, flags, environ, has_etcd_file=bool(etcd_file))
     config.apply_profile()
