@@ -211,7 +211,7 @@ class Damages(Actor):
             return
         status = leader.replica.consensus.status()
         matches = [row.match for row in status.progress if row.id == node.member_id]
-        commit = min(status.commit, *matches)
+        commit = min(status.commit, max(matches, default=0))  # 0 if it was removed.
         if leader is node or commit <= last_index:
             return
         keeps_backend = node.replica.store.durable_index > last_index
