@@ -243,8 +243,11 @@ class Connection:
             self._out.append(frame(PING, ACK, 0, payload))
         elif kind == GOAWAY:
             raise LoadError(f"the server is shutting down: {payload[8:]!r}")
-        elif kind == RESET:
-            raise LoadError("the server reset a stream")
+        elif kind == RESET and (stream in self._calls or any(payload)):
+            # NO_ERROR may follow a complete response (RFC 9113, 8.1), as in grpc-go.
+            raise LoadError(
+                f"the server reset a stream: code {int.from_bytes(payload)}"
+            )
 
     def _error_message(self, stream: int) -> str:
         """Return a call's error message. HPACK is stateful, so decode every block."""
