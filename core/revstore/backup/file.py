@@ -70,6 +70,11 @@ def open_snapshot(
     return database
 
 
+def is_bare(path: Path) -> bool:
+    """Return True for a database file without the checksum that ends a backup."""
+    return path.is_file() and path.stat().st_size % BLOCK_BYTES == 0
+
+
 def may_be_backup(path: Path) -> bool:
     """Return False for what is evidently something else, not just damaged."""
     return file_kind(path) in (BACKUP_KIND, UNKNOWN_KIND)

@@ -11,7 +11,7 @@ from typing import Any
 import click
 import msgspec
 
-from revstore.backup.file import BLOCK_BYTES
+from revstore.backup.file import is_bare
 from revstore.cli import output
 from revstore.cli.offline import parse_arguments
 from revstore.cli.output import bytes_fields
@@ -91,7 +91,7 @@ def _lines(path: Path, report: checking.Report, saved: Salvage | None) -> Iterat
     if path.is_file() and len(report.problems) == 1:
         if file_kind(path) == UNKNOWN_KIND:
             verdict = "is of an unknown kind, or its beginning is destroyed"
-        elif report.revision and path.stat().st_size % BLOCK_BYTES == 0:
+        elif report.revision and is_bare(path):
             verdict = "is well-formed, but cannot be verified"
     yield f"{path} {verdict}: {report.keys} readable keys at revision {report.revision}"
     if saved is not None:

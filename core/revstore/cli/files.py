@@ -13,7 +13,7 @@ from typing import Any
 
 import click
 
-from revstore.backup.file import BLOCK_BYTES, Progress, open_snapshot
+from revstore.backup.file import Progress, is_bare, open_snapshot
 from revstore.backup.summary import summarize
 from revstore.cli import output
 from revstore.cli.source import Flags, source_options, source_settings
@@ -30,7 +30,7 @@ from revstore.plugin.listeners import find_restorer, restore_flags
 from revstore.plugin.manager import PluginManager
 
 __all__ = [
-    "Flags", "StoredVersions", "defragment_directory", "open_versions",
+    "Flags", "StoredVersions", "defragment_directory", "is_bare", "open_versions",
     "restore_flags", "summarize_backup", "temporary_copy",
 ]  # fmt: skip
 
@@ -80,6 +80,5 @@ def defragment_directory(path: Path, flags: Flags) -> tuple[int, int]:
 
 def summarize_backup(file: Path) -> tuple[dict[str, Any], bool]:
     """Verify a backup; return etcdutl's fields, and whether it lacks a checksum."""
-    is_bare = file.is_file() and file.stat().st_size % BLOCK_BYTES == 0
-    with open_snapshot(file, skip_hash_check=is_bare) as database:
-        return summarize(database, file), is_bare
+    with open_snapshot(file, skip_hash_check=is_bare(file)) as database:
+        return summarize(database, file), is_bare(file)

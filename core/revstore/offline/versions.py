@@ -10,7 +10,7 @@ from typing import Protocol
 from google.protobuf.message import DecodeError
 
 from revstore.backup import schema
-from revstore.backup.file import BLOCK_BYTES, Database, open_snapshot
+from revstore.backup.file import Database, is_bare, open_snapshot
 from revstore.backup.load import read_state
 from revstore.common.platform import try_lock
 from revstore.errors import ConfigError, CorruptionError, LockedError
@@ -68,8 +68,7 @@ def open_database(path: Path, stack: ExitStack) -> Database:
     """Open a backup, or a stopped etcd's database, which has no checksum."""
     if not try_lock(stack.enter_context(path.open("rb")).fileno(), shared=True):
         raise LockedError(f"{path} is open in a running process; stop it first")
-    is_bare = path.stat().st_size % BLOCK_BYTES == 0
-    database = open_snapshot(path, skip_hash_check=is_bare)
+    database = open_snapshot(path, skip_hash_check=is_bare(path))
     stack.callback(database.close)
     return database
 

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 import click
@@ -17,7 +17,6 @@ from revstore_ctl.commands import Flags
 from revstore_ctl.commands.progress import show_progress
 from revstore_ctl.commands.signals import cancel_on_sigterm
 
-BLOCK_BYTES = 512
 MEMBER_OPTIONS = (
     click.Option(
         ["--wal-dir"], metavar="PATH", help="The stopped member's log, if it moved."
@@ -53,8 +52,10 @@ def take_member_flags(
 
 
 def warn_if_bare(source: str) -> None:
-    """Warn about a database file. A backup's checksum makes its size uneven."""
-    if os.path.isfile(source) and os.path.getsize(source) % BLOCK_BYTES == 0:
+    """Warn if the source is a database file rather than a backup."""
+    from revstore.cli.files import is_bare
+
+    if is_bare(Path(source)):
         output.warn(
             f"{escape(source)} has no checksum, so it cannot be verified; if it is from "
             "etcd's data directory, name that, because the newest writes may be only in "
