@@ -155,15 +155,14 @@ class Writer:
 
         Its guard would hold again if someone had deleted it in the meantime.
         """
-        if any(change.old and _writes(change) for change in changes):
-            return 0  # That key's guard cannot hold twice.
-        for change in filter(_writes, changes):
-            span = change.key, b""
-            now = await current_revision(self._client, span)
-            events = read_events(self._client, span, self.revision + 1, now)
-            async with aclosing(events):
-                return now if await anext(events, None) else 0
-        return 0
+        written = list(filter(_writes, changes))
+        if not written or any(change.old for change in written):
+            return 0  # An existing key's guard cannot hold twice.
+        span = written[0].key, b""  # A transaction creates all its keys, or none.
+        now = await current_revision(self._client, span)
+        events = read_events(self._client, span, self.revision + 1, now)
+        async with aclosing(events):
+            return now if await anext(events, None) else 0
 
     async def _retry(self, call: Callable[[], Awaitable[T]]) -> T:
         attempts = 0
