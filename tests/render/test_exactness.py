@@ -36,6 +36,19 @@ def test_damage_to_the_start_or_the_kind_does_not_leak(key, form):
             assert not leaks(shown.text), (at, byte)
 
 
+@pytest.mark.parametrize("form", [b"%s", b'{"p":"%s"}', b"p: %s", b'[["%s"]]', b'"%s"'])
+def test_any_value_in_the_secrets_folder_is_hidden(form):
+    """It need not be a Kubernetes object."""
+    assert not leaks(render(SECRET_KEY, form % PASSWORD).text)
+
+
+def test_a_reference_to_a_secret_is_shown():
+    """It has the kind, but no data."""
+    reference = b'{"apiVersion":"v1","kind":"Secret","name":"tls"}'
+    value = b'{"apiVersion":"a/v1","kind":"A","refs":[%s]}' % reference
+    assert "name: tls" in render(b"", value).text
+
+
 def test_other_values_are_not_taken_for_secrets():
     """An application's secrets, and mentions of the kind, are shown as they are."""
     for key in (b"/app/secrets/x", b"/app/secrets/prod/db"):

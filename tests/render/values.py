@@ -66,6 +66,9 @@ def secret_forms(password):
         "list": {"apiVersion": "v1", "kind": "List", "items": [secret]},
         "SecretList": {"kind": "SecretList", "items": [{"data": secret["data"]}]},
         "nested": {"apiVersion": "a/v1", "kind": "A", "spec": {"template": secret}},
+        "quoted in a list": {"args": ["apply", manifest.decode()]},
+        "quoted alone": manifest.decode(),
+        "misspelled": bare | {"dta": {"password": text}},
         "quoted": {"apiVersion": "a/v1", "kind": "A", "metadata": applied},
     }
     tagged = {b"kind": b"Secret", b"data": {b"password": cbor2.CBORTag(22, password)}}
@@ -85,6 +88,9 @@ def secret_forms(password):
         "yaml with data first": yaml.dump(
             {"data": 0} | secret, sort_keys=False
         ).encode(),
+        "yaml without an indent": b"kind: Secret\nstringData:\np: %s" % password,
+        "yaml with an anchor": b"kind: &k Secret\nstringData: {p: %s}" % password,
+        "yaml in a yaml list": b"- |\n  kind: Secret\n  data: {p: %s}" % password,
         "yaml with a BOM": yaml.dump(secret).encode("utf-8-sig"),
         "json with a BOM": manifest.decode().encode("utf-8-sig"),
         "json lines": b'{"kind":"Pod"}\n' + manifest,

@@ -9,11 +9,15 @@ from contextlib import suppress
 from typing import Any
 
 HIDDEN = "(hidden)"
-SECRET_KIND = re.compile(r"""\bkind["'\\\s]*:["'\\\s]*Secret(List)?\b(?!["'\\]*\w)""")
+SECRET_KIND = re.compile(
+    r"""\bkind["'\\\s]*:\s*+(?:[&!]\S{0,64}\s+){0,2}["'\\\s]*+Secret(List)?\b"""
+    r"""(?!["'\\]*\w)"""
+)
 """Finds a Secret in JSON or YAML, also if that is broken or quoted."""
 COPY_CHARACTERS_MIN = 6
 """Shorter data is in an annotation by chance as often as not."""
 _DATA_FIELDS = ("data", "stringData")
+_PUBLIC_FIELDS = ("apiVersion", "kind", "metadata", "type", "immutable")
 # A copy of the object: as JSON or YAML, or as gzip in base64.
 _OBJECT_COPY = re.compile(r"""\b(data|stringData)["'\\\s]*:|^H4sI""")
 
@@ -29,27 +33,33 @@ def hide_managed_fields(document: Any) -> Hidden:
     return {"metadata.managedFields": _content(metadata.pop("managedFields"))}
 
 
-def hide_secrets(document: Any, is_secret: bool = False) -> Hidden:
-    """Replace the data of each Secret in a document, however deep it is."""
+def hide_secrets(documents: list[Any], index: int, is_secret: bool) -> Hidden:
+    """Replace the data of each Secret in one of the documents, however deep it is."""
     hidden: Hidden = {}
-    _walk(document, "", is_secret, hidden)
+    _walk(documents, index, "", is_secret, hidden)
     return hidden
 
 
-def _walk(node: Any, path: str, is_secret: bool, hidden: Hidden) -> None:
+def _walk(parent: Any, name: Any, path: str, is_secret: bool, hidden: Hidden) -> None:
+    """Visit ``parent[name]``, whose children's paths start with ``path``."""
+    node = parent[name]
     if isinstance(node, list):
-        for index, item in enumerate(node):
-            _walk(item, f"{path}{index}.", is_secret, hidden)
+        for index in range(len(node)):
+            _walk(node, index, f"{path}{index}.", is_secret, hidden)
     elif isinstance(node, dict):
         kind = node.get("kind")
-        if is_secret or kind == "Secret":
+        # A reference to a Secret has its kind too, but none of these fields.
+        if is_secret or (
+            kind == "Secret" and node.keys() & {"metadata", *_DATA_FIELDS}
+        ):
             _hide_secret(node, path, hidden)
-        for name, child in node.items():
-            if isinstance(child, dict | list):
-                is_item = kind == "SecretList" and name == "items"
-                _walk(child, f"{path}{name}.", is_item, hidden)
-            elif isinstance(child, str) and _holds_secret(child):
-                _hide(node, name, path, hidden)
+        for field, child in node.items():
+            if child is not HIDDEN:
+                is_item = kind == "SecretList" and field == "items"
+                _walk(node, field, f"{path}{field}.", is_item, hidden)
+    elif is_secret or (isinstance(node, str) and _holds_secret(node)):
+        hidden[path.removesuffix(".") or "value"] = _content(node)
+        parent[name] = HIDDEN
 
 
 def _holds_secret(text: str) -> bool:
@@ -66,7 +76,7 @@ def _hide_secret(secret: dict[Any, Any], path: str, hidden: Hidden) -> None:
             for item, value in field.items():
                 copies |= _spellings(str(value))
                 _hide(field, item, f"{path}{name}.", hidden)
-        elif isinstance(name, int) or (name in _DATA_FIELDS and field):
+        elif name not in _PUBLIC_FIELDS and (field or name not in _DATA_FIELDS):
             _hide(secret, name, path, hidden)
     metadata = secret.get("metadata")
     annotations = metadata.get("annotations") if isinstance(metadata, dict) else None

@@ -51,7 +51,7 @@ def render(key: bytes, value: bytes, reveal: bool) -> Rendering | None:
     hidden: dict[str, bytes] = {}
     for index, document in enumerate([] if reveal else documents):
         parts = hide_managed_fields(document) if _is_object(document) else {}
-        parts |= hide_secrets(document, is_secret)
+        parts |= hide_secrets(documents, index, is_secret)
         place = f"{index}." if len(documents) > 1 else ""
         hidden |= {place + name: part for name, part in parts.items()}
     if is_text and not hidden and not _is_json_object(value, documents):
@@ -83,9 +83,7 @@ def _decode_text(value: bytes, is_secret: bool, reveal: bool) -> list[Any]:
     """Return the documents of JSON, or of YAML that has a Secret to hide."""
     if is_secret or b"kind" in value:
         with suppress(ValueError, RecursionError):
-            documents = read_json(value)
-            if not is_secret or all(isinstance(d, dict | list) for d in documents):
-                return documents
+            return read_json(value)
     if _BINARY_SECRET.search(value):
         raise DamageError("the start of a Secret is damaged")
     has_secret = SECRET_KIND.search(to_text(value)) and _MANIFEST_FIELD.search(value)
