@@ -116,6 +116,8 @@ def test_a_failed_export_leaves_the_old_file(own_store, revstore_url, cli, tmp_p
     assert "compacted" in ctl.error("export out --rev 1")
     assert {file.name: file.read_text() for file in tmp_path.iterdir()} == {"out": old}
     assert "cannot be written" in ctl.error("export missing/out")
+    os.symlink("loop", "loop")
+    assert "cannot be written" in ctl.error("export loop")
     assert json.loads(ctl.out("export -"))["value"] == "1"
 
 

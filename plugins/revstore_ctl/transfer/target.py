@@ -59,7 +59,8 @@ def check_is_file_name(file: str) -> None:
 
 def check_is_outside(file: str, source: str) -> None:
     """Raise UsageError if the export would write to the backup or directory it reads."""
-    if source and Path(file).resolve().is_relative_to(Path(source).resolve()):
+    # Before Python 3.13, ``Path.resolve`` raises RuntimeError for a loop of links.
+    if source and Path(os.path.realpath(file)).is_relative_to(os.path.realpath(source)):
         raise UsageError(f"{escape(file)} is in the source; choose another name")
 
 
@@ -134,6 +135,8 @@ def replace_file(path: Path) -> Iterator[IO[bytes]]:
             with path.open("ab") as stream:
                 yield stream
             return
+        with suppress(FileNotFoundError):
+            path.stat()  # Raises for a loop of links.
         target = path.resolve()
         handle, partial = tempfile.mkstemp(".part", f"{target.name}.", target.parent)
         try:
