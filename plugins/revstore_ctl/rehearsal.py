@@ -23,30 +23,39 @@ async def fits(
     ``more_bytes`` is the size of its values. ``guarded`` adds a comparison for each key.
     """
     first, *others = keys
-    padded = Delete(start=first, end=first + bytes(max(more_bytes - len(first), 1)))
-    deletions = [padded, *map(Delete, others)]
-    try:
-        if guarded:  # No key has this revision, and none takes more bytes.
-            await client.txn([Compare.mod(k, "=", INT64_MAX) for k in keys], deletions)
-        else:
-            await client.txn([], [], deletions)
-    except ApiError as error:
-        if error == errors.TOO_MANY_OPS or is_too_large(error):
-            return False
-        if error != errors.PERMISSION_DENIED:  # The limits are checked first.
-            raise
+    padding = bytes(max(more_bytes - len(first), 1))
+    padded = [Delete(start=first, end=first + padding), *map(Delete, others)]
+    # No key has this revision, and none takes more bytes.
+    never = [Compare.mod(key, "=", INT64_MAX) for key in keys]
+    # revstore checks the permissions before the size. A user who may not write the
+    # padded range, but only the key, may still compare it.
+    compared = [*never, Compare.value(first, "=", padding)]
+    for guards, success, failure in (
+        (never, padded, []) if guarded else ([], [], padded),
+        (compared, list(map(Delete, keys)), []),
+    ):
+        try:
+            await client.txn(guards, success, failure)
+            break
+        except ApiError as error:
+            if error == errors.TOO_MANY_OPS or is_too_large(error):
+                return False
+            if error != errors.PERMISSION_DENIED:
+                raise
     return True
 
 
-async def check_access(
+async def check_access(client: AsyncClient, keys: Iterable[bytes]) -> None:
+    """Raise PERMISSION_DENIED unless the user may write each key."""
+    await client.txn([], [], list(map(Delete, keys)))
+
+
+async def check_leases(
     client: AsyncClient, writes: Iterable[tuple[bytes, int]]
 ) -> None:
-    """Raise PERMISSION_DENIED unless the user may write each key with its lease."""
-    leases = dict(writes)
-    # Only a put has the permissions checked for all keys of a lease.
-    puts = {lease: key for key, lease in leases.items() if lease}
-    operations = [
-        Put(key, b"", lease) if puts.get(lease) == key else Delete(key)
-        for key, lease in leases.items()
-    ]
-    await client.txn([], [], operations)
+    """Raise PERMISSION_DENIED unless the user may attach each key to its lease.
+
+    Only a put has that checked, so this is not for a dry run.
+    """
+    if keys := {lease: key for key, lease in writes if lease}:
+        await client.txn([], [], [Put(key, b"", lease) for lease, key in keys.items()])

@@ -7,6 +7,7 @@ import shlex
 import sys
 from contextlib import suppress
 from functools import partial
+from pathlib import Path
 
 import click
 import pytest
@@ -153,6 +154,35 @@ def test_undo_keeps_what_others_wrote(store, ctl, cli, monkeypatch):
     assert values == {b"b/2": b"later", b"b/x": b"2", b"b/y": b"later"}
 
 
+@pytest.mark.parametrize("count", [1, 3 * TXN_OPS_MAX])
+def test_undo_beside_a_constant_writer(store, ctl, cli, monkeypatch, count):
+    """One transaction is undone exactly; several get a warning."""
+    fill(store, count)
+    send, numbers = AsyncClient.txn, itertools.count()
+
+    async def txn(*arguments):
+        store.put(f"/new/theirs{next(numbers)}", "")
+        return await send(*arguments)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(AsyncClient, "txn", txn)
+        code, text, errors = ctl.run("copy /app/ /new/ --prefix -y")
+    assert (code, "other clients wrote between" in errors) == (0, count > 1)
+    run_undo(cli, text)
+    assert store.count(prefix="/new/0") == 0
+    assert (store.count(prefix="/new/theirs") == next(numbers)) == (count == 1)
+    assert "other clients wrote" not in ctl.run("copy /app/ /alone/ --prefix -y")[2]
+
+
+def test_undo_keeps_a_key_that_was_written_again(store, ctl, cli):
+    """Also with the same value."""
+    store.put("a", "1")
+    text = ctl.out("copy a b -y")
+    store.put("b", "1")
+    run_undo(cli, text)
+    assert store.get("b").version == 2
+
+
 def test_copy_guards_a_destination_that_is_already_equal(store, ctl, monkeypatch):
     """Otherwise it would succeed with a key missing."""
     store.put_many({"a/1": "1", "a/2": "1", "b/1": "1"})
@@ -211,6 +241,31 @@ def test_checks_use_no_quota(kind, cli, tmp_path):
                 store.put("/app/pad", "v" * 500_000)
         assert ctl.run(f"revert /app/ --to-revision {revision} -y --keys-only")[0] == 0
         assert store.count(prefix="/app/") == 0
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "copy a b",
+        "move a b",
+        "revert a --to-revision {}",
+        "import in --leases=keep --existing=overwrite",
+    ],
+)
+def test_a_dry_run_sends_no_put(store, ctl, monkeypatch, line):
+    """One in a branch that is not taken can still raise NOSPACE."""
+    revision = store.put("a", "1", lease=store.lease(600)).revision
+    ctl.out("export in")
+    store.put("a", "2", lease=store.lease(600))
+    send, sent = AsyncClient.txn, []
+
+    async def txn(client, guards, *branches):
+        sent.extend(type(each) for branch in branches for each in branch)
+        return await send(client, guards, *branches)
+
+    monkeypatch.setattr(AsyncClient, "txn", txn)
+    ctl.out(f"{line.format(revision)} --dry-run")
+    assert set(sent) == {revstore.Delete}
 
 
 def test_large_values(store, ctl):
@@ -313,15 +368,20 @@ def test_missing_permission_writes_nothing(cli, tmp_path):
             *("user add root:r", "user grant-role root root", "user add ann:secret"),
             *("role add app", "role grant-permission app read /app/ --prefix"),
             "role grant-permission app write /app/ /app/0299",
+            "role grant-permission app readwrite /exact",
             *("user grant-role ann app", "auth enable"),
         ):
             assert root.run(line)[0] == 0
         line = f"revert --to-revision {revision} -y --user ann:secret"
         code, _, errors = root.run(f"{line} /app/")
         assert (code, "permission denied" in errors) == (1, True)
-        with_lease = f"revert --to-revision {leased} --user ann:secret --dry-run"
-        assert root.run(f"{with_lease} /app/0297")[0] == 0
-        assert "permission denied" in root.run(f"{with_lease} /app/0298")[2]
+        with_lease = f"revert --to-revision {leased} --user ann:secret /app/00 /app/01"
+        assert root.run(f"{with_lease} /app/0297 --dry-run")[0] == 0
+        errors = root.run(f"{with_lease} /app/0298 -y")[2]
+        assert "permission denied" in errors
+        assert "nothing was written" in errors
+        Path("in").write_text(f"key,value\n/app/0,v\n/exact,{'v-' * 790_000}\n")
+        assert "too large for the server" in root.error("import in --user ann:secret")
         code, text, _ = root.run(f"{line} /app/000")
         assert "10 to create" in text
         assert "--user=ann " in text

@@ -109,7 +109,7 @@ async def _undone(
             while present is not None and present.key < key:
                 present = await anext(presents, None)
             old = present if present is not None and present.key == key else None
-            if is_same(old, then):
+            if (old and old.mod_revision) == (then and then.mod_revision):
                 yield key, old, new
             elif not (is_same(then, new) or is_same(old, new)):
                 plan.later_count += 1

@@ -27,7 +27,7 @@ from revstore_ctl.progress import Progress, no_progress
 from revstore_ctl.queries.diff import Difference, each_pair, is_same
 from revstore_ctl.queries.events import read_events
 from revstore_ctl.queries.reading import current_revision
-from revstore_ctl.rehearsal import check_access, fits
+from revstore_ctl.rehearsal import check_access, check_leases, fits
 
 ATOMIC_STEPS_MAX = 20_000
 ATOMIC_BYTES_MAX = 16 << 20
@@ -54,8 +54,11 @@ class Writer:
         """The keys whose writes were acknowledged."""
         self.is_uncertain = False
         """True if one more transaction may have been applied."""
-        self.first_revision = self.revision = plan.revision
-        """The store's revisions before the first write, and after the last known one."""
+        self.revision = plan.revision
+        """The store's revision after the last transaction."""
+        self._before = self._after = plan.revision
+        """The revisions that enclose the known writes."""
+        self._own_revisions = 0
         self._client, self._plan = client, plan
         self._batches = Batches(step_bytes)
 
@@ -88,7 +91,12 @@ class Writer:
     def undo_revisions(self) -> tuple[int, int]:
         """Return ``plan_revert``'s revision and ``until`` for undoing what was written."""
         is_known = self.written_count and not self.is_uncertain
-        return self.first_revision, self.revision if is_known else 0
+        return self._before, self._after if is_known else 0
+
+    @property
+    def is_interleaved(self) -> bool:
+        """True if someone else has written between the ``undo_revisions``."""
+        return self._after - self._before > self._own_revisions
 
     async def _for_each(
         self,
@@ -114,14 +122,16 @@ class Writer:
         )
 
     async def _check_access(self, changes: Sequence[Difference]) -> None:
-        writes = [(c.key, c.new.lease if c.new else 0) for c in changes if _writes(c)]
-        await self._retry(partial(check_access, self._client, writes))
+        keys = [change.key for change in changes if _writes(change)]
+        await self._retry(partial(check_access, self._client, keys))
 
     async def _check_unchanged(self, changes: Sequence[Difference]) -> None:
+        leased = [(c.key, c.new.lease) for c in changes if c.new and _writes(c)]
+        await self._retry(partial(check_leases, self._client, leased))
         result = await self._retry(partial(self._client.txn, _guards(changes), []))
         if not result.succeeded:
             raise await self._conflict(changes)
-        self.first_revision = self.revision = result.revision
+        self._before = self._after = self.revision = result.revision
 
     async def _commit(self, changes: Sequence[Difference]) -> None:
         operations, attempts = _operations(changes), 0
@@ -146,9 +156,13 @@ class Writer:
         # An attempt without an answer may be the change that was found.
         if not (succeeded or (self.is_uncertain and await self._is_applied(changes))):
             raise await self._conflict(changes)
-        self.is_uncertain = False
-        self.written_count += len(operations)
-        self.revision = revision
+        self.is_uncertain, self.revision = False, revision
+        if operations:
+            if succeeded and not self.written_count:
+                self._before = revision - 1
+            self._after = revision
+            self._own_revisions += 1
+            self.written_count += len(operations)
 
     async def _find_trace(self, changes: Sequence[Difference]) -> int:
         """Return the store's revision if a key that was to be created has any history.

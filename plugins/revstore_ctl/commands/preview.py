@@ -128,6 +128,12 @@ async def _write(writer: Writer, plan: Plan, undo: Callable[[], str]) -> None:
             raise ConflictError(f"conflict: {error}; {advice}") from error
         output.warn(advice)
         raise
+    finally:
+        if writer.is_interleaved:
+            output.warn(
+                "other clients wrote between these transactions; the undo also takes "
+                "back what they changed in the same keys or prefixes, so read its preview"
+            )
 
 
 def _undo_command(flags: Flags, writer: Writer, request: Request) -> str:

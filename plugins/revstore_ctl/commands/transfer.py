@@ -206,7 +206,7 @@ def import_keys(
         with cancel_on_sigterm(), show_progress() as progress:
             importer = Importer(session.client, staged, *policies, progress)
             with _nothing_written():
-                await importer.check()
+                await importer.check(is_dry_run=dry_run)
             if not dry_run:
                 await _write(importer)
         counts = importer.counts

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from enum import StrEnum
+from functools import partial
 
 import msgspec
 
@@ -20,7 +21,7 @@ from revstore.client import AsyncClient
 from revstore.errors import ApiError
 from revstore_ctl.batches import Batches, is_too_large
 from revstore_ctl.progress import Progress, no_progress
-from revstore_ctl.rehearsal import check_access, fits
+from revstore_ctl.rehearsal import check_access, check_leases, fits
 from revstore_ctl.transfer.new_leases import with_new_leases
 from revstore_ctl.transfer.records import Record
 from revstore_ctl.transfer.staging import StagedFile
@@ -79,12 +80,14 @@ class Importer:
         self._batches = Batches(_size)
         self._lease_digest = staged.lease_digest() if leases is Leases.NEW else b""
 
-    async def check(self) -> None:
+    async def check(self, *, is_dry_run: bool = False) -> None:
         """Check leases, sizes, permissions and existing keys. Raises: ConfigError."""
         await self._check_leases()
         if (largest := self._staged.largest()) is not None:
             await self._check_size(largest)
-        await self._for_each_batch("checking keys", self._check_batch)
+        attaches = self._leases is Leases.KEEP and not is_dry_run
+        check = partial(self._check_batch, attaches=attaches)
+        await self._for_each_batch("checking keys", check)
 
     async def write(self) -> None:
         """Write the keys. After a failure, ``counts`` has the acknowledged ones."""
@@ -123,10 +126,11 @@ class Importer:
             )
             raise self._staged.error(record, problem)
 
-    async def _check_batch(self, batch: list[Record]) -> None:
+    async def _check_batch(self, batch: list[Record], attaches: bool) -> None:
         try:
-            keeps = self._leases is Leases.KEEP
-            await check_access(self._client, ((r.key, r.lease * keeps) for r in batch))
+            await check_access(self._client, (record.key for record in batch))
+            if attaches:
+                await check_leases(self._client, ((r.key, r.lease) for r in batch))
             if self._existing is not Existing.OVERWRITE:
                 await self._find_absent(batch)
         except ApiError as error:
@@ -139,7 +143,7 @@ class Importer:
                 problem = f"needs {access} permission, which this user lacks"
                 raise self._staged.error(batch[0], problem) from error
             for record in batch:
-                await self._check_batch([record])
+                await self._check_batch([record], attaches)
 
     async def _write_batch(self, batch: list[Record]) -> None:
         if self._existing is Existing.OVERWRITE:
