@@ -4,6 +4,7 @@ import json
 import re
 import shutil
 from datetime import UTC, datetime
+from functools import partial
 
 import pytest
 
@@ -69,9 +70,13 @@ def test_existing_store_and_idle_restarts(backend, url, tmp_path, monkeypatch):
         with open_store(tmp_path / "data", url) as store:
             store.put("new", f"{number}")
             state = state_of(store)
+    assert sum(map(len, files(tmp_path / "archive").values())) < 60_000  # Compressed.
+    idle = partial(open_store, tmp_path / "data", url, archive_base_interval="1ns")
+    with idle():
+        wait_for(lambda: list(tmp_path.glob("archive/*/*/bases/0*"))[1:], "a new base")
     before = files(tmp_path / "archive")
-    assert sum(map(len, before.values())) < 60_000  # It is compressed.
-    open_store(tmp_path / "data", url, archive_base_interval="1ns").close()
+    with idle() as store:
+        wait_for(lambda: metrics_of(store)["restorable_revision"], "the first check")
     assert files(tmp_path / "archive") == before
     assert len(spans(url)) == 1
     assert restored_state(url, tmp_path) == state
