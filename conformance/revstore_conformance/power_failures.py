@@ -14,6 +14,7 @@ from random import Random
 from typing import TypeVar
 
 from revstore_conformance.checks import STEPS_TITLE
+from revstore_conformance.failures import NotRun
 from revstore_conformance.harness import ChildTask, PluginUnderTest
 from revstore_conformance.simulated_disk import (
     CRASH_OUTCOMES,
@@ -26,6 +27,7 @@ from revstore_conformance.system_calls import (
     SYNCS,
     Call,
     Replay,
+    is_ambiguous,
     parse_trace,
     record,
     sync_boundaries,
@@ -41,6 +43,7 @@ FAILED_SYNCS_MAX = 1
 LONG_STEPS = 4
 KILL_POINTS = (0.2, 0.5, 0.8)
 CUTS_AFTER_FAILED_SYNC = 4
+RECORDINGS_MAX = 20
 
 
 class PowerFailures:
@@ -106,8 +109,7 @@ class PowerFailures:
     def cut_after_restart(self, restart: ChildTask) -> None:
         """Kill the child at each sync, and run ``restart`` on its unsynced files."""
         for name, number in syncs_after_output(self._calls):
-            self._record(fault=f"{name}:signal=KILL:when={number}")
-            self._calls += self._trace(restart)
+            self._record(f"{name}:signal=KILL:when={number}", restart)
             self._cut({len(self._calls) - 1}, keep=0.0)
 
     def cut_everywhere(self) -> None:
@@ -137,9 +139,18 @@ class PowerFailures:
                     files = live | {name: synced[name]}
                     self._check(replay, files, f"everything but the end of {name}")
 
-    def _record(self, fault: str = "") -> None:
-        self._root = self._harness.new_directory().resolve()
-        self._calls: list[Call] = self._trace(self._task, fault)
+    def _record(self, fault: str = "", restart: ChildTask | None = None) -> None:
+        """Record the task, again if a kill has hit another thread during a change."""
+        for _ in range(RECORDINGS_MAX):
+            self._root = self._harness.new_directory().resolve()
+            self._calls: list[Call] = self._trace(self._task, fault)
+            self._calls += self._trace(restart) if restart else []
+            if not is_ambiguous(self._calls):
+                return
+        raise NotRun(
+            f"in {RECORDINGS_MAX} recordings, a kill always hit a thread that was "
+            "changing a file, so the files cannot be reconstructed"
+        )
 
     def _trace(self, task: ChildTask, fault: str = "") -> list[Call]:
         trace = self._root.with_suffix(".trace")

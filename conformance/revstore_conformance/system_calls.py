@@ -45,11 +45,15 @@ _AT_CALLS = ("openat", "unlinkat", "mkdirat", "renameat", "renameat2")
 _UNFINISHED = " <unfinished ...>"
 _RESUMED = re.compile(r"<\.\.\. \w+ resumed>(.*)")
 _CALL = re.compile(r"(\w+)\((.*)\) += (-?\d+)")
+_NO_RESULT = re.compile(r"\w+\(.*\) += \?")
+_CHANGES_NOTHING = re.compile(
+    r"(close|lseek|fsync|fdatasync|dup\d?)\(|open(at)?\((?!.*O_(CREAT|TRUNC))|.*ERESTART"
+)
 _STRING = re.compile(r'"([^"]*)"(\.\.\.)?')
 
 
 class Call(msgspec.Struct, frozen=True):
-    """A successful call, a failed sync, or ``END_OF_PROCESS``."""
+    """A successful call, a failed sync, ``CUT_SHORT`` or ``END_OF_PROCESS``."""
 
     name: str
     args: str
@@ -82,6 +86,8 @@ class Call(msgspec.Struct, frozen=True):
 
 
 END_OF_PROCESS = Call("exit", "", 0)
+CUT_SHORT = Call("cut_short", "", 0)
+"""A change during which its process died. The trace does not show if it took effect."""
 
 
 @cache
@@ -178,8 +184,22 @@ def parse_trace(trace: Path) -> Iterator[Call]:
                 continue
             if resumed := _RESUMED.match(text):
                 text = unfinished.pop(process) + resumed[1]
-            if (call := _CALL.match(text)) and (int(call[3]) >= 0 or call[1] in SYNCS):
-                yield Call(call[1], call[2], int(call[3]))
+            if call := _CALL.match(text):
+                if int(call[3]) >= 0 or call[1] in SYNCS:
+                    yield Call(call[1], call[2], int(call[3]))
+            elif _NO_RESULT.match(text) and not _CHANGES_NOTHING.match(text):
+                yield CUT_SHORT
+
+
+def is_ambiguous(calls: Sequence[Call]) -> bool:
+    """Return True if a process started on files that the trace cannot reconstruct."""
+    is_cut = has_ended = False
+    for call in calls:
+        if has_ended and call.name == "openat":
+            return True
+        is_cut |= call == CUT_SHORT
+        has_ended |= is_cut and (call == END_OF_PROCESS or call.event() == "killed")
+    return False
 
 
 def sync_boundaries(calls: Sequence[Call]) -> list[int]:

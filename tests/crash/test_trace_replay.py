@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from revstore_conformance.simulated_disk import EVERYTHING
-from revstore_conformance.system_calls import Replay, parse_trace
+from revstore_conformance.system_calls import Replay, is_ambiguous, parse_trace
 
 
 def quote(text: object) -> str:
@@ -31,3 +31,37 @@ def test_descriptor_reused_before_close_returns(tmp_path: Path, position: int) -
     for call in parse_trace(trace):
         replay.apply(call)
     assert replay.files.after_cut(EVERYTHING).contents(root)["new"] == b"data"
+
+
+PATH = quote("/root/file")
+CHANGES = (
+    f"openat(AT_FDCWD, {PATH}, O_WRONLY|O_CREAT, 0644",
+    f"openat(AT_FDCWD, {PATH}, O_WRONLY|O_TRUNC",
+    f"write(7, {PATH}, 10",
+    "ftruncate(7, 0",
+    f"rename({PATH}, {PATH}",
+    f"link({PATH}, {PATH}",
+    f"unlink({PATH}",
+    f"mkdir({PATH}, 0755",
+)
+OTHERS = (f"openat(AT_FDCWD, {PATH}, O_RDONLY", "close(7", "fsync(7", "fdatasync(7")
+
+
+@pytest.mark.parametrize("ending", ["", " <unfinished ...>\n2 <... call resumed>"])
+@pytest.mark.parametrize("call", CHANGES + OTHERS)
+def test_kill_during_a_call(tmp_path: Path, call: str, ending: str) -> None:
+    """A change with no result matters once another process looks at the files."""
+
+    def is_ambiguous_with(result: str, *more: str) -> bool:
+        lines = [
+            f"2 {call}{ending}) = {result}",
+            f"1 write(1, {quote('killed')}, 6) = 6",
+        ]
+        (tmp_path / "trace").write_text("\n".join([*lines, *more]))
+        return is_ambiguous(list(parse_trace(tmp_path / "trace")))
+
+    restart = f"3 openat(AT_FDCWD, {PATH}, O_RDONLY) = 7"
+    assert is_ambiguous_with("?", restart) == (call in CHANGES)
+    assert not is_ambiguous_with("?")
+    assert not is_ambiguous_with("0", restart)
+    assert not is_ambiguous_with("? ERESTARTSYS (To be restarted)", restart)
