@@ -1,4 +1,4 @@
-"""All platform-specific file operations; see docs/platforms.md.
+"""All platform-specific file operations; see docs/install.md.
 
 Functions in ``os`` are looked up on every call, so that tests can remove them.
 """
