@@ -1,4 +1,4 @@
-"""Role transitions. docs/design/raft-roles.md mirrors the ``TRANSITIONS`` table."""
+"""Role transitions. docs/design/raft-core.md mirrors the ``TRANSITIONS`` table."""
 
 from __future__ import annotations
 

@@ -100,7 +100,7 @@ class BackendCopies:
 
 
 def _copy(source: Path, target: Path) -> None:
-    """Copy the files in the order required by docs/design/backends.md.
+    """Copy a backend's files: tables, then the manifest that lists them, then logs.
 
     Retry if a background compaction ran during the copy: the manifest could list an
     incomplete file as complete.

@@ -386,7 +386,8 @@ def test_invalid_settings_are_rejected(settings: dict[str, int]) -> None:
 
 def test_documented_transitions() -> None:
     """The documented role transitions match the code."""
-    text = (DOCS / "raft-roles.md").read_text()
+    page = (DOCS / "raft-core.md").read_text()
+    text = page.partition("## Roles")[2].partition("\n## ")[0]
     for (old, new), reason in TRANSITIONS.items():
         assert f"| {old} | {new} | {reason} |" in text
     assert text.count("\n| ") == len(TRANSITIONS) + 1

@@ -1,4 +1,4 @@
 """Observes a member's calls: logs the slow ones, and samples them for viewers.
 
-See docs/design/activity.md.
+See docs/design/api.md.
 """
