@@ -1,8 +1,8 @@
-"""The revstore version and the etcd API version that it implements."""
+"""The versions of revstore, of its stored data, and of the etcd API it implements."""
 
 from __future__ import annotations
 
-__version__ = "0.1.0"
+__version__ = "0.4.0"
 """The build reads the version from here. Package metadata is slow to look up."""
 ETCD_API_VERSION = "3.7.1"
 """The etcd release that revstore is tested against.
@@ -16,6 +16,8 @@ CLUSTER_VERSION = ETCD_API_VERSION.rpartition(".")[0] + ".0"
 
 DATA_FORMAT = 1
 """Version of the data directory layout."""
+ROW_FORMAT = 3
+"""Version of the rows in the backend; ``revstore version`` calls it the data format."""
 
 
 def revstore_version() -> str:

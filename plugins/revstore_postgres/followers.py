@@ -6,7 +6,7 @@ was written after the copy was made tells them apart, so there are two proofs:
 - The follower has seen this leader write to its own log since it started. It says so by
   putting the term into the ``log_term`` of its messages.
 - The follower reports an entry that was appended after its first message, and that the
-  leader has not sent to it. Release bc133227 can give only this proof.
+  leader has not sent to it. Release 0.3 can give only this proof.
 
 Until a member has given one, it is sent no entries, and its requests wait.
 """

@@ -11,20 +11,28 @@ import click
 import pytest
 
 from revstore.cli import main
-from revstore.common import logs
+from revstore.common import kernels, logs
 from revstore.config import LoadedConfig
 from revstore.config.flags import SETTINGS
 from revstore.errors import StorageError
+from revstore.state.mvcc import meta_row
+from revstore.version import revstore_version
 from tests.cli.conftest import Cli
 from tests.support.process import run_command
 
 
 @pytest.mark.parametrize("line", ["version", "--version", "serve --version"])
 def test_version(cli: Cli, line: str) -> None:
-    """All three forms print the revstore and etcd API versions."""
-    out = cli.out(line)
-    assert "revstore Version: " in out
-    assert "\netcd Version: 3.7." in out
+    """All three forms print the same lines; new ones come last, for scripts."""
+    fields = dict(row.split(": ", 1) for row in cli.out(line).splitlines())
+    assert list(fields) == [
+        *("revstore Version", "etcd Version", "Python Version", "OS/Arch"),
+        *("Kernels", "Data Format"),
+    ]
+    assert fields["revstore Version"] == revstore_version()
+    assert fields["etcd Version"].startswith("3.7.")
+    assert fields["Kernels"] == kernels.status()
+    assert fields["Data Format"] == str(meta_row.FORMAT)
 
 
 def test_no_heavy_imports() -> None:

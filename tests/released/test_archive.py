@@ -57,7 +57,7 @@ def test_stored_archive_replays_identically(path, tmp_path, monkeypatch):
 
 @pytest.mark.slow
 def test_member_continues_its_released_archive(tmp_path, monkeypatch):
-    """The directory and its archive are from bc133227, after two puts.
+    """The directory and its archive are from release 0.3, after two puts.
 
     The span goes on without a gap, and old and new segments merge.
     """

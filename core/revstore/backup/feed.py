@@ -86,7 +86,7 @@ class MemberFeed(Feed):
             self._ids = frozenset({replica.cluster_id})  # Such a store's ID is random.
             return
         logs = {m.member_attributes.log_id for m in replica.cluster.members()}
-        # A log from the first release has no ID.
+        # A log from release 0.1 has no ID.
         path = ascii(os.fspath(replica.settings.data_dir))
         own = replica.log_id or ids.member_id([path], f"{replica.cluster_id}")
         self._ids = frozenset({own, *logs} - {0})

@@ -1,6 +1,6 @@
 """Backup files in etcd's format: a bbolt database and its SHA-256 (32 bytes).
 
-The first release wrote a ``dump`` instead of the database.
+Release 0.1 wrote a ``dump`` instead of the database.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ def open_snapshot(
     reader = DumpFile if is_dump(path) else BoltFile
     database = reader(path, size - DIGEST_BYTES * has_digest)
     try:
-        # The first release's client dropped the checksum, but each frame has its own.
+        # The client of release 0.1 dropped the checksum, but each frame has its own.
         if skip_hash_check or (reader is DumpFile and not has_digest):
             return database
         if not has_digest:

@@ -7,12 +7,12 @@ import platform
 import click
 
 from revstore.common import kernels
-from revstore.version import ETCD_API_VERSION, revstore_version
+from revstore.version import ETCD_API_VERSION, ROW_FORMAT, revstore_version
 
 
 @click.command()
 def version() -> None:
-    """Print the revstore and etcd API versions, and the kernels in use."""
+    """Print the revstore and etcd API versions, the kernels and the data format."""
     print_version()
 
 
@@ -26,5 +26,6 @@ def print_version() -> None:
         f"Python Version: {platform.python_version()}",
         f"OS/Arch: {platform.system().lower()}/{architecture}",
         f"Kernels: {kernels.status()}",
+        f"Data Format: {ROW_FORMAT}",
     ]
     click.echo("\n".join(lines))

@@ -1,4 +1,4 @@
-"""Class decorators that keep plugins for the first release's interfaces working."""
+"""Class decorators that keep plugins for the interfaces of release 0.1 working."""
 
 from __future__ import annotations
 

@@ -17,8 +17,9 @@ from revstore.errors import CorruptionError, FormatError
 from revstore.interfaces.backend import Snapshot
 from revstore.state.mvcc.checksums import Ledger
 from revstore.state.mvcc.tables import META, REPLACED, ROW_KEYSPACES
+from revstore.version import ROW_FORMAT
 
-FORMAT = 3
+FORMAT = ROW_FORMAT
 PLAIN_FORMAT = 2
 """The same layout without checksums. Format 1 stored each value twice (``upgrade``)."""
 STATE_KEY = b"state"
