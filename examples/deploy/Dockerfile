@@ -1,7 +1,9 @@
 # Build from the root of the repository:
 #     docker build -f examples/deploy/Dockerfile -t revstore:local .
 
-FROM python:3.13-slim AS build
+# The full image has the C compiler for the kernels.
+FROM python:3.13 AS build
+ENV REVSTORE_KERNELS=required
 COPY . /src
 RUN python -m venv /opt/revstore \
     && /opt/revstore/bin/pip install --no-cache-dir "/src[server]"

@@ -7,6 +7,7 @@ import re
 import shutil
 import subprocess
 import sys
+import tomllib
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from urllib.request import ProxyHandler, build_opener
@@ -107,6 +108,17 @@ def test_image_command_passes_its_health_check(tmp_path):
     with running(tmp_path, command) as server:
         wait_for_probe(server, ports[2], "/readyz")
         run_command(sys.executable, *health[1:], env={})
+
+
+def test_image_context_has_what_the_wheel_is_built_from():
+    """The ignore file admits every path that the wheel's settings name."""
+    ignored = (DEPLOY / "Dockerfile.dockerignore").read_text()
+    settings = tomllib.loads((DEPLOY.parents[1] / "pyproject.toml").read_text())
+    wheel = settings["tool"]["hatch"]["build"]["targets"]["wheel"]
+    needed = [settings["project"]["readme"], wheel["hooks"]["custom"]["path"]]
+    needed += [*wheel["packages"], *wheel["force-include"]]
+    admitted = set(re.findall(r"(?m)^!(.*)", ignored))
+    assert {path.split("/")[0] for path in needed} - admitted == set()
 
 
 def container():

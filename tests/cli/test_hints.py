@@ -23,6 +23,12 @@ def test_hints_never_ask_an_index_for_revstore(extra):
     assert not any("revstore" in package for package in options[3:])
 
 
+@pytest.mark.parametrize("extra", ["", "unknown"])
+def test_hint_without_known_packages_names_a_path(extra):
+    """The bare name would send the installer to an index."""
+    assert shlex.split(install_hint(extra))[-1].startswith("/path/to/revstore")
+
+
 def test_hint_for_pipx(monkeypatch, tmp_path):
     """In an environment that pipx manages, packages are injected."""
     (tmp_path / "revstore").mkdir()

@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
+import tomllib
 from pathlib import Path
 from typing import Any
 
 import pytest
+import yaml
+from packaging.requirements import Requirement
 
-from revstore.cli.plugins import EXAMPLES, make_repository
+from revstore.cli.main import main
+from revstore.cli.new_plugin import EXAMPLES, make_repository
 from revstore.errors import PluginError, UsageError
 from revstore.interfaces.backend import Snapshot
 from revstore.plugin.doctor import check_signatures, diagnose
@@ -23,7 +29,7 @@ def test_new_plugin_works_under_its_own_name(
     name = f"new{kind}"
     folder = make_repository(kind, name, tmp_path)
     files = [file for file in folder.rglob("*") if file.is_file()]
-    assert len(files) == 8
+    assert len(files) == 9
     for file in files:
         assert f"revstore_{EXAMPLES[kind]}" not in f"{file} {file.read_text()}"
         assert f'"{EXAMPLES[kind]}"' not in file.read_text()
@@ -41,6 +47,91 @@ def test_rejects_unusable_names(tmp_path: Path) -> None:
     make_repository("backend", "mykv", tmp_path)
     with pytest.raises(UsageError, match="exists; choose another name"):
         make_repository("backend", "mykv", tmp_path)
+
+
+def revstore_urls(folder):
+    """Return the URL of each requirement on revstore; None stands for an index."""
+    project = tomllib.loads((folder / "pyproject.toml").read_text())["project"]
+    lines = project["dependencies"] + project["optional-dependencies"]["test"]
+    return [r.url for r in map(Requirement, lines) if r.name == "revstore"]
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_revstore_comes_only_from_the_named_source(kind, tmp_path, monkeypatch, capsys):
+    """Without a source there is a warning, and no requirement on revstore."""
+    monkeypatch.chdir(tmp_path)
+    assert main(["plugins", "new", kind, "plain"]) == 0
+    assert "name a source of revstore" in capsys.readouterr().err
+    assert revstore_urls(tmp_path / "revstore-plain") == []
+    url = f"git+https://git.example/{EXAMPLES[kind]}/revstore.git@v0.4.0"
+    assert main(["plugins", "new", kind, "named", "--revstore-source", url]) == 0
+    assert capsys.readouterr().err == ""
+    assert revstore_urls(tmp_path / "revstore-named") == [url]
+
+
+@pytest.mark.parametrize("source", ['my "clone"', 'my "clone"/revstore.whl'])
+def test_a_local_source_becomes_an_absolute_url(source, tmp_path, monkeypatch):
+    """A relative path would mean something else in the new folder."""
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / 'my "clone"').mkdir()
+    for name in ("pyproject.toml", "revstore.whl"):
+        (tmp_path / 'my "clone"' / name).touch()
+    folder = make_repository("wal", "mine", tmp_path, source)
+    assert revstore_urls(folder) == [(tmp_path / source).resolve().as_uri()]
+
+
+@pytest.mark.parametrize(
+    ("source", "advice"),
+    [
+        ("revstore", "not on PyPI"),
+        ("revstore>=0.4", "not on PyPI"),
+        ("", "not on PyPI"),
+        (".", "not on PyPI"),
+        ("git@git.example:revstore.git", "git.https://HOST"),
+        ("ftp://files.example/revstore.whl", "git.https://HOST"),
+        ("https://", "git.https://HOST"),
+        ("https://[broken/revstore.whl", "not a URL"),
+        ("https://git.example/revstore.git@v1", "use git.https://git.example"),
+        ("git+https://me:secret@git.example/revstore.git", "password"),
+    ],
+)
+def test_rejects_unusable_sources(source, advice, tmp_path, monkeypatch):
+    """The error says what to name instead, and nothing is written."""
+    monkeypatch.chdir(tmp_path)
+    with pytest.raises(UsageError, match=advice) as caught:
+        make_repository("backend", "mykv", tmp_path, source)
+    assert "secret" not in str(caught.value)
+    assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_workflow_fails_clearly_without_revstore(kind, tmp_path):
+    """The workflow's check fails with advice, and passes once revstore is there."""
+    workflow = make_repository(kind, "mine", tmp_path) / ".github/workflows/ci.yml"
+    steps = yaml.safe_load(workflow.read_text())["jobs"]["conformance"]["steps"]
+    (script,) = [step["run"] for step in steps if "source" in step.get("name", "")]
+    command, environment = ["/bin/sh", "-ec", script], {"PATH": str(tmp_path)}
+    result = subprocess.run(command, env=environment, capture_output=True, text=True)
+    assert result.returncode == 1
+    assert "Name its source" in result.stdout
+    (tmp_path / "revstore").touch(0o755)
+    assert subprocess.run(command, env=environment).returncode == 0
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", KINDS)
+def test_tests_fail_clearly_without_revstore(kind, tmp_path):
+    """pytest stops with advice, not with a name that invites an install from PyPI."""
+    code = "import sys, pytest; sys.modules['revstore'] = None; exit(pytest.main([]))"
+    result = subprocess.run(
+        [sys.executable, "-c", code],
+        cwd=make_repository(kind, "mine", tmp_path),
+        env={"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"},
+        capture_output=True,
+        text=True,
+    )
+    assert result.returncode == pytest.ExitCode.USAGE_ERROR
+    assert "Name its source" in result.stderr
 
 
 def test_doctor_compares_signatures(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 import os
-import re
 from collections.abc import Iterator
 from enum import Enum, EnumType
 from importlib.util import find_spec
@@ -17,25 +16,18 @@ import click
 import msgspec
 from msgspec.structs import asdict
 
-import revstore
 from revstore.cli import output
+from revstore.cli.new_plugin import EXAMPLES, make_repository
 from revstore.common import logs
 from revstore.common.extras import install_hint
 from revstore.common.suggest import did_you_mean
-from revstore.errors import PluginError, UsageError
+from revstore.errors import PluginError
 from revstore.plugin.doctor import diagnose
 from revstore.plugin.load import TRACE_VARIABLE, api_version
 from revstore.plugin.manager import PluginManager
 from revstore.plugin.options import is_secret, redact_options
 from revstore.plugin.report import PluginReport
 
-EXAMPLES = {
-    "backend": "sqlite",
-    "wal": "sqlitelog",
-    "transport": "percall",
-    "consensus": "single",
-}
-"""The example that ``plugins new`` copies for each kind of plugin."""
 _JSON_OPTION = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 
 
@@ -98,16 +90,28 @@ def show(name: str, as_json: bool) -> None:
 @plugins.command()
 @click.argument("kind", type=click.Choice(list(EXAMPLES)))
 @click.argument("name")
-def new(kind: str, name: str) -> None:
+@click.option(
+    "--revstore-source",
+    metavar="SOURCE",
+    help="Where the tests and CI get revstore: a git URL such as "
+    "git+https://HOST/PATH/revstore.git@TAG, or the URL or path of a clone, a wheel "
+    "or an sdist. Without it, they use the revstore that is already installed.",
+)
+def new(kind: str, name: str, revstore_source: str | None) -> None:
     """Create a repository for a new plugin in ./revstore-NAME.
 
     It contains a working plugin to start from, tests, CI and a README.
     """
-    folder = make_repository(kind, name, Path()).name
+    folder = make_repository(kind, name, Path(), revstore_source).name
     click.echo(f"created {folder}; try it:")
     click.echo(f"  cd {folder}")
     click.echo("  pip install -e '.[test]'")
     click.echo(f"  revstore conformance run {name} --quick")
+    if revstore_source is None:
+        output.warn(
+            "the project's CI fails until you name a source of revstore in the 'test' "
+            f"extra of {folder}/pyproject.toml"
+        )
 
 
 @plugins.command()
@@ -202,33 +206,3 @@ def _describe(detail: dict[str, Any]) -> Iterator[str]:
         kind = option["type"] + (", secret" if option["secret"] else "")
         flag = option["flag"] and f"  (follows {option['flag']})"
         yield f"    {option['name']} ({kind}) = {option['default']!r}{flag}"
-
-
-def make_repository(kind: str, name: str, parent: Path) -> Path:
-    """Copy an example plugin under a new name, and return the new directory."""
-    if re.fullmatch(r"[a-z][a-z0-9]*", name) is None:
-        raise UsageError(
-            f"{name!r} is not a valid plugin name: use lowercase letters and digits, "
-            "for example 'mykv'"
-        )
-    target = parent / f"revstore-{name}"
-    if target.exists():
-        raise UsageError(f"{target} already exists; choose another name or remove it")
-    example = EXAMPLES[kind]
-    # Match the plugin's name in code, file names and commands, but not 'data.sqlite'.
-    pattern = re.compile(rf"(?:(?<=revstore[-_])|(?<=test_)|(?<![\w.])){example}(?!\w)")
-    source = _find_example(example)
-    for file in sorted(source.rglob("*")):
-        if file.is_file() and "__pycache__" not in file.parts:
-            copy = target / pattern.sub(name, str(file.relative_to(source)))
-            copy.parent.mkdir(parents=True, exist_ok=True)
-            copy.write_text(pattern.sub(name, file.read_text("utf-8")), "utf-8")
-    return target
-
-
-def _find_example(example: str) -> Path:
-    """Find an example, in an installed package or in the source tree."""
-    package = Path(revstore.__file__).parent
-    installed = package / "examples" / example
-    source = package.parents[1] / "examples" / f"revstore-{example}"
-    return installed if installed.is_dir() else source

@@ -14,6 +14,8 @@ from revstore.errors import ConfigError
 
 _EXTRA_MARKER = re.compile(r"""extra\s*==\s*["']([^"']+)["']""")
 _PIPX_MARKER_FILE = "pipx_metadata.json"
+_SOURCE_PLACEHOLDER = "/path/to/revstore"
+"""Stands for the user's clone where the metadata does not list the extra's packages."""
 
 
 def install_hint(extra: str, distribution: str = "revstore") -> str:
@@ -22,7 +24,8 @@ def install_hint(extra: str, distribution: str = "revstore") -> str:
     The command names the extra's own packages. ``revstore[extra]`` would make the
     installer look for revstore on PyPI, where it is not published.
     """
-    fallback = f"{distribution}[{extra}]" if extra else distribution
+    source = _SOURCE_PLACEHOLDER if distribution == "revstore" else distribution
+    fallback = f"{source}[{extra}]" if extra else source
     return install_command(*requirements_by_extra(distribution).get(extra, [fallback]))
 
 

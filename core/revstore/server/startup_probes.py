@@ -133,7 +133,7 @@ def metrics_page(
         try:
             from revstore.server.metrics import MetricsPage
         except ModuleNotFoundError:
-            text = "Metrics require prometheus-client; install revstore[metrics].\n"
+            text = "Metrics require the prometheus-client package; install it.\n"
             return lambda call: call.text(501, text)
         return MetricsPage(node, table, traffic, extensive=extensive)
 
