@@ -50,7 +50,7 @@ RENDERERS_GROUP = "revstore.renderers"
 """Entry point group for modules that show values as text."""
 
 API_VERSION = 2
-"""The current plugin API version; see ``docs/plugins/versions.md``."""
+"""The current plugin API version; see ``docs/plugins/imports.md``."""
 
 API_VERSION_OLDEST = 1
 """Oldest version that this release supports."""
