@@ -52,6 +52,8 @@ BACKENDS = {
     "CutsOffEveryReader": ("quota_cuts_off_only_willing_readers", "B-25"),
     "SplitsByCount": ("skewed_sizes", "B-26"),
     "LendsOnlyTheRange": ("lent_rows_agree_with_scan", "B-27"),
+    "RowCacheIgnoresRanges": ("rereads_after_each_write", "B-02"),
+    "StepSwallowsError": ("read_errors_are_reported", "B-23"),
 }
 """The check that must fail for each plugin, and the clause that it must report."""
 
@@ -74,6 +76,10 @@ LOGS = {
     "DefersLateVote": ("w03_exhaustive_power_failures", "W-03"),
     "CallsBackUnlocked": ("w02_slow_callback_is_not_overtaken", "W-02"),
     "CachesReads": ("w12_opening_and_reading_keep_no_entries", "W-12"),
+    "LargeAppendKeepsCache": ("w04_replacements_of_any_size", "W-04"),
+    "ReplayRevivesEntries": ("w04_every_short_sequence", "W-06"),
+    "LoneVoteNotSynced": ("w03_each_change_is_synced_alone", "W-03"),
+    "SurvivesFailedMarker": ("w08_full_disk_is_fatal", "W-08"),
 }
 
 

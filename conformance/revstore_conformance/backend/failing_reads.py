@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
 from functools import partial
 from pathlib import Path
@@ -14,7 +14,13 @@ from revstore_conformance.backend.harness import (
     read_all,
     write,
 )
-from revstore_conformance.read_errors import OPEN, Arm, inject_read_errors, run_trials
+from revstore_conformance.read_errors import (
+    OPEN,
+    Arm,
+    Operations,
+    inject_read_errors,
+    run_trials,
+)
 
 ROWS = [(b"%04d" % number, b"%d " % number**9 * 8) for number in range(600)]
 KEYS = [key for key, _ in ROWS]
@@ -42,6 +48,22 @@ _READS: dict[str, tuple[Callable[[Snapshot], object], object]] = {
     "count": (lambda view: view.count("alpha", b"", None), len(ROWS)),
 }
 """Each read, with its correct result."""
+_SCANS: dict[
+    str, tuple[Callable[[Snapshot], Iterator[Sequence[object]]], Sequence[object]]
+] = {
+    "resumed_scan": (lambda view: view.scan("alpha", b"", None, chunk=50), ROWS),
+    "resumed_reverse": (
+        lambda view: view.scan("alpha", b"", None, chunk=50, reverse=True),
+        ROWS[::-1],
+    ),
+    "resumed_values": (
+        lambda view: (
+            part for _, part in view.scan_values("alpha", b"", None, chunk=50)
+        ),
+        VALUES,
+    ),
+}
+"""Each read that returns chunks, with its correct result."""
 
 
 def check_read_errors_are_reported(harness: BackendHarness) -> None:
@@ -75,6 +97,17 @@ def _read(name: str, backend: Backend, arm: Arm) -> None:
     assert result == expected, f"the result is wrong or incomplete: {result!r:.80}"
 
 
+def _resume(name: str, backend: Backend, arm: Arm) -> None:
+    """Fail a read after the first chunk, since stepping has its own error path."""
+    start, expected = _SCANS[name]
+    with backend.snapshot() as snapshot:
+        chunks = start(snapshot)
+        result = list(next(chunks))
+        arm()
+        result += [item for chunk in chunks for item in chunk]
+    assert result == expected, f"{len(result)} of {len(expected)} rows were returned"
+
+
 def _write(backend: Backend, arm: Arm) -> None:
     arm()
     level = backend.capabilities.durability_max
@@ -94,7 +127,9 @@ def _verify(backend: Backend, arm: Arm) -> None:
         backend.verify()
 
 
-OPERATIONS = {name: partial(_read, name) for name in _READS} | {
+OPERATIONS: Operations = {
+    **{name: partial(_read, name) for name in _READS},
+    **{name: partial(_resume, name) for name in _SCANS},
     "write": _write,
     "compact": _compact,
     "verify": _verify,

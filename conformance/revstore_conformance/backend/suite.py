@@ -8,6 +8,7 @@ from revstore_conformance.backend import (
     model,
     optional,
     reads,
+    rereads,
     sizes,
     skew,
     threads,
@@ -21,6 +22,7 @@ HARNESS = BackendHarness
 CHECKS = collect_checks(
     model,
     reads,
+    rereads,
     optional,
     threads,
     writes,

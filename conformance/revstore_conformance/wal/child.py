@@ -7,6 +7,7 @@ import signal
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
+from itertools import product
 from pathlib import Path
 from random import Random
 
@@ -27,8 +28,11 @@ ENTRIES_MAX = 50_000
 TRACED_BYTES = 10 << 20
 LIVES = ((False, False), (True, False), (True, True), (False, True), (True, False))
 """For each process that continues the log: is it threaded, and does it append here?"""
-FULL_DISK_CASES = ((False, 1000), (False, 3), (True, 3))
-"""Is the log threaded, and how many entries does the failing append have?"""
+FULL_DISK_CASES = (
+    (False, "append", 1000),
+    *product((False, True), ("append", "append_here", "save_snapshot"), (3,)),
+)
+"""Is the log threaded, which method fails, and how many entries does an append have?"""
 STEPS = 60
 STEPS_PER_SYNC = 3
 STEPS_PER_MARKER = 12
@@ -165,6 +169,10 @@ def run_script(harness: WalHarness, path: Path) -> None:
     _run(harness.open_at(path), SCRIPT)
 
 
+def run_script_singly(harness: WalHarness, path: Path) -> None:
+    _run(harness.open_at(path), SCRIPT, steps_per_sync=1)
+
+
 def run_random(harness: WalHarness, path: Path) -> None:
     _run(harness.open_at(path), random_steps(harness.seed))
 
@@ -236,20 +244,24 @@ def open_locked(harness: WalHarness, path: Path) -> None:
 
 
 def fill_disk(harness: WalHarness, root: Path) -> None:
-    """Fail an append that fits in buffers and one that may not, in both modes."""
-    for number, case in enumerate(FULL_DISK_CASES):
+    """Fail each method that writes, in both modes, and an append beyond any buffer."""
+    for number, (threaded, method, count) in enumerate(FULL_DISK_CASES):
         (root / str(number)).mkdir()
-        _fill_disk(harness.open_at(root / str(number), case[0]), case[1])
+        _fill_disk(harness.open_at(root / str(number), threaded), method, count)
 
 
-def _fill_disk(wal: Wal, count: int) -> None:
+def _fill_disk(wal: Wal, method: str, count: int) -> None:
     wal.append(HardState(1, 1, 0), [Entry(1, 1, b"kept"), Entry(1, 2, b"kept")])
     wal.save_snapshot(_marker(1, 1))
     errors: list[StorageError | None] = []
     entries = [Entry(1, index, os.urandom(4096)) for index in range(3, count + 3)]
-    with file_size_limit(1024), suppress(StorageError):
-        wal.append(None, entries, errors.append)
-        wal.sync()
+    is_marker = method == "save_snapshot"
+    with file_size_limit(1 if is_marker else 1024), suppress(StorageError):
+        if is_marker:
+            wal.save_snapshot(_marker(1, 2))
+        else:
+            getattr(wal, method)(None, entries, errors.append)
+            wal.sync()
         raise AssertionError("a write past the file size limit succeeded")
     for call in (
         partial(wal.append, None, [Entry(1, 3)]),
@@ -258,12 +270,13 @@ def _fill_disk(wal: Wal, count: int) -> None:
         partial(wal.save_snapshot, _marker(1, 2)),
         partial(wal.purge_to, 0),
     ):
-        expect_error(PoisonedError, call, "a call after a failed write")
+        expect_error(PoisonedError, call, f"a call after a failed {method}")
     assert wal.first_index() <= 2 <= wal.last_index(), "durable entries are missing"
     expect_error(StorageError, wal.close, "closing a failed log")
     wal.close()
-    assert len(errors) == 1, f"the callback must run exactly once: {errors}"
-    assert isinstance(errors[0], StorageError), "the callback did not get the error"
+    if not is_marker:
+        assert len(errors) == 1, f"the callback must run exactly once: {errors}"
+        assert isinstance(errors[0], StorageError), "the callback did not get the error"
 
 
 if __name__ == "__main__":

@@ -63,6 +63,15 @@ def check_w03_exhaustive_power_failures(harness: WalHarness) -> None:
     PowerFailures(harness, (child.run_script,), verify).cut_everywhere()
 
 
+def check_w03_each_change_is_synced_alone(harness: WalHarness) -> None:
+    """W-03: a term, a vote, entries or a marker is durable even with a sync to itself.
+
+    Usual cause: the log skips the sync unless a batch has entries or a new term.
+    """
+    verify = partial(_verify, harness, child.SCRIPT)
+    PowerFailures(harness, (child.run_script_singly,), verify).cut_after_acks()
+
+
 def check_w03_power_failures_across_restarts(harness: WalHarness) -> None:
     """W-03, W-06, W-13: durability holds after kills, with a thread and with ``append_here``.
 

@@ -1,8 +1,15 @@
 """The WAL suite."""
 
 from revstore_conformance.harness import collect_checks
-from revstore_conformance.wal import clauses, crash, failing_reads, generated, races
+from revstore_conformance.wal import (
+    clauses,
+    crash,
+    failing_reads,
+    generated,
+    races,
+    sequences,
+)
 from revstore_conformance.wal.harness import WalHarness
 
 HARNESS = WalHarness
-CHECKS = collect_checks(clauses, generated, races, failing_reads, crash)
+CHECKS = collect_checks(clauses, generated, sequences, races, failing_reads, crash)

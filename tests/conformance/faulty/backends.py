@@ -6,6 +6,7 @@ import shutil
 import sqlite3
 import threading
 from collections.abc import Callable, Generator, Iterator, Sequence
+from itertools import islice
 from pathlib import Path
 from typing import Any
 
@@ -379,6 +380,55 @@ class SplitsByCount(LmdbBackend):
         except NoRoomError as exc:
             raise exc.error from None
         return True
+
+
+class _CachingSnapshot(SqliteSnapshot):
+    def get(self, keyspace: str, key: bytes) -> bytes | None:
+        value, cache = super().get(keyspace, key), self._owner.cache
+        if self.cache is not cache:
+            return value
+        if value is not None:
+            cache[keyspace, key] = value
+        return cache.get((keyspace, key))
+
+
+class RowCacheIgnoresRanges(SqliteBackend):
+    """Evicts a cached row on a put or a delete, but not on a range delete."""
+
+    snapshot_type = _CachingSnapshot
+
+    def __init__(self, directory: Path, keyspaces: Sequence[str]) -> None:
+        self.cache: dict[tuple[str, bytes], bytes] = {}
+        super().__init__(directory, keyspaces)
+
+    def snapshot(self) -> Any:
+        snapshot = super().snapshot()
+        snapshot.cache = self.cache
+        return snapshot
+
+    def _apply(self, batch: WriteBatch) -> None:
+        self.cache = dict(self.cache)  # Older snapshots now bypass the cache.
+        for name, changes in batch.keyspaces.items():
+            for key in [*changes.deletes, *dict(changes.puts)]:
+                self.cache.pop((name, key), None)
+        super()._apply(batch)
+
+
+class _QuietReverseSnapshot(SqliteSnapshot):
+    def scan(self, *args: Any, **options: Any) -> Iterator[list[Pair]]:
+        chunks = super().scan(*args, **options)
+        yield from islice(chunks, 1)
+        try:
+            yield from chunks
+        except StorageError as exc:
+            if not (options.get("reverse") and exc.__cause__):
+                raise
+
+
+class StepSwallowsError(SqliteBackend):
+    """Takes a read error in the middle of a reverse scan for the end of the range."""
+
+    snapshot_type = _QuietReverseSnapshot
 
 
 revstore_register_backend = make_hook(BackendPlugin, globals())

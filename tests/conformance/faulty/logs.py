@@ -16,7 +16,7 @@ from tests.conformance.faulty.plugin import make_hook
 from revstore.errors import CorruptionError, StorageError
 from revstore.hookspecs import WalPlugin
 from revstore.interfaces.wal import OnDurable
-from revstore.types import Entry, HardState
+from revstore.types import Entry, HardState, SnapshotMeta
 
 
 class CommitsOnClose(SqliteWal):
@@ -229,6 +229,82 @@ class CachesReads(SqliteWal):
     def purge_to(self, index: int) -> None:
         super().purge_to(index)
         self._cache = {i: entry for i, entry in self._cache.copy().items() if i > index}
+
+
+class LargeAppendKeepsCache(SqliteWal):
+    """Skips the eviction if an append starts before its cache and is too large for it."""
+
+    _cache: dict[int, Entry] = {}  # noqa: RUF012 - replaced, never changed
+
+    def append(
+        self,
+        hard_state: HardState | None,
+        entries: Sequence[Entry],
+        on_durable: OnDurable | None = None,
+    ) -> None:
+        super().append(hard_state, entries, on_durable)
+        fits = sum(len(entry.data) for entry in entries) <= 1 << 20
+        if entries and (fits or entries[0].index in self._cache):
+            kept = [e for e in self._cache.values() if e.index < entries[0].index]
+            kept += entries if fits else []
+            self._cache = {entry.index: entry for entry in kept[-16:]}
+
+    def read(self, lo: int, hi: int, bytes_max: int = 0) -> list[Entry]:
+        return [self._cache.get(e.index, e) for e in super().read(lo, hi, bytes_max)]
+
+
+class ReplayRevivesEntries(SqliteWal):
+    """Forgets a truncation on reopening if the marker covers the entries that caused it."""
+
+    _cut: Sequence[Entry] = ()
+
+    def append(
+        self,
+        hard_state: HardState | None,
+        entries: Sequence[Entry],
+        on_durable: OnDurable | None = None,
+    ) -> None:
+        if entries:
+            end = self.last_index() + 1
+            self._cut = self.read(min(entries[-1].index + 1, end), end)
+        super().append(hard_state, entries, on_durable)
+
+    def close(self) -> None:
+        if self._cut and self._cut[0].index == self._header.snapshot.index + 1:
+            self.append(None, self._cut)
+        super().close()
+
+
+class LoneVoteNotSynced(SqliteWal):
+    """Syncs a batch only if it has entries, a marker or a new term."""
+
+    def append(
+        self,
+        hard_state: HardState | None,
+        entries: Sequence[Entry],
+        on_durable: OnDurable | None = None,
+    ) -> None:
+        old = self._header.hard_state
+        if not self.db.in_transaction:
+            must_sync = entries or hard_state is None or hard_state.term != old.term
+            self.db.execute(f"PRAGMA synchronous={'FULL' if must_sync else 'NORMAL'}")
+        super().append(hard_state, entries, on_durable)
+
+    def commit(self) -> None:
+        super().commit()
+        self.db.execute("PRAGMA synchronous=FULL")
+
+
+class SurvivesFailedMarker(SqliteWal):
+    """Reports a failure to save a marker, but goes on accepting calls."""
+
+    def save_snapshot(self, meta: SnapshotMeta) -> None:
+        self.sync()
+        try:
+            super().save_snapshot(meta)
+        except StorageError:
+            self._failure = ""
+            raise
 
 
 revstore_register_wal = make_hook(WalPlugin, globals())
