@@ -54,6 +54,9 @@ BACKENDS = {
     "LendsOnlyTheRange": ("lent_rows_agree_with_scan", "B-27"),
     "RowCacheIgnoresRanges": ("rereads_after_each_write", "B-02"),
     "StepSwallowsError": ("read_errors_are_reported", "B-23"),
+    "ReaderSlotPerThread": ("many_threads_take_turns", "B-17"),
+    "ClosesDescriptorTwice": ("second_close_touches_nothing", "B-09"),
+    "CompactionReusesCopy": ("compaction_after_a_killed_one", "B-21"),
 }
 """The check that must fail for each plugin, and the clause that it must report."""
 
@@ -80,6 +83,9 @@ LOGS = {
     "ReplayRevivesEntries": ("w04_every_short_sequence", "W-06"),
     "LoneVoteNotSynced": ("w03_each_change_is_synced_alone", "W-03"),
     "SurvivesFailedMarker": ("w08_full_disk_is_fatal", "W-08"),
+    "LimitSkipsLargeEntry": ("limited_reads_of_mixed_sizes", "W-16"),
+    "FailedOpenLeaks": ("w14_failed_open_releases_resources", "W-14"),
+    "OpenErrorStartsOver": ("w18_unopenable_files_are_kept", "W-18"),
 }
 
 

@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 from contextlib import ExitStack, closing
+from functools import partial
 from itertools import cycle, islice, product
+from pathlib import Path
 
 from revstore.interfaces.backend import Backend, Durability
 from revstore_conformance.backend.batches import History, difference, read_contents
 from revstore_conformance.backend.harness import BackendHarness
 from revstore_conformance.failures import ClauseError
+from revstore_conformance.resources import kill_self, run_in_fork
 
 ROWS = 3000
 MIXED_ROWS_MAX = 100
 STEPS_WITH_WRITES = 12
+STEPS_BEFORE_KILL = (1, 2, 5)
 KINDS = ("deletes", "ranges", "puts", "")
 """The kinds of batch for ``History.add_random``; the last one is a mixture."""
 
@@ -46,6 +50,25 @@ def check_compaction_keeps_any_write(harness: BackendHarness) -> None:
     backend.close()
 
 
+def check_compaction_after_a_killed_one(harness: BackendHarness) -> None:
+    """B-21: whatever a killed compaction leaves behind, the next one changes no data.
+
+    Usual cause: the temporary copy is reused, so rows that were deleted since return.
+    """
+    harness.require(harness.capabilities.persistent, "not persistent")
+    root = harness.new_directory()
+    harness.run_child((kill_compactions,), root)
+    for directory in root.iterdir():
+        history = _sparse_history(harness)
+        with closing(harness.open(directory)) as backend:
+            _expect_latest(backend, history, "after a kill during a compaction")
+            for kind in KINDS:
+                batch = history.add_random(MIXED_ROWS_MAX, kind)
+                backend.write(batch, Durability.VOLATILE)
+            list(backend.compact())
+            _expect_latest(backend, history, "after a killed compaction and another")
+
+
 def check_checkpoint_in_any_state(backend: Backend, harness: BackendHarness) -> None:
     """B-20: a checkpoint is current despite unsynced writes, readers and compactions.
 
@@ -71,8 +94,35 @@ def check_checkpoint_in_any_state(backend: Backend, harness: BackendHarness) -> 
     _expect_latest(backend, history, "after the checkpoints")
 
 
+def kill_compactions(harness: BackendHarness, root: Path) -> None:
+    def compact(steps: int) -> None:
+        (path := root / str(steps)).mkdir()
+        backend = harness.open(path)
+        for batch in _sparse_history(harness).batches:
+            backend.write(batch, harness.capabilities.durability_max)
+        backend.sync()
+        compaction = backend.compact()  # A reference keeps it from cleaning up.
+        list(islice(compaction, steps))
+        kill_self()
+
+    for steps in STEPS_BEFORE_KILL:
+        run_in_fork(partial(compact, steps))
+
+
+def _sparse_history(harness: BackendHarness) -> History:
+    """Return batches that leave a compaction with space to reclaim."""
+    history, rows = History(harness.seed), harness.scaled(ROWS)
+    history.add("alpha", puts=rows, value_bytes=300)
+    history.add("alpha", ranges=1, range_rows=rows * 3 // 4)
+    return history
+
+
 def _expect_latest(backend: Backend, history: History, when: str) -> None:
     with backend.snapshot() as snapshot:
         actual = read_contents(snapshot)
     if actual != history.states[-1]:
         raise ClauseError(f"{when}, {difference(actual, history.states[-1])}")
+
+
+if __name__ == "__main__":
+    BackendHarness.child_main()

@@ -28,6 +28,7 @@ T = TypeVar("T")
 
 SNAPSHOTS = 60
 REOPENS = 5
+THREADS = 300
 BATCHES_DURING_READS = 150
 
 
@@ -73,6 +74,33 @@ def check_calls_from_any_thread(harness: BackendHarness) -> None:
     write(backend, [(b"0007", b"w")])
     assert _on_new_thread(lambda: contents(backend))["alpha"][7] == (b"0007", b"w")
     _on_new_thread(backend.close)
+
+
+def check_many_threads_take_turns(backend: Backend) -> None:
+    """B-17, B-18: any number of live threads can each use a snapshot and close it.
+
+    Usual cause: a reader slot or a connection stays bound to its thread until it exits.
+    """
+    write(backend, [(b"k", b"v")])
+    has_read, finished = threading.Semaphore(0), threading.Event()
+
+    def read() -> None:
+        try:
+            with backend.snapshot() as snapshot:
+                assert snapshot.get("alpha", b"k") == b"v"
+        finally:
+            has_read.release()
+        finished.wait()
+
+    readers = []
+    try:
+        for _ in range(THREADS):
+            readers.append(CallThread(read))
+            has_read.acquire()
+    finally:
+        finished.set()
+    for reader in readers:
+        reader.result()
 
 
 def check_readers_during_writes(backend: Backend) -> None:

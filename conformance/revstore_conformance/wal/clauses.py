@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from contextlib import closing
 from functools import partial
+from itertools import product
 from random import Random
 
 import pytest
@@ -196,6 +197,22 @@ def check_read_respects_its_limits(harness: LogDirectory) -> None:
         for lo, hi in ((0, 5), (90, 102), (7, 6)):
             with pytest.raises(UsageError):
                 wal.read(lo, hi)
+
+
+def check_limited_reads_of_mixed_sizes(harness: LogDirectory) -> None:
+    """W-16: a read with a size limit returns consecutive entries, whatever their sizes.
+
+    Usual cause: an entry that does not fit is skipped, and a smaller one follows it.
+    """
+    sizes = [size for sizes in product((0, 30, 3000), repeat=3) for size in sizes]
+    entries = [Entry(1, index, b"x" * size) for index, size in enumerate(sizes, 1)]
+    for new in (entries, []):  # The second pass reads from the disk.
+        with closing(harness.open()) as wal:
+            wal.append(None, new)
+            for first, bytes_max in product(range(len(entries)), (1, 100, 4000)):
+                part = wal.read(first + 1, len(entries) + 1, bytes_max)
+                assert part == entries[first : first + max(len(part), 1)]
+                assert sum(len(entry.data) for entry in part[:-1]) <= bytes_max
 
 
 def check_entries_are_preserved(harness: LogDirectory) -> None:

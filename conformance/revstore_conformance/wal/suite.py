@@ -7,9 +7,12 @@ from revstore_conformance.wal import (
     failing_reads,
     generated,
     races,
+    reopening,
     sequences,
 )
 from revstore_conformance.wal.harness import WalHarness
 
 HARNESS = WalHarness
-CHECKS = collect_checks(clauses, generated, sequences, races, failing_reads, crash)
+CHECKS = collect_checks(
+    clauses, generated, sequences, races, reopening, failing_reads, crash
+)

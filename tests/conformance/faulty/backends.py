@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import sqlite3
 import threading
 from collections.abc import Callable, Generator, Iterator, Sequence
+from contextlib import suppress
 from itertools import islice
 from pathlib import Path
 from typing import Any
@@ -429,6 +431,44 @@ class StepSwallowsError(SqliteBackend):
     """Takes a read error in the middle of a reverse scan for the end of the range."""
 
     snapshot_type = _QuietReverseSnapshot
+
+
+class ReaderSlotPerThread(SqliteBackend):
+    """Binds one of 126 reader slots to each thread until that thread exits."""
+
+    _readers: frozenset[threading.Thread] = frozenset()
+
+    def snapshot(self) -> Any:
+        threads = self._readers | {threading.current_thread()}
+        self._readers = frozenset(filter(threading.Thread.is_alive, threads))
+        if len(self._readers) > 126:
+            raise StorageError("the reader table is full")
+        return super().snapshot()
+
+
+class ClosesDescriptorTwice(SqliteBackend):
+    """Closes a descriptor on every ``close``, although its number may have been reused."""
+
+    def __init__(self, directory: Path, keyspaces: Sequence[str]) -> None:
+        super().__init__(directory, keyspaces)
+        self._directory = os.open(directory, os.O_RDONLY)
+
+    def close(self) -> None:
+        super().close()
+        with suppress(OSError):
+            os.close(self._directory)
+
+
+class CompactionReusesCopy(SqliteBackend):
+    """Compacts through a copy, without first removing one that a crash has left."""
+
+    def compact(self) -> Generator[None, None, None]:
+        table = self.table("alpha")
+        self._writer.execute("CREATE TABLE IF NOT EXISTS copy (k BLOB PRIMARY KEY, v)")
+        self._writer.execute(f"INSERT OR REPLACE INTO copy SELECT * FROM {table}")
+        yield
+        self._writer.execute(f"INSERT OR IGNORE INTO {table} SELECT * FROM copy")
+        self._writer.execute("DROP TABLE copy")
 
 
 revstore_register_backend = make_hook(BackendPlugin, globals())

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import logging
+import os
 import sqlite3
 import threading
 from collections.abc import Sequence
 from io import FileIO
 from pathlib import Path
 
-from revstore_sqlitelog.log import SqliteWal
+from revstore_sqlitelog.log import Header, SqliteWal
 from tests.conformance.faulty.file_log import FileWal
 from tests.conformance.faulty.plugin import make_hook
 
@@ -305,6 +306,39 @@ class SurvivesFailedMarker(SqliteWal):
         except StorageError:
             self._failure = ""
             raise
+
+
+class LimitSkipsLargeEntry(SqliteWal):
+    """Leaves out an entry that does not fit the limit, and goes on with the next."""
+
+    def read(self, lo: int, hi: int, bytes_max: int = 0) -> list[Entry]:
+        entries, size = [], 0
+        for entry in super().read(lo, hi):
+            if not (entries and 0 < bytes_max < size + len(entry.data)):
+                entries.append(entry)
+                size += len(entry.data)
+        return entries
+
+
+class FailedOpenLeaks(SqliteWal):
+    """Leaves a descriptor open if recovery fails."""
+
+    def _load(self, metadata: bytes) -> Header:
+        directory = os.open(self.path.parent, os.O_RDONLY)
+        header = super()._load(metadata)
+        os.close(directory)
+        return header
+
+
+class OpenErrorStartsOver(SqliteWal):
+    """Takes any failure to open its file for a missing file, and creates a new log."""
+
+    def __init__(self, directory: Path, metadata: bytes, threaded: bool) -> None:
+        try:
+            (directory / "log.sqlite").open("rb").close()
+        except OSError:
+            (directory / "log.sqlite").unlink(missing_ok=True)
+        super().__init__(directory, metadata, threaded)
 
 
 revstore_register_wal = make_hook(WalPlugin, globals())
