@@ -70,7 +70,8 @@ def test_no_unexpected_top_level_directories() -> None:
     directories = {
         relative(path).split("/")[0] for path in tracked() if "/" in relative(path)
     }
-    assert directories <= {*ROOTS, "tests", "docs", "examples", ".ci"}, directories
+    known = {*ROOTS, "tests", "docs", "examples", ".ci", ".github"}
+    assert directories <= known, directories
 
 
 def test_no_lock_files_or_index_urls() -> None:
