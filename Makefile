@@ -12,7 +12,7 @@ KERNELS := build_kernels.py $(shell find core plugins backends transports -name 
 # spend most of its startup compiling the editable install.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup tools serve test test-python test-slow test-install check fix bench targets vs-etcd growth large bench-docs choose soak fuzz mutation proto kubernetes lock build clean
+.PHONY: help setup tools serve test test-python test-slow test-install test-wheel check fix docs bench targets vs-etcd growth large bench-docs choose soak fuzz mutation proto kubernetes lock build clean
 
 help: ## list the available targets
 	@grep -E '^[a-z-]+:.*##' Makefile | sed -E 's/:.*## /\t/' | expand -t 14
@@ -42,7 +42,8 @@ $(TOOLS)/etcd: tests/tools/etcd/go.mod tests/tools/etcd/go.sum
 serve: $(STAMP) ## start a single-member server (ARGS="--backend rocksdb ...")
 	$(BIN)/revstore serve --data-dir $(DATA) $(ARGS)
 
-PYTEST := $(BIN)/pytest -n auto --dist worksteal
+PARALLEL := -n auto --dist worksteal
+PYTEST := $(BIN)/pytest $(PARALLEL)
 
 test: $(STAMP) ## run the quick tests of every area (ARGS="-k lease ...")
 	$(PYTEST) -m "not slow" $(ARGS)
@@ -56,6 +57,16 @@ test-slow: $(STAMP) ## run all other tests: crashes, real clusters, simulation, 
 test-install: build ## install in fresh environments, and follow the README and the tutorial
 	$(BIN)/python -m tests.tools.installs dist/*.whl
 
+WHEEL_VENV := .wheel-venv
+
+test-wheel: ## run the quick tests on a wheel, in a fresh environment (PYTHON=python3.14)
+	$(PYTHON) -m venv --clear $(WHEEL_VENV)
+	$(WHEEL_VENV)/bin/python -m pip install -q -U pip
+	$(WHEEL_VENV)/bin/pip install -q --group test --group lint --group build -c constraints.txt
+	REVSTORE_KERNELS=required $(WHEEL_VENV)/bin/python -m build -q --outdir $(WHEEL_VENV)/dist
+	$(WHEEL_VENV)/bin/pip install -q "$$(echo $(WHEEL_VENV)/dist/*.whl)[all]" -c constraints.txt
+	REVSTORE_KERNELS=required $(WHEEL_VENV)/bin/pytest $(PARALLEL) -m "not slow" $(ARGS)
+
 check: $(STAMP) ## check formatting, lint, types and import contracts without changing files
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
@@ -67,6 +78,9 @@ fix: $(STAMP) ## format the code, fix lint errors and regenerate the synchronous
 	$(BIN)/ruff check --fix .
 	$(BIN)/python -m tests.tools.make_sync
 	$(BIN)/python -m tests.tools.reference
+
+docs: $(STAMP) ## build the site into site/; a broken link fails the build
+	$(BIN)/python -m tests.tools.site site
 
 bench: $(STAMP) ## compare LMDB and RocksDB in 5 minutes (ARGS="--workload queue")
 	$(BIN)/revstore bench compare lmdb rocksdb --minutes 5 $(ARGS)
@@ -140,5 +154,5 @@ build: $(STAMP) ## build the sdist and a wheel with the kernels into dist/, and 
 	$(BIN)/check-wheel-contents dist/*.whl
 
 clean: ## remove the virtual environment, build output and caches; keeps the data directory
-	rm -rf $(VENV) dist .mypy_cache .ruff_cache .pytest_cache .hypothesis
+	rm -rf $(VENV) $(WHEEL_VENV) dist site .mypy_cache .ruff_cache .pytest_cache .hypothesis
 	find core plugins backends transports -name '*_kernel.*.so*' -delete

@@ -1,0 +1,13 @@
+"""Turns the plain-text layouts of the docstrings into reStructuredText."""
+
+import re
+from textwrap import indent
+
+CLAUSE = re.compile(r"^([A-Z]+-\d+) +(.*(?:\n +\S.*)*)", re.MULTILINE)
+TREE = re.compile(r"^\S.*(?:\n[├│└].*)+", re.MULTILINE)
+
+
+def to_rst(docstring):
+    """Make a definition of each numbered clause, and a text block of a drawn tree."""
+    text = CLAUSE.sub(lambda m: f"{m[1]}\n    {' '.join(m[2].split())}\n", docstring)
+    return TREE.sub(lambda m: f".. code-block:: text\n\n{indent(m[0], '    ')}", text)
