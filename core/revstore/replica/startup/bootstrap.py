@@ -229,6 +229,7 @@ def open_replica(
         )
         store_options = StoreOptions(
             compaction_batch_limit=settings.compaction_batch_limit,
+            compaction_hashes=settings.compaction_hashes,
             flush_events=settings.flush_events,
             flush_interval_s=settings.flush_interval_s,
             range_tombstones=mode.uses_steps,
