@@ -7,20 +7,16 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from revstore.errors import RevstoreError
-from revstore.plugin.manager import PluginManager
 from revstore_bench import tables
 from revstore_bench.comparisons import WorkloadBenchmark
-from revstore_bench.results import Result, Run, format_metric, get_metric
+from revstore_bench.results import Run
 from revstore_bench.runner import run_all
-from revstore_bench.subjects import parse_subject, parse_subjects
-from revstore_bench.verdict import COSTS, Verdict, find_winner
+from revstore_bench.subjects import backends_on_disk, parse_subject, parse_subjects
+from revstore_bench.verdict import COSTS, choose, find_winner
 from revstore_bench.workload import Workload
 
 LARGER_BATCHES = "backend-batch-limit=200000,backend-batch-interval=5s"
 """Fewer, larger backend writes. The WAL is still synced."""
-TIE_BREAKERS = tuple(COSTS)
-"""Metrics that break a throughput tie, in order."""
-TIE_BREAK_RATIO_MIN = 1.25
 DEFAULT_QUOTA_BYTES = 2 << 30
 SPACE_AMPLIFICATION = 4
 """Bytes of quota needed per byte of user data."""
@@ -44,7 +40,7 @@ def recommend(
     """
     end = time.monotonic() + 60 * minutes
 
-    def choose(names: Sequence[str], left: float, share: float = 1) -> tuple[str, str]:
+    def race(names: Sequence[str], left: float, share: float = 1) -> tuple[str, str]:
         bench = WorkloadBenchmark(workload, level)
         subjects = parse_subjects(names, level)
         if left <= 0:
@@ -55,14 +51,13 @@ def recommend(
         return names[[subject.name for subject in subjects].index(winner)], evidence
 
     # The backend matters most, so it may take the settings' time too.
-    winner, evidence = choose(
-        backends or _usable_backends(), minutes, 0.5 if workload.writes else 1
-    )
+    names = backends or backends_on_disk()
+    winner, evidence = race(names, minutes, 0.5 if workload.writes else 1)
     lines = [f"Backend: {parse_subject(winner).name}", evidence]
     if workload.writes:
         larger = f"{winner}{',' if ':' in winner else ':'}{LARGER_BATCHES}"
         try:
-            winner, evidence = choose([winner, larger], (end - time.monotonic()) / 60)
+            winner, evidence = race([winner, larger], (end - time.monotonic()) / 60)
             lines += ["Settings:", evidence]
         except NoEvidenceError as exc:
             lines += [f"Settings: unchanged, because {exc}", ""]
@@ -71,17 +66,6 @@ def recommend(
     if (quota := size * SPACE_AMPLIFICATION) > DEFAULT_QUOTA_BYTES:
         config = config.replace("[server]", f"[server]\nquota-backend-bytes = {quota}")
     return "\n".join([*lines, "Server configuration:", "", config])
-
-
-def _usable_backends() -> list[str]:
-    plugins = PluginManager()
-    return [
-        plugin.name
-        for plugin in plugins.all()
-        if plugin.kind == "backend"
-        and plugin.status == "ok"
-        and plugins.find("backend", plugin.name).capabilities.persistent
-    ]
 
 
 def weigh(run: Run) -> tuple[str, str]:
@@ -96,31 +80,18 @@ def weigh(run: Run) -> tuple[str, str]:
     verdict = find_winner(results)
     if verdict is None or not all(result.samples for result in results):
         raise NoEvidenceError("no round was completed")
-    if not verdict.has_enough_rounds:
+    if (choice := choose(results)) is None:
         rounds = min(len(result.samples) for result in results)
         warning = run.machine.get("warning")
         raise NoEvidenceError(
             f"{rounds} rounds showed neither a lead nor a tie; increase --minutes"
             + (f", or use a quieter machine: {warning}" if warning else "")
         )
-    winner, reason = decide(verdict, results)
+    reason = verdict.text
+    if choice.cost:
+        reason += f"; {choice.subject} needs the least {COSTS[choice.cost]}"
+    elif choice.is_tie:
+        reason += "; any of them is a good choice"
     reasons = "".join(f"    {line}\n" for line in [reason, *verdict.trade_offs])
     table = tables.plain(tables.details(verdict.comparison, results))
-    return winner, f"{reasons}\n{table}"
-
-
-def decide(verdict: Verdict, results: Sequence[Result]) -> tuple[str, str]:
-    """Return the recommended subject and the reason for choosing it."""
-    if len(verdict.winners) == 1:
-        return verdict.winners[0], verdict.text
-    tied = [result for result in results if result.subject in verdict.winners]
-    for metric in TIE_BREAKERS:
-        tied.sort(key=lambda result: result.median(metric) or 0.0)
-        smallest, largest = (tied[end].median(metric) or 0.0 for end in (0, -1))
-        if largest > TIE_BREAK_RATIO_MIN * smallest:
-            name, title = tied[0].subject, get_metric(metric).title
-            reason = f"{name} has the lowest {title}: {format_metric(metric, smallest)}"
-            return name, f"{verdict.text}; {reason}"
-    # The subject listed first is the default, or the one with simpler settings.
-    first = next(r.subject for r in results if r.subject in verdict.winners)
-    return first, f"{verdict.text}; any of them is a good choice"
+    return choice.subject, f"{reasons}\n{table}"

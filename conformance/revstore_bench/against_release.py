@@ -1,25 +1,23 @@
-"""Compares the CPU time and disk use of this tree with another installation, on LMDB.
-
-    python -m revstore_bench.against_release OTHER_PYTHON {embedded,server} [ROUNDS]
-
-Both run at once and take turns. The result is the median ratio of the rounds. The server
-loads need etcd's ``benchmark`` tool on the path.
-"""
+"""The suite that compares two installations, on LMDB; ``python -m`` runs it too."""
 
 from __future__ import annotations
 
-import subprocess
+import re
 import sys
-import time
-from collections.abc import Callable
-from contextlib import ExitStack
 from pathlib import Path
-from statistics import median
-from tempfile import TemporaryDirectory
+from subprocess import PIPE, Popen
 
-import psutil
+import click
 
-from revstore_bench.servers import free_port
+from revstore_bench.comparisons import LoadsBenchmark
+from revstore_bench.measure import Sample
+from revstore_bench.results import Comparison
+from revstore_bench.runner import Entry
+from revstore_bench.servers import disk_mb
+from revstore_bench.shapes import ShapesBenchmark, ToolLoad
+from revstore_bench.subjects import EMBEDDED, SERVER, Subject
+from revstore_bench.suites import POSITIVE, suite_command
+from revstore_bench.tables import Target
 
 WORKER = """
 import random, sys, time, revstore
@@ -57,85 +55,65 @@ for line in sys.stdin:
     print(time.process_time() - start, flush=True)
 store.close()
 """
-PUTS = "put --key-size 32 --val-size 256 --key-space-size 20000 --total 20000"
+"""Runs in the other installation too, so it uses only the first release's library."""
+PUTS = "put --key-size 32 --val-size 256 --key-space-size 20000"
 SERVER_LOADS = {
-    "put": f"{PUTS} --clients 200",
-    "get": "range key --total 30000 --clients 200",
+    "put": ToolLoad(f"{PUTS} --clients 200", 20_000),
+    "get": ToolLoad("range key --clients 200", 30_000, writes=False),
     # The end is the byte 0xff, so the range has nearly all keys.
-    "range": "range \x01 \udcff --total 5",
+    "range": ToolLoad("range \x01 \udcff", 100, writes=False),
 }
-EMBEDDED_LOADS = (
-    "get",
-    "get a missing key",
-    "range",
-    "range after a flush",
-    "put",
-    "put_many",
+
+
+def suite(
+    flags: tuple[str, ...], small: bool, other_python: str, mode: str, rounds: int
+) -> list[Entry]:
+    """Compare CPU time and disk use with the revstore of OTHER_PYTHON."""
+    subjects = [
+        Subject(name, "lmdb", extra_flags=flags, program=(python, "-m", "revstore"))
+        for name, python in (("this", sys.executable), ("other", other_python))
+    ]
+    bench: LoadsBenchmark = Embedded(Comparison(mode, mode, mode, "cpu_s during put"))
+    if mode == SERVER:
+        bench = ShapesBenchmark(mode, mode, SERVER_LOADS, 0.1 if small else 1)
+    bench.rounds_max = rounds
+    return [(bench, subjects)]
+
+
+class Embedded(LoadsBenchmark):
+    """Runs ``WORKER`` in each installation."""
+
+    loads = re.findall(r'^    "(.*?)": ', WORKER, re.M)
+
+    def __init__(self, comparison: Comparison) -> None:
+        super().__init__(comparison)
+        self._workers: dict[str, tuple[Popen[str], Path]] = {}
+
+    def set_up(self, subject: Subject, directory: Path) -> None:
+        command = [subject.program[0], "-c", WORKER, str(directory)]
+        worker = Popen(command, stdin=PIPE, stdout=PIPE, text=True, bufsize=1)
+        self._workers[subject.name] = worker, directory
+
+    def run_load(self, subject: Subject, load: str) -> Sample:
+        worker, _ = self._workers[subject.name]
+        assert worker.stdin and worker.stdout  # noqa: PT018
+        worker.stdin.write(f"{load}\n")
+        return {"cpu_s": float(worker.stdout.readline())}
+
+    def tear_down(self, subject: Subject) -> Sample:
+        worker, directory = self._workers[subject.name]
+        worker.communicate()
+        return {"disk_mb": disk_mb(directory)}
+
+
+command = suite_command(
+    "against-release",
+    suite,
+    click.argument("other_python"),
+    click.argument("mode", type=click.Choice([EMBEDDED, SERVER])),
+    click.argument("rounds", type=POSITIVE, default=9),
+    targets=[Target(mode, "disk_mb", at_most=1.1) for mode in (EMBEDDED, SERVER)],
 )
-FLUSH_WAIT_S = 2.5
-
-Measure = Callable[[str], float]
-"""Runs one round of a load, and returns the store's CPU time."""
-
-
-def start_embedded(python: str, directory: Path, stack: ExitStack) -> Measure:
-    pipe = subprocess.PIPE
-    command = [python, "-c", WORKER, str(directory)]
-    worker = stack.enter_context(subprocess.Popen(command, stdin=pipe, stdout=pipe))
-
-    def measure(load: str) -> float:
-        assert worker.stdin
-        assert worker.stdout
-        worker.stdin.write(f"{load}\n".encode())
-        worker.stdin.flush()
-        return float(worker.stdout.readline())
-
-    return measure
-
-
-def free_url() -> str:
-    return f"http://127.0.0.1:{free_port()}"
-
-
-def start_server(python: str, directory: Path, stack: ExitStack) -> Measure:
-    url, quiet = free_url(), subprocess.DEVNULL
-    command = [python, "-m", "revstore", "serve", f"--data-dir={directory}"]
-    command += [f"--listen-client-urls={url}", f"--advertise-client-urls={url}"]
-    command += [f"--listen-peer-urls={free_url()}"]
-    server = stack.enter_context(subprocess.Popen(command, stderr=quiet))
-    stack.callback(server.terminate)
-    control = ["etcdctl", f"--endpoints={url}", "--command-timeout=60s"]
-    subprocess.run([*control, "put", "key", "v" * 256], check=True, stdout=quiet)
-    process = psutil.Process(server.pid)
-
-    def measure(load: str) -> float:
-        start = sum(process.cpu_times()[:2])
-        tool = ["benchmark", f"--endpoints={url}", *SERVER_LOADS[load].split(" ")]
-        subprocess.run(tool, check=True, stdout=quiet, stderr=quiet)
-        time.sleep(FLUSH_WAIT_S if load == "put" else 0)
-        return float(sum(process.cpu_times()[:2]) - start)
-
-    return measure
-
-
-def main(other: str, mode: str, rounds: str = "9") -> None:
-    is_server = mode == "server"
-    start = start_server if is_server else start_embedded
-    with TemporaryDirectory() as scratch:
-        directories = [Path(scratch, name) for name in ("other", "this")]
-        with ExitStack() as stack:
-            before = start(other, directories[0], stack)
-            after = start(sys.executable, directories[1], stack)
-            for load in SERVER_LOADS if is_server else EMBEDDED_LOADS:
-                samples = [(before(load), after(load)) for _ in range(int(rounds))]
-                ratios = sorted(new / old for old, new in samples)
-                sys.stdout.write(
-                    f"{load}: {median(ratios):.2f} ({ratios[0]:.2f} to {ratios[-1]:.2f}),"
-                    f" {median(old for old, _ in samples):.3f} s per round\n"
-                )
-        old, new = (next(d.rglob("data.mdb")).stat().st_size for d in directories)
-        sys.stdout.write(f"disk: {new / old:.3f}\n")
-
 
 if __name__ == "__main__":
-    main(*sys.argv[1:])
+    command()

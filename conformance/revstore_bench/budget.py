@@ -1,87 +1,74 @@
-"""``python -m revstore_bench.budget``: break down a request's CPU time by stage.
-
-A single server handles 1000 concurrent puts, then 1000 concurrent linearizable gets.
-Each workload runs twice:
-
-1. A coarse run measures the CPU time of event loop callbacks, socket writes and each
-   group of threads. It instruments few calls, so its overhead is negligible.
-2. A fine run measures each stage's wall-clock time. Its overhead is high, so it is only
-   used to apportion the coarse run's CPU time.
-
-The stages therefore add up to real CPU time; GIL contention only skews the split.
-"""
+"""The suite that breaks down a request's CPU time; ``python -m`` runs it too."""
 
 from __future__ import annotations
 
+import json
+import os
+import signal
 import sys
-import tempfile
-import time
-from collections.abc import Sequence
 from contextlib import closing
 from pathlib import Path
 
-import click
-import msgspec
+from msgspec.structs import replace
 
-from revstore_bench import tables
-from revstore_bench.budget_server import HANDLERS, PATH, STAGES, WRITE, StageTimes
-from revstore_bench.comparisons import FLUSH_WAIT_S
-from revstore_bench.measure import Task, fill
+from revstore_bench.comparisons import Benchmark, wait_for_flush
+from revstore_bench.measure import Sample
 from revstore_bench.operations import Generator
-from revstore_bench.processes import run_in_process
 from revstore_bench.remote import Clients, make_request
-from revstore_bench.servers import BenchCluster
-from revstore_bench.subjects import Subject
+from revstore_bench.results import Comparison
+from revstore_bench.runner import Entry
+from revstore_bench.servers import BenchServer, wait_for
+from revstore_bench.subjects import SERVER, Subject
+from revstore_bench.suites import count_option, suite_command
 from revstore_bench.workload import Workload
 
-
-def _breakdown(coarse: StageTimes, fine: StageTimes) -> dict[str, float]:
-    handlers_us, write_us = coarse.sections_us[HANDLERS], coarse.sections_us[WRITE]
-    scale = handlers_us / (sum(fine.sections_us.values()) - fine.sections_us[WRITE])
-    times_us = {stage: fine.sections_us.get(stage, 0.0) * scale for stage in STAGES}
-    times_us |= {
-        WRITE: write_us,
-        "event loop and sockets": max(0.0, coarse.loop_us - handlers_us - write_us),
-        "WAL thread: write and sync": coarse.log_us,
-        "backend threads": max(0.0, coarse.flush_us),
-    }
-    times_us["total"] = sum(times_us.values())
-    times_us["  of which event loop system time"] = coarse.loop_system_us
-    return times_us
+CLIENTS = 1000
 
 
-def _run(mode: str, calls: int, flags: Sequence[str], root: Path) -> list[StageTimes]:
-    """Return the server's timings for the put and get workloads."""
-    server = [sys.executable, "-m", "revstore_bench.budget_server", mode]
-    subject, times = Subject("revstore", "lmdb"), []
-    with closing(
-        BenchCluster(subject, root / mode, flags=flags, server=server)
-    ) as cluster:
-        (member,) = cluster.members
-        for kind in ("put", "get"):
-            load = Workload(mix={kind: 1.0}, value_bytes=100, clients=1000)
-            run_in_process(fill, Task(subject, load, root, member.port))
-            requests = [make_request(op, 1, 0) for op in Generator(load).take(calls)]
-            with closing(Clients(member.port, load.clients)) as clients:
-                # Keep the flush of earlier writes out of the measurement.
-                time.sleep(FLUSH_WAIT_S)
-                member.request(PATH)
-                clients.run(requests)
-                time.sleep(FLUSH_WAIT_S if mode == "coarse" else 0)
-                times.append(msgspec.json.decode(member.request(PATH), type=StageTimes))
-    return times
+def suite(flags: tuple[str, ...], small: bool, calls: int) -> list[Entry]:
+    """Break down the server's CPU time per put and per get, by stage."""
+    subjects = [Subject(kind, "lmdb", extra_flags=flags) for kind in ("put", "get")]
+    return [(Budget(max(1, calls // 10) if small else calls), subjects)]
 
 
-@click.command(help=__doc__)
-@click.option("--calls", default=30_000, show_default=True)
-@click.option("--flag", "flags", multiple=True, help="Flag to pass to revstore serve.")
-def main(calls: int, flags: tuple[str, ...]) -> None:
-    with tempfile.TemporaryDirectory(prefix="revstore-bench-") as path:
-        runs = [_run(mode, calls, flags, Path(path)) for mode in ("coarse", "fine")]
-    put, get = map(_breakdown, *runs)
-    rows = [[s, f"{put[s] / calls:.2f}", f"{get[s] / calls:.2f}"] for s in put]
-    click.echo(tables.plain([["CPU time per call, us", "put", "get"], *rows]))
+class Budget(Benchmark):
+    """Sends the call that the subject is named after to a server with a profiler."""
 
+    rounds_max = 3
+
+    def __init__(self, calls: int) -> None:
+        super().__init__(Comparison("budget", f"{CLIENTS} clients", SERVER, "cpu_us"))
+        self._calls = calls
+        self._files: dict[str, Path] = {}
+
+    def set_up(self, subject: Subject, directory: Path) -> None:
+        self.workload = Workload(mix={subject.name: 1}, value_bytes=100)
+        file = self._files[subject.name] = directory / "profile.json"
+        program = sys.executable, "-m", "revstore_bench.budget_server", str(file)
+        super().set_up(replace(subject, program=program), directory)
+
+    def sample(self, subject: Subject) -> Sample:
+        (member,), calls = self.clusters[subject.name].members, self._calls
+        operations = Generator(self.tasks[subject.name].workload).take(calls)
+        requests = [make_request(operation, 1, 0) for operation in operations]
+        with closing(Clients(member.port, CLIENTS)) as clients:
+            before = self._totals(subject, member)
+            clients.run(requests)
+            after = self._totals(subject, member)
+        used_s = {stage: s - before.get(stage, 0) for stage, s in after.items()}
+        sample = {f"cpu_us during {k}": s * 1e6 / calls for k, s in used_s.items()}
+        return {"cpu_us": sum(sample.values()), **sample}
+
+    def _totals(self, subject: Subject, member: BenchServer) -> dict[str, float]:
+        wait_for_flush(subject)
+        (file := self._files[subject.name]).unlink(missing_ok=True)
+        os.kill(member.pid, signal.SIGUSR2)
+        wait_for("the profile", file.exists)
+        return dict(json.loads(file.read_text()))
+
+
+size = count_option("--calls", 30_000, "Calls per sample.")
+command = suite_command("budget", suite, size)
 
 if __name__ == "__main__":
-    main()
+    command()

@@ -2,44 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from importlib import import_module
 from pathlib import Path
-from typing import Any, TypeVar
 
 import click
 from msgspec.structs import replace
 
-from revstore_bench import (
-    growth,
-    large,
-    page,
-    postgres,
-    results,
-    tables,
-    targets,
-    verdict,
-    vs_etcd,
-)
+from revstore_bench import page, results, steady, suites, tables, verdict
 from revstore_bench.advise import NoEvidenceError, recommend
 from revstore_bench.comparisons import WorkloadBenchmark
-from revstore_bench.guide import render as render_guide
+from revstore_bench.guide import write as write_guide
+from revstore_bench.plots import require_matplotlib
 from revstore_bench.record import record
-from revstore_bench.runner import Suite, print_comparison, run_all
+from revstore_bench.results import Run
+from revstore_bench.runner import print_comparison, run_all
 from revstore_bench.subjects import EMBEDDED, LEVELS, parse_subjects
-from revstore_bench.tables import Target
-from revstore_bench.workload import (
-    builtin_workloads,
-    find_workload,
-    find_workloads,
-    to_toml,
-)
+from revstore_bench.workload import find_workload, find_workloads, to_toml
 
-FunctionT = TypeVar("FunctionT", bound=Callable[..., Any])
-
+SUITES = """activity against_release archive budget console disk_usage growth large
+postgres targets vs_etcd"""
 CALIBRATION_SLOWDOWN = 0.1
 MEASURED_FIRST = ("ycsb-a", "ycsb-c", "kubernetes", "bulk-load", "range-100")
 """The workloads that say the most, for when there is no time for all."""
-NEW_FILE = click.Path(path_type=Path)
 EXISTING_FILE = click.Path(exists=True, path_type=Path)
 
 level = click.option(
@@ -49,30 +33,11 @@ level = click.option(
     default=EMBEDDED,
     help="Run the store in-process, as a server, or as a three-member cluster.",
 )
-out = click.option(
-    "--out", type=NEW_FILE, default="results.parquet", help="Output file for samples."
+guide = click.option(
+    "--guide",
+    type=suites.NEW_FILE,
+    help="Write recommendations as Markdown, with plots.",
 )
-directory = click.option(
-    "--directory",
-    type=click.Path(exists=True, file_okay=False, path_type=Path),
-    help="Directory for temporary data, on the disk to be measured.",
-)
-patience = click.option(
-    "--patience",
-    type=click.FloatRange(min=0),
-    default=2.0,
-    help="Extra time for repeating rounds that other virtual machines disturbed, as a "
-    "multiple of the benchmark's own time.",
-)
-
-
-def minutes(default: float) -> Callable[[FunctionT], FunctionT]:
-    return click.option(
-        "--minutes",
-        type=click.FloatRange(min=0, min_open=True),
-        default=default,
-        help="Approximate total duration.",
-    )
 
 
 @click.group(context_settings={"show_default": True})
@@ -84,9 +49,9 @@ def bench() -> None:
 @click.argument("names", nargs=-1, required=True, metavar="BACKEND...")
 @click.option("--workload", "workloads", multiple=True, help="A name or a TOML file.")
 @level
-@minutes(5.0)
-@out
-@directory
+@suites.minutes(5.0)
+@suites.out()
+@suites.directory
 def compare(
     names: tuple[str, ...],
     workloads: tuple[str, ...],
@@ -110,13 +75,55 @@ def compare(
         selected.sort(key=lambda workload: workload.name not in MEASURED_FIRST)
     entries = [(WorkloadBenchmark(workload, level), subjects) for workload in selected]
     run = run_all(entries, minutes, directory, print_comparison, limit_minutes=minutes)
+    _conclude(run, out)
+
+
+@bench.command()
+@click.argument("names", nargs=-1, required=True, metavar="BACKEND...")
+@click.option(
+    "--size", "sizes", multiple=True, default=steady.SIZES, help="Amount of data."
+)
+@click.option(
+    "--workload", "workloads", multiple=True, type=click.Choice(list(steady.WORKLOADS))
+)
+@suites.minutes(60.0, "Approximate duration of the rounds; loading takes extra time.")
+@suites.patience
+@guide
+@suites.out()
+@suites.directory
+def sweep(
+    names: tuple[str, ...],
+    sizes: tuple[str, ...],
+    workloads: tuple[str, ...],
+    minutes: float,
+    patience: float,
+    guide: Path | None,
+    out: Path,
+    directory: Path | None,
+) -> None:
+    """Compare backends in steady state, by size and share of writes.
+
+    BACKEND is any installed backend that keeps its data on disk, optionally with
+    settings. --size and --workload are repeatable. It needs an idle machine.
+    """
+    subjects = parse_subjects(names, EMBEDDED)
+    entries = steady.sweep(subjects, sizes, workloads)
+    if guide:
+        require_matplotlib()
+    run = run_all(entries, minutes, directory, print_comparison, patience)
+    run.machine |= {f"options of {s.name}": s.describe_options() for s in subjects}
+    _conclude(run, out)
+    if guide:
+        write_guide(run, guide)
+
+
+def _conclude(run: Run, out: Path) -> None:
     click.echo("\n" + "\n".join(verdict.summary(run)))
     if "warning" in run.machine:
         click.echo(f"warning: {run.machine['warning']}", err=True)
     results.save(run, out)
-    click.echo(
-        f"All samples: {out}. HTML report: revstore bench report {out} --html page.html"
-    )
+    click.echo(f"All samples: {out}")
+    click.echo(f"HTML report: revstore bench report {out} --html page.html")
 
 
 @bench.command()
@@ -128,8 +135,8 @@ def compare(
     help="The operation to slow down by 10%.",
 )
 @click.option("--workload", "workloads", multiple=True, help="A name or a TOML file.")
-@minutes(10.0)
-@directory
+@suites.minutes(10.0)
+@suites.directory
 def calibrate(
     backend: str,
     slow: str,
@@ -146,9 +153,8 @@ def calibrate(
     slowdowns = {"first": 0.0, "second": 0.0, "slower": CALIBRATION_SLOWDOWN}
     (base,) = parse_subjects([backend], EMBEDDED)
     subjects = [replace(base, name=n, delays={slow: s}) for n, s in slowdowns.items()]
-    entries = [
-        (WorkloadBenchmark(w, EMBEDDED), subjects) for w in find_workloads(workloads)
-    ]
+    selected = find_workloads(workloads)
+    entries = [(WorkloadBenchmark(w, EMBEDDED), subjects) for w in selected]
     click.echo(tables.calibration_report(run_all(entries, minutes, directory)))
 
 
@@ -159,16 +165,14 @@ def workloads(name: str | None) -> None:
     if name:
         click.echo(to_toml(find_workload(name)), nl=False)
     else:
-        rows = [
-            [workload.name, workload.title] for workload in builtin_workloads().values()
-        ]
+        rows = [[workload.name, workload.title] for workload in find_workloads(())]
         click.echo(tables.plain([["name", "workload"], *rows]), nl=False)
 
 
 @bench.command()
 @click.argument("files", nargs=-1, required=True, type=EXISTING_FILE)
-@click.option("--html", type=NEW_FILE, help="Write an HTML page with charts.")
-@click.option("--guide", type=NEW_FILE, help="Write recommendations as Markdown.")
+@click.option("--html", type=suites.NEW_FILE, help="Write an HTML page with charts.")
+@guide
 @click.option("--baseline", type=EXISTING_FILE, help="Earlier results to compare with.")
 def report(
     files: tuple[Path, ...],
@@ -179,17 +183,19 @@ def report(
     """Show the results of one or more runs as text, HTML or Markdown."""
     run = results.load(files)
     old = results.load([baseline]) if baseline else None
-    pages = [(html, page.render(run, old))] if html else []
-    pages += [(guide, render_guide(run))] if guide else []
-    for path, text in pages:
-        path.write_text(text, encoding="utf-8")
-        click.echo(f"wrote {path}")
-    if pages:
+    if html:
+        html.write_text(page.render(run, old), encoding="utf-8")
+        click.echo(f"wrote {html}")
+    if guide:
+        write_guide(run, guide)
+    if html or guide:
         return
     click.echo(tables.plain(tables.winner_table(run.comparisons())))
     click.echo("\n".join(verdict.summary(run)))
     if old:
         click.echo("\n" + tables.plain(tables.changes_table(old, run)))
+        lines = verdict.contradictions(old, run)
+        click.echo("\n".join([f"Verdicts contradicted: {len(lines)}", *lines]))
 
 
 @bench.command()
@@ -198,8 +204,8 @@ def report(
 @click.option("--seconds", default=60.0, help="How long to record.")
 @click.option("--backend", "backends", multiple=True, help="Candidate (repeatable).")
 @level
-@minutes(2.0)
-@directory
+@suites.minutes(2.0)
+@suites.directory
 def advise(
     name: str | None,
     endpoint: str | None,
@@ -227,43 +233,5 @@ def advise(
         raise click.ClickException(f"no recommendation: {exc}") from exc
 
 
-def _add_suite(name: str, suite: Suite, goals: Sequence[Target], summary: str) -> None:
-    @bench.command(name, help=summary)
-    @click.option("--only", multiple=True, help="Run only this benchmark (repeatable).")
-    @click.option("--flag", "flags", multiple=True, help="Server flag (repeatable).")
-    @click.option("--small", is_flag=True, help="Use fewer keys for a quick result.")
-    @click.option("--list", "list_only", is_flag=True, help="List the benchmarks.")
-    @minutes(20.0)
-    @patience
-    @out
-    @directory
-    def run_suite(
-        only: tuple[str, ...],
-        flags: tuple[str, ...],
-        small: bool,
-        list_only: bool,
-        minutes: float,
-        patience: float,
-        out: Path,
-        directory: Path | None,
-    ) -> None:
-        entries = {entry[0].comparison.name: entry for entry in suite(flags, small)}
-        if unknown := set(only) - set(entries):
-            raise click.UsageError(f"unknown benchmark {min(unknown)!r}; see --list")
-        if list_only:
-            click.echo("\n".join(entries))
-            return
-        selected = [entries[name] for name in entries if not only or name in only]
-        run = run_all(selected, minutes, directory, print_comparison, patience)
-        for name, value in run.machine.items():
-            click.echo(f"{name}: {value}")
-        click.echo("\n" + tables.plain(tables.target_table(run.comparisons(), goals)))
-        results.save(run, out)
-        click.echo(f"All samples: {out}")
-
-
-_add_suite("vs-etcd", vs_etcd.suite, vs_etcd.TARGETS, "Compare with the etcd on PATH.")
-_add_suite("targets", targets.suite, targets.TARGETS, "Check the performance targets.")
-_add_suite("growth", growth.suite, growth.TARGETS, "Compare stores of up to 10M keys.")
-_add_suite("large", large.suite, large.TARGETS, "Operate stores of 1 GB and 10 GB.")
-_add_suite("postgres", postgres.suite, postgres.TARGETS, "Compare PostgreSQL and Raft.")
+for _name in SUITES.split():
+    bench.add_command(import_module(f"revstore_bench.{_name}").command)

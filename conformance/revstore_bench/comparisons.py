@@ -6,28 +6,25 @@ import re
 import sys
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from itertools import product
 from math import inf
 from pathlib import Path
+from statistics import fmean
 
 from revstore.errors import UsageError
 from revstore.redaction import redact
-from revstore.replica.settings import FLUSH_INTERVAL_S
-from revstore_bench.measure import Sample, Task, fill, measure, shrink
+from revstore_bench import processes
+from revstore_bench.measure import FLUSH_WAIT_S, Sample, Task, fill, measure, shrink
 from revstore_bench.operations import Generator
-from revstore_bench.processes import (
-    Child,
-    MeasurementError,
-    run_in_process,
-    run_in_turns,
-)
+from revstore_bench.processes import MeasurementError
 from revstore_bench.results import Comparison, Result, Run
-from revstore_bench.servers import SERVE, BenchCluster, disk_mb
+from revstore_bench.servers import BenchCluster, disk_mb
 from revstore_bench.steal import StealMonitor
 from revstore_bench.subjects import EMBEDDED, ETCD, LEVELS, Subject
 from revstore_bench.time_limit import TimeLimit
-from revstore_bench.verdict import IN_MEMORY
+from revstore_bench.verdict import IN_MEMORY, choose
 from revstore_bench.workload import Workload, to_toml
 
 ROUNDS = 8
@@ -42,8 +39,6 @@ MANY_CLIENTS = 100
 UNREPEATABLE = {"insert", "take", "compact"}
 PACED_FRACTION = 0.3
 """Fraction of each sample that runs at a fixed rate."""
-FLUSH_WAIT_S = FLUSH_INTERVAL_S + 0.5
-"""How long it takes a server to flush the last writes of a sample."""
 
 
 class Benchmark(ABC):
@@ -68,19 +63,15 @@ class Benchmark(ABC):
         """Start the subject's servers, if any, and load the initial data."""
         server: tuple[int, tuple[int, ...], str] = (0, (), "")
         if members := LEVELS[self.comparison.level]:
-            serve = self.server(subject)
-            cluster = BenchCluster(
-                subject, directory, members, self.tls, self.flags, serve
-            )
+            cluster = self.start_cluster(subject, directory, members)
             self.clusters[subject.name] = cluster
             server = cluster.leader().port, cluster.pids, cluster.ca_file
         if self.workload:
             self.tasks[subject.name] = Task(subject, self.workload, directory, *server)
-            run_in_process(fill, self.tasks[subject.name])
+            processes.run_in_process(fill, self.tasks[subject.name])
 
-    def server(self, subject: Subject) -> Sequence[str]:
-        """Return the command that runs a revstore server."""
-        return SERVE
+    def start_cluster(self, subject: Subject, path: Path, members: int) -> BenchCluster:
+        return BenchCluster(subject, path, members, self.tls, self.flags)
 
     def start_round(self, subjects: Sequence[Subject], seconds: float) -> None:
         """Prepare a round that measures each subject for about ``seconds``."""
@@ -97,6 +88,32 @@ class Benchmark(ABC):
         return {}
 
 
+class LoadsBenchmark(Benchmark):
+    """Runs each load on every subject in a row, before the machine's speed drifts."""
+
+    loads: Iterable[str]
+    rounds_max = 5
+
+    @abstractmethod
+    def run_load(self, subject: Subject, load: str, /) -> Sample:
+        """Return the metrics of one load, under their plain names."""
+
+    def start_round(self, subjects: Sequence[Subject], seconds: float) -> None:
+        self._samples: dict[str, Sample] = {subject.name: {} for subject in subjects}
+        self._errors: dict[str, Exception] = {}
+        for load, subject in product(self.loads, subjects):
+            try:
+                for metric, value in self.run_load(subject, load).items():
+                    self._samples[subject.name][f"{metric} during {load}"] = value
+            except Exception as error:
+                self._errors.setdefault(subject.name, error)
+
+    def sample(self, subject: Subject) -> Sample:
+        if subject.name in self._errors:
+            raise self._errors[subject.name]
+        return self._samples[subject.name]
+
+
 def run_comparison(
     bench: Benchmark,
     subjects: Sequence[Subject],
@@ -109,7 +126,8 @@ def run_comparison(
     """Run for about ``seconds``, updating ``run`` as we go in case of Ctrl-C.
 
     Rounds that ``steal`` rejects are repeated, and their time is added. The planned
-    rounds may overrun until ``limit`` ends, or by half if it never does.
+    rounds may overrun until ``limit`` ends, or by half if it never does. In steady
+    state, loading is not counted, and a verdict may take five times the planned rounds.
     """
     limit = limit or TimeLimit()
     results = {s.name: Result(bench.comparison, s.name, s.durability) for s in subjects}
@@ -122,16 +140,24 @@ def run_comparison(
             limit.show(f"{bench.comparison.name}: loading data for {subject.name}")
             with _record_failure(results[subject.name]):
                 bench.set_up(subject, root / re.sub(r"\W", "-", subject.name))
-        number = -bench.warmups
+        number, is_steady = -bench.warmups, bool(bench.comparison.size)
+        deadline = time.monotonic() + seconds if is_steady else deadline
         while number < bench.rounds_max:
             start, rounds_left = time.monotonic(), max(1, ROUNDS - number)
             left_s = deadline + steal.repeated_s - start
             # Let the planned rounds run over budget; too few cannot show a winner.
             grace_s = overrun_s if rounds_left > 1 else 0
             active = [s for s in subjects if not results[s.name].problem]
-            if not active or (number >= ROUNDS_MIN and left_s < -grace_s):
+            if not active:
                 break
             available_s = left_s / rounds_left / len(active) - overhead_s
+            if is_steady:
+                has_verdict = choose([results[subject.name] for subject in active])
+                if left_s < 0 and number >= ROUNDS * (1 if has_verdict else 5):
+                    break
+                available_s = bench.sample_max_s
+            elif number >= ROUNDS_MIN and left_s < -grace_s:
+                break
             # A short sample would flatter a store that defers work, such as a flush.
             if number >= ROUNDS and available_s < bench.sample_max_s:
                 break
@@ -180,6 +206,11 @@ def wait_for_flush(subject: Subject) -> None:
         time.sleep(FLUSH_WAIT_S)
 
 
+def calls_per_s(task: Task, sample: Sample) -> float:
+    """Convert a sample's throughput, which counts keys."""
+    return sample["rate"] / fmean(operation.keys for operation in task.operations)
+
+
 @contextmanager
 def _record_failure(result: Result) -> Iterator[None]:
     try:
@@ -200,10 +231,9 @@ class WorkloadBenchmark(Benchmark):
     ) -> None:
         if level != EMBEDDED and workload.is_embedded_only:
             raise UsageError(f"workload {workload.name} requires --as embedded")
-        title, toml = workload.title or workload.name, to_toml(workload)
-        super().__init__(
-            Comparison(workload.name, title, level, workload.decided_by, toml)
-        )
+        name, toml = workload.name, to_toml(workload)
+        title = workload.title or name
+        super().__init__(Comparison(name, title, level, workload.decided_by, toml))
         self.workload, self.tls, self._use_follower = workload, tls, follower
         if level == EMBEDDED:
             # Speed varies by a few percent between processes, so prefer many short
@@ -211,7 +241,7 @@ class WorkloadBenchmark(Benchmark):
             self.sample_max_s, self.rounds_max = 2 if workload.batch > 1 else 0.5, 100
         elif workload.clients < MANY_CLIENTS:
             self.sample_max_s, self.rounds_max = 1, 100
-        self._children: dict[str, Child] = {}
+        self._children: dict[str, processes.Child] = {}
         self._generator = Generator(workload)
         self._rates: list[float] = []
 
@@ -235,7 +265,8 @@ class WorkloadBenchmark(Benchmark):
             task.paced, task.rate = operations[count:], rate / 2
         if self.comparison.level == EMBEDDED:
             names = [subject.name for subject in subjects]
-            self._children = dict(zip(names, run_in_turns(measure, tasks), strict=True))
+            children = processes.run_in_turns(measure, tasks)
+            self._children = dict(zip(names, children, strict=True))
 
     def sample(self, subject: Subject) -> Sample:
         if cluster := self.clusters.get(subject.name):
@@ -244,14 +275,14 @@ class WorkloadBenchmark(Benchmark):
                 leader = cluster.leader()
                 follower = next(m for m in cluster.members if m is not leader)
                 task.port = follower.port if self._use_follower else leader.port
-            (child,) = run_in_turns(measure, [task], task.pids)
+            (child,) = processes.run_in_turns(measure, [task], task.pids)
             if self.workload.writes and self.workload.clients >= MANY_CLIENTS:
                 wait_for_flush(subject)
         else:
             child = self._children[subject.name]
         sample = child.result()
-        self._rates.append(sample["rate"] / self.workload.keys_per_operation)
-        return {**sample, "memory_mb": child.memory_mb}
+        self._rates.append(calls_per_s(self.tasks[subject.name], sample))
+        return {**sample, "memory_mb": child.peak_mb}
 
     def tear_down(self, subject: Subject) -> Sample:
         task = self.tasks.pop(subject.name, None)
@@ -259,6 +290,6 @@ class WorkloadBenchmark(Benchmark):
         super().tear_down(subject)
         # Skip this slow step after Ctrl-C.
         if task and not task.port and self.workload.shrinks and not sys.exception():
-            shrunk = run_in_process(shrink, task)
+            shrunk = processes.run_in_process(shrink, task)
             sample |= {"shrunk_mb": disk_mb(task.directory)} if shrunk else {}
         return sample

@@ -173,7 +173,7 @@ class Connection:
         while end - offset >= 9:
             word, flags, stream = _unpack_header(buffer, offset)
             kind, size = word & 0xFF, word >> 8
-            frame_end = offset + 9 + size
+            start, frame_end = offset + 9, offset + 9 + size
             if frame_end > end:
                 break
             if kind == DATA:
@@ -181,18 +181,14 @@ class Connection:
                 if stream in calls:
                     calls[stream] = True
                 if bodies is not None:
-                    bodies.setdefault(stream, []).append(buffer[offset + 9 : frame_end])
+                    bodies.setdefault(stream, []).append(buffer[start:frame_end])
             elif kind == HEADERS:
-                self._header_blocks.append((stream, buffer[offset + 9 : frame_end]))
+                self._header_blocks.append((stream, buffer[start:frame_end]))
             else:
-                self._handle_control_frame(
-                    kind, flags, stream, buffer[offset + 9 : frame_end]
-                )
+                self._handle_control(kind, flags, stream, buffer[start:frame_end])
             if flags & END_STREAM and kind <= HEADERS:
                 if not calls.pop(stream, False):
-                    raise LoadError(
-                        f"a call or stream failed: {self._error_message(stream)}"
-                    )
+                    raise LoadError(f"a call or stream failed: {self._error(stream)}")
                 self.finished.append(stream)
             offset = frame_end
         self._buffer = buffer[offset:]
@@ -219,20 +215,18 @@ class Connection:
                 self._partial_messages[stream] = data[offset:]
         return messages
 
-    def _handle_control_frame(
-        self, kind: int, flags: int, stream: int, payload: bytes
-    ) -> None:
+    def _handle_control(self, kind: int, flags: int, stream: int, data: bytes) -> None:
         if kind == WINDOW:
-            credit = _WORD.unpack(payload)[0] & 0x7FFFFFFF
+            credit = _WORD.unpack(data)[0] & 0x7FFFFFFF
             if not stream:
                 self._connection_window += credit
             elif stream in self._stream_windows:
                 self._stream_windows[stream] += credit
             self._send_queued()
         elif kind == SETTINGS and not flags & ACK:
-            for offset in range(0, len(payload), 6):
-                if payload[offset : offset + 2] == b"\x00\x04":
-                    window = _WORD.unpack_from(payload, offset + 2)[0]
+            for offset in range(0, len(data), 6):
+                if data[offset : offset + 2] == b"\x00\x04":
+                    window = _WORD.unpack_from(data, offset + 2)[0]
                     # This also applies to open streams (RFC 9113, 6.9.2).
                     for other in self._stream_windows:
                         self._stream_windows[other] += window - self._initial_window
@@ -240,16 +234,15 @@ class Connection:
             self._out.append(frame(SETTINGS, ACK, 0, b""))
             self._send_queued()
         elif kind == PING and not flags & ACK:
-            self._out.append(frame(PING, ACK, 0, payload))
+            self._out.append(frame(PING, ACK, 0, data))
         elif kind == GOAWAY:
-            raise LoadError(f"the server is shutting down: {payload[8:]!r}")
-        elif kind == RESET and (stream in self._calls or any(payload)):
+            raise LoadError(f"the server is shutting down: {data[8:]!r}")
+        elif kind == RESET and (stream in self._calls or any(data)):
             # NO_ERROR may follow a complete response (RFC 9113, 8.1), as in grpc-go.
-            raise LoadError(
-                f"the server reset a stream: code {int.from_bytes(payload)}"
-            )
+            code = int.from_bytes(data)
+            raise LoadError(f"the server reset a stream: code {code}")
 
-    def _error_message(self, stream: int) -> str:
+    def _error(self, stream: int) -> str:
         """Return a call's error message. HPACK is stateful, so decode every block."""
         decoder, reason = Decoder(), "no reason given"
         for number, block in self._header_blocks:

@@ -1,107 +1,102 @@
-"""Measures the time to the console's first page of keys, in a large store.
-
-    python -m revstore_bench.console [--keys N] [--endpoints URLS]
-
-It times the requests that the Keys page makes, on a server that has just started.
-The CPU time is that of the console and, without --endpoints, of the server.
-"""
+"""The web console's suite; ``python -m`` runs it too."""
 
 from __future__ import annotations
 
 import asyncio
-import time
+import os
 from collections.abc import Callable
-from contextlib import closing
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import Any
 
 import aiohttp
 import click
 
-import revstore
-from revstore_bench.processes import cpu_s
-from revstore_bench.servers import BenchCluster
-from revstore_bench.subjects import Subject
+from revstore_bench.comparisons import Benchmark
+from revstore_bench.measure import Sample
+from revstore_bench.processes import timed_step
+from revstore_bench.results import Comparison
+from revstore_bench.runner import Entry
+from revstore_bench.subjects import SERVER, Subject, parse_subject
+from revstore_bench.suites import count_option, suite_command
 from revstore_console.server import open_console
 from revstore_ctl.commands import Flags
 
-BATCH_KEYS = 10_000
 LAYOUTS: dict[str, Callable[[int], bytes]] = {
-    "flat": lambda number: b"/key-%09d" % number,
-    "nested": lambda number: (
-        b"/tenant-%06d/%d/%d" % (*divmod(number // 100, 10), number)
-    ),
+    "flat": lambda n: b"/key-%09d" % n,
+    "nested": lambda n: b"/tenant-%06d/%d/%d" % (*divmod(n // 100, 10), n),
 }
 """Siblings, or 1,000 keys in each folder of the first level."""
 
 
-@click.command()
-@click.option("--keys", default=1_000_000, help="Number of keys in each layout.")
-@click.option("--backend", default="lmdb", help="Backend of the server.")
-@click.option("--endpoints", help="Only read from this cluster, which may be etcd.")
-def main(keys: int, backend: str, endpoints: str | None) -> None:
-    """Measure the first pages of the key tree, for flat and for nested keys."""
-    if endpoints:
-        asyncio.run(_measure(endpoints, endpoints))
-        return
-    for layout, make_key in LAYOUTS.items():
-        with TemporaryDirectory() as directory:
-            subject = Subject(backend, backend)
-            flags = [f"--max-txn-ops={BATCH_KEYS}"]
-            with closing(
-                BenchCluster(subject, Path(directory), flags=flags)
-            ) as cluster:
-                member = cluster.leader()
-                url = f"http://127.0.0.1:{member.port}"
-                _fill(url, make_key, keys)
-                member.stop()
-                member.start()
-                cluster.leader()
-                asyncio.run(_measure(f"{keys:,} {layout} keys", url, member.pid))
+def suite(
+    flags: tuple[str, ...], small: bool, keys: int, backend: str, endpoints: str | None
+) -> list[Entry]:
+    """Time the console's first pages of keys, on a server that has just started."""
+    backend = parse_subject(backend).backend
+    names = ["cluster"] if endpoints else LAYOUTS
+    subjects = [Subject(name, backend, extra_flags=flags) for name in names]
+    return [(FirstPages(keys // 10 if small else keys, endpoints), subjects)]
 
 
-def _fill(url: str, make_key: Callable[[int], bytes], keys: int) -> None:
-    with revstore.connect(url, timeout_s=60) as store:
-        for first in range(0, keys, BATCH_KEYS):
-            numbers = range(first, min(first + BATCH_KEYS, keys))
-            store.put_many((make_key(number), b"value") for number in numbers)
+class FirstPages(Benchmark):
+    """The CPU time is that of the console, and of the server if it is ours."""
+
+    rounds_max = 3
+
+    def __init__(self, keys: int, endpoints: str | None) -> None:
+        metric = "seconds during the first page"
+        super().__init__(Comparison("console", "the Keys page", SERVER, metric))
+        self._keys, self._endpoints = keys, endpoints
+
+    def set_up(self, subject: Subject, directory: Path) -> None:
+        if not self._endpoints:
+            super().set_up(subject, directory)
+            keys = map(LAYOUTS[subject.name], range(self._keys))
+            self.clusters[subject.name].members[0].put_all(keys, b"value")
+
+    def sample(self, subject: Subject) -> Sample:
+        if self._endpoints:
+            return asyncio.run(_browse(self._endpoints, [os.getpid()]))
+        (member,) = self.clusters[subject.name].members
+        member.restart()
+        return asyncio.run(_browse(member.url, [os.getpid(), member.pid]))
 
 
-async def _measure(title: str, endpoints: str, *server_pids: int) -> None:
-    def used_s() -> float:
-        return time.process_time() + sum(map(cpu_s, server_pids))
+async def _browse(endpoints: str, pids: list[int]) -> Sample:
+    async def post(route: str, **query: str) -> Any:
+        url, headers = f"{origin}/api/{route}", {"Authorization": f"Bearer {token}"}
+        async with http.post(url, json=query, headers=headers) as response:
+            return await response.json()
 
-    async with open_console(Flags(endpoints, command_timeout=60), port=0) as address:
+    async def timed(step: str, route: str, **query: str) -> Any:
+        with timed_step(sample, step, pids):
+            return await post(route, **query)
+
+    sample = Sample()
+    async with (
+        open_console(Flags(endpoints, command_timeout=60), port=0) as address,
+        aiohttp.ClientSession(raise_for_status=True) as http,
+    ):
         origin, token = address.split("/#token=")
-        headers = {"Authorization": f"Bearer {token}"}
-        async with aiohttp.ClientSession(
-            headers=headers, raise_for_status=True
-        ) as http:
+        page = await timed("the first page", "children")
+        if page["next"]:
+            await timed("the second page", "children", start=page["next"])
+        if folders := [each["key"] for each in page["entries"] if each["folder"]]:
+            await timed("a folder's page", "children", prefix=folders[-1])
+        bounds = await post("revisions")
+        earlier = max(int(bounds["oldest"]), int(bounds["current"]) - 2)
+        await timed("an older revision's page", "children", revision=str(earlier))
+        await timed("a search", "search", text="99")
+    return sample
 
-            async def timed(step: str, route: str, **query: str) -> Any:
-                start, start_cpu = time.perf_counter(), used_s()
-                async with http.post(f"{origin}/api/{route}", json=query) as response:
-                    page = await response.json()
-                took_s = time.perf_counter() - start
-                click.echo(
-                    f"  {step:22}{took_s:6.3f} s  {used_s() - start_cpu:5.2f} s of CPU  "
-                    f"{len(page['entries'])} entries"
-                )
-                return page
 
-            click.echo(title)
-            page = await timed("first page", "children")
-            if page["next"]:
-                await timed("second page", "children", start=page["next"])
-            if folders := [each["key"] for each in page["entries"] if each["folder"]]:
-                await timed("open a folder", "children", prefix=folders[-1])
-            async with http.post(f"{origin}/api/revisions", json={}) as response:
-                bounds = await response.json()
-            earlier = max(int(bounds["oldest"]), int(bounds["current"]) - 2)
-            await timed("at an older revision", "children", revision=str(earlier))
-            await timed("first search results", "search", text="99")
-
+command = suite_command(
+    "console",
+    suite,
+    count_option("--keys", 1_000_000, "Number of keys in each layout."),
+    click.option("--backend", default="lmdb", help="Backend of the server."),
+    click.option("--endpoints", help="Only read from this cluster, which may be etcd."),
+)
 
 if __name__ == "__main__":
-    main()
+    command()

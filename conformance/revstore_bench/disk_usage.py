@@ -1,93 +1,76 @@
-"""Measures ``revstore ctl du``: its memory at two sizes, and its effect on other clients.
-
-    python -m revstore_bench.disk_usage [--keys N]
-
-Every key has a prefix of its own, and every tenth key has an old version.
-"""
+"""The suite for ``revstore ctl du``; ``python -m`` runs it too."""
 
 from __future__ import annotations
 
 import json
-import subprocess
-import sys
 import time
-from collections.abc import Callable
-from contextlib import closing
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
-from tempfile import TemporaryDirectory, TemporaryFile
-
-import click
 
 import revstore
-from revstore_bench.processes import MeasurementError, PeakMemory
-from revstore_bench.servers import BenchCluster
-from revstore_bench.subjects import Subject
+from revstore_bench.comparisons import Benchmark
+from revstore_bench.measure import Sample, percentiles
+from revstore_bench.processes import MeasurementError, repeating, timed_step
+from revstore_bench.results import Comparison
+from revstore_bench.runner import Entry
+from revstore_bench.servers import run_command
+from revstore_bench.subjects import SERVER, Subject
+from revstore_bench.suites import count_option, suite_command
 
-BATCH_KEYS = 1000
 VALUE = b"v" * 100
-BASELINE_S = 2.0
-PAUSE_S = 0.002
-"""Time between the other client's requests."""
+IDLE_S, PAUSE_S = 2.0, 0.002
 
 
-@click.command()
-@click.option("--keys", default=1_000_000, help="Measure this many, and a tenth of it.")
-def main(keys: int) -> None:
-    """Measure the time and memory of du, and another client's latency meanwhile."""
-    with TemporaryDirectory() as name:
-        flags = [f"--max-txn-ops={BATCH_KEYS}"]
-        with closing(
-            BenchCluster(Subject("lmdb", "lmdb"), Path(name), flags=flags)
-        ) as cluster:
-            url = f"http://127.0.0.1:{cluster.leader().port}"
-            with revstore.connect(url, timeout_s=60) as client:
-                for start, end in ((0, keys // 10), (keys // 10, keys)):
-                    _fill(client, range(start, end))
-                    _measure(client, url, end)
+def suite(flags: tuple[str, ...], small: bool, keys: int) -> list[Entry]:
+    """Measure the time and memory of 'ctl du', and another client's latency."""
+    keys = keys // 10 if small else keys
+    names = f"{keys} keys", f"{keys // 10} keys"
+    bench = DiskUsage(Comparison("du", "ctl du", SERVER, "seconds during du"))
+    return [(bench, [Subject(name, "lmdb", extra_flags=flags) for name in names])]
 
 
-def _fill(client: revstore.Client, numbers: range) -> None:
-    for written in (numbers, numbers[::10]):
-        for start in range(0, len(written), BATCH_KEYS):
-            batch = written[start : start + BATCH_KEYS]
-            client.put_many([(b"/app/%09d/state" % number, VALUE) for number in batch])
+class DiskUsage(Benchmark):
+    """Every key has a prefix of its own, and every tenth key has an old version."""
+
+    rounds_max = 3
+
+    def set_up(self, subject: Subject, directory: Path) -> None:
+        super().set_up(subject, directory)
+        numbers = range(int(subject.name.split()[0]))
+        keys = [b"/app/%09d/state" % number for number in numbers]
+        for part in (keys, keys[::10]):
+            self.clusters[subject.name].members[0].put_all(part, VALUE)
+
+    def sample(self, subject: Subject) -> Sample:
+        url, sample = self.clusters[subject.name].members[0].url, Sample()
+        command, pids = f"ctl du /app/ -w json --endpoints {url}", list[int]()
+        with _other_client(url, sample, "idle time"):
+            time.sleep(IDLE_S)
+        with _other_client(url, sample, "du"), timed_step(sample, "du", pids):
+            text = run_command(command.split(), pids)
+        if f"{json.loads(text)['tree']['keys']} keys" != subject.name:
+            raise MeasurementError(f"du did not find {subject.name}")
+        return sample
 
 
-def _measure(client: revstore.Client, url: str, keys: int) -> None:
-    deadline = time.monotonic() + BASELINE_S
-    alone = _latency(client, lambda: time.monotonic() < deadline)
-    command = [sys.executable, "-m", "revstore", "ctl", "du", "/app/", "-w", "json"]
-    started = time.monotonic()
-    with TemporaryFile() as out:
-        with (
-            subprocess.Popen([*command, f"--endpoints={url}"], stdout=out) as du,
-            PeakMemory([du.pid]) as memory,
-        ):
-            meanwhile = _latency(client, lambda: du.poll() is None)
-        out.seek(0)
-        if du.returncode or json.load(out)["tree"]["keys"] != keys:
-            raise MeasurementError(f"du did not find {keys} keys")
-    seconds = time.monotonic() - started
-    click.echo(f"{keys:,} keys: {seconds:.1f} s, peak memory {memory.peak_mb:.0f} MB")
-    click.echo(f"  another client, alone:     {alone}")
-    click.echo(f"  another client, meanwhile: {meanwhile}")
+@contextmanager
+def _other_client(url: str, sample: Sample, name: str) -> Iterator[None]:
+    """Alternate puts and gets meanwhile, and add their latency to the sample."""
+    latencies: list[float] = []
+
+    def call() -> None:
+        start = time.perf_counter()
+        _ = client.get("other") if len(latencies) % 2 else client.put("other", VALUE)
+        latencies.append((time.perf_counter() - start) * 1e6)
+
+    with revstore.connect(url, timeout_s=60) as client, repeating(call, PAUSE_S):
+        yield
+    sample |= {f"{k} during {name}": v for k, v in percentiles(latencies).items()}
 
 
-def _latency(client: revstore.Client, keep_going: Callable[[], bool]) -> str:
-    """Alternate puts and gets, and describe their latency."""
-    samples: list[float] = []
-    while not samples or keep_going():
-        started = time.perf_counter()
-        if len(samples) % 2:
-            client.get("other")
-        else:
-            client.put("other", VALUE)
-        samples.append(1000 * (time.perf_counter() - started))
-        time.sleep(PAUSE_S)
-    samples.sort()
-    median, p99 = (samples[int(len(samples) * share)] for share in (0.5, 0.99))
-    return f"median {median:.1f} ms, p99 {p99:.1f} ms, worst {samples[-1]:.1f} ms"
-
+size = count_option("--keys", 1_000_000, "Measure this many, and a tenth of it.")
+command = suite_command("du", suite, size)
 
 if __name__ == "__main__":
-    main()
+    command()

@@ -20,7 +20,7 @@ from typing import Any, NoReturn
 import revstore
 from revstore import Compare, Get, Put
 from revstore_bench.operations import Operation, Pair
-from revstore_bench.subjects import Subject
+from revstore_bench.subjects import RAW, Subject
 
 FILE_BYTES = 64 << 20
 
@@ -47,8 +47,9 @@ class Engine:
 class Revstore(Engine):
     """A store opened with ``revstore.open``."""
 
-    def __init__(self, subject: Subject, path: Path) -> None:
-        store = revstore.open(path, backend=subject.backend, **subject.arguments())
+    def __init__(self, subject: Subject, path: Path, **settings: Any) -> None:
+        settings |= subject.arguments()
+        store = revstore.open(path, backend=subject.backend, **settings)
         self.store, self.close = store, store.close
         self.put, self.get, self.scan = store.put_many, store.get, store.range
 
@@ -186,16 +187,12 @@ class RawFile(Engine):
         os.close(self._file)
 
 
-RAW_ENGINES: dict[str, Callable[[Path], Engine]] = {
-    "raw-lmdb": RawLmdb,
-    "raw-rocksdb": RawRocksdb,
-    "raw-sqlite": RawSqlite,
-    "raw-file": RawFile,
-}
+_CLASSES: list[Callable[[Path], Engine]] = [RawLmdb, RawRocksdb, RawSqlite, RawFile]
+RAW_ENGINES = dict(zip(RAW, _CLASSES, strict=True))
 
 
-def open_engine(subject: Subject, path: Path) -> Engine:
+def open_engine(subject: Subject, path: Path, **settings: Any) -> Engine:
     if subject.backend in RAW_ENGINES:
         path.mkdir(parents=True, exist_ok=True)
         return RAW_ENGINES[subject.backend](path)
-    return Revstore(subject, path)
+    return Revstore(subject, path, **settings)

@@ -14,19 +14,10 @@ from typing import Any
 from google.protobuf.message import Message
 
 from revstore.proto import rpc_pb2
+from revstore_bench import remote
 from revstore_bench.comparisons import Benchmark
 from revstore_bench.connection import TIMEOUT_S, Connection, LoadError
 from revstore_bench.measure import Sample
-from revstore_bench.remote import (
-    COMPACT,
-    DELETE,
-    PUT,
-    RANGE,
-    TXN,
-    get_revision,
-    grant_leases,
-    put_op,
-)
 from revstore_bench.results import Comparison
 from revstore_bench.subjects import SERVER, Subject
 
@@ -35,7 +26,6 @@ ALL_KEYS: dict[str, Any] = {"key": b"\0", "range_end": b"\0"}
 BY_VALUE: dict[str, Any] = {**ALL_KEYS, "sort_target": 4, "sort_order": 1}
 LEASES = "/etcdserverpb.Lease/"
 LEASE = 1
-BATCH = 128
 
 
 def _ranges(count: int, **fields: Any) -> list[rpc_pb2.RequestOp]:
@@ -46,7 +36,7 @@ def _nested(width: int) -> rpc_pb2.TxnRequest:
     """Build a transaction with ``width`` nested transactions of ``width`` puts each."""
     outer = rpc_pb2.TxnRequest()
     for a in range(width):
-        puts = [put_op(b"n%d.%d" % (a, b)) for b in range(width)]
+        puts = [remote.put_op(b"n%d.%d" % (a, b)) for b in range(width)]
         outer.success.add().request_txn.success.extend(puts)
     return outer
 
@@ -56,24 +46,33 @@ def expensive_requests(old_revision: int) -> dict[str, tuple[str, Message]]:
     txn, range_request = rpc_pb2.TxnRequest, rpc_pb2.RangeRequest
     compare = rpc_pb2.Compare(**ALL_KEYS, result=rpc_pb2.Compare.GREATER, version=0)
     sorts = _ranges(5, **BY_VALUE, limit=1)
-    guarded_put = txn(compare=[compare], success=[put_op(b"z")])
+    guarded_put = txn(compare=[compare], success=[remote.put_op(b"z")])
     lease_keys = rpc_pb2.LeaseTimeToLiveRequest(ID=LEASE, keys=True)
     return {
-        "a range": (RANGE, range_request(**ALL_KEYS)),
-        "a count": (RANGE, range_request(**ALL_KEYS, count_only=True)),
-        "a sort": (RANGE, range_request(**BY_VALUE)),
-        "a filter": (RANGE, range_request(**ALL_KEYS, min_mod_revision=1 << 60)),
-        "an old revision": (RANGE, range_request(**ALL_KEYS, revision=old_revision)),
-        "20 comparisons": (TXN, txn(compare=[compare] * 20)),
-        "20 counts": (TXN, txn(success=_ranges(20, **ALL_KEYS, count_only=True))),
-        "5 sorts and a put": (TXN, txn(success=[put_op(b"z"), *sorts])),
+        "a range": (remote.RANGE, range_request(**ALL_KEYS)),
+        "a count": (remote.RANGE, range_request(**ALL_KEYS, count_only=True)),
+        "a sort": (remote.RANGE, range_request(**BY_VALUE)),
+        "a filter": (remote.RANGE, range_request(**ALL_KEYS, min_mod_revision=1 << 60)),
+        "an old revision": (
+            remote.RANGE,
+            range_request(**ALL_KEYS, revision=old_revision),
+        ),
+        "20 comparisons": (remote.TXN, txn(compare=[compare] * 20)),
+        "20 counts": (
+            remote.TXN,
+            txn(success=_ranges(20, **ALL_KEYS, count_only=True)),
+        ),
+        "5 sorts and a put": (remote.TXN, txn(success=[remote.put_op(b"z"), *sorts])),
         "a hash": (MAINTENANCE + "HashKV", rpc_pb2.HashKVRequest()),
         "a backend hash": (MAINTENANCE + "Hash", rpc_pb2.HashRequest()),
         "a backup": (MAINTENANCE + "Snapshot", rpc_pb2.SnapshotRequest()),
         "defragmentation": (MAINTENANCE + "Defragment", rpc_pb2.DefragmentRequest()),
-        "3,600 puts": (TXN, _nested(60)),
-        "a comparison and a put": (TXN, guarded_put),
-        "a nested comparison": (TXN, txn(success=[{"request_txn": guarded_put}])),
+        "3,600 puts": (remote.TXN, _nested(60)),
+        "a comparison and a put": (remote.TXN, guarded_put),
+        "a nested comparison": (
+            remote.TXN,
+            txn(success=[{"request_txn": guarded_put}]),
+        ),
         "a list of a lease's keys": (LEASES + "LeaseTimeToLive", lease_keys),
         "a list of leases": (LEASES + "LeaseLeases", rpc_pb2.LeaseLeasesRequest()),
     }
@@ -101,30 +100,30 @@ class InterferenceBenchmark(Benchmark):
         with Connection(port) as connection:
             is_first_round = not self._rounds[subject.name]
             self._rounds[subject.name] += 1
-            grant_leases(connection, self._keys // 10 if is_first_round else LEASE)
-            halfway = get_revision(connection) + self._keys // BATCH // 2
+            leases = self._keys // 10 if is_first_round else LEASE
+            remote.grant_leases(connection, leases)
+            fill_revisions = self._keys // remote.TRANSACTION_KEYS
+            halfway = remote.get_revision(connection) + fill_revisions // 2
             self._fill(connection)
             for name, (path, request) in expensive_requests(halfway).items():
                 measure(name, path, request)
             delete = rpc_pb2.DeleteRangeRequest(**ALL_KEYS)
-            measure("a deletion", DELETE, delete, cleanup_s)
+            measure("a deletion", remote.DELETE, delete, cleanup_s)
             self._fill(connection)
             revoke = rpc_pb2.LeaseRevokeRequest(ID=LEASE)
             measure("a revocation", LEASES + "LeaseRevoke", revoke, cleanup_s)
-            revision = get_revision(connection)
+            revision = remote.get_revision(connection)
             compact = rpc_pb2.CompactionRequest(revision=revision, physical=True)
-            measure("a compaction", COMPACT, compact)
+            measure("a compaction", remote.COMPACT, compact)
         return {"max_us": max(sample.values()), **sample}
 
     def _fill(self, connection: Connection) -> None:
-        for first in range(0, self._keys, BATCH):
-            numbers = range(first, min(first + BATCH, self._keys))
-            # Shuffle the values so that sorting by value has work to do.
-            puts = [
-                put_op(b"key%07d" % n, b"%07d" % (n * 7919 % self._keys) * 14, LEASE)
-                for n in numbers
-            ]
-            connection.request(TXN, rpc_pb2.TxnRequest(success=puts))
+        # Shuffle the values so that sorting by value has work to do.
+        values = (b"%07d" % (n * 7919 % self._keys) * 14 for n in range(self._keys))
+        remote.put_all(
+            connection,
+            (remote.put_op(b"key%07d" % n, v, LEASE) for n, v in enumerate(values)),
+        )
 
 
 def latencies_during(
@@ -133,7 +132,7 @@ def latencies_during(
     """Time puts and gets until the request completes and ``seconds`` have passed."""
     put = rpc_pb2.PutRequest(key=b"bystander", value=b"1").SerializeToString()
     get = rpc_pb2.RangeRequest(key=b"bystander").SerializeToString()
-    calls = [(PUT, put), (RANGE, get)]
+    calls = [(remote.PUT, put), (remote.RANGE, get)]
     latencies: list[float] = []
     with Connection(port) as busy, Connection(port) as bystander:
         busy.call(path, request.SerializeToString())

@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import os
 import shutil
-import subprocess
-import sys
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
@@ -15,21 +12,22 @@ from random import Random
 import click
 
 from revstore.proto import rpc_pb2
+from revstore_bench import servers
 from revstore_bench.comparisons import Benchmark
 from revstore_bench.connection import LoadError
 from revstore_bench.measure import Sample
-from revstore_bench.processes import MeasurementError, PeakMemory, cpu_s, repeating
+from revstore_bench.processes import MeasurementError, repeating, timed_step
 from revstore_bench.remote import COMPACT, PUT, RANGE, Clients
 from revstore_bench.results import Comparison
 from revstore_bench.runner import Entry
-from revstore_bench.servers import BenchCluster, BenchServer, disk_mb, wait_for
 from revstore_bench.subjects import SERVER, Subject
+from revstore_bench.suites import suite_command
 from revstore_bench.tables import Target
 
 MEMBER_PROMOTE = "/etcdserverpb.Cluster/MemberPromote"
 BACKENDS = ("lmdb", "rocksdb")
 STEPS = ("load", "open", "catch-up", "backup", "compaction", "restore")
-VALUE_BYTES = 100_000
+PREFIX, PREFIX_END, VALUE_BYTES = b"large/", b"large0", 100_000
 LIVE_FRACTION = 0.8
 """The other puts overwrite a key, and leave history for the compaction."""
 CLIENTS, CALLS_PER_RUN = 16, 200
@@ -39,7 +37,6 @@ PROBE_INTERVAL_S = 0.2
 STEP_TIMEOUT_S = 3600.0
 ELECTION_WORDS = ("stall", "leader", "role")
 """Words in the log lines that explain an election."""
-REVSTORE = (sys.executable, "-m", "revstore")
 
 TARGETS = tuple(
     target
@@ -54,7 +51,7 @@ TARGETS = tuple(
 
 
 def suite(flags: tuple[str, ...], small: bool) -> list[Entry]:
-    """Return one comparison per backend. The ratio is larger store to smaller."""
+    """Operate stores of 1 GB and 10 GB. The ratio is larger store to smaller."""
     sizes = {f"{gb:g} GB": int(gb * 1e9) for gb in ((1, 0.1) if small else (10, 1))}
     return [
         (LargeBenchmark(b, sizes), [Subject(n, b, extra_flags=flags) for n in sizes])
@@ -76,16 +73,12 @@ class LargeBenchmark(Benchmark):
     def set_up(self, subject: Subject, directory: Path) -> None:
         directory.mkdir(parents=True)
         self._directories[subject.name] = directory
-        needed = COPIES * self._sizes[subject.name]
-        if shutil.disk_usage(directory).free < needed:
-            raise MeasurementError(
-                f"needs {needed / 1e9:.0f} GB of disk; use --directory or --small"
-            )
+        servers.require_disk(directory, COPIES * self._sizes[subject.name])
 
     def sample(self, subject: Subject) -> Sample:
         directory = self._directories[subject.name]
         try:
-            cluster = BenchCluster(subject, directory / "cluster", flags=self.flags)
+            cluster = self.start_cluster(subject, directory / "cluster", 1)
             with closing(cluster):
                 store = _Store(subject, cluster, self._sizes[subject.name])
                 store.load()
@@ -103,7 +96,9 @@ class LargeBenchmark(Benchmark):
 class _Store:
     """A store under test; each step adds its metrics to ``sample``."""
 
-    def __init__(self, subject: Subject, cluster: BenchCluster, size: int) -> None:
+    def __init__(
+        self, subject: Subject, cluster: servers.BenchCluster, size: int
+    ) -> None:
         self._subject, self._cluster = subject, cluster
         self._leader = cluster.leader()
         self._puts = size // VALUE_BYTES
@@ -116,7 +111,7 @@ class _Store:
         numbers = random.sample(range(self._keys), self._keys)
 
         def request(call: int) -> tuple[str, bytes]:
-            key = b"large/%010d" % numbers[call % self._keys]
+            key = PREFIX + b"%010d" % numbers[call % self._keys]
             put = rpc_pb2.PutRequest(key=key, value=random.choice(values))
             return PUT, put.SerializeToString()
 
@@ -129,7 +124,7 @@ class _Store:
     def reopen(self) -> None:
         """Restart after a crash, which adds the log's replay to the work."""
         self._leader.kill()
-        self.sample["disk_mb"] = disk_mb(self._cluster.directory)
+        self.sample["disk_mb"] = servers.disk_mb(self._cluster.directory)
         with self._step("open", []) as pids:
             self._leader.start()
             pids.append(self._leader.pid)
@@ -143,12 +138,7 @@ class _Store:
             member_id, member = self._cluster.spawn_learner()
             self._cluster.members.append(member)
             pids.append(member.pid)
-            wait_for(
-                "the new member",
-                lambda: member.status().raftAppliedIndex >= index,
-                interval_s=0.2,
-                timeout_s=STEP_TIMEOUT_S,
-            )
+            member.wait_until_applied(index, STEP_TIMEOUT_S)
 
         def promote() -> bool:
             with suppress(LoadError):  # The learner may still be a little behind.
@@ -156,14 +146,14 @@ class _Store:
                 return bool(self._leader.request(MEMBER_PROMOTE, request))
             return False
 
-        wait_for("the promotion", promote, 0.2)
-        wait_for("the new voter", lambda: not member.status().isLearner, 0.2)
+        servers.wait_for("the promotion", promote, 0.2)
+        servers.wait_for("the new voter", lambda: not member.status().isLearner, 0.2)
         self._check_keys(member)
 
     def back_up(self, file: Path) -> None:
         endpoint = f"--endpoints=127.0.0.1:{self._leader.port}"
         with self._step("backup") as pids, self._probing("backup"):
-            _run(["ctl", endpoint, "snapshot", "save", str(file)], pids)
+            servers.run_command(["ctl", endpoint, "snapshot", "save", str(file)], pids)
 
     def compact(self) -> None:
         revision = self._leader.status().header.revision
@@ -174,12 +164,10 @@ class _Store:
     def restore(self, file: Path, directory: Path) -> None:
         flags = [f"--data-dir={directory}", *self._subject.flags()]
         with self._step("restore", []) as pids:
-            _run(["restore", str(file), *flags], pids)
+            servers.run_command(["restore", str(file), *flags], pids)
 
-    def _check_keys(self, member: BenchServer) -> None:
-        count = rpc_pb2.RangeRequest(
-            key=b"large/", range_end=b"large0", count_only=True
-        )
+    def _check_keys(self, member: servers.BenchServer) -> None:
+        count = rpc_pb2.RangeRequest(key=PREFIX, range_end=PREFIX_END, count_only=True)
         response = member.request(RANGE, count, STEP_TIMEOUT_S)
         found = rpc_pb2.RangeResponse.FromString(response).count
         if found != self._keys:
@@ -191,19 +179,8 @@ class _Store:
     ) -> Iterator[list[int]]:
         """Measure the running servers, and the processes added to the yielded list."""
         pids = list(self._cluster.pids if running is None else running)
-        earlier_s = _cpu_s(pids)
-        start = time.perf_counter()
-        with PeakMemory(pids) as memory:
+        with timed_step(self.sample, name, pids):
             yield pids
-        seconds, used_s = time.perf_counter() - start, _cpu_s(pids) - earlier_s
-        self.sample[f"seconds during {name}"] = seconds
-        self.sample[f"cpu_s during {name}"] = used_s
-        self.sample[f"memory_mb during {name}"] = memory.peak_mb
-        click.echo(
-            f"{self._subject.backend}, {self._subject.name}, {name}: {seconds:.1f} s, "
-            f"{used_s:.1f} s of CPU time, {memory.peak_mb:.0f} MB",
-            err=True,
-        )
 
     @contextmanager
     def _probing(self, name: str) -> Iterator[None]:
@@ -228,23 +205,4 @@ class _Store:
                     click.echo(line, err=True)
 
 
-def _cpu_s(pids: Sequence[int]) -> float:
-    """Return the CPU time of these processes and of all children that have exited."""
-    times = os.times()
-    running_s = sum(map(cpu_s, pids))
-    return times.children_user + times.children_system + running_s
-
-
-def _run(arguments: list[str], pids: list[int]) -> None:
-    """Run a revstore command, listing it in ``pids`` while it runs."""
-    with subprocess.Popen(
-        [*REVSTORE, *arguments],
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        text=True,
-    ) as process:
-        pids.append(process.pid)
-        output = process.communicate()[0]
-        pids.remove(process.pid)
-    if process.returncode:
-        raise MeasurementError(f"revstore {arguments[0]} failed: {output[-300:]}")
+command = suite_command("large", suite, targets=TARGETS)

@@ -8,9 +8,11 @@ scheduled start, which avoids coordinated omission.
 from __future__ import annotations
 
 import gc
+import operator
 import os
 import time
 from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from itertools import islice
@@ -22,17 +24,13 @@ from typing import Any
 import msgspec
 import psutil
 
+from revstore import Store
+from revstore.errors import CompactedError
+from revstore.replica.settings import FLUSH_INTERVAL_S
+from revstore_bench import remote
 from revstore_bench.engines import RAW_ENGINES, Call, Revstore, open_engine
 from revstore_bench.operations import Generator, Operation
-from revstore_bench.processes import MeasurementError, end_turn
-from revstore_bench.remote import (
-    LEASE_S,
-    Clients,
-    get_revision,
-    grant_leases,
-    make_request,
-    watch_all,
-)
+from revstore_bench.processes import MeasurementError, cpu_s, end_turn
 from revstore_bench.subjects import Subject
 from revstore_bench.workload import WRITES, Workload
 
@@ -46,6 +44,10 @@ SPIN_S = 0.0002
 QUANTILES = {"p50_us": 0.5, "p99_us": 0.99, "p999_us": 0.999, "max_us": 1.0}
 TAIL_MIN = 5
 """A high percentile needs this many latencies above it; otherwise it is an outlier."""
+STEADY_SETTINGS = {"compaction_hashes": False, "scrub_interval_s": 0}
+"""Hashes and scrubs read the whole store, at intervals that are longer than a run."""
+FLUSH_WAIT_S = FLUSH_INTERVAL_S + 0.5
+"""How long it takes a server to flush the last writes of a sample."""
 
 Sample = dict[str, float]
 
@@ -67,6 +69,14 @@ class Task(msgspec.Struct):
     """Run at ``rate`` operations per second."""
     rate: float = 0.0
     token: str = ""
+    is_steady: bool = False
+    """Compact the history while writing, and count all background work."""
+
+    @property
+    def stays_open(self) -> bool:
+        """True if one embedded store serves all rounds, with its caches and backlog."""
+        load = self.workload
+        return self.is_steady and not (self.port or load.cold or load.crash)
 
 
 class EmbeddedDriver:
@@ -79,7 +89,10 @@ class EmbeddedDriver:
             with TemporaryDirectory() as path:
                 open_engine(task.subject, Path(path)).close()
         start = time.perf_counter()
-        self.engine = open_engine(task.subject, task.directory)
+        settings = STEADY_SETTINGS if task.is_steady else {}
+        self.engine = open_engine(task.subject, task.directory, **settings)
+        self.waiting_s = 0.0
+        """CPU time that ``pace`` has spent between calls."""
         self.open_ms = (time.perf_counter() - start) * 1e3
         self.store = self.engine.store if isinstance(self.engine, Revstore) else None
         for _ in range(task.workload.watchers):
@@ -111,10 +124,12 @@ class EmbeddedDriver:
                 first += end_turn()
             due = first + number / rate
             if (ahead := due - clock()) > 0:
+                self.waiting_s -= time.thread_time()
                 if ahead > SPIN_S:
                     time.sleep(ahead - SPIN_S)
                 while clock() < due:
                     time.sleep(0)
+                self.waiting_s += time.thread_time()
                 # Don't count the OS wake-up latency.
                 due = clock()
             call()
@@ -144,31 +159,41 @@ def _delay(call: Call, fraction: float) -> None:
         pass
 
 
-class ServerDriver(Clients):
+class ServerDriver(remote.Clients):
     """Drives a server or cluster from many concurrent callers."""
 
-    open_ms = 0.0
+    open_ms = waiting_s = 0.0
 
     def __init__(self, task: Task) -> None:
         clients = task.workload.clients
         super().__init__(task.port, clients, task.ca_file, token=task.token)
         self._rows = task.workload.rows
         self._revision = self.revision()
-        if task.workload.watchers:
-            watch_all(task.port, task.workload.watchers, task.ca_file, task.token)
+        if watchers := task.workload.watchers:
+            remote.watch_all(task.port, watchers, task.ca_file, task.token)
 
     def prepare(self, operations: Sequence[Operation]) -> list[tuple[str, bytes]]:
-        return [make_request(op, self._rows, self._revision) for op in operations]
+        return [remote.make_request(o, self._rows, self._revision) for o in operations]
 
     def revision(self) -> int:
-        return get_revision(self.callers[0])
+        return remote.get_revision(self.callers[0])
 
     def sync(self) -> None:
         """Do nothing: a server flushes on its own schedule."""
 
 
+_open_drivers: dict[Path, Any] = {}
+
+
 def open_driver(task: Task) -> Any:
-    return ServerDriver(task) if task.port else EmbeddedDriver(task)
+    if task.directory not in _open_drivers:
+        kind = ServerDriver if task.port else EmbeddedDriver
+        _open_drivers[task.directory] = kind(task)
+    return _open_drivers[task.directory]
+
+
+def close_driver(task: Task) -> None:
+    _open_drivers.pop(task.directory).close()
 
 
 def fill(task: Task) -> None:
@@ -182,11 +207,11 @@ def fill(task: Task) -> None:
     ]:
         driver.run(driver.prepare(transactions))
     if leases and task.port:
-        grant_leases(driver.callers[0], leases)
+        remote.grant_leases(driver.callers[0], leases)
     elif leases and driver.store is not None:
         for number in range(leases):
-            driver.store.lease(LEASE_S, lease_id=number + 1)
-    driver.close()
+            driver.store.lease(remote.LEASE_S, lease_id=number + 1)
+    close_driver(task)
 
 
 def measure(task: Task) -> Sample:
@@ -199,17 +224,14 @@ def measure(task: Task) -> Sample:
     # Don't count writes left over from opening the store.
     driver.sync()
     first_revision, usage = driver.revision(), Usage(task.pids)
+    driver.waiting_s = 0.0
     elapsed = _time_calls(task, driver, calls)
-    keys = len(calls) * task.repeat * task.workload.keys_per_operation
+    keys = sum(operation.keys for operation in task.operations) * task.repeat
     sample: Sample = {"rate": keys / elapsed, "cpu_us": usage.cpu_s() * 1e6 / keys}
-    if driver.open_ms:
+    if driver.open_ms and not task.stays_open:
         sample["open_ms"] = driver.open_ms
     if paced:
-        latencies = sorted(driver.pace(paced, task.rate))
-        for name, quantile in QUANTILES.items():
-            if is_supported(quantile, len(paced)):
-                position = min(int(quantile * len(paced)), len(paced) - 1)
-                sample[name] = latencies[position]
+        sample |= percentiles(driver.pace(paced, task.rate))
 
     def total(count: Callable[[Operation], int]) -> int:
         unpaced = sum(map(count, task.operations)) * task.repeat
@@ -219,14 +241,28 @@ def measure(task: Task) -> Sample:
         writes = total(lambda operation: operation.kind in WRITES)
         if (revisions := driver.revision() - first_revision) != writes:
             raise MeasurementError(f"{writes} writes created {revisions} revisions")
+    if task.is_steady:
+        time.sleep(FLUSH_WAIT_S if task.port else 0)
+        # Background threads catch up during the paced phase, so it counts too.
+        used_s = usage.cpu_s() - driver.waiting_s
+        sample["cpu_us"] = used_s * 1e6 / total(lambda operation: operation.keys)
     end_turn()
-    if task.workload.crash and not task.port:
-        return sample
-    driver.close()
+    if not task.workload.crash and not task.stays_open:
+        close_driver(task)
     stored = total(lambda operation: sum(len(k) + len(v) for k, v in operation.pairs))
     if stored and (written := usage.written_bytes()):
         sample["written"] = written / stored
     return sample
+
+
+def percentiles(latencies: list[float]) -> Sample:
+    """Return the ``QUANTILES`` that this many latencies support."""
+    ordered, count = sorted(latencies), len(latencies)
+    return {
+        name: ordered[min(int(quantile * count), count - 1)]
+        for name, quantile in QUANTILES.items()
+        if is_supported(quantile, count)
+    }
 
 
 def is_supported(quantile: float, count: int) -> bool:
@@ -239,13 +275,25 @@ def _time_calls(task: Task, driver: Any, calls: Sequence[Any]) -> float:
     # The paced rate is half of the slowest subject's throughput.
     size = len(calls) if task.port else max(TURN_CALLS_MIN, int(2 * task.rate * TURN_S))
     turns = [calls[first : first + size] for first in range(0, len(calls), size)]
-    start = time.perf_counter()
-    for turn in turns * task.repeat:
-        start += end_turn()
-        driver.run(turn)
-    if task.workload.writes:
+    load, start = task.workload, time.perf_counter()
+    with ThreadPoolExecutor(1) as pool:
+        # An open scan needs the history that a compaction would remove.
+        compacts = task.stays_open and load.writes and not load.held_range
+        compaction = pool.submit(compact, driver.store) if compacts else None
+        for turn in turns * task.repeat:
+            start += 0 if task.is_steady else end_turn()
+            driver.run(turn)
+        if compaction:
+            compaction.result()
+    if load.writes:
         driver.sync()
     return time.perf_counter() - start
+
+
+def compact(store: Store) -> None:
+    """Remove all history from the backend."""
+    with suppress(CompactedError):  # Nothing was written since the last time.
+        store.compact(physical=True)
 
 
 def shrink(task: Task) -> bool:
@@ -269,21 +317,34 @@ class Usage:
     """Tracks the resource usage of the given processes (by default, this one)."""
 
     def __init__(self, pids: Sequence[int] = ()) -> None:
-        self._processes = [psutil.Process(pid) for pid in pids]
-        self._base_cpu_s = self._base_written = 0.0
-        self._base_cpu_s, self._base_written = self.cpu_s(), self.written_bytes()
+        self._pids, self._base_cpu_s = pids, 0.0
+        self._base_cpu_s, self._base_written = self.cpu_s(), self._written()
 
     def cpu_s(self) -> float:
-        times = [process.cpu_times() for process in self._processes]
-        total = sum(t.user + t.system for t in times) if times else time.process_time()
+        total = sum(map(cpu_s, self._pids)) if self._pids else time.process_time()
         return total - self._base_cpu_s
 
     def written_bytes(self) -> float:
         """Return the number of bytes written to disk, or 0 if unknown."""
+        # Both counts are upper bounds. Linux charges a process for a whole folio if it
+        # changes one page, and the disks also count the writes of other processes.
+        counts = map(operator.sub, self._written(), self._base_written)
+        return float(min(filter(None, counts), default=0))
+
+    def _written(self) -> tuple[int, int]:
         with suppress(AttributeError, psutil.Error):
-            counters = [p.io_counters() for p in self._processes or [psutil.Process()]]
-            return float(sum(c.write_bytes for c in counters) - self._base_written)
-        return 0.0
+            processes = map(psutil.Process, self._pids or [os.getpid()])
+            written = sum(process.io_counters().write_bytes for process in processes)
+            disks = psutil.disk_io_counters()
+            return written, disks.write_bytes if disks else 0
+        return 0, 0
+
+
+def fill_page_cache(directory: Path) -> None:
+    for path in filter(Path.is_file, directory.rglob("*")):
+        with path.open("rb") as file:
+            while file.read(1 << 20):
+                pass
 
 
 def drop_page_cache(directory: Path) -> None:

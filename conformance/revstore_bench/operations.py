@@ -14,6 +14,8 @@ SEED = 20_260_101
 ZIPF = 0.99
 """Exponent of the Zipf distribution, as in YCSB."""
 VALUE_COUNT = 64
+TRANSACTION_BYTES = 1_000_000
+"""Stays below the limit on a request's size."""
 POSITIONS = 10**14
 SPREAD = 61_803_398_874_989
 """Coprime to ``POSITIONS``, so that each key gets a unique position."""
@@ -31,6 +33,11 @@ class Operation(msgspec.Struct, frozen=True, gc=False, array_like=True):
     number: int = 0
     """The lease ID to renew, or the number of writes preceding a compaction."""
 
+    @property
+    def keys(self) -> int:
+        """The number of keys that it adds to the throughput."""
+        return len(self.pairs) or 1
+
 
 class Generator:
     """An endless stream of operations that only touch live keys."""
@@ -43,10 +50,16 @@ class Generator:
         skewed_keys = 0 if workload.choice == "uniform" else workload.keys
         self._weights = list(accumulate((1 + n) ** -ZIPF for n in range(skewed_keys)))
 
+    def follow(self, earlier: Generator) -> None:
+        """Go on with the keys that another workload has left."""
+        self._random = earlier._random
+        self._first, self._next = earlier._first, earlier._next
+
     def fill(self) -> Iterator[tuple[Pair, ...]]:
         """Yield the initial pairs, one transaction at a time."""
-        for first in range(0, self._workload.keys, 100):
-            last = min(first + 100, self._workload.keys)
+        batch = largest_batch(self._workload)
+        for first in range(0, self._workload.keys, batch):
+            last = min(first + batch, self._workload.keys)
             yield tuple(self._pair(number) for number in range(first, last))
 
     def take(self, count: int) -> list[Operation]:
@@ -83,9 +96,9 @@ class Generator:
         if kind == "range":
             return Operation("range", self._range_start(number))
         if kind == "put" and batch > 1:
-            numbers = range(number, number + batch)
-            pairs = (self._pair(self._first + offset % live) for offset in numbers)
-            return Operation("put", b"", tuple(pairs))
+            offsets = {rank % live: None for rank in self._ranks(batch)}
+            keys = (self._next - 1 - n if latest else self._first + n for n in offsets)
+            return Operation("put", b"", tuple(map(self._pair, keys)))
         if kind == "update" and "take" in self._workload.mix:
             # A server may reorder it with the key's recent insertion or coming removal.
             margin = live // 10
@@ -115,6 +128,12 @@ class Generator:
 
     def _pair(self, number: int) -> Pair:
         return self.key(number), self._random.choice(self._values)
+
+
+def largest_batch(workload: Workload) -> int:
+    """Return how many of the workload's keys fit into a transaction."""
+    pair_bytes = workload.key_bytes + workload.value_bytes
+    return max(1, min(100, workload.keys, TRANSACTION_BYTES // pair_bytes))
 
 
 def _value(size: int, seed: int) -> bytes:

@@ -9,25 +9,13 @@ from math import inf
 from statistics import median
 from string import Template
 
-from revstore_bench.results import (
-    Comparison,
-    Result,
-    Run,
-    format_metric,
-    get_metric,
-    subject_names,
-)
+from revstore_bench import verdict
+from revstore_bench.metrics import get_metric
+from revstore_bench.results import Comparison, Result, Run, subject_names
 from revstore_bench.statistics import paired_ratio
 from revstore_bench.subjects import CLUSTER, EMBEDDED, SERVER
 from revstore_bench.tables import Row, changes_table, details
-from revstore_bench.verdict import (
-    ANY_BACKEND,
-    NOT_MEASURED,
-    candidates,
-    find_winner,
-    is_reference,
-    recommendations,
-)
+from revstore_bench.verdict import ANY_BACKEND, NOT_MEASURED, candidates
 
 COLORS = ("#1668b8", "#c2491d", "#2c8a4b", "#8a3fa0", "#a07a00", "#5b6770")
 GRAY = "#9aa0a6"
@@ -42,43 +30,29 @@ LEVELS = {
 
 def render(run: Run, old: Run | None = None) -> str:
     """Render the page, starting with the changes since ``old`` if given."""
-    names = sorted(subject_names(run.results), key=is_reference)
-    candidate_names = {
-        r.subject for _, results in run.comparisons() for r in candidates(results)
-    }
+    names = sorted(subject_names(run.results), key=verdict.is_reference)
+    colored = {r.subject for _, each in run.comparisons() for r in candidates(each)}
     colors = {
-        name: COLORS[number % len(COLORS)] if name in candidate_names else GRAY
+        name: COLORS[number % len(COLORS)] if name in colored else GRAY
         for number, name in enumerate(names)
     }
     parts = [_machine(run)]
     if old is not None:
-        parts += [
-            "<h2>Changes since the baseline</h2>",
-            _table(changes_table(old, run)),
-        ]
+        parts += ["<h2>Changes since the baseline</h2>"]
+        parts += [_table(changes_table(old, run))]
     for level, heading in LEVELS.items():
         if comparisons := run.comparisons(level):
             parts += [f"<h2>{heading}</h2>", _overview(run, level, colors)]
             parts += [_comparison_details(*entry, colors) for entry in comparisons]
-    parts.append("<h2>How it was measured</h2>")
-    parts.append(_table([["", "machine"], *run.machine.items()]))
-    parts.append(
-        "<p class=dim>All backends ran the same operations, in alternating rounds. A "
-        "winner is named only if the difference is significant (98%) and at least 10%. "
-        "Percentiles are left out where there were too few calls. Acknowledged "
-        "writes survive a power failure, unless stated otherwise. The raw-* backends "
-        "are engines without revstore, shown as an upper bound.</p>"
-    )
     text = (resources.files(__package__) / "page.html").read_text()
-    return Template(text).substitute(body="\n".join(parts))
+    machine = _table([["", "machine"], *run.machine.items()])
+    return Template(text).substitute(body="\n".join(parts), machine=machine)
 
 
 def _machine(run: Run) -> str:
     """Render the machine, and anything that limits what the run can show."""
     machine = run.machine
-    facts = [
-        machine[key] for key in ("processor", "memory", "system") if key in machine
-    ]
+    facts = [machine[k] for k in ("processor", "memory", "system") if k in machine]
     facts += [f"{key}: {machine[key]}" for key in MACHINE_FACTS if key in machine]
     notes = [f"Note that {machine['warning']}."] if "warning" in machine else []
     if NOT_MEASURED in machine:
@@ -91,7 +65,7 @@ def _machine(run: Run) -> str:
 def _overview(run: Run, level: str, colors: dict[str, str]) -> str:
     """Render one card per backend, listing the workloads it wins."""
     cards = []
-    for name, verdicts in recommendations(run.comparisons(level)).items():
+    for name, verdicts in verdict.recommendations(run.comparisons(level)).items():
         heading = "Equally fast" if name == ANY_BACKEND else f"Fastest: {name}"
         items = "".join(
             f"<li><span>{_bold_prefix(v.comparison.title)}"
@@ -103,13 +77,7 @@ def _overview(run: Run, level: str, colors: dict[str, str]) -> str:
             f"<section><h3 class=win style='background:{colors.get(name, '#777')}'>"
             f"{escape(heading)}</h3><ul>{items}</ul></section>"
         )
-    return (
-        f"<div class=cards>{''.join(cards)}</div><p class=dim>Longer bars are better; "
-        "the lines on them are 98% confidence intervals; "
-        "gray bars are for comparison only; raw-* engines run without revstore. "
-        "YCSB is the Yahoo! Cloud Serving Benchmark. "
-        "Click a row to see all metrics.</p>"
-    )
+    return f"<div class=cards>{''.join(cards)}</div>"
 
 
 def _bold_prefix(title: str) -> str:
@@ -122,16 +90,14 @@ def _comparison_details(
 ) -> str:
     metric = comparison.decided_by
     properties = get_metric(metric)
-    measured = [result for result in results if result.median(metric)]
+    measured = [result for result in results if result.typical(metric)]
     bars = _bars(measured, metric, colors)
     problems = "".join(
         f"<p class=dim>{escape(result.subject)}: {escape(result.problem)}</p>"
         for result in results
         if result.problem
     )
-    workload = (
-        f"<pre>{escape(comparison.workload)}</pre>" if comparison.workload else ""
-    )
+    workload = comparison.workload and f"<pre>{escape(comparison.workload)}</pre>"
     return (
         "<details class=comparison><summary>"
         f"<span class=title>{escape(comparison.title)}"
@@ -155,34 +121,28 @@ def _bars(results: Sequence[Result], metric: str, colors: dict[str, str]) -> str
     for result in results:
         name = result.subject
         width, *ends = (100 * length / longest for length in lengths[name])
-        line = (
-            f"<u style='left:{ends[0]:.1f}%;right:{100 - ends[1]:.1f}%'></u>"
-            if ends
-            else ""
-        )
+        style = f"left:{ends[0]:.1f}%;right:{100 - ends[1]:.1f}%" if ends else ""
+        line = style and f"<u style='{style}'></u>"
         bars.append(
             f"<div class=bar>{escape(name)}<span><i style='width:{width:.1f}%;"
             f"background:{colors[name]}'></i>{line}</span>"
-            f"<b>{format_metric(metric, result.median(metric))}</b></div>"
+            f"<b>{result.format(metric)}</b></div>"
         )
     return "".join(bars)
 
 
 def _badge(results: Sequence[Result], colors: dict[str, str]) -> str:
-    verdict = find_winner(candidates(results))
-    if verdict is None:
-        return "<span class='win even'>no results</span>"
-    if not verdict.has_enough_rounds and len(verdict.winners) > 1:
-        return "<span class='win even'>?<small>too few rounds</small></span>"
-    if len(verdict.winners) > 1:
-        names, note = escape(" or ".join(verdict.winners)), "tied"
-        return f"<span class='win even'>{names}<small>{note}</small></span>"
-    (name,) = verdict.winners
-    lead = f"{verdict.lead} better" if verdict.ratio else "only result"
-    return (
-        f"<span class=win style='background:{colors[name]}'>{escape(name)}"
-        f"<small>{lead}</small></span>"
-    )
+    found = verdict.find_winner(candidates(results))
+    text, note, color = "no results", "", GRAY
+    if found and len(found.winners) > 1:
+        is_tie = found.has_enough_rounds
+        text = " or ".join(found.winners) if is_tie else "?"
+        note = "tied" if is_tie else "too few rounds"
+    elif found:
+        text, color = found.winners[0], colors[found.winners[0]]
+        note = f"{found.lead} better" if found.ratio else "only result"
+    content = f"{escape(text)}<small>{note}</small>"
+    return f"<span class=win style='background:{color}'>{content}</span>"
 
 
 def _table(rows: Sequence[Row]) -> str:

@@ -14,16 +14,19 @@ from pathlib import Path
 from typing import NamedTuple
 
 import psutil
+from msgspec.structs import replace
 
 from revstore.client.loopthread import LoopThread
 from revstore_bench.comparisons import MANY_CLIENTS, Benchmark, WorkloadBenchmark
-from revstore_bench.measure import Sample, Task, fill
-from revstore_bench.processes import run_in_process
+from revstore_bench.measure import Sample
+from revstore_bench.processes import cpu_s
 from revstore_bench.results import Comparison
 from revstore_bench.runner import Entry
 from revstore_bench.servers import BenchCluster, BenchServer, free_port, wait_for
 from revstore_bench.subjects import CLUSTER, Subject
+from revstore_bench.suites import suite_command
 from revstore_bench.tables import Target
+from revstore_bench.targets import FailoverBenchmark
 from revstore_bench.workload import Workload
 from revstore_conformance.transport.channel import Proxy
 from revstore_postgres.temporary import LocalServer, local_server
@@ -58,13 +61,12 @@ SETUPS: Mapping[str, Setup] = {
 
 
 def suite(flags: tuple[str, ...], small: bool) -> list[Entry]:
+    """Compare PostgreSQL and Raft."""
     subjects = [Subject(name, "lmdb", extra_flags=flags) for name in SETUPS]
 
     def workload(name: str, title: str, kind: str, clients: int) -> Benchmark:
-        fields = Workload(
-            name=name, title=title, mix={kind: 1}, clients=clients, keys=2000
-        )
-        return PostgresWorkload(fields, CLUSTER)
+        fields = Workload(name=name, title=title, mix={kind: 1}, clients=clients)
+        return PostgresWorkload(replace(fields, keys=2000), CLUSTER)
 
     failover = Comparison("failover", "writes resume after a kill", CLUSTER, "seconds")
     return [
@@ -101,19 +103,16 @@ class OnPostgres(Benchmark):
         self.databases: dict[str, LocalServer] = {}
         self._resources: dict[str, ExitStack] = {}
 
-    def set_up(self, subject: Subject, directory: Path) -> None:
+    def start_cluster(self, subject: Subject, path: Path, members: int) -> BenchCluster:
         setup, flags = SETUPS[subject.name], list(self.flags)
         if subject.name != RAFT:
             url = self._start_database(subject.name, setup.latency_s)
             flags += ["--consensus=postgres", f"--set=postgres.url={url}"]
-        cluster = BenchCluster(subject, directory, setup.members, flags=flags)
-        self.clusters[subject.name] = cluster
+        cluster = BenchCluster(subject, path, setup.members, flags=flags)
+        self._resources.setdefault(subject.name, ExitStack()).callback(cluster.close)
         for member in cluster.members:
             wait_for("all members", member.accepts_put)
-        if self.workload:
-            server = cluster.leader().port, cluster.pids
-            self.tasks[subject.name] = Task(subject, self.workload, directory, *server)
-            run_in_process(fill, self.tasks[subject.name])
+        return cluster
 
     def _start_database(self, name: str, latency_s: float) -> str:
         stack = self._resources[name] = ExitStack()
@@ -150,29 +149,18 @@ class PostgresWorkload(WorkloadBenchmark, OnPostgres):
         )
         if database is None or not self.workload.writes:
             return super().sample(subject)
-        cpu_s, revision = _cpu_s(database), member.status().header.revision
+        used_s, revision = _cpu_s(database), member.status().header.revision
         sample = super().sample(subject)
         writes = max(1, member.status().header.revision - revision)
-        return {**sample, "cpu_us_database": (_cpu_s(database) - cpu_s) * 1e6 / writes}
+        return {**sample, "cpu_us_database": (_cpu_s(database) - used_s) * 1e6 / writes}
 
 
-class PostgresFailover(OnPostgres):
-    """Time from killing the leader until another member accepts a new write."""
+class PostgresFailover(FailoverBenchmark, OnPostgres):
+    """Time from killing the leader until the new leader accepts a write."""
 
     weight = 0.5
-
-    def sample(self, subject: Subject) -> Sample:
-        cluster = self.clusters[subject.name]
-        leader = cluster.leader()
-        others = [member for member in cluster.members if member is not leader]
-        leader.kill()
-        start = time.perf_counter()
-        # A put that is forwarded to the dead leader would wait for its own timeout.
-        wait_for("a new leader", lambda: any(map(BenchServer.is_leader, others)))
-        elapsed = time.perf_counter() - start
-        leader.start()
-        wait_for("the old leader to rejoin", leader.accepts_put)
-        return {"seconds": elapsed}
+    # A put that is forwarded to the dead leader would wait for its own timeout.
+    is_serving = staticmethod(BenchServer.is_leader)
 
 
 class EmptyMember(OnPostgres):
@@ -195,12 +183,9 @@ class EmptyMember(OnPostgres):
         member = cluster.spawn(name, {name: peer_url}, "new")
         try:
             # A member listens only after it has caught up.
-            while not member.status().leader:
-                if time.perf_counter() > start + CATCH_UP_TIMEOUT_S:
-                    raise TimeoutError("the member did not catch up")
-                time.sleep(0.05)
-            cpu_s = sum(psutil.Process(member.pid).cpu_times()[:2])
-            return {"seconds": time.perf_counter() - start, "cpu_us": cpu_s * 1e6}
+            wait_for(name, lambda: member.status().leader, 0.05, CATCH_UP_TIMEOUT_S)
+            seconds = time.perf_counter() - start
+            return {"seconds": seconds, "cpu_us": cpu_s(member.pid) * 1e6}
         finally:
             member.stop()
 
@@ -214,3 +199,6 @@ def _cpu_s(server: LocalServer) -> float:
         with suppress(psutil.NoSuchProcess):
             total += sum(child.cpu_times()[:2])
     return total
+
+
+command = suite_command("postgres", suite, targets=TARGETS)

@@ -38,9 +38,9 @@ def run_in_turns(
     If ``pids`` is given, track those processes' memory instead of the child's.
     """
     with ExitStack() as stack:
-        children = [
-            stack.enter_context(closing(Child(function, t, pids))) for t in tasks
-        ]
+        children = [stack.enter_context(closing(Child(pids))) for _ in tasks]
+        for child, task in zip(children, tasks, strict=True):
+            child.submit(function, task)
         running = children
         while running:
             running = [child for child in running if child.run_turn()]
@@ -62,52 +62,55 @@ def end_turn() -> float:
 
 
 class Child:
-    """A process that runs one function."""
+    """A process that runs one function at a time, and is suspended otherwise."""
 
-    def __init__(
-        self, function: Callable[[Any], object], task: object, pids: Sequence[int]
-    ) -> None:
+    def __init__(self, pids: Sequence[int] = ()) -> None:
         context = multiprocessing.get_context("forkserver")
         context.set_forkserver_preload(["revstore_bench.preload"])
         self._pipe, child_pipe = context.Pipe()
-        self._process = context.Process(
-            target=_run_child, args=(child_pipe, function, task), daemon=True
-        )
+        self._process = context.Process(target=_serve, args=[child_pipe], daemon=True)
         self._process.start()
         child_pipe.close()
         assert self._process.pid
         self._pid = self._process.pid
         self._pids = pids or [self._pid]
-        self._outcome: Any = MeasurementError("the process exited without a result")
         self._initial_mb = 0.0 if pids else None
-        self.memory_mb = 0.0
-        """Peak memory usage, excluding the child's footprint at startup."""
+        self.peak_mb = self.latest_mb = 0.0
+        """Memory usage, excluding the child's footprint at startup."""
+
+    def submit(self, function: Callable[[Any], object], task: object) -> None:
+        self._job: object = function, task
+        self._outcome: Any = MeasurementError("the process exited without a result")
+
+    def run(self, function: Callable[[Any], object], task: object) -> Any:
+        """Run a function without giving other processes a turn; return its result."""
+        self.submit(function, task)
+        while self.run_turn():
+            pass
+        return self.result()
 
     def run_turn(self) -> bool:
-        """Run the process for one turn. Return False once it has finished."""
+        """Run the process for one turn. Return False once the function has returned."""
         try:
             os.kill(self._pid, signal.SIGCONT)
-            self._pipe.send(None)
+            self._pipe.send(self._job)
             while not self._pipe.poll(MEMORY_POLL_S):
                 self._measure_memory()
-            is_done, outcome = self._pipe.recv()
-            if is_done:
-                self._outcome = outcome
-                self._process.join()
-                return False
+            self._job, (is_done, outcome) = None, self._pipe.recv()
             os.kill(self._pid, signal.SIGSTOP)
         except (EOFError, OSError):
             return False
         if self._initial_mb is None:
             self._initial_mb = anonymous_mb(self._pid)
         self._measure_memory()
-        return True
+        self._outcome = outcome if is_done else self._outcome
+        return not is_done
 
     def _measure_memory(self) -> None:
         if self._initial_mb is not None:
             with suppress(psutil.Error):
-                used = sum(map(anonymous_mb, self._pids)) - self._initial_mb
-                self.memory_mb = max(self.memory_mb, used)
+                self.latest_mb = sum(map(anonymous_mb, self._pids)) - self._initial_mb
+                self.peak_mb = max(self.peak_mb, self.latest_mb)
 
     def result(self) -> Any:
         if isinstance(self._outcome, MeasurementError):
@@ -115,6 +118,7 @@ class Child:
         return self._outcome
 
     def close(self) -> None:
+        """Kill the process, so that a store that it left open needs recovery."""
         self._process.kill()
         self._process.join()
         self._pipe.close()
@@ -143,6 +147,24 @@ class PeakMemory:
         for pid in tuple(self._pids):
             with suppress(psutil.Error):
                 self.peak_mb = max(self.peak_mb, anonymous_mb(pid))
+
+
+@contextmanager
+def timed_step(sample: dict[str, float], name: str, pids: list[int]) -> Iterator[None]:
+    """Add a step's duration, and the CPU time and memory of ``pids``, to a sample.
+
+    The step may change ``pids``; children that exit meanwhile count too.
+    """
+
+    def used_s() -> float:
+        return sum(os.times()[2:4]) + sum(map(cpu_s, pids))
+
+    earlier_s, start = used_s(), time.perf_counter()
+    with PeakMemory(pids) as memory:
+        yield
+        sample[f"seconds during {name}"] = time.perf_counter() - start
+    sample[f"cpu_s during {name}"] = used_s() - earlier_s
+    sample[f"memory_mb during {name}"] = memory.peak_mb
 
 
 @contextmanager
@@ -176,18 +198,19 @@ def anonymous_mb(pid: int) -> float:
     return float(memory.rss - getattr(memory, "shared", 0)) / 1e6
 
 
-def _run_child(pipe: Pipe, function: Callable[[Any], object], task: object) -> None:
+def _serve(pipe: Pipe) -> None:
     global _parent
     _parent = pipe
     # Ctrl-C goes to the whole process group; let the parent handle it.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
-    pipe.recv()
+    while True:
+        pipe.send((True, _run_job(*pipe.recv())))
+
+
+def _run_job(function: Callable[[Any], object], task: object) -> object:
     # The first turn is empty, so that all processes have started before one is timed.
     end_turn()
     try:
-        result = function(task)
+        return function(task)
     except Exception as exc:
-        result = MeasurementError(f"{type(exc).__name__}: {exc}")
-    pipe.send((True, result))
-    # Exit without cleaning up, so the next startup has to run recovery.
-    os.kill(os.getpid(), signal.SIGKILL)
+        return MeasurementError(f"{type(exc).__name__}: {exc}")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import selectors
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from itertools import islice
 from threading import Thread
 
@@ -22,6 +22,7 @@ GRANT = "/etcdserverpb.Lease/LeaseGrant"
 KEEP_ALIVE = "/etcdserverpb.Lease/LeaseKeepAlive"
 LEASE_S = 3600
 CONNECTIONS_MAX = 50
+TRANSACTION_KEYS = 128
 
 Request = tuple[str, bytes]
 """The RPC path and the serialized request."""
@@ -34,13 +35,11 @@ def put_op(key: bytes, value: bytes = b"", lease: int = 0) -> rpc_pb2.RequestOp:
 
 def make_request(operation: Operation, rows: int, revision: int) -> Request:
     """Return the request for an operation; ``revision`` is the initial revision."""
-    path, message = _build_message(operation, rows, revision)
+    path, message = _message(operation, rows, revision)
     return path, message.SerializeToString()
 
 
-def _build_message(
-    operation: Operation, rows: int, revision: int
-) -> tuple[str, Message]:
+def _message(operation: Operation, rows: int, revision: int) -> tuple[str, Message]:
     kind, key, pairs = operation.kind, operation.key, operation.pairs
     if kind == "get":
         return RANGE, rpc_pb2.RangeRequest(key=key)
@@ -62,6 +61,11 @@ def _build_message(
         return KEEP_ALIVE, rpc_pb2.LeaseKeepAliveRequest(ID=operation.number)
     # Calls may be reordered, but at least half of the earlier writes have finished.
     return COMPACT, rpc_pb2.CompactionRequest(revision=revision + operation.number // 2)
+
+
+def put_all(connection: Connection, puts: Iterator[rpc_pb2.RequestOp]) -> None:
+    while batch := list(islice(puts, TRANSACTION_KEYS)):
+        connection.request(TXN, rpc_pb2.TxnRequest(success=batch))
 
 
 def get_revision(connection: Connection) -> int:

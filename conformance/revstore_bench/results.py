@@ -12,39 +12,10 @@ import msgspec
 from revstore.common.extras import install_hint
 from revstore.common.file_kinds import wrong_kind
 from revstore.errors import UsageError
+from revstore_bench.metrics import BURSTY, format_metric
 
-
-class Metric(msgspec.Struct, frozen=True):
-    title: str
-    unit: str
-    higher_is_better: bool = False
-
-
-METRICS = {
-    "rate": Metric("throughput", "/s", higher_is_better=True),
-    "p50_us": Metric("median latency", "us"),
-    "p99_us": Metric("p99 latency", "us"),
-    "p999_us": Metric("p99.9 latency", "us"),
-    "max_us": Metric("max latency", "us"),
-    "cpu_us": Metric("CPU time", "us"),
-    "cpu_s": Metric("total CPU time", "s"),
-    "cpu_us_database": Metric("database CPU time", "us"),
-    "generator_us": Metric("load generator CPU time", "us"),
-    "memory_mb": Metric("memory usage", "MB"),
-    "disk_mb": Metric("disk usage", "MB"),
-    "shrunk_mb": Metric("disk usage after deleting half and defragmenting", "MB"),
-    "written": Metric("write amplification", "x"),
-    "open_ms": Metric("time to open", "ms"),
-    "seconds": Metric("duration", "s"),
-    "elections": Metric("leader changes", "terms"),
-}
-
-
-def get_metric(name: str) -> Metric:
-    """Look up a metric; ``max_us during X`` is derived from ``max_us``."""
-    base, during, event = name.partition(" during ")
-    metric = METRICS[base]
-    return msgspec.structs.replace(metric, title=metric.title + during + event)
+COLUMNS = dict.fromkeys(("contest", "level", "subject", "durability"), "string")
+COLUMNS |= {"round": "int32", "metric": "string", "value": "float64"}
 
 
 class Comparison(msgspec.Struct, frozen=True):
@@ -57,6 +28,12 @@ class Comparison(msgspec.Struct, frozen=True):
     """The metric that determines the winner."""
     workload: str = ""
     """The workload as TOML, if there is one."""
+    size: str = ""
+    """The amount of data, if the stores are in steady state; see ``steady``."""
+
+    @property
+    def workload_title(self) -> str:
+        return self.title.removesuffix(f", {self.size}")
 
 
 class Result(msgspec.Struct):
@@ -79,9 +56,14 @@ class Result(msgspec.Struct):
     def values(self, metric: str) -> list[float]:
         return [sample[metric] for sample in self.samples if metric in sample]
 
-    def median(self, metric: str) -> float | None:
+    def typical(self, metric: str) -> float | None:
+        """Return the median of the rounds, or the mean of a bursty metric."""
         values = self.values(metric)
-        return median(values) if values else None
+        average = BURSTY.get(metric, median) if self.comparison.size else median
+        return average(values) if values else None
+
+    def format(self, metric: str) -> str:
+        return format_metric(metric, self.typical(metric))
 
 
 Comparisons = Sequence[tuple[Comparison, Sequence[Result]]]
@@ -106,27 +88,18 @@ def save(run: Run, path: Path) -> None:
     """Save all samples to a Parquet file, one row per metric and round."""
     arrow, parquet = _arrow()
     rows = [
-        {
-            "contest": result.comparison.name,
-            "level": result.comparison.level,
-            "subject": result.subject,
-            "durability": result.durability,
-            "round": number,
-            "metric": metric,
-            "value": value,
-        }
-        for result in run.results
-        for number, sample in enumerate(result.samples)
-        for metric, value in sample.items()
+        (r.comparison.name, r.comparison.level, r.subject, r.durability, number, *item)
+        for r in run.results
+        for number, sample in enumerate(r.samples)
+        for item in sample.items()
     ]
+    named = [dict(zip(COLUMNS, row, strict=True)) for row in rows]
     # Metadata: the machine, the workloads, errors, and the disturbed samples.
     without_samples = [msgspec.structs.replace(r, samples=[]) for r in run.results]
     metadata = msgspec.json.encode(Run(run.machine, without_samples))
-    fields = [("contest", "string"), ("level", "string"), ("subject", "string")]
-    fields += [("durability", "string"), ("round", "int32"), ("metric", "string")]
-    schema = arrow.schema([*fields, ("value", "float64")], {"revstore_bench": metadata})
+    schema = arrow.schema(COLUMNS, {"revstore_bench": metadata})
     path.parent.mkdir(parents=True, exist_ok=True)
-    table = arrow.Table.from_pylist(rows, schema)
+    table = arrow.Table.from_pylist(named, schema)
     parquet.write_table(table, path, compression="zstd")
 
 
@@ -136,12 +109,13 @@ def load(paths: Iterable[Path]) -> Run:
     If files share a comparison, the last one wins: subjects are only comparable when
     they were measured together.
     """
-    runs = [_load(path) for path in paths]
-    results: list[Result] = []
-    for run in runs:
+    merged = Run({})
+    for run in map(_load, paths):
         comparisons = {result.key[:2] for result in run.results}
-        results = [r for r in results if r.key[:2] not in comparisons] + run.results
-    return Run(runs[0].machine, results)
+        kept = [r for r in merged.results if r.key[:2] not in comparisons]
+        # Keep the later files' warnings.
+        merged = Run(run.machine | merged.machine, kept + run.results)
+    return merged
 
 
 def _load(path: Path) -> Run:
@@ -166,20 +140,6 @@ def _arrow() -> tuple[Any, Any]:
     except ModuleNotFoundError as exc:
         raise UsageError(f"pyarrow is required: {install_hint('bench')}") from exc
     return pyarrow, pyarrow.parquet
-
-
-def format_metric(metric: str, value: float | None) -> str:
-    """Format a value with three significant digits and its unit."""
-    if value is None:
-        return "-"
-    unit = get_metric(metric).unit
-    if unit == "us" and value >= 1000:
-        value, unit = value / 1000, "ms"
-    if value >= 100:
-        text = f"{round(value, 3 - len(str(int(value)))):,.0f}"
-    else:
-        text = f"{value:.3g}"
-    return text + (unit if unit in ("/s", "x") else f" {unit}")
 
 
 def subject_names(results: Sequence[Result]) -> list[str]:

@@ -14,18 +14,18 @@ import click
 
 from revstore_bench import host
 from revstore_bench.comparisons import ROUNDS_MIN, Benchmark, run_comparison
-from revstore_bench.results import Comparison, Result, Run, format_metric
+from revstore_bench.results import Comparison, Result, Run
 from revstore_bench.steal import STEAL_MAX, StealMonitor
 from revstore_bench.subjects import Subject
 from revstore_bench.time_limit import OutOfTime, TimeLimit
 from revstore_bench.verdict import NOT_MEASURED, find_winner
 
+DISTURBED = "disturbed by CPU steal time"
+"""The key in ``Run.machine`` for the comparisons that counted disturbed rounds."""
 SUBJECT_MIN_S = 5.0
 """Under a time limit, the least time in which a subject is measured well."""
 
 Entry = tuple[Benchmark, Sequence[Subject]]
-Suite = Callable[[tuple[str, ...], bool], list[Entry]]
-"""Builds a list of benchmarks, given extra server flags and the ``--small`` option."""
 OnResult = Callable[[Comparison, Sequence[Result]], None]
 
 
@@ -64,21 +64,24 @@ def run_all(
                     now = time.monotonic()
                     if done and now + (now - started) / done * 0.8 > limit.end:
                         break
-                    seconds = max(
-                        seconds, min(SUBJECT_MIN_S * len(subjects), end - now)
-                    )
+                    least_s = min(SUBJECT_MIN_S * len(subjects), end - now)
+                    seconds = max(seconds, least_s)
                 limit.announce(bench.comparison.name)
-                is_throughput = bench.comparison.decided_by == "rate"
-                steal = StealMonitor(patience * seconds if is_throughput else 0)
+                is_steady, began = bool(bench.comparison.size), time.monotonic()
+                repeats = is_steady or bench.comparison.decided_by == "rate"
+                steal = StealMonitor(patience * seconds * repeats, is_steady)
                 try:
                     run_comparison(bench, subjects, root, seconds, run, steal, limit)
                 finally:
                     on_result(bench.comparison, run.results[first:])
                 completed += 1
-                end += steal.repeated_s
+                # Later comparisons in steady state keep their time, whatever happens.
+                overrun_s = time.monotonic() - began - seconds
+                end += overrun_s if is_steady else steal.repeated_s
+                limit.planned_s = end - started
                 if steal.share > STEAL_MAX:
                     disturbed.append(f"{bench.comparison.name} {steal.share:.0%}")
-                    run.machine["disturbed by CPU steal time"] = ", ".join(disturbed)
+                    run.machine[DISTURBED] = ", ".join(disturbed)
                 shutil.rmtree(root, ignore_errors=True)
         except OutOfTime:
             pass
@@ -93,11 +96,7 @@ def print_comparison(comparison: Comparison, results: Sequence[Result]) -> None:
     metric = comparison.decided_by
     cells = []
     for result in results:
-        value = (
-            format_metric(metric, result.median(metric))
-            if result.values(metric)
-            else ""
-        )
+        value = result.format(metric) if result.values(metric) else ""
         cells.append(f"{result.subject} {value or result.problem or 'no result'}")
     click.echo(f"{comparison.title}\n    {'   '.join(cells)}")
     verdict = find_winner(results)

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+import shutil
 import socket
 import subprocess
-import sys
 import time
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import TypeVar
@@ -18,12 +18,11 @@ from revstore.proto import rpc_pb2
 from revstore.server.self_signed import self_signed_pair
 from revstore_bench.connection import TIMEOUT_S, Connection, LoadError
 from revstore_bench.processes import MeasurementError
-from revstore_bench.remote import PUT
-from revstore_bench.subjects import ETCD, Subject
+from revstore_bench.remote import PUT, put_all, put_op
+from revstore_bench.subjects import ETCD, REVSTORE, Subject
 
 STATUS = "/etcdserverpb.Maintenance/Status"
 MEMBER_ADD = "/etcdserverpb.Cluster/MemberAdd"
-SERVE = (sys.executable, "-m", "revstore", "serve")
 STOP_TIMEOUT_S = 30.0
 
 T = TypeVar("T")
@@ -84,11 +83,25 @@ class BenchServer:
         except subprocess.TimeoutExpired:
             self.kill()
 
+    @property
+    def url(self) -> str:
+        return f"{'https' if self._ca_file else 'http'}://127.0.0.1:{self.port}"
+
+    def restart(self) -> None:
+        """Stop and start the only member, and wait until it accepts writes."""
+        self.stop()
+        self.start()
+        wait_for("the restart", self.is_leader)
+
     def request(
         self, path: str, message: Message | None = None, timeout_s: float = TIMEOUT_S
     ) -> bytes:
         with Connection(self.port, self._ca_file, timeout_s=timeout_s) as connection:
             return connection.request(path, message)
+
+    def put_all(self, keys: Iterable[bytes], value: bytes) -> None:
+        with Connection(self.port, self._ca_file) as connection:
+            put_all(connection, (put_op(key, value) for key in keys))
 
     def log_lines(self) -> list[str]:
         return self._log.read_text(errors="replace").splitlines()
@@ -101,6 +114,10 @@ class BenchServer:
         with suppress(LoadError, OSError):
             return rpc_pb2.StatusResponse.FromString(self.request(STATUS))
         return rpc_pb2.StatusResponse()
+
+    def wait_until_applied(self, index: int, timeout_s: float = TIMEOUT_S) -> None:
+        status = self.status
+        wait_for("the log", lambda: status().raftAppliedIndex >= index, 0.02, timeout_s)
 
     def check_connections(self) -> None:
         """Raise MeasurementError if the server has logged that it dropped a client.
@@ -131,14 +148,13 @@ class BenchCluster:
         members: int = 1,
         tls: bool = False,
         flags: Sequence[str] = (),
-        server: Sequence[str] = SERVE,
     ) -> None:
         directory.mkdir(parents=True, exist_ok=True)
         self.directory, self.ca_file = directory, ""
         if subject.backend == ETCD:
             self._command = ["etcd", "--log-level=error", *flags]
         else:
-            self._command = [*server, *subject.flags(), *flags]
+            self._command = [*subject.program, "serve", *subject.flags(), *flags]
         if tls:
             self.ca_file, key = self_signed_pair(directory, ["127.0.0.1"], 1)
             self._command += [f"--cert-file={self.ca_file}", f"--key-file={key}"]
@@ -180,10 +196,8 @@ class BenchCluster:
 
     def leader(self) -> BenchServer:
         """Wait until a leader accepts writes, and return it."""
-        members = self.members
-        return wait_for(
-            "a leader", lambda: next(filter(BenchServer.is_leader, members), None)
-        )
+        members, is_leader = self.members, BenchServer.is_leader
+        return wait_for("a leader", lambda: next(filter(is_leader, members), None))
 
     @property
     def pids(self) -> tuple[int, ...]:
@@ -194,6 +208,27 @@ class BenchCluster:
             member.stop()
 
 
+def run_command(arguments: Sequence[str], pids: list[int]) -> str:
+    """Run a revstore command, listing it in ``pids`` meanwhile; return its output."""
+    pipe, command = subprocess.PIPE, [*REVSTORE, *arguments]
+    with subprocess.Popen(command, stdout=pipe, stderr=pipe, text=True) as process:
+        pids.append(process.pid)
+        output, errors = process.communicate()
+        pids.remove(process.pid)
+    if process.returncode:
+        raise MeasurementError(f"revstore {arguments[0]} failed: {errors[-300:]}")
+    return output
+
+
+def require_disk(directory: Path, size: float) -> None:
+    if shutil.disk_usage(directory).free < size:
+        advice = "use --directory, or less data"
+        raise MeasurementError(f"needs {size / 1e9:.0f} GB of disk; {advice}")
+
+
 def disk_mb(directory: Path) -> float:
-    files = [path for path in directory.rglob("*") if path.is_file()]
-    return sum(path.stat().st_blocks for path in files) * 512 / 1e6
+    blocks = 0
+    for path in directory.rglob("*"):
+        with suppress(FileNotFoundError):  # A running store deletes files.
+            blocks += path.stat().st_blocks
+    return blocks * 512 / 1e6

@@ -2,7 +2,8 @@
 
 Subjects are measured in the same rounds, so a temporary slowdown cancels out in their
 ratio. We use the Hodges-Lehmann estimator with a Wilcoxon signed-rank interval; both
-are distribution-free and robust against outliers.
+are distribution-free and robust against outliers. A cost that comes in bursts is no
+outlier, so it is compared by its mean.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import accumulate, combinations_with_replacement, product
 from math import exp, log, sqrt
-from statistics import median
+from statistics import fmean, median, stdev
 
 import msgspec
 
@@ -29,6 +30,9 @@ class Ratio(msgspec.Struct, frozen=True):
     low: float
     high: float
 
+    def __str__(self) -> str:
+        return f"{self.value:.2f} x ({self.low:.2f} to {self.high:.2f})"
+
     @property
     def differs(self) -> bool:
         """True if the difference is significant and large enough to matter."""
@@ -43,6 +47,20 @@ def paired_ratio(first: Sequence[float], second: Sequence[float]) -> Ratio | Non
         return None
     pairs = combinations_with_replacement(logs, 2)
     return _ratio([(a + b) / 2 for a, b in pairs], _rank_bound(len(logs)))
+
+
+def mean_ratio(first: Sequence[float], second: Sequence[float]) -> Ratio | None:
+    """Return the ratio of two subjects' means, with the delta method's interval."""
+    pairs = [(a, b) for a, b in zip(first, second, strict=False) if a > 0 and b > 0]
+    if not pairs:
+        return None
+    count, (ours, theirs) = len(pairs), map(fmean, zip(*pairs, strict=True))
+    if _rank_bound(count) < 0:
+        return Ratio(ours / theirs, 0.0, float("inf"))
+    error = stdev(a / ours - b / theirs for a, b in pairs) / sqrt(count)
+    # Approximates Student's quantile from above.
+    spread = exp(NORMAL_QUANTILE * (count - 1) / (count - 2.6) * error)
+    return Ratio(ours / theirs, ours / theirs / spread, ours / theirs * spread)
 
 
 def unpaired_ratio(first: Sequence[float], second: Sequence[float]) -> Ratio | None:

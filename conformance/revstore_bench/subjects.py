@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import shutil
+import sys
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -17,6 +18,7 @@ from revstore.plugin.options import OptionText
 
 RAW = ("raw-lmdb", "raw-rocksdb", "raw-sqlite", "raw-file")
 ETCD = "etcd"
+REVSTORE = (sys.executable, "-m", "revstore")
 EMBEDDED, SERVER, CLUSTER = "embedded", "server", "cluster"
 LEVELS = {EMBEDDED: 0, SERVER: 1, CLUSTER: 3}
 """Ways to run a store, and the number of server processes in each."""
@@ -25,6 +27,8 @@ DURABLE, RELAXED = "synced", "not synced"
 SETTINGS: dict[str, tuple[str, Callable[[str], object]]] = {
     "backend-batch-limit": ("flush_events", int),
     "backend-batch-interval": ("flush_interval_s", lambda s: parse_duration(s) / 1e9),
+    "compaction-batch-limit": ("compaction_batch_limit", int),
+    "profile": ("profile", str),
 }
 """Maps server flags to the equivalent ``revstore.open`` argument and its parser."""
 
@@ -39,6 +43,8 @@ class Subject(msgspec.Struct, frozen=True):
     extra_flags: tuple[str, ...] = ()
     delays: dict[str, float] = {}
     """Artificial slowdown per operation kind, as a fraction of its duration."""
+    program: tuple[str, ...] = REVSTORE
+    """The command that has the ``serve`` subcommand."""
 
     @property
     def durability(self) -> str:
@@ -47,20 +53,16 @@ class Subject(msgspec.Struct, frozen=True):
 
     def _sections(self) -> dict[str, dict[str, str]]:
         """Split the options into the server, WAL and backend config sections."""
-        server, wal, backend = {}, {}, {}
+        server, wal, own = {}, {}, {}
         for name, text in self.options.items():
             if name in SETTINGS:
                 server[name] = text
             elif name.startswith("wal."):
                 wal[name.removeprefix("wal.")] = text
             else:
-                backend[name] = text
+                own[name] = text
         server = {"backend": self.backend, **server}
-        return {
-            "server": server,
-            "wal.segment": wal,
-            f"backend.{self.backend}": backend,
-        }
+        return {"server": server, "wal.segment": wal, f"backend.{self.backend}": own}
 
     def arguments(self) -> dict[str, Any]:
         """Return the keyword arguments for ``revstore.open``."""
@@ -81,6 +83,14 @@ class Subject(msgspec.Struct, frozen=True):
         flags += [f"--set={self.backend}.{k}={v}" for k, v in backend.items()]
         return [*flags, *self.extra_flags]
 
+    def describe_options(self) -> str:
+        """Return all options of the backend, including the defaults."""
+        plugins, given = PluginManager(), self.arguments()["backend_options"]
+        options = plugins.convert_options("backend", self.backend, given)
+        fields = msgspec.to_builtins(options, enc_hook=str) or {}
+        shown = plugins.redact_options("backend", self.backend, fields)
+        return ", ".join(f"{name}={value}" for name, value in shown.items()) or "none"
+
     def to_toml(self) -> str:
         """Return the equivalent server configuration file."""
         lines = []
@@ -100,6 +110,13 @@ def _toml_value(section: str, name: str, text: str) -> str:
         shown = {name: getattr(parsed, name.replace("-", "_"))}
         value = PluginManager().redact_options(kind, plugin, shown)[name]
     return json.dumps(value, default=str)
+
+
+def backends_on_disk() -> list[str]:
+    """Return the usable backends that keep their data on disk."""
+    plugins = PluginManager()
+    usable = [p.name for p in plugins.all() if (p.kind, p.status) == ("backend", "ok")]
+    return [n for n in usable if plugins.find("backend", n).capabilities.persistent]
 
 
 def parse_subject(text: str) -> Subject:

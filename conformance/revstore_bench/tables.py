@@ -2,34 +2,19 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from math import inf
 
 import msgspec
 
-from revstore_bench.results import (
-    METRICS,
-    Comparison,
-    Comparisons,
-    Result,
-    Run,
-    format_metric,
-    get_metric,
-    subject_names,
-)
+from revstore_bench.metrics import METRICS, format_metric, get_metric
+from revstore_bench.results import Comparison, Comparisons, Result, Run, subject_names
 from revstore_bench.statistics import Ratio, paired_ratio, unpaired_ratio
 from revstore_bench.verdict import find_winner
 
-KEY_METRICS = (
-    "rate",
-    "p99_us",
-    "cpu_us",
-    "generator_us",
-    "seconds",
-    "max_us during",
-    "memory_mb during",
-)
-"""Prefixes of the metrics that the target table shows even without a target."""
+KEY_METRICS = re.compile(r"rate|p99_us|cpu_|generator_us|seconds|lag|\S+ during")
+"""The metrics that the target table shows even without a target."""
 
 Row = Sequence[str]
 
@@ -53,14 +38,13 @@ def winner_table(comparisons: Comparisons) -> list[Row]:
     for comparison, results in comparisons:
         cells = _medians(results, comparison.decided_by, names)
         verdict = find_winner(results)
-        rows.append(
-            [comparison.title, *cells, verdict.text if verdict else "no results"]
-        )
+        text = verdict.text if verdict else "no results"
+        rows.append([comparison.title, *cells, text])
     return rows
 
 
 def _medians(results: Sequence[Result], metric: str, names: list[str]) -> list[str]:
-    medians = {result.subject: result.median(metric) for result in results}
+    medians = {result.subject: result.typical(metric) for result in results}
     return [format_metric(metric, medians.get(name)) for name in names]
 
 
@@ -74,7 +58,7 @@ def metric_names(results: Sequence[Result]) -> list[str]:
 def details(comparison: Comparison, results: Sequence[Result]) -> list[Row]:
     rows: list[Row] = [[comparison.title, *[result.subject for result in results]]]
     for metric in metric_names(results):
-        medians = [format_metric(metric, result.median(metric)) for result in results]
+        medians = [result.format(metric) for result in results]
         rows.append([get_metric(metric).title, *medians])
     return rows
 
@@ -92,14 +76,9 @@ def changes_table(old: Run, new: Run) -> list[Row]:
                 continue
             better = (ratio.value > 1) is get_metric(metric).higher_is_better
             change = f"{ratio.value:.2f} x, {'better' if better else 'worse'}"
-            values = [
-                format_metric(metric, item.median(metric))
-                for item in (previous, result)
-            ]
-            title = get_metric(metric).title
-            table.append(
-                [result.comparison.title, result.subject, title, *values, change]
-            )
+            values = [previous.format(metric), result.format(metric)]
+            workload, title = result.comparison.title, get_metric(metric).title
+            table.append([workload, result.subject, title, *values, change])
     if not table[1:]:
         table.append(["no significant change", "", "", "", "", ""])
     return table
@@ -114,11 +93,9 @@ def calibration_report(run: Run) -> str:
             ratio = subject_ratio([second, first], metric)
             if ratio and ratio.high < inf:
                 false_positives.append(ratio.differs)
-        ratios = [subject_ratio([r, first], "rate") for r in (second, slower)]
-        cells = [
-            f"{r.value:.2f}{' significant' * r.differs}" if r else "-" for r in ratios
-        ]
-        rows.append([comparison.name, str(len(first.samples)), *cells])
+        pair = [subject_ratio([r, first], "rate") for r in (second, slower)]
+        row = [f"{r.value:.2f}{' significant' * r.differs}" if r else "-" for r in pair]
+        rows.append([comparison.name, str(len(first.samples)), *row])
     return (
         f"Throughput:\n{plain(rows)}\nThe two identical stores differ in "
         f"{sum(false_positives)} of {len(false_positives)} metrics; up to 5% is normal."
@@ -147,7 +124,7 @@ class Target(msgspec.Struct, frozen=True):
 
     def status(self, results: Sequence[Result], comparisons: Comparisons = ()) -> str:
         ratio = subject_ratio(results, self.metric)
-        medians = {result.subject: result.median(self.metric) for result in results}
+        medians = {result.subject: result.typical(self.metric) for result in results}
         value = ratio.value if ratio and not self.subject else medians.get(self.subject)
         unit = self._baseline_median(comparisons) if self.baseline else 1.0
         if value is None or not unit:
@@ -158,7 +135,7 @@ class Target(msgspec.Struct, frozen=True):
         for comparison, results in comparisons:
             for result in results:
                 if (comparison.name, result.subject) == (self.baseline, self.subject):
-                    return result.median(self.metric)
+                    return result.typical(self.metric)
         return None
 
 
@@ -173,16 +150,14 @@ def target_table(comparisons: Comparisons, targets: Sequence[Target]) -> list[Ro
             key, title = (comparison.name, metric), comparison.title
             matching = [t for t in applicable if (t.comparison, t.metric) == key]
             if metric != comparison.decided_by or " during " in metric:
-                if not matching and not metric.startswith(KEY_METRICS):
+                if not matching and not KEY_METRICS.match(metric):
                     continue
                 title += f": {get_metric(metric).title}"
             ratio = subject_ratio(results, metric)
             ratio_text = f"{ratio.value:.2f} x" if ratio else ""
             cells = [title, *_medians(results, metric, names), ratio_text]
-            checks = [[t.text(), t.status(results, comparisons)] for t in matching] or [
-                ["", ""]
-            ]
-            rows += [cells + check for check in checks]
+            checks = [[t.text(), t.status(results, comparisons)] for t in matching]
+            rows += [cells + check for check in checks or [["", ""]]]
         for result in results:
             if result.problem:
                 title = f"{result.subject}: {result.problem[:80]}"

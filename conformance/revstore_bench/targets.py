@@ -5,26 +5,29 @@ from __future__ import annotations
 import time
 from typing import Any
 
+from msgspec.structs import replace
+
 from revstore.proto import rpc_pb2
 from revstore_bench.comparisons import Benchmark, WorkloadBenchmark
 from revstore_bench.measure import Sample
 from revstore_bench.results import Comparison
 from revstore_bench.runner import Entry
-from revstore_bench.servers import wait_for
+from revstore_bench.servers import BenchServer, wait_for
 from revstore_bench.subjects import CLUSTER, EMBEDDED, SERVER, Subject
+from revstore_bench.suites import suite_command
 from revstore_bench.tables import Target
-from revstore_bench.workload import Workload
+from revstore_bench.workload import Workload, builtin_workloads
 
 MEMBER_REMOVE = "/etcdserverpb.Cluster/MemberRemove"
 PUTS_PER_S = 80_000.0
 
 LMDB, ROCKSDB = Subject("lmdb", "lmdb"), Subject("rocksdb", "rocksdb")
 FILE = Subject("raw-file", "raw-file")
+BOTH = LMDB, ROCKSDB
 
 
 def _both_backends(comparison: str, metric: str, **bound: Any) -> list[Target]:
-    names = (LMDB.name, ROCKSDB.name)
-    return [Target(comparison, metric, subject=name, **bound) for name in names]
+    return [Target(comparison, metric, subject=s.name, **bound) for s in BOTH]
 
 
 TARGETS = (
@@ -45,38 +48,21 @@ TARGETS = (
 
 
 def suite(flags: tuple[str, ...], small: bool) -> list[Entry]:
-    entries: list[Entry] = []
-    servers = [Subject("lmdb", "lmdb", extra_flags=flags)]
-
-    def add_workload(name: str, title: str, **fields: Any) -> None:
-        level = fields.pop("level", EMBEDDED)
-        subjects = fields.pop("subjects", [LMDB, ROCKSDB])
-        fields = {"keys": 100_000, "value_bytes": 100, **fields}
-        workload = Workload(name=name, title=title, **fields)
-        entries.append((WorkloadBenchmark(workload, level), subjects))
-
-    puts = {"mix": {"insert": 1.0}, "batch": 100, "keys": 1000}
-    add_workload(
-        "txn-puts", "puts in transactions of 100, in order", key_order="time", **puts
-    )
-    add_workload("txn-puts-random", "puts in transactions of 100, random keys", **puts)
-    title, subjects = "one durable put at a time", [LMDB, FILE, ROCKSDB]
-    add_workload(
-        "one-put", title, mix={"put": 1.0}, subjects=subjects, decided_by="p50_us"
-    )
-    add_workload("get", "gets", mix={"get": 1.0})
-    add_workload("range", "ranges of 10,000 keys", mix={"range": 1.0}, rows=10_000)
+    """Check the performance targets."""
+    loads = builtin_workloads("suites.toml")
     keys = 100_000 if small else 1_000_000
-    add_workload("million", f"{keys:,} keys", mix={"get": 1.0}, keys=keys)
-    sizes = {"keys": keys // 10 if small else 2 * keys, "value_bytes": 1000}
-    add_workload("large", "a 2 GB store", mix={"range": 50.0, "put": 50.0}, **sizes)
-    cluster = {"level": CLUSTER, "subjects": servers, "clients": 1000}
-    add_workload(
-        "cluster-puts", "three members: 1000 puts", mix={"put": 1.0}, **cluster
-    )
-    add_workload(
-        "cluster-gets", "three members: 1000 gets", mix={"get": 1.0}, **cluster
-    )
+    title = f"{keys:,} keys"
+    loads["million"] = replace(loads["get"], name="million", title=title, keys=keys)
+    loads["large"] = replace(loads["large"], keys=keys // 10 if small else 2 * keys)
+    servers = [Subject("lmdb", "lmdb", extra_flags=flags)]
+    subjects = {"one-put": [LMDB, FILE, ROCKSDB]}
+    entries: list[Entry] = [
+        (WorkloadBenchmark(loads[name], CLUSTER), servers)
+        if name.startswith("cluster")
+        else (WorkloadBenchmark(loads[name], EMBEDDED), subjects.get(name, BOTH))
+        for name in dict.fromkeys(target.comparison for target in TARGETS)
+        if name in loads
+    ]
     title = "failover: time from killing the leader to the first successful put"
     failover = FailoverBenchmark(Comparison("fail-over", title, CLUSTER, "seconds"))
     catch_up = CatchUpBenchmark(50_000 if small else 400_000)
@@ -86,13 +72,15 @@ def suite(flags: tuple[str, ...], small: bool) -> list[Entry]:
 class FailoverBenchmark(Benchmark):
     """Time from killing the leader until another member accepts a write."""
 
+    is_serving = staticmethod(BenchServer.accepts_put)
+
     def sample(self, subject: Subject) -> Sample:
         cluster = self.clusters[subject.name]
         leader = cluster.leader()
         others = [member for member in cluster.members if member is not leader]
         leader.kill()
         start = time.perf_counter()
-        wait_for("a new leader", lambda: any(m.accepts_put() for m in others), 0.002)
+        wait_for("a new leader", lambda: any(map(self.is_serving, others)), 0.002)
         elapsed = time.perf_counter() - start
         leader.start()
         wait_for("the old leader to rejoin", leader.accepts_put)
@@ -117,13 +105,12 @@ class CatchUpBenchmark(Benchmark):
         member_id, learner = cluster.spawn_learner()
         start = time.perf_counter()
         try:
-            wait_for(
-                "the learner",
-                lambda: learner.status().raftAppliedIndex >= index > 0,
-                0.01,
-            )
+            learner.wait_until_applied(index)
             return {"rate": self.workload.keys / (time.perf_counter() - start)}
         finally:
             learner.stop()
             remove = rpc_pb2.MemberRemoveRequest(ID=member_id)
             leader.request(MEMBER_REMOVE, remove)
+
+
+command = suite_command("targets", suite, targets=TARGETS)

@@ -26,7 +26,7 @@ class TimeLimit:
 
     def __init__(self, planned_s: float = inf, limit_s: float = inf) -> None:
         self._start = time.monotonic()
-        self._planned_s = planned_s
+        self.planned_s = planned_s
         self.end = self._start + limit_s
         self.interruptible = False
         """True while the run is in a step that cleans up after an exception."""
@@ -61,23 +61,20 @@ class TimeLimit:
 
     def show(self, activity: str) -> None:
         """Show what the run is doing; an empty text clears the line."""
-        with self._lock:
-            self._activity = activity
-            if sys.stderr.isatty():
-                click.echo("\r\033[K", err=True, nl=False)
-        self._draw()
+        self._activity = activity
+        self._draw(clear=True)
 
     def announce(self, name: str) -> None:
         """Print one line of progress if there is no terminal to redraw."""
         if not sys.stderr.isatty():
             click.echo(f"{self._bar()} {name}", err=True)
 
-    def _draw(self) -> None:
+    def _draw(self, clear: bool = False) -> None:
         with self._lock:
-            if self._activity and sys.stderr.isatty():
-                line = f"{self._bar()} {self._activity}"[:LINE_WIDTH]
+            line = self._activity and f"{self._bar()} {self._activity}"[:LINE_WIDTH]
+            if (line or clear) and sys.stderr.isatty():
                 click.echo(f"\r\033[K{line}", err=True, nl=False)
 
     def _bar(self) -> str:
-        done = min(1.0, (time.monotonic() - self._start) / self._planned_s)
+        done = min(1.0, (time.monotonic() - self._start) / self.planned_s)
         return f"[{'#' * int(done * BAR_WIDTH):-<{BAR_WIDTH}}] {done:4.0%}"

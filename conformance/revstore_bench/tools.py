@@ -14,16 +14,11 @@ from revstore_bench.servers import BenchServer
 TIMEOUT_S = 300
 
 
-def require_tool(program: str) -> None:
-    if shutil.which(program) is None:
-        raise MeasurementError("run this with 'make vs-etcd', which builds the tool")
-
-
 def run_tool(command: Sequence[str], member: BenchServer) -> str:
     """Return the tool's output; raise MeasurementError if any call failed."""
-    process = subprocess.run(
-        command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False
-    )
+    if shutil.which(command[0]) is None:
+        raise MeasurementError(f"{command[0]} is not on the PATH; see 'make tools'")
+    process = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S)
     failed_calls = process.stdout.partition("Error distribution:")[2].strip()
     if process.returncode or failed_calls:
         reason = failed_calls[:300] or (process.stdout + process.stderr)[-300:]

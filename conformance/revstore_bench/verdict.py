@@ -4,18 +4,13 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Sequence
+from math import inf
 
 import msgspec
 
-from revstore_bench.results import (
-    Comparison,
-    Comparisons,
-    Result,
-    Run,
-    format_metric,
-    get_metric,
-)
-from revstore_bench.statistics import Ratio, paired_ratio
+from revstore_bench.metrics import BURSTY, get_metric
+from revstore_bench.results import Comparison, Comparisons, Result, Run
+from revstore_bench.statistics import Ratio, mean_ratio, paired_ratio
 from revstore_bench.subjects import DURABLE
 
 IN_MEMORY = "memory"
@@ -28,7 +23,7 @@ LEAD_MIN = 1.10
 """A smaller lead is a tie, however certain it is."""
 TIE_HIGH_MAX = 1.5
 """If the interval allows a larger lead, a tie has not been shown either."""
-TRADE_OFF_MIN = 1.5
+TRADE_OFF_MIN, TIE_BREAK_MIN = 1.5, 1.25
 COSTS = {"disk_mb": "disk space", "written": "disk wear", "memory_mb": "memory"}
 """The metrics that may outweigh speed, in the order in which they break a tie."""
 BETTER = {
@@ -68,16 +63,11 @@ def _rank(results: Sequence[Result]) -> list[Result]:
     measured = [r for r in results if r.values(r.comparison.decided_by)]
 
     def score(result: Result) -> float:
-        value = result.median(metric := result.comparison.decided_by) or 0.0
+        value = result.typical(metric := result.comparison.decided_by) or 0.0
         return -value if get_metric(metric).higher_is_better else value
 
-    return sorted(
-        [r for r in measured if r.durability == DURABLE] or measured, key=score
-    )
-
-
-def best_result(results: Sequence[Result]) -> Result | None:
-    return next(iter(_rank(results)), None)
+    durable = [result for result in measured if result.durability == DURABLE]
+    return sorted(durable or measured, key=score)
 
 
 def find_winner(results: Sequence[Result]) -> Verdict | None:
@@ -90,8 +80,9 @@ def find_winner(results: Sequence[Result]) -> Verdict | None:
     winners = [result.subject for result in measured if result.subject not in losers]
     lead = next(iter(losers.values()), None)
     has_enough_rounds = all(_is_lead(r) or _is_tie(r) for r in ratios.values())
+    better = BETTER.get(metric, "better")
     if len(measured) == 1:
-        text = f"{best.subject}: {format_metric(metric, best.median(metric))}"
+        text = f"{best.subject}: {best.format(metric)}"
     elif not has_enough_rounds:
         text = "too few rounds to tell them apart; increase --minutes"
     elif lead is None:
@@ -99,12 +90,61 @@ def find_winner(results: Sequence[Result]) -> Verdict | None:
     elif len(winners) > 1:
         text = f"{_join(winners)} are tied for first place"
     else:
-        text = (
-            f"{best.subject} is {lead.value:.2f} times {BETTER.get(metric, 'better')}"
-        )
+        text = f"{best.subject} is {lead.value:.2f} times {better}"
         text += f" (98% confidence: {lead.low:.2f} to {lead.high:.2f})"
     trade_offs = _trade_offs(measured, winners) if has_enough_rounds else []
     return Verdict(best.comparison, winners, lead, text, has_enough_rounds, trade_offs)
+
+
+class Choice(msgspec.Struct, frozen=True):
+    """The subject to use, and why."""
+
+    subject: str
+    ratio: Ratio | None
+    """The best subject's lead over the runner-up, which is no lead in a tie."""
+    is_tie: bool = False
+    cost: str = ""
+    """The metric that breaks the tie; empty if none does."""
+    cost_ratio: Ratio | None = None
+
+
+def choose(results: Sequence[Result]) -> Choice | None:
+    """Return the winner, breaking a tie by ``COSTS``; None if nothing is shown."""
+    verdict = find_winner(results)
+    if verdict is None or not verdict.has_enough_rounds:
+        return None
+    if len(verdict.winners) == 1:
+        return Choice(verdict.winners[0], verdict.ratio)
+    tied = [result for result in results if result.subject in verdict.winners]
+    ratio = lead_over(*_rank(tied)[:2])
+    for metric in COSTS:
+        best, second, *_ = sorted(tied, key=lambda r: r.typical(metric) or inf)
+        lead = lead_over(best, second, metric=metric)
+        # A cost that is measured only after the last round has no interval.
+        if lead and lead.value > TIE_BREAK_MIN and (lead.low > 1 or lead.high == inf):
+            return Choice(best.subject, ratio, True, metric, lead)
+    # The subject listed first is the default, or the one with simpler settings.
+    return Choice(tied[0].subject, ratio, True)
+
+
+def contradictions(old: Run, new: Run) -> list[str]:
+    """Return the comparisons in which ``new`` contradicts a verdict of ``old``.
+
+    It contradicts a lead if it shows the winner behind, or rules out a lead of
+    ``LEAD_MIN``. It contradicts a tie if it shows that much of a lead for certain.
+    """
+    titles = []
+    later = {result.key: result for result in new.results}
+    for comparison, results in old.comparisons():
+        pair = _rank(candidates(results))[:2]
+        if len(pair) < 2 or any(result.key not in later for result in pair):
+            continue
+        before, now = lead_over(*pair), lead_over(*(later[r.key] for r in pair))
+        if now and _is_lead(before) and now.high < LEAD_MIN:
+            titles.append(f"{comparison.title}: {before}, now {now}")
+        elif now and _is_tie(before) and max(now.low, 1 / now.high) > LEAD_MIN:
+            titles.append(f"{comparison.title}: a tie, now {now}")
+    return titles
 
 
 def _is_lead(ratio: Ratio | None) -> bool:
@@ -124,14 +164,12 @@ def _trade_offs(ranked: Sequence[Result], winners: Sequence[str]) -> list[str]:
             factors = [
                 f"{ours / theirs:.1f} times the {title}"
                 for metric, title in COSTS.items()
-                if (ours := winner.median(metric))
-                and (theirs := other.median(metric))
+                if (ours := winner.typical(metric))
+                and (theirs := other.typical(metric))
                 and ours >= TRADE_OFF_MIN * theirs
             ]
-            if factors:
-                sentences.append(
-                    f"{winner.subject} needs {_join(factors)} of {other.subject}"
-                )
+            needs = f"{winner.subject} needs {_join(factors)} of {other.subject}"
+            sentences += [needs] if factors else []
     return sentences
 
 
@@ -148,10 +186,8 @@ def recommendations(comparisons: Comparisons) -> dict[str, list[Verdict]]:
     for _, results in comparisons:
         verdict = find_winner(candidates(results))
         if verdict and verdict.has_enough_rounds:
-            name = (
-                " or ".join(sorted(verdict.winners)) if verdict.ratio else ANY_BACKEND
-            )
-            groups.setdefault(name, []).append(verdict)
+            names = sorted(verdict.winners) if verdict.ratio else [ANY_BACKEND]
+            groups.setdefault(" or ".join(names), []).append(verdict)
     for verdicts in groups.values():
         verdicts.sort(key=lambda v: -v.ratio.value if v.ratio else 0)
     # List the backends with the fewest wins first.
@@ -178,13 +214,16 @@ def summary(run: Run) -> list[str]:
     return lines
 
 
-def lead_over(best: Result, other: Result) -> Ratio | None:
+def lead_over(best: Result, other: Result, *, metric: str = "") -> Ratio | None:
     """Return how many times better ``best`` is, over the rounds both completed."""
-    metric = best.comparison.decided_by
-    ours, theirs = ([s.get(metric, 0) for s in r.samples] for r in (best, other))
-    if get_metric(metric).higher_is_better:
-        return paired_ratio(ours, theirs)
-    return paired_ratio(theirs, ours)
+    metric = metric or best.comparison.decided_by
+    power = -1 if get_metric(metric).higher_is_better else 1
+    theirs, ours = (
+        [s[metric] ** power if s.get(metric) else 0 for s in r.samples]
+        for r in (other, best)
+    )
+    is_bursty = best.comparison.size and metric in BURSTY
+    return (mean_ratio if is_bursty else paired_ratio)(theirs, ours)
 
 
 def _join(names: Sequence[str]) -> str:

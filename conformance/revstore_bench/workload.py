@@ -79,17 +79,12 @@ class Workload(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
         """True if the workload needs control over the store's process and files."""
         return self.cold or self.crash or self.held_range
 
-    @property
-    def keys_per_operation(self) -> int:
-        """Number of keys that one operation contributes to the throughput."""
-        return self.batch if self.writes else 1
 
-
-def builtin_workloads() -> dict[str, Workload]:
+def builtin_workloads(file: str = "workloads.toml") -> dict[str, Workload]:
     """Return the built-in workloads, in file order."""
-    text = (resources.files(__package__) / "workloads.toml").read_text()
+    text = (resources.files(__package__) / file).read_text()
     return {
-        name: _convert({"name": name, **fields}, "workloads.toml")
+        name: _convert({"name": name, **fields}, file)
         for name, fields in tomllib.loads(text).items()
     }
 

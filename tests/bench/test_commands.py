@@ -210,10 +210,3 @@ def test_unknown_names_get_a_hint(capsys: pytest.CaptureFixture[str]) -> None:
     assert "did you mean 'queue'" in capsys.readouterr().err
     assert main(["bench", "compare", "etcd"]) == 2
     assert tempfile.gettempdir() not in capsys.readouterr().err
-
-
-@pytest.mark.slow
-def test_budget_server_starts(tmp_path: Path) -> None:
-    """Every function that the instrumented server patches by name still exists."""
-    server = [sys.executable, "-m", "revstore_bench.budget_server", "fine"]
-    BenchCluster(LMDB, tmp_path, server=server).close()

@@ -59,8 +59,8 @@ def test_start_and_baseline(tmp_path):
     """The start costs CPU time, and a baseline server is sent its own load."""
     (start,) = run(vs_etcd.StartBenchmark(100), tmp_path / "start", LMDB)
     assert min(start.values("cpu_s")) > 0
-    bench = shapes.BaselineBenchmark(str(REVSTORE), 0.005)
-    baseline = Subject(bench.BASELINE, "lmdb")
+    bench = shapes.BaselineBenchmark(0.005)
+    baseline = Subject(shapes.BASELINE, "lmdb", program=(str(REVSTORE),))
     assert [r.problem for r in run(bench, tmp_path, LMDB, baseline)] == ["", ""]
     assert [bench.load(s, bench.LOAD).path for s in (LMDB, baseline)] == [TXN, PUT]
 

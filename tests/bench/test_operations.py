@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from revstore.errors import UsageError
 from revstore_bench.operations import Generator
@@ -36,6 +37,28 @@ def test_operations_are_valid(name: str) -> None:
     for operation in ranges[:20]:
         keys_in_range = sum(key >= operation.key for key in live_keys)
         assert keys_in_range >= 0.8 * min(workload.rows, len(live_keys))
+
+
+def test_a_workload_follows_another():
+    """After another workload's insertions and removals, only live keys are used."""
+    queue = builtin_workloads()["queue"]
+    first = Generator(queue)
+    live_keys = {key for batch in first.fill() for key, _ in batch}
+    for operation in first.take(4000):
+        live_keys = (live_keys | dict(operation.pairs).keys()) - {operation.key}
+    second = Generator(replace(queue, mix={"get": 1, "put": 1}, batch=5))
+    second.follow(first)
+    for operation in second.take(500):
+        assert set(dict(operation.pairs) or [operation.key]) <= live_keys
+
+
+@pytest.mark.parametrize("value_bytes", [0, 9000, 20_000, 1_200_000])
+def test_initial_data_fits_into_requests(value_bytes):
+    """However large the values are, no transaction exceeds a server's limit."""
+    workload = Workload(mix={"get": 1}, keys=120, value_bytes=value_bytes)
+    batches = list(Generator(workload).fill())
+    assert sum(map(len, batches)) == 120
+    assert max(len(batch) * (32 + value_bytes) for batch in batches) < 1_500_000
 
 
 def test_toml_round_trip(tmp_path: Path) -> None:

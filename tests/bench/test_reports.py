@@ -1,4 +1,4 @@
-"""Verdicts, recommendations and the generated backend guide."""
+"""Verdicts, recommendations and reports."""
 
 from __future__ import annotations
 
@@ -8,8 +8,7 @@ from pathlib import Path
 import pytest
 
 from revstore.config.profiles import PROFILES
-from revstore_bench.advise import NoEvidenceError, decide, weigh
-from revstore_bench.guide import render
+from revstore_bench.advise import NoEvidenceError, weigh
 from revstore_bench.measure import is_supported
 from revstore_bench.page import render as render_html
 from revstore_bench.results import Comparison, Result, Run, load, save
@@ -17,8 +16,7 @@ from revstore_bench.subjects import parse_subject
 from revstore_bench.tables import calibration_report, changes_table
 from revstore_bench.verdict import candidates, find_winner, summary
 
-DOCS = Path(__file__).parents[2] / "docs"
-RUNS = [DOCS / "runs" / f"{name}.parquet" for name in ("embedded", "sync", "server")]
+RUN = Path(__file__).parents[2] / "docs" / "runs" / "embedded.parquet"
 NOISE = (0.98, 1.0, 1.01, 0.99, 1.0, 1.02, 1.0, 0.99)
 
 
@@ -124,9 +122,7 @@ def test_recommendation_prefers_speed_then_size(lmdb_rate: int, winner: str) -> 
     """Disk usage only breaks throughput ties."""
     lmdb, rocksdb = both = results("queue", lmdb=lmdb_rate, rocksdb=1000)
     lmdb.samples[-1]["disk_mb"], rocksdb.samples[-1]["disk_mb"] = 90, 10
-    verdict = find_winner(both)
-    assert verdict is not None
-    assert decide(verdict, both)[0] == winner
+    assert weigh(Run({}, both))[0] == winner
 
 
 def test_recommended_configuration_has_the_right_types() -> None:
@@ -139,29 +135,10 @@ def test_recommended_configuration_has_the_right_types() -> None:
     }
 
 
-def test_guide_recommends_a_backend_per_workload() -> None:
-    """``memory`` and engines without revisions are compared separately."""
-    reads = results("reads", lmdb=200.0, rocksdb=100.0, memory=400.0, raw_lmdb=800.0)
-    reads += results("reads", raw_sqlite=600.0)
-    writes = results("writes", lmdb=50.0, rocksdb=100.0, memory=100.0)
-    page = render(Run({"processor": "one"}, [*reads, *writes]))
-    assert "| Reads | **`lmdb`** | 2.00 x |" in page
-    assert "| Writes | **`rocksdb`** | 2.00 x |" in page
-    in_memory, alternatives = page.index("fits in memory"), page.index("something else")
-    assert "| Reads | `memory` | 2.00 x |" in page[in_memory:alternatives]
-    assert "| Writes |" not in page[in_memory:alternatives]
-    assert "| Reads | `raw-lmdb` | 4.00 x |" in page[alternatives:]
-
-
-def test_published_guide_is_up_to_date() -> None:
-    """The guide matches what ``make choose`` generates from the committed runs."""
-    assert (DOCS / "choosing-a-backend.md").read_text() == render(load(RUNS))
-
-
 def test_profiles_use_the_winning_backend() -> None:
     """Each profile's backend wins the workload listed in docs/profiles.md."""
     verdicts = {
-        c.name: find_winner(candidates(r)) for c, r in load(RUNS[:1]).comparisons()
+        c.name: find_winner(candidates(r)) for c, r in load([RUN]).comparisons()
     }
     for profile, workload in {
         "read-heavy": "ycsb-b",

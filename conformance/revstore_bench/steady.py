@@ -1,0 +1,173 @@
+"""Measures backends in steady state, at several sizes.
+
+A new store flatters its engine: an LSM tree has no levels to merge yet, and a B+tree has
+no scattered free pages. So a store is first overwritten and compacted, and then serves
+one workload after another.
+"""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from revstore.common.quantities import parse_size
+from revstore.errors import UsageError
+from revstore_bench import measure
+from revstore_bench.comparisons import PACED_FRACTION, WorkloadBenchmark, calls_per_s
+from revstore_bench.measure import Sample, Task
+from revstore_bench.operations import Generator, largest_batch
+from revstore_bench.processes import Child, run_in_process
+from revstore_bench.runner import Entry
+from revstore_bench.servers import BenchCluster, disk_mb, require_disk
+from revstore_bench.subjects import EMBEDDED, SERVER, Subject, backends_on_disk
+from revstore_bench.workload import Workload, builtin_workloads
+
+WORKLOADS = builtin_workloads("sweep.toml")
+SIZES = ("20MB", "200MB", "2GB")
+SIZE_MIN = 1_000_000
+OVERWRITES, COMPACTIONS = 2, 40
+"""How often every key is overwritten on average, and the compactions meanwhile."""
+DISK_PER_BYTE, DISK_MIN = 4, 1_000_000_000
+"""Free space that each subject needs: per byte of data, and for a long reader."""
+CALLS_MAX, COLD_CALLS = 150_000, 1000
+PACED_MIN, PACED_MAX = 500, 10_000
+"""The least gives a 99th percentile."""
+WEIGHTS = {"writes-100": 3, "large-values": 2, "kubernetes": 2, "cold": 0.5}
+"""Pure writes get time for several of an LSM tree's merges."""
+MEMBER = "m0"
+"""The name and the directory of a ``BenchCluster``'s first member."""
+
+
+def sweep(
+    subjects: Sequence[Subject], sizes: Sequence[str], names: Sequence[str]
+) -> list[Entry]:
+    """Return a comparison for each size and each named workload, or for all."""
+    if others := {subject.backend for subject in subjects} - {*backends_on_disk()}:
+        raise UsageError(f"{min(others)} is no backend on disk; use 'bench compare'")
+    entries: list[Entry] = []
+    for size_bytes in sorted(set(map(_parse_size, sizes))):
+        stores: dict[int, Stores] = {}
+        for name, load in WORKLOADS.items():
+            if name in names or not names:
+                keys = size_bytes // (load.key_bytes + load.value_bytes)
+                shared = stores.setdefault(load.value_bytes, Stores(size_bytes))
+                bench = SteadyBenchmark(replace(load, keys=keys), shared)
+                entries.append((bench, subjects))
+    return entries
+
+
+def _parse_size(text: str) -> int:
+    with suppress(ValueError):
+        if (size := parse_size(text)) >= SIZE_MIN:
+            return size
+    raise UsageError(f"--size {text}: give at least 1MB, such as 200MB or 2GB")
+
+
+class Stores:
+    """Every subject's store of one size and value size, and the keys that they hold."""
+
+    def __init__(self, size_bytes: int) -> None:
+        unit, name = (1e9, "GB") if size_bytes >= 1e9 else (1e6, "MB")
+        self.size_bytes, self.size = size_bytes, f"{size_bytes / unit:g} {name}"
+        self.settled: dict[str, Path] = {}
+        self.generator: Generator | None = None
+        self.last_user: object = None
+
+
+class SteadyBenchmark(WorkloadBenchmark):
+    """Runs a workload on settled stores: embedded, or as servers if it has watchers."""
+
+    warmups = 3
+    flags = ("--quota-backend-bytes=-1", "--scrub-interval=0")
+
+    def __init__(self, workload: Workload, stores: Stores) -> None:
+        super().__init__(workload, SERVER if workload.watchers else EMBEDDED)
+        size = stores.size
+        name, title = f"{workload.name} {size}", f"{workload.title}, {size}"
+        self.comparison = replace(self.comparison, name=name, title=title, size=size)
+        self.weight = WEIGHTS.get(workload.name, 1)
+        self.sample_max_s, self.rounds_max = 1.5 * max(1, self.weight), 100
+        self._stores, stores.last_user = stores, self
+        self._rounds, self._offered = 0, 0.0
+
+    def set_up(self, subject: Subject, directory: Path) -> None:
+        stores, load = self._stores, self.workload
+        if stores.generator is not None:
+            self._generator.follow(stores.generator)
+        stores.generator = self._generator
+        if subject.name not in stores.settled:
+            # Beside the comparison's directory, which is deleted when it ends.
+            name = f"{stores.size_bytes}-{load.value_bytes}-{directory.name}"
+            self._settle(subject, directory.parents[1] / name)
+        path = stores.settled[subject.name]
+        task = Task(subject, load, path / MEMBER, is_steady=True)
+        self.tasks[subject.name] = task
+        measure.fill_page_cache(path)
+        if self.comparison.level == SERVER:
+            cluster = BenchCluster(subject, path, flags=self.flags)
+            self.clusters[subject.name] = cluster
+            task.port, task.pids = cluster.leader().port, cluster.pids
+
+    def _settle(self, subject: Subject, path: Path) -> None:
+        require_disk(path.parent, DISK_PER_BYTE * self._stores.size_bytes + DISK_MIN)
+        shutil.rmtree(path, ignore_errors=True)
+        keys, value_bytes = self.workload.keys, self.workload.value_bytes
+        load = Workload(mix={"put": 1}, keys=keys, value_bytes=value_bytes)
+        load = replace(load, batch=largest_batch(load))
+        run_in_process(settle, Task(subject, load, path / MEMBER, is_steady=True))
+        self._stores.settled[subject.name] = path
+
+    def start_round(self, subjects: Sequence[Subject], seconds: float) -> None:
+        rate, self._rates = min(self._rates, default=0.0), []
+        self._rounds += 1
+        if self._rounds <= self.warmups + 1:
+            self._offered = rate / 2
+        # Repeated calls would find their keys in a cache, so all are different.
+        count = min(int(rate * seconds * (1 - PACED_FRACTION)), CALLS_MAX)
+        count = COLD_CALLS if self.workload.cold else max(count, 100)
+        paced = min(int(self._offered * seconds * PACED_FRACTION), PACED_MAX)
+        paced = max(paced, PACED_MIN) if self._rounds > self.warmups else 0
+        operations = self._generator.take(count + paced)
+        for task in self.tasks.values():
+            task.operations, task.paced = operations[:count], operations[count:]
+            task.rate = self._offered
+
+    def sample(self, subject: Subject) -> Sample:
+        task = self.tasks[subject.name]
+        if subject.name not in self._children:
+            self._children[subject.name] = Child(task.pids)
+        child = self._children[subject.name]
+        try:
+            sample: Sample = child.run(measure.measure, task)
+        finally:
+            if not task.stays_open:
+                self._children.pop(subject.name).close()
+        self._rates.append(calls_per_s(task, sample))
+        # The peak would include the round's calls.
+        sample["memory_mb"] = child.latest_mb
+        return {**sample, "offered": task.rate, "disk_mb": disk_mb(task.directory)}
+
+    def tear_down(self, subject: Subject) -> Sample:
+        if child := self._children.pop(subject.name, None):
+            child.close()
+        self.tasks.pop(subject.name, None)
+        super().tear_down(subject)
+        if self._stores.last_user is self and subject.name in self._stores.settled:
+            shutil.rmtree(self._stores.settled.pop(subject.name))
+        return {}
+
+
+def settle(task: Task) -> None:
+    """Fill a store, and overwrite random keys while compacting its history."""
+    measure.fill(task)
+    driver, load = measure.open_driver(task), task.workload
+    generator = Generator(load)
+    for _ in range(COMPACTIONS):
+        count = OVERWRITES * load.keys // load.batch // COMPACTIONS + 1
+        driver.run(driver.prepare(generator.take(count)))
+        measure.compact(driver.store)
+    measure.close_driver(task)

@@ -1,0 +1,96 @@
+"""Shared options, and the command that runs a suite of the project's benchmarks."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any
+
+import click
+
+from revstore_bench import results, tables
+from revstore_bench.runner import Entry, print_comparison, run_all
+
+NEW_FILE = click.Path(dir_okay=False, path_type=Path)
+POSITIVE = click.IntRange(min=1)
+
+Suite = Callable[..., list[Entry]]
+"""Builds benchmarks from extra server flags, ``--small``, and the suite's own options."""
+Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
+
+directory = click.option(
+    "--directory",
+    type=click.Path(exists=True, file_okay=False, path_type=Path),
+    help="Directory for temporary data, on the disk to be measured.",
+)
+patience = click.option(
+    "--patience",
+    type=click.FloatRange(min=0),
+    default=2.0,
+    help="Time for repeating disturbed rounds, as a multiple of a benchmark's own.",
+)
+
+
+def count_option(name: str, default: int, text: str) -> Decorator:
+    return click.option(name, type=POSITIVE, default=default, help=text)
+
+
+def out(default: str = "results.parquet") -> Decorator:
+    text = "Output file for samples."
+    return click.option("--out", type=NEW_FILE, default=default, help=text)
+
+
+def minutes(default: float, text: str = "Approximate total duration.") -> Decorator:
+    kind = click.FloatRange(min=0, min_open=True)
+    return click.option("--minutes", type=kind, default=default, help=text)
+
+
+def suite_command(
+    name: str,
+    suite: Suite,
+    *options: Decorator,
+    targets: Sequence[tables.Target] = (),
+    duration: float = 20.0,
+) -> click.Command:
+    """Return the command ``revstore bench NAME``; its help is the suite's docstring.
+
+    Suites with ``options`` also run as modules, and exit with 1 if a subject fails.
+    """
+
+    @click.option("--only", multiple=True, help="Run only this benchmark (repeatable).")
+    @click.option("--flag", "flags", multiple=True, help="Server flag (repeatable).")
+    @click.option("--small", is_flag=True, help="Use fewer keys for a quick result.")
+    @click.option("--list", "list_only", is_flag=True, help="List the benchmarks.")
+    @minutes(duration)
+    @patience
+    @out(f"{name}.parquet" if options else "results.parquet")
+    @directory
+    def run_suite(
+        only: tuple[str, ...],
+        list_only: bool,
+        minutes: float,
+        patience: float,
+        out: Path,
+        directory: Path | None,
+        **choices: Any,
+    ) -> None:
+        entries = {entry[0].comparison.name: entry for entry in suite(**choices)}
+        if unknown := set(only) - set(entries):
+            raise click.UsageError(f"unknown benchmark {min(unknown)!r}; see --list")
+        if list_only:
+            click.echo("\n".join(entries))
+            return
+        selected = [entries[name] for name in entries if not only or name in only]
+        run = run_all(selected, minutes, directory, print_comparison, patience)
+        for name, value in run.machine.items():
+            click.echo(f"{name}: {value}")
+        click.echo("\n" + tables.plain(tables.target_table(run.comparisons(), targets)))
+        results.save(run, out)
+        click.echo(f"All samples: {out}")
+        if options and any(result.problem for result in run.results):
+            raise click.exceptions.Exit(1)
+
+    for option in reversed(options):
+        option(run_suite)
+    settings = {"show_default": True}
+    return click.command(name, help=suite.__doc__, context_settings=settings)(run_suite)

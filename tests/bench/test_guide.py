@@ -1,0 +1,151 @@
+"""The guide that is generated from a sweep, and its plots."""
+
+import re
+from random import Random
+from xml.etree import ElementTree
+
+import pytest
+
+from revstore.cli.main import main
+from revstore.errors import UsageError
+from revstore_bench.guide import render
+from revstore_bench.results import Comparison, Result, Run, save
+from revstore_bench.runner import DISTURBED
+from revstore_bench.statistics import mean_ratio
+from revstore_bench.verdict import NOT_MEASURED, choose, contradictions
+
+NOISE = (0.98, 1.0, 1.01, 0.99, 1.0, 1.02, 1.0, 0.99)
+DISK_MB = {"lmdb": 30.0, "rocksdb": 10.0, "mykv": 20.0}
+
+
+def steady(share=0, size="2 GB", **rates):
+    title = f"{share} % writes, {size}"
+    comparison = Comparison(f"writes-{share} {size}", title, size=size)
+    costs = {"written": 5.0, "memory_mb": 50.0, "p99_us": 900.0}
+    return [
+        Result(
+            comparison,
+            name,
+            "synced",
+            [
+                {"rate": rate * noise, "disk_mb": DISK_MB[name] * noise, **costs}
+                for noise in NOISE[number:] + NOISE[:number]
+            ],
+        )
+        for number, (name, rate) in enumerate(rates.items())
+    ]
+
+
+def sweep(**others):
+    """LMDB leads while writes are rare, and for longer in the small store."""
+    rates = {"20 MB": (400, 300, 200, 100), "2 GB": (400, 100, 50, 25)}
+    return Run(
+        {"processor": "one"},
+        [
+            result
+            for size, row in rates.items()
+            for share, rate in zip((0, 5, 50, 100), row, strict=True)
+            for result in steady(share, size, lmdb=rate, rocksdb=100, **others)
+        ],
+    )
+
+
+def test_decisions_have_intervals_and_ties_are_broken():
+    """A lead has its interval; a tie is named, and decided by the next criterion."""
+    lines = render(sweep(), "plots").splitlines()
+    assert "| workload | 20 MB | 2 GB |" in lines
+    row = next(line for line in lines if line.startswith("| 5 % writes"))
+    lead, tie = row.strip("| ").split(" | ")[1:]
+    three = r"3\.00 x \(2\.9\d to 3\.0\d\)"
+    assert re.fullmatch(rf"\*\*`lmdb`\*\* {three}", lead)
+    one = r"1\.00 x \(0\.9\d to 1\.0\d\)"
+    assert re.fullmatch(rf"tie, {one}; \*\*`rocksdb`\*\* by disk space, {three}", tie)
+
+
+def test_guide_says_where_the_winner_changes():
+    """Each size has the write shares at which each backend leads."""
+    page = render(sweep(), "plots")
+    assert "20 MB: `lmdb` leads from 0 to 50 %; a tie at 100 %." in page
+    assert (
+        "`lmdb` leads at 0 %; a tie at 5 %; `rocksdb` leads from 50 to 100 %." in page
+    )
+
+
+@pytest.mark.parametrize(
+    ("spoil", "message"),
+    [
+        (lambda run: run.machine.update({DISTURBED: "cold 9%"}), "cold 9%"),
+        (lambda run: run.machine.update({NOT_MEASURED: "crash"}), "crash"),
+        (lambda run: run.machine.update(warning="other work uses 99%"), "uses 99%"),
+        (lambda run: setattr(run.results[3], "problem", "disk full"), "disk full"),
+        (lambda run: run.results[3].samples.clear(), "writes-5 20 MB"),
+        (lambda run: run.results[3].samples.__delitem__(slice(4)), "neither a lead"),
+    ],
+)
+def test_a_flawed_run_generates_no_guide(spoil, message, tmp_path, capsys):
+    """The old guide stays, even if the flaw is in a later file."""
+    run, page = sweep(), tmp_path / "guide.md"
+    spoil(run)
+    with pytest.raises(UsageError, match=message):
+        render(run, "plots")
+    files = [tmp_path / "good.parquet", tmp_path / "flawed.parquet"]
+    save(sweep(), files[0])
+    save(run, files[1])
+    page.write_text("old")
+    assert main(["bench", "report", *map(str, files), f"--guide={page}"]) == 2
+    assert message in capsys.readouterr().err
+    assert page.read_text() == "old"
+
+
+@pytest.mark.slow
+def test_another_backend_is_in_every_table_and_plot(tmp_path):
+    """The page shows three plots, which are the same each time."""
+    save(sweep(mykv=10), tmp_path / "run.parquet")
+    command = ["bench", "report", f"{tmp_path}/run.parquet", f"--guide={tmp_path}/g.md"]
+    assert main(command) == 0
+    page = (tmp_path / "g.md").read_text()
+    assert page.count("| `mykv` |") == 8
+    images = {path.name: path.read_text() for path in (tmp_path / "g").iterdir()}
+    assert len(images) == 3
+    for name, image in images.items():
+        assert f"](g/{name})" in page
+        assert "mykv" in ElementTree.fromstring(image).itertext()
+    assert main(command) == 0
+    assert {n: (tmp_path / "g" / n).read_text() for n in images} == images
+
+
+def test_bursts_of_background_work_count():
+    """A store that is faster in three rounds of four, and slower in all, loses."""
+    lmdb, rocksdb = both = steady(lmdb=100, rocksdb=150)
+    lmdb.samples *= 10
+    rocksdb.samples = [{"rate": rate} for rate in (150, 150, 150, 20) * 20]
+    assert choose(both).subject == "lmdb"
+    assert rocksdb.typical("rate") == pytest.approx(400 / 7)
+
+
+@pytest.mark.parametrize("rounds", [8, 30])
+def test_interval_of_means_holds_its_confidence(rounds):
+    """Of 1,000 comparisons of equal subjects, about 2 % claim a difference."""
+    random = Random(rounds)
+
+    def costs():
+        return [random.lognormvariate(0, 0.3) for _ in range(rounds)]
+
+    assert 5 <= sum(mean_ratio(costs(), costs()).differs for _ in range(1000)) <= 35
+
+
+@pytest.mark.parametrize(
+    ("before", "now", "contradicts"),
+    [
+        (200, 150, 0),
+        (200, 100, 1),
+        (200, 50, 1),
+        (100, 108, 0),
+        (100, 130, 1),
+        (100, 70, 1),
+    ],
+)
+def test_a_second_run_can_contradict_a_verdict(before, now, contradicts):
+    """A smaller lead does not; a lost lead or a broken tie does."""
+    old, new = (Run({}, steady(lmdb=rate, rocksdb=100)) for rate in (before, now))
+    assert len(contradictions(old, new)) == contradicts

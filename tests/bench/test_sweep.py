@@ -1,0 +1,90 @@
+"""Short sweeps over real stores."""
+
+import subprocess
+import sys
+
+import pytest
+
+import revstore
+from revstore.cli.main import main
+from revstore_bench import steady, steal
+from revstore_bench.measure import Task
+from revstore_bench.runner import run_all
+from revstore_bench.subjects import Subject
+from revstore_bench.workload import Workload
+
+METRICS = {"rate", "cpu_us", "offered", "p50_us", "p99_us", "memory_mb", "disk_mb"}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("backend", "names"),
+    [
+        ("lmdb", ["writes-50", "crash", "kubernetes", "long-reader"]),
+        ("rocksdb", ["ranges", "cold", "large-values"]),
+    ],
+)
+def test_workloads_share_a_store(backend, names, tmp_path, monkeypatch):
+    """Each workload reports every figure, on the store that the last one left."""
+    monkeypatch.setattr("revstore_bench.host.describe", lambda directory: {})
+    entries = steady.sweep([Subject(backend, backend)], ["1MB"], names)
+    for bench, _ in entries:
+        bench.warmups, bench.rounds_max, bench.sample_max_s = 1, 1, 0.1
+    left = []
+    run = run_all(entries, 0.01, tmp_path, lambda *_: left.append(stores(tmp_path)))
+    assert [r.comparison.name for r in run.results] == [f"{n} 1 MB" for n in names]
+    for result in run.results:
+        assert not result.problem
+        assert result.samples[0].keys() >= METRICS | {result.comparison.decided_by}
+    assert left[0] == 1
+    assert left[-1] == 0
+
+
+def stores(directory):
+    return len(list(directory.glob(f"*/*/{steady.MEMBER}")))
+
+
+@pytest.mark.slow
+def test_a_settled_store_is_overwritten_and_compacted(tmp_path):
+    """Keys have been written three times on average, and no history is left."""
+    load = Workload(mix={"put": 1}, keys=2000, batch=10)
+    steady.settle(Task(Subject("lmdb", "lmdb"), load, tmp_path, is_steady=True))
+    with revstore.open(tmp_path) as store:
+        versions = [item.version for item in store.range()]
+        assert len(versions) == 2000
+        assert sum(versions) >= 3 * 2000
+        with pytest.raises(revstore.errors.CompactedError):
+            store.get("any", revision=store.revision - 1)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        ("lmdb memory", "memory is no backend on disk"),
+        ("raw-lmdb", "raw-lmdb is no backend on disk"),
+        ("lmdb --size 2", "give at least 1MB"),
+        ("lmdb --size large", "give at least 1MB"),
+    ],
+)
+def test_bad_arguments(arguments, message, capsys):
+    """Nothing runs, and the error says what is valid."""
+    assert main(["bench", "sweep", *arguments.split()]) == 2
+    assert message in capsys.readouterr().err
+
+
+def test_a_store_that_cannot_fit_is_refused(tmp_path):
+    """The subject fails before anything is written."""
+    entries = steady.sweep([Subject("lmdb", "lmdb")], ["900TB"], ["cold"])
+    (result,) = run_all(entries, 0.01, tmp_path).results
+    assert "GB of disk; use --directory" in result.problem
+
+
+@pytest.mark.slow
+def test_another_program_counts_as_a_disturbance():
+    """The clock advances by the CPU time of a process that is not our descendant."""
+    burn = "import os, sys, time\nif os.fork(): sys.exit()\n"
+    burn += "while time.process_time() < 0.3: pass\nprint(flush=True); sys.stdin.read()"
+    pipe, before_s = subprocess.PIPE, steal._other_programs_s()
+    with subprocess.Popen([sys.executable, "-c", burn], stdin=pipe, stdout=pipe) as p:
+        p.stdout.readline()
+        assert steal._other_programs_s() > before_s
