@@ -22,7 +22,7 @@ _READER_BYTES = 64
 SPARE_READERS = 16
 """Reader slots beyond ``readers_max``, for statistics, writes and closing views."""
 
-# docs/design/backends.md lists the outcome of each of LMDB's codes.
+# docs/design/engine-errors.md explains each of LMDB's codes.
 _DAMAGE = (
     lmdb.BadDbiError,
     lmdb.BadTxnError,

@@ -146,7 +146,7 @@ def is_stall(exc: Exception) -> bool:
 def is_damage(directory: Path, cause: object) -> bool:
     """Return True if a RocksDB error means that a file is damaged or lost.
 
-    docs/design/backends.md lists the outcome of each status.
+    docs/design/engine-errors.md explains each status.
     """
     text = str(cause).replace(f"{directory}/", "").replace(f": {directory}: ", ": ")
     is_outside = any(f": {reason}" in text for reason in _NOT_DAMAGE)
