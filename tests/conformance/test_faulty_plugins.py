@@ -21,7 +21,12 @@ from revstore_conformance.wal import races
 
 COSTLY = re.compile("any_size|large_[ab]|restarts|read_errors|works_in|damage_is")
 """Checks whose quick form must be enough to find the fault."""
-CALL_TIMEOUTS_S = {"WriteHangs": 1.0, "SyncHangs": 1.0, "SharesOneWindow": 3.0}
+CALL_TIMEOUTS_S = {
+    "WriteHangs": 1.0,
+    "SyncHangs": 1.0,
+    "CloseDeadlocks": 1.0,
+    "SharesOneWindow": 3.0,
+}
 
 BACKENDS = {
     "GapBetweenLogs": ("power_cut_between_files", "B-07"),
@@ -57,6 +62,10 @@ BACKENDS = {
     "ReaderSlotPerThread": ("many_threads_take_turns", "B-17"),
     "ClosesDescriptorTwice": ("second_close_touches_nothing", "B-09"),
     "CompactionReusesCopy": ("compaction_after_a_killed_one", "B-21"),
+    "SkipsRowBetweenRanges": ("every_pair_of_ranges", "B-02"),
+    "FailedCompactionCloses": ("maintenance_on_a_full_disk", "B-21"),
+    "LastStopsAtEmptyPage": ("reads_across_holes", "B-04"),
+    "ReleasesSnapshotTwice": ("closing_leaves_other_snapshots", "B-05"),
 }
 """The check that must fail for each plugin, and the clause that it must report."""
 
@@ -86,6 +95,10 @@ LOGS = {
     "LimitSkipsLargeEntry": ("limited_reads_of_mixed_sizes", "W-16"),
     "FailedOpenLeaks": ("w14_failed_open_releases_resources", "W-14"),
     "OpenErrorStartsOver": ("w18_unopenable_files_are_kept", "W-18"),
+    "ZerosEndTheLog": ("w07_overwritten_runs_are_reported", "W-07"),
+    "IndexNeverTrimmed": ("w12_purged_entries_use_no_memory", "W-12"),
+    "CloseDeadlocks": ("w02_close_with_appends_in_flight", "W-15"),
+    "SurvivesFailedReplacement": ("w08_full_disk_is_fatal", "W-08"),
 }
 
 
@@ -176,6 +189,15 @@ def test_correct_log(check: str, tmp_path: Path) -> None:
         kind="wal", module="tests.conformance.faulty.logs", name="FileWal"
     )
     outcome = run_check(subject.checks()[check], subject.harness(tmp_path))
+    assert outcome.verdict is Verdict.PASS, outcome.explanation
+
+
+def test_checkpoint_need_not_create_its_parent(tmp_path: Path) -> None:
+    """The check once failed a backend for not creating the copy's parent directory."""
+    module = "tests.conformance.faulty.backends"
+    subject = Subject(kind="backend", module=module, name="PlainCheckpoint")
+    with subject.harness(tmp_path) as harness:
+        outcome = run_check(subject.checks()["checkpoint"], harness)
     assert outcome.verdict is Verdict.PASS, outcome.explanation
 
 

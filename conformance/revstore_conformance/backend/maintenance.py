@@ -2,21 +2,23 @@
 
 from __future__ import annotations
 
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from functools import partial
 from itertools import cycle, islice, product
 from pathlib import Path
 
+from revstore.errors import PoisonedError, StorageError
 from revstore.interfaces.backend import Backend, Durability
 from revstore_conformance.backend.batches import History, difference, read_contents
-from revstore_conformance.backend.harness import BackendHarness
+from revstore_conformance.backend.harness import BackendHarness, write
 from revstore_conformance.failures import ClauseError
-from revstore_conformance.resources import kill_self, run_in_fork
+from revstore_conformance.resources import file_size_limit, kill_self, run_in_fork
 
 ROWS = 3000
 MIXED_ROWS_MAX = 100
 STEPS_WITH_WRITES = 12
 STEPS_BEFORE_KILL = (1, 2, 5)
+FILE_LIMITS_BYTES = (1, 20_000)
 KINDS = ("deletes", "ranges", "puts", "")
 """The kinds of batch for ``History.add_random``; the last one is a mixture."""
 
@@ -69,6 +71,17 @@ def check_compaction_after_a_killed_one(harness: BackendHarness) -> None:
             _expect_latest(backend, history, "after a killed compaction and another")
 
 
+def check_maintenance_on_a_full_disk(harness: BackendHarness) -> None:
+    """B-21, B-20: a compaction or checkpoint that runs out of space does no harm.
+
+    The data is unchanged, and reads either go on working or raise PoisonedError.
+
+    Usual cause: the error path does not reopen the engine, or keeps a partial copy.
+    """
+    harness.require(harness.capabilities.persistent, "not persistent")
+    harness.run_child((maintain_on_a_full_disk,), harness.new_directory())
+
+
 def check_checkpoint_in_any_state(backend: Backend, harness: BackendHarness) -> None:
     """B-20: a checkpoint is current despite unsynced writes, readers and compactions.
 
@@ -107,6 +120,32 @@ def kill_compactions(harness: BackendHarness, root: Path) -> None:
 
     for steps in STEPS_BEFORE_KILL:
         run_in_fork(partial(compact, steps))
+
+
+def maintain_on_a_full_disk(harness: BackendHarness, _root: Path) -> None:
+    methods = ["compact", *["checkpoint"] * harness.capabilities.checkpoint]
+    for method, limit_bytes in product(methods, FILE_LIMITS_BYTES):
+        path, target = harness.new_directory(), harness.new_directory() / "copy"
+        backend, history = harness.open(path), _sparse_history(harness)
+        level, when = harness.capabilities.durability_max, f"after a failed {method}"
+        for batch in history.batches:
+            backend.write(batch, level)
+        with file_size_limit(limit_bytes):
+            try:
+                if method == "compact":
+                    list(backend.compact())
+                else:
+                    backend.checkpoint(target)
+            except StorageError:
+                assert not target.exists(), "a failed checkpoint left a partial copy"
+        with suppress(PoisonedError):
+            _expect_latest(backend, history, when)
+        # An engine may report the full disk once more, which poisons it (B-11).
+        with suppress(StorageError), closing(backend):
+            write(backend, deletes=[b"absent"], durability=level)
+        for directory in filter(Path.exists, (path, target)):
+            with closing(harness.open(directory)) as reopened:
+                _expect_latest(reopened, history, f"{when} and reopening")
 
 
 def _sparse_history(harness: BackendHarness) -> History:

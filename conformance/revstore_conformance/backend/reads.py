@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+from contextlib import ExitStack
 from itertools import product
 
 from revstore.errors import UsageError
@@ -153,6 +154,35 @@ def check_many_snapshots(backend: Backend) -> None:
     for snapshot in snapshots:
         snapshot.close()
         snapshot.close()
+
+
+def check_closing_leaves_other_snapshots(backend: Backend) -> None:
+    """B-05, B-09: closing a snapshot or a scan, even repeatedly, affects no other one.
+
+    Usual cause: snapshots share a counted reference or a pooled reader, which a second
+    ``close`` releases again.
+    """
+    for number, closes in enumerate((1, 2, 5)):
+        rows = numbered_rows(50, b"%d" % number)
+        write(backend, rows)
+        with ExitStack() as stack:
+            before = stack.enter_context(backend.snapshot())
+            scan = before.scan("alpha", b"", None, chunk=10)
+            first_chunk = next(scan)
+            with backend.snapshot() as closed:
+                abandoned = closed.scan("alpha", b"", None, chunk=10)
+                next(abandoned)
+            after = stack.enter_context(backend.snapshot())  # May reuse its reader.
+            for _ in range(closes - 1):
+                closed.close()
+            del abandoned, closed
+            write(backend, numbered_rows(60, b"later"))
+            list(backend.compact())
+            assert len(contents(backend)["alpha"]) == 60
+            assert first_chunk + flatten(scan) == rows
+            assert read_all(before, "alpha") == rows
+            assert read_all(after, "alpha") == rows
+        write(backend, delete_ranges=[(b"", None)])
 
 
 def check_values_are_independent_bytes(harness: BackendHarness) -> None:

@@ -1,22 +1,26 @@
-"""A backend check that repeats every read after each write, to expose stale state."""
+"""Backend checks that repeat every read after a write, to expose stale state."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 from contextlib import ExitStack
+from itertools import product
 
 from revstore.interfaces.backend import Backend, Durability, Snapshot
 from revstore_conformance.backend.batches import History
 from revstore_conformance.backend.harness import (
     BackendHarness,
     in_range,
+    numbered_rows,
     read_all,
+    write,
     write_pairs,
 )
 
 ROWS = 40
 ROUNDS = 10
 SCAN_LIMIT = 3
+HOLE_ROWS = 1000
 
 
 def check_rereads_after_each_write(backend: Backend, harness: BackendHarness) -> None:
@@ -41,6 +45,24 @@ def check_rereads_after_each_write(backend: Backend, harness: BackendHarness) ->
                     _read_around(snapshot, rows, before | after)
 
 
+def check_reads_across_holes(backend: Backend) -> None:
+    """B-04: reads step over a long run of deleted rows, at either end or in between.
+
+    Usual cause: a seek or a step ends at a page that the deletes have emptied.
+    """
+    rows = numbered_rows(3 * HOLE_ROWS, bytes(100))
+    for first, by_range in product(range(0, len(rows), HOLE_ROWS), (False, True)):
+        hole = [key for key, _ in rows[first : first + HOLE_ROWS]]
+        write(backend, rows)
+        if by_range:
+            write(backend, delete_ranges=[(hole[0], hole[-1] + b"\0")])
+        else:
+            write(backend, deletes=hole)
+        kept = dict(rows[:first] + rows[first + HOLE_ROWS :])
+        with backend.snapshot() as snapshot:
+            _read_around(snapshot, kept, (b"", hole[0], hole[HOLE_ROWS // 2], hole[-1]))
+
+
 def _change(backend: Backend, history: History, kind: str) -> dict[bytes, bytes]:
     """Write a batch with one kind of change, and return the resulting rows."""
     if kind == "overwrites":
@@ -57,7 +79,8 @@ def _change(backend: Backend, history: History, kind: str) -> dict[bytes, bytes]
 
 def _read_around(view: Snapshot, rows: dict[bytes, bytes], at: Iterable[bytes]) -> None:
     """Make every kind of read at each of the given keys."""
-    keys = sorted(at)
+    keys, last = sorted(at), sorted(rows.items())[::-1][:SCAN_LIMIT]
+    assert read_all(view, "alpha", reverse=True, limit=SCAN_LIMIT) == last
     assert view.get_many("alpha", keys) == [rows.get(key) for key in keys]
     for key in keys:
         below, above = (

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from functools import partial
+from itertools import combinations, product
 
 import pytest
 
@@ -23,6 +24,7 @@ from revstore_conformance.backend.harness import (
     contents,
     expect_errors,
     flatten,
+    in_range,
     numbered_rows,
     read_all,
     read_calls,
@@ -87,6 +89,22 @@ def check_order_with_a_large_range(backend: Backend) -> None:
     write(backend, [(b"", b"empty")], delete_ranges=[(b"", None)])
     assert contents(backend)["alpha"] == [(b"", b"empty")]
     assert contents(backend)["beta"] == rows
+
+
+def check_every_pair_of_ranges(backend: Backend) -> None:
+    """B-02: two range deletes in a batch may touch, overlap or nest, in either order.
+
+    Usual cause: ranges are merged wrongly, or share a cursor that a delete has moved.
+    """
+    rows = numbered_rows(4)
+    ranges = list(combinations([*(key for key, _ in rows), None], 2))
+    for pair in product(ranges, repeat=2):
+        bounds = [(lo or b"", hi) for lo, hi in pair]
+        write(backend, rows)
+        write(backend, delete_ranges=bounds)
+        deleted = [row for lo, hi in bounds for row in in_range(rows, lo, hi)]
+        expected = [row for row in rows if row not in deleted]
+        assert contents(backend, ("alpha",)) == {"alpha": expected}, bounds
 
 
 def check_closed_backend(backend: Backend) -> None:
@@ -243,7 +261,7 @@ def check_undeclared_durability_is_rejected(
 
 def check_checkpoint(backend: Backend, harness: BackendHarness) -> None:
     """B-20: a checkpoint is a point-in-time copy, or is rejected if unsupported."""
-    target = harness.new_directory() / "nested" / "copy"
+    target = harness.new_directory() / "copy"
     write_pairs(backend, "beta", [(b"k" * 700, b"v"), (b"", b"e")])
     if not harness.capabilities.checkpoint:
         with pytest.raises(UsageError):
@@ -254,8 +272,8 @@ def check_checkpoint(backend: Backend, harness: BackendHarness) -> None:
     write_pairs(backend, "beta", [(b"later", b"v")])
     with pytest.raises(UsageError):
         backend.checkpoint(target)
-    assert [path.name for path in target.parent.iterdir()] == ["copy"]
     backend.close()
+    assert [path.name for path in target.parent.iterdir()] == ["copy"], "see B-18"
     copy = harness.open(target)
     assert contents(copy) == expected
     write_pairs(copy, "beta", [(b"more", b"v")])

@@ -30,9 +30,10 @@ LIVES = ((False, False), (True, False), (True, True), (False, True), (True, Fals
 """For each process that continues the log: is it threaded, and does it append here?"""
 FULL_DISK_CASES = (
     (False, "append", 1000),
+    (False, "replace", 3),
     *product((False, True), ("append", "append_here", "save_snapshot"), (3,)),
 )
-"""Is the log threaded, which method fails, and how many entries does an append have?"""
+"""Is the log threaded, which call fails, and how many entries does an append have?"""
 STEPS = 60
 STEPS_PER_SYNC = 3
 STEPS_PER_MARKER = 12
@@ -251,16 +252,19 @@ def fill_disk(harness: WalHarness, root: Path) -> None:
 
 
 def _fill_disk(wal: Wal, method: str, count: int) -> None:
-    wal.append(HardState(1, 1, 0), [Entry(1, 1, b"kept"), Entry(1, 2, b"kept")])
+    wal.append(HardState(2, 1, 0), [Entry(1, 1, b"kept"), Entry(1, 2, b"kept")])
+    if method == "replace":
+        wal.append(None, [Entry(1, 3, b"replaced")])
     wal.save_snapshot(_marker(1, 1))
     errors: list[StorageError | None] = []
-    entries = [Entry(1, index, os.urandom(4096)) for index in range(3, count + 3)]
+    entries = [Entry(2, index, os.urandom(4096)) for index in range(3, count + 3)]
     is_marker = method == "save_snapshot"
     with file_size_limit(1 if is_marker else 1024), suppress(StorageError):
         if is_marker:
             wal.save_snapshot(_marker(1, 2))
         else:
-            getattr(wal, method)(None, entries, errors.append)
+            append = wal.append_here if method == "append_here" else wal.append
+            append(None, entries, errors.append)
             wal.sync()
         raise AssertionError("a write past the file size limit succeeded")
     for call in (

@@ -14,7 +14,7 @@ import msgspec
 
 from revstore.errors import StorageError
 from revstore.interfaces.wal import WalRecovery
-from revstore.types import Entry
+from revstore.types import Entry, SnapshotMeta
 from revstore_conformance.failures import ClauseError, summarize
 from revstore_conformance.harness import last_step
 from revstore_conformance.power_failures import PowerFailures
@@ -30,6 +30,7 @@ from revstore_conformance.wal.model import LogState, ModeledWal
 
 KILLS = 3
 REOPENS = 5
+PURGED_ENTRIES = 5000
 
 
 def check_w03_kill_loses_no_durable_data(harness: WalHarness) -> None:
@@ -165,6 +166,18 @@ def check_w12_opening_and_reading_keep_no_entries(harness: WalHarness) -> None:
     raise ClauseError(f"30 entries of 100,000 bytes use {growth} bytes of memory")
 
 
+def check_w12_purged_entries_use_no_memory(harness: WalHarness) -> None:
+    """W-12: a log that is purged as it grows keeps less than 8 bytes for each entry.
+
+    Usual cause: an index of positions or terms that a purge does not trim.
+    """
+    for _ in range(3):  # Other threads may allocate too, so take the best attempt.
+        growth = _memory_growth_with_purges(harness)
+        if growth < 8 * PURGED_ENTRIES:
+            return
+    raise ClauseError(f"{PURGED_ENTRIES} purged entries use {growth} bytes of memory")
+
+
 def check_w14_closed_log_releases_resources(harness: WalHarness) -> None:
     """W-14: a closed log releases its file descriptors and threads."""
 
@@ -197,6 +210,23 @@ def _memory_usage(harness: WalHarness, count: int) -> int:
         tracemalloc.stop()
         assert all_entries(wal) == make_entries(1, count, size=1000)
     return usage
+
+
+def _memory_growth_with_purges(harness: WalHarness) -> int:
+    harness.reset()
+    usage, step = [], PURGED_ENTRIES // 10
+    tracemalloc.start()
+    try:
+        with closing(harness.open()) as wal:
+            for last in range(step, 15 * step, step):
+                wal.append(None, make_entries(last - step + 1, step))
+                wal.save_snapshot(SnapshotMeta(last, 1))
+                wal.purge_to(last)
+                usage.append(tracemalloc.get_traced_memory()[0])
+    finally:
+        tracemalloc.stop()
+    # Buffers fill and empty, so compare the lowest values, ten steps apart.
+    return min(usage[-3:]) - min(usage[1:4])
 
 
 def _memory_after_reads(harness: WalHarness, count: int) -> int:

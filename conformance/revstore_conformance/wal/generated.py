@@ -6,7 +6,7 @@ import threading
 from bisect import bisect_right
 from contextlib import closing, suppress
 from functools import partial
-from itertools import accumulate
+from itertools import accumulate, product
 from random import Random
 
 from revstore.errors import CorruptionError, StorageError
@@ -237,6 +237,28 @@ def check_w07_damage_is_never_returned(harness: WalHarness) -> None:
                 harness.corrupt(Random(harness.seed))
             assert wal.recovery().metadata == METADATA
             assert all_entries(wal) == entries
+
+
+def check_w07_overwritten_runs_are_reported(harness: WalHarness) -> None:
+    """W-07: a run of zeros or ones in an old entry is corruption, not the log's end.
+
+    Usual cause: zeros are taken for preallocated space without looking at what follows.
+    """
+    for fill, length in product((b"\0", b"\xff"), (64, 512, 4096)):
+        harness.reset()
+        with closing(harness.open()) as wal:
+            for first in range(1, 200, 10):
+                wal.append(None, make_entries(first, 10, size=300))
+                wal.sync()
+        harness.overwrite(15, fill * length)
+        try:
+            wal = harness.open()
+        except Exception:  # revstore translates any error that a factory raises.
+            continue
+        with suppress(StorageError), closing(wal):
+            entries = all_entries(wal)
+            is_intact = entries == make_entries(1, 200, size=300)
+            assert is_intact, f"{length} bytes of {fill!r} left {len(entries)} entries"
 
 
 def _compare(wal: Wal, entries: list[Entry], count: int, random: Random) -> None:

@@ -61,13 +61,18 @@ class WalHarness(PluginUnderTest, LogDirectory):
         return self.open(threaded=threaded)
 
     def corrupt(self, random: Random) -> None:
-        # The file format is unknown, so search for data written by make_entries.
-        data = f"1/{random.randint(1, 20)}.".encode()
+        index = random.randint(1, 20)
+        self.overwrite(index, bytes([ord(".") ^ random.randrange(1, 256)]))
+
+    def overwrite(self, index: int, damage: bytes) -> None:
+        """Overwrite a file, starting in the padding of an entry from ``make_entries``."""
+        # The file format is unknown, so search for the entry's data.
+        data = f"1/{index}.".encode()
         for path, content in self.image().items():
             if data in content:
-                corrupted = bytearray(content)
-                corrupted[content.index(data) + len(data)] ^= random.randrange(1, 256)
-                path.write_bytes(corrupted)
+                start = content.index(data) + len(data)
+                damaged = content[:start] + damage + content[start + len(damage) :]
+                path.write_bytes(damaged[: len(content)])
                 return
         raise NotRun("the log does not store entry data verbatim")
 

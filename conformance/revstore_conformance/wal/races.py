@@ -11,6 +11,7 @@ from revstore.interfaces.wal import Wal
 from revstore_conformance.deadline import CallThread
 from revstore_conformance.wal.harness import TIMEOUT_S, WalHarness, make_entries
 
+CLOSES = 20
 PAUSE_S = 0.05
 """How long a callback stalls, as if its thread had been preempted."""
 
@@ -26,6 +27,21 @@ def check_w02_slow_callback_is_not_overtaken(harness: WalHarness) -> None:
         with closing(harness.open(threaded=threaded)) as wal:
             done = _race(wal, method)
         assert done == ([1, 2] if method else [1]), f"{threaded=}, {method=}"
+
+
+def check_w02_close_with_appends_in_flight(harness: WalHarness) -> None:
+    """W-02: ``close`` returns, with every callback run, while the log's thread is busy.
+
+    Usual cause: ``close`` waits for the thread while holding a lock that it needs.
+    """
+    for number in range(CLOSES):
+        harness.reset()
+        errors: list[StorageError | None] = []
+        count = 1 + number % 4
+        with closing(harness.open(threaded=True)) as wal:
+            for index in range(1, count + 1):
+                wal.append(None, make_entries(index, 1), errors.append)
+        assert errors == [None] * count
 
 
 def _race(wal: Wal, method: str) -> list[int]:

@@ -471,4 +471,104 @@ class CompactionReusesCopy(SqliteBackend):
         self._writer.execute("DROP TABLE copy")
 
 
+class SkipsRowBetweenRanges(SqliteBackend):
+    """Skips a range's first row if the batch's previous range ended there."""
+
+    def _apply(self, batch: WriteBatch) -> None:
+        for changes in batch.keyspaces.values():
+            ends = [None, *(hi for _, hi in changes.delete_ranges)]
+            changes.delete_ranges = [
+                (lo + b"\0" if lo == end else lo, hi)
+                for (lo, hi), end in zip(changes.delete_ranges, ends, strict=False)
+            ]
+        super()._apply(batch)
+
+
+class FailedCompactionCloses(SqliteBackend):
+    """Closes the engine to compact it, and does not reopen it after an error."""
+
+    def compact(self) -> Generator[None, None, None]:
+        try:
+            self._writer.execute("VACUUM")
+        except sqlite3.Error as exc:
+            self.closed = True
+            raise StorageError(f"sqlite: {exc}") from exc
+        yield
+
+
+class _EmptyPageSnapshot(SqliteSnapshot):
+    def scan(
+        self, keyspace: str, lo: bytes, hi: bytes | None, **options: Any
+    ) -> Iterator[list[Pair]]:
+        is_stuck = self._owner.has_empty_page and options.get("reverse") and hi is None
+        return super().scan(keyspace, lo, b"" if is_stuck else hi, **options)
+
+
+class LastStopsAtEmptyPage(SqliteBackend):
+    """Finds no last row after a batch has deleted a whole page of rows at the end."""
+
+    snapshot_type = _EmptyPageSnapshot
+    has_empty_page = False
+
+    def _apply(self, batch: WriteBatch) -> None:
+        query = f"SELECT k FROM {self.table('alpha')} ORDER BY k DESC LIMIT 64"
+        page = self._writer.execute(query).fetchall()
+        super()._apply(batch)
+        last = self._writer.execute(query).fetchone()
+        self.has_empty_page = len(page) == 64 and last is not None and last < page[-1]
+
+
+class _CountedSnapshot(SqliteSnapshot):
+    references = 0
+
+
+class _Reference(SqliteSnapshot):
+    def __init__(self, shared: _CountedSnapshot) -> None:
+        self._shared, self.closed = shared, False
+        shared.references += 1
+
+    def rows(self, keyspace: str, query: str, *values: object) -> list[Any]:
+        if self.closed:
+            raise StorageError("the snapshot is closed")
+        return self._shared.rows(keyspace, query, *values)
+
+    def close(self) -> None:
+        self.closed = True
+        self._shared.references -= 1
+        if self._shared.references == 0:
+            self._shared.close()
+
+
+class ReleasesSnapshotTwice(SqliteBackend):
+    """Shares a reader among snapshots, and drops a reference on every ``close``."""
+
+    snapshot_type = _CountedSnapshot
+    _shared: Any = None
+
+    def _apply(self, batch: WriteBatch) -> None:
+        self._shared = None
+        super()._apply(batch)
+
+    def snapshot(self) -> Any:
+        self._check()
+        if self._shared is None or self._shared.closed:
+            self._shared = super().snapshot()
+        return _Reference(self._shared)
+
+
+class PlainCheckpoint(SqliteBackend):
+    """Correct: creates no parent directory, which the contract does not ask for."""
+
+    capabilities = replace(SqliteBackend.capabilities, checkpoint=True)
+
+    def checkpoint(self, path: Path) -> None:
+        self._check()
+        if path.exists():
+            raise UsageError(f"{path} exists")
+        partial = path.with_suffix(".partial")
+        partial.mkdir()
+        self._writer.execute("VACUUM INTO ?", (str(partial / self._path.name),))
+        partial.rename(path)
+
+
 revstore_register_backend = make_hook(BackendPlugin, globals())

@@ -6,10 +6,12 @@ import logging
 import os
 import sqlite3
 import threading
+from array import array
 from collections.abc import Sequence
 from io import FileIO
 from pathlib import Path
 
+from msgspec.structs import replace
 from revstore_sqlitelog.log import Header, SqliteWal
 from tests.conformance.faulty.file_log import FileWal
 from tests.conformance.faulty.plugin import make_hook
@@ -339,6 +341,69 @@ class OpenErrorStartsOver(SqliteWal):
         except OSError:
             (directory / "log.sqlite").unlink(missing_ok=True)
         super().__init__(directory, metadata, threaded)
+
+
+class ZerosEndTheLog(SqliteWal):
+    """Takes a damaged entry with a run of zeros for preallocated space, and truncates."""
+
+    def _load(self, metadata: bytes) -> Header:
+        self._end: int | None = None
+        header = super()._load(metadata)
+        return header if self._end is None else replace(header, last=self._end - 1)
+
+    def _verify(self, key: bytes, row: bytes) -> bytes:
+        try:
+            return super()._verify(key, row)
+        except CorruptionError:
+            if bytes(16) not in row:
+                raise
+            self._end = self._end or int.from_bytes(key)
+            return b""
+
+
+class IndexNeverTrimmed(SqliteWal):
+    """Keeps a few bytes in memory for each entry, even after a purge."""
+
+    def _load(self, metadata: bytes) -> Header:
+        self._index = array("Q")
+        return super()._load(metadata)
+
+    def _put(self, key: bytes, value: object) -> None:
+        if isinstance(value, Entry):
+            self._index.extend((value.index, value.term, len(value.data)))
+        super()._put(key, value)
+
+
+class CloseDeadlocks(SqliteWal):
+    """Waits for its thread to finish the pending appends, while holding the lock."""
+
+    def close(self) -> None:
+        with self._mutex:
+            if self._thread is not None and self._callbacks:
+                self._thread.join()
+        super().close()
+
+
+class SurvivesFailedReplacement(SqliteWal):
+    """Goes on accepting calls if the write that failed had replaced entries."""
+
+    _is_replacing = False
+
+    def append(
+        self,
+        hard_state: HardState | None,
+        entries: Sequence[Entry],
+        on_durable: OnDurable | None = None,
+    ) -> None:
+        self._is_replacing = bool(entries) and entries[0].index <= self.last_index()
+        super().append(hard_state, entries, on_durable)
+
+    def _fail(self, exc: sqlite3.Error) -> None:
+        try:
+            super()._fail(exc)
+        finally:
+            if self._is_replacing:
+                self._failure = ""
 
 
 revstore_register_wal = make_hook(WalPlugin, globals())
