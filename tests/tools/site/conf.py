@@ -6,7 +6,7 @@ from pygments.lexers import TextLexer
 from sphinx.addnodes import pending_xref
 
 from revstore.version import __version__
-from tests.tools.site.docstrings import to_rst
+from tests.tools.site.docstrings import list_api_errors, to_rst
 
 project = "revstore"
 release = __version__
@@ -23,6 +23,8 @@ autodoc_default_options = {
     "members": True,
     "undoc-members": True,
     "show-inheritance": True,
+    # Most of a store's methods are in private bases. These bases are not repeated.
+    "inherited-members": "object, int, str, tuple, BaseException, Store, AsyncStore",
     "exclude-members": "OldFields",  # a private metaclass that the contracts import
 }
 autodoc_member_order = "bysource"
@@ -46,6 +48,8 @@ def setup(app):
 
 def _convert_docstring(app, kind, name, value, options, lines):
     lines[:] = to_rst("\n".join(lines)).split("\n")
+    if name == "revstore.errors":
+        lines += list_api_errors()
 
 
 def _skip_repeated_errors(app, kind, name, value, skip, options):
