@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import subprocess
 import sys
-import tomllib
 from pathlib import Path
 from typing import Any
 
 import pytest
 import yaml
+from hatchling.builders.wheel import WheelBuilder
 from packaging.requirements import Requirement
 
 from revstore.cli.main import main
@@ -51,8 +51,9 @@ def test_rejects_unusable_names(tmp_path: Path) -> None:
 
 def revstore_urls(folder):
     """Return the URL of each requirement on revstore; None stands for an index."""
-    project = tomllib.loads((folder / "pyproject.toml").read_text())["project"]
-    lines = project["dependencies"] + project["optional-dependencies"]["test"]
+    # The build backend reads the file, because it also has to accept the URL.
+    project = WheelBuilder(str(folder)).metadata.core
+    lines = project.dependencies + project.optional_dependencies["test"]
     return [r.url for r in map(Requirement, lines) if r.name == "revstore"]
 
 
