@@ -102,6 +102,11 @@ class Link(BaseLink):
                         self.transport.write(data)
             elif size > JOINED_BYTES_MAX and size > len(buffers) * JOINED_PIECE_BYTES:
                 self.transport.writelines(buffers)
+                if self.transport.get_write_buffer_size() and not self._paused:
+                    # Before Python 3.12.9 and 3.13.2, writelines never pauses the
+                    # protocol. Setting the limits makes the transport check them.
+                    low, high = self.transport.get_write_buffer_limits()
+                    self.transport.set_write_buffer_limits(high, low)
             else:
                 self.transport.write(b"".join(buffers))
 
