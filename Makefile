@@ -100,23 +100,14 @@ large: $(STAMP) ## operate stores of 1 GB and 10 GB; needs 35 GB of disk (ARGS="
 	$(BIN)/revstore bench large --out large.parquet $(ARGS)
 
 RUNS := docs/runs
-LONG ?= 12
-LARGE_BATCHES := backend-batch-limit=100000,backend-batch-interval=2s
+LONG ?= 60
 
 bench-docs: $(STAMP) ## rerun the benchmarks for docs/choosing-a-backend.md; needs an idle machine (LONG=minutes)
-	$(BIN)/revstore bench compare lmdb rocksdb memory raw-lmdb raw-rocksdb raw-sqlite \
-	  --minutes $(LONG) --out $(RUNS)/embedded.parquet
-	$(BIN)/revstore bench compare raw-file lmdb rocksdb lmdb:wal.unsafe_no_fsync=true \
-	  --workload one-put --minutes 0.7 --out $(RUNS)/sync.parquet
-	PATH="$(TOOLS):$$PATH" $(BIN)/revstore bench compare lmdb rocksdb etcd --as server \
-	  --minutes $(LONG) --out $(RUNS)/server.parquet
-	$(BIN)/revstore bench compare lmdb rocksdb rocksdb:$(LARGE_BATCHES) \
-	  --workload bulk-load --minutes 1.5 --out $(RUNS)/profiles.parquet
+	$(BIN)/revstore bench sweep lmdb rocksdb --minutes $(LONG) --out $(RUNS)/backends.parquet $(ARGS)
 	$(MAKE) choose
 
 choose: $(STAMP) ## generate docs/choosing-a-backend.md from the results in docs/runs
-	$(BIN)/revstore bench report $(addprefix $(RUNS)/,embedded.parquet sync.parquet server.parquet) \
-	  --guide docs/choosing-a-backend.md
+	$(BIN)/revstore bench report $(RUNS)/backends.parquet --guide docs/choosing-a-backend.md
 
 soak: $(STAMP) fuzz ## run the long crash, fault, fuzz and differential tests
 	$(PYTEST) tests/archive tests/conformance tests/crash tests/damage tests/differential tests/backends tests/faults tests/fuzz tests/kernels tests/queries tests/render tests/sim/test_repairs.py --long $(ARGS)
