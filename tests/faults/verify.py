@@ -12,7 +12,6 @@ from revstore.proto import rpc_pb2
 from revstore_sim.linearizability import check, partitions
 from tests.faults.load import (
     PREFIX,
-    PREFIX_END,
     TIMEOUT_S,
     WATCH,
     Change,
@@ -22,7 +21,7 @@ from tests.faults.load import (
 )
 
 HASH = "/etcdserverpb.Maintenance/HashKV"
-RANGE = "/etcdserverpb.KV/Range"
+PUT = "/etcdserverpb.KV/Put"
 SETTLE_TIMEOUT_S = 60.0
 
 
@@ -31,8 +30,10 @@ async def verify_history(load: Load) -> None:
     await load.stop()
     context = f"(seed {load.seed}, {dict(load.counts)}, failures {dict(load.failures)})"
     assert not load.unexpected, f"unexpected errors: {load.unexpected[:5]} {context}"
-    response = await _call(load, load.urls[0], RANGE, rpc_pb2.RangeRequest(key=b"k"))
-    revision = rpc_pb2.RangeResponse.FromString(response).header.revision
+    # A final put marks the end of the history, so that a lost tail shows too.
+    end = rpc_pb2.PutRequest(key=PREFIX + b"end")
+    response = await _call(load, load.urls[0], PUT, end)
+    revision = rpc_pb2.PutResponse.FromString(response).header.revision
     history = await _history(load, revision)
     _check_acknowledged(load, history)
     for group in partitions(load.operations):
@@ -56,35 +57,34 @@ async def _call(load: Load, url: str, path: str, request: Message) -> bytes:
 
 
 async def _history(load: Load, revision: int) -> list[Change]:
-    """Replay all changes through a fresh watch, at least up to the latest put."""
-    url, request = load.urls[-1], rpc_pb2.RangeRequest(key=PREFIX, range_end=PREFIX_END)
-    kvs = rpc_pb2.RangeResponse.FromString(await _call(load, url, RANGE, request)).kvs
-    last_put = max((kv.mod_revision for kv in kvs), default=0)
+    """Replay all changes through a fresh watch, up to the put at ``revision``."""
+    url = load.urls[-1]
     changes: list[Change] = []
     async with asyncio.timeout(SETTLE_TIMEOUT_S), load.open(url) as channel:
         stream = await channel.bidi_stream(WATCH)
         await stream.send(watch_request(1))
-        while not changes or changes[-1].revision < last_put:
+        while not changes or changes[-1].revision < revision:
             message = await stream.receive()
             assert message is not None
             changes += map(to_change, rpc_pb2.WatchResponse.FromString(message).events)
         await stream.cancel()
-    assert changes[-1].revision <= revision
-    return changes
+    return [change for change in changes if change.revision <= revision]
 
 
 def _check_acknowledged(load: Load, history: Sequence[Change]) -> None:
     """Check that every acknowledged put is in the history at its revision."""
     values = {(change.revision, change.key): change.value for change in history}
-    newest = history[-1].revision
+    checked = 0
     for operation in load.operations:
         if not operation.known or not operation.writes():
             continue
         branch = operation.then if operation.succeeded else operation.otherwise
         for action in branch:
-            if action.kind == "put" and operation.revision <= newest:
+            if action.kind == "put":
                 value = values.get((operation.revision, action.key))
                 assert value == action.value, f"lost: {operation.text()}"
+                checked += 1
+    assert checked, "no put was acknowledged"
 
 
 async def _check_watchers(load: Load, history: Sequence[Change]) -> None:
