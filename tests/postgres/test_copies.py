@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-import os
 import shutil
 import subprocess
-import tarfile
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
-from io import BytesIO
 from itertools import count
 from threading import Event
 
@@ -27,29 +24,16 @@ from tests.postgres.support import (
 )
 from tests.support.cluster import MemberProcess
 from tests.support.process import REVSTORE, wait_for
-from tests.tidy.files import REPOSITORY
+from tests.support.releases import last_release
 
 pytestmark = pytest.mark.slow
 
-RELEASE = "bc133227"
-ROOTS = ("core", "plugins", "backends", "transports")
 PATIENT = ("--election-timeout=2000",)
 
 
 @pytest.fixture(scope="session")
 def old_program(tmp_path_factory):
-    """The last release: ``REVSTORE_PREVIOUS``, or its source from the repository."""
-    if program := os.environ.get("REVSTORE_PREVIOUS"):
-        return [program]
-    command = ["git", "archive", RELEASE, *ROOTS]
-    result = subprocess.run(command, cwd=REPOSITORY, capture_output=True, check=False)
-    if result.returncode:
-        pytest.skip(f"the repository does not have {RELEASE}; set REVSTORE_PREVIOUS")
-    source = tmp_path_factory.mktemp(RELEASE)
-    with tarfile.open(fileobj=BytesIO(result.stdout)) as tar:
-        tar.extractall(source, filter="data")
-    path = os.pathsep.join(f"{source / root}" for root in ROOTS)
-    return ["env", f"PYTHONPATH={path}", REVSTORE]
+    return last_release(tmp_path_factory.mktemp("release"))
 
 
 def run_as(program, cluster, member, *flags):

@@ -1,0 +1,43 @@
+"""The last release, as a program that can run beside this one."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+import tarfile
+from io import BytesIO
+from pathlib import Path
+
+import pytest
+
+from tests.support.process import REVSTORE, run_command
+from tests.tidy.files import REPOSITORY
+
+RELEASE = "bc133227"
+ROOTS = ("core", "plugins", "backends", "transports")
+FIND_PACKAGES = (
+    "import importlib.util, sys\n"
+    "for name in sys.argv[1:]: print(importlib.util.find_spec(name).origin)"
+)
+
+
+def last_release(source: Path) -> list[str]:
+    """Return ``REVSTORE_PREVIOUS``, or a command for the release unpacked in ``source``."""
+    if program := os.environ.get("REVSTORE_PREVIOUS"):
+        return [program]
+    command = ["git", "archive", RELEASE, *ROOTS]
+    result = subprocess.run(command, cwd=REPOSITORY, capture_output=True, check=False)
+    if result.returncode:
+        pytest.skip(f"the repository does not have {RELEASE}; set REVSTORE_PREVIOUS")
+    with tarfile.open(fileobj=BytesIO(result.stdout)) as tar:
+        tar.extractall(source, filter="data")
+    path = os.pathsep.join(f"{source / root}" for root in ROOTS)
+    prefix = ["env", f"PYTHONPATH={path}"]
+    # If the installed packages came first, a test would compare them with themselves.
+    packages = sorted(source.glob("*/*/__init__.py"))
+    names = [package.parent.name for package in packages]
+    found = run_command(*prefix, sys.executable, "-c", FIND_PACKAGES, *names)
+    assert "revstore" in names
+    assert found.splitlines() == list(map(str, packages))
+    return [*prefix, REVSTORE]
