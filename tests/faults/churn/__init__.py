@@ -1,0 +1,1 @@
+"""Clients come and go on three members, whose resource usage must level off."""
