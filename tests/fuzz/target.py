@@ -168,12 +168,13 @@ class Target:
         path: str,
         *requests: bytes | None,
         timeout_s: float | None = CALL_TIMEOUT_S,
+        channel: grpc.Channel | None = None,
     ) -> Iterator[Any]:
         """Open a bidirectional stream and send the requests; None half-closes it."""
         queue: SimpleQueue[bytes | None] = SimpleQueue()
         for request in requests:
             queue.put(request)
-        start: Any = self.channel.stream_stream(path)
+        start: Any = (channel or self.channel).stream_stream(path)
         call = start(iter(queue.get, None), timeout=timeout_s, wait_for_ready=True)
         try:
             yield call

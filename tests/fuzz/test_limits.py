@@ -14,6 +14,7 @@ import pytest
 from revstore import errors
 from revstore.api.watch import WATCH
 from revstore.proto import rpc_pb2 as rpc
+from revstore_net.unread_responses import STREAMS_BYTES_MAX
 from tests.fuzz.target import FORBIDDEN_CODES, MESSAGE_BYTES_MAX, METHODS, Target
 from tests.fuzz.wire import length_field, number_field, put_txn
 from tests.support.process import wait_for
@@ -126,11 +127,20 @@ def test_watchers_that_never_read(target: Target) -> None:
     first = target.must_call("Status").header.revision + 1
     create = rpc.WatchCreateRequest(key=b"w", start_revision=first, prev_kv=True)
     request = rpc.WatchRequest(create_request=create).SerializeToString()
+    before = target.memory_bytes()
     with ExitStack() as stack:
+        # Otherwise grpcio widens its windows and buffers every event itself.
+        options = [("grpc.http2.bdp_probe", 0)]
+        channel = stack.enter_context(
+            grpc.insecure_channel(target.server.address, options)
+        )
         for _ in range(200):
-            call = stack.enter_context(target.stream(WATCH, request, timeout_s=None))
+            stream = target.stream(WATCH, request, timeout_s=None, channel=channel)
+            call = stack.enter_context(stream)
         for _ in range(100):
             target.must_call("Put", key=b"w", value=b"x" * 40_000)
+        # All events together are 1.6 GB.
+        assert target.memory_bytes() - before < 2.5 * STREAMS_BYTES_MAX
         events = (e for raw in call for e in rpc.WatchResponse.FromString(raw).events)
         for revision in range(first, first + 100):
             assert next(events).kv.mod_revision == revision
