@@ -287,12 +287,14 @@ def test_timeout_header(member: FakeMember, monkeypatch: pytest.MonkeyPatch) -> 
     _, watch = client.responses.pop()
     watch.start(lambda: None)
     client.begin("/v3/lock/lock", '{"name": "YQ=="}', "2S")
+    assert member.hub.watcher_count > 0
     for expected in ([], [504], [504]):
         member.clock.time += 1
         for _ in range(100):
             member.turn()
         assert [status for status, _ in client.responses] == expected
     member.run()  # The timer has stopped.
+    assert member.hub.watcher_count == 0
     assert json.loads(watch.take())["result"]["created"]
     assert json.loads(watch.take())["error"]["code"] == errors.Code.DEADLINE_EXCEEDED
     everything = '{"key": "AA==", "range_end": "AA=="}'

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 from google.protobuf.message import Message
 
 from revstore import errors
+from revstore.api import kv
 from revstore.api import range_stream as ranges
 from revstore.api.messages import join_in_steps
 from revstore.proto import rpc_pb2 as r
@@ -43,6 +45,11 @@ def test_get_fast_path_matches_general_path(member: FakeMember, size: int) -> No
     An explicit ``keys_only: false`` forces the general path.
     """
     fill(member, 1, size)
+    with patch.object(kv, "_parse_range", wraps=kv._parse_range) as parse:
+        member.call("KV/Range", r.RangeRequest(key=b"k" * 127), r.RangeResponse)
+        assert not parse.called
+        member.call("KV/Range", r.RangeRequest(key=b"k" * 128), r.RangeResponse)
+        assert parse.called
     for key in (b"key000000", b"absent", b"k" * 127, b"k" * 128):
         plain = r.RangeRequest(key=key).SerializeToString()
         responses = [
@@ -325,8 +332,12 @@ def test_canceled_stream_releases_resources(member: FakeMember) -> None:
     fill(member, 2000)
     stream = member.stream("KV/RangeStream", r.RangeRequest(**EVERYTHING), capacity=2)
     member.run()
+    handler = stream.handler  # Its destructor must not be what frees them.
+    assert member.store._compactor._pins
     stream.cancel()
     assert member.run() == 0
+    assert not member.store._compactor._pins
+    del handler
 
 
 @pytest.mark.parametrize(

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import hashlib
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
 from revstore import errors
-from revstore.api.read_views import READ_VIEWS_MAX
+from revstore.api.read_views import READ_VIEWS_MAX, ReadViews
 from revstore.api.snapshot_stream import BLOB_BYTES
 from revstore.backup.bolt.reader import BoltFile
 from revstore.proto import kv_pb2
@@ -66,8 +67,11 @@ def test_slow_client_uses_bounded_memory(member: FakeMember) -> None:
     stream = member.stream(PATH, REQUEST, capacity=4)
     member.run()
     assert 4 <= len(stream.queue) < 30
-    stream.cancel()
-    assert member.run() == 0
+    with patch.object(ReadViews, "close", autospec=True) as close_view:
+        stream.cancel()
+        assert member.run() == 0
+    close_view.assert_called_once()
+    close_view.call_args.args[1].close()
 
 
 def test_snapshot_needs_root(member: FakeMember) -> None:

@@ -223,13 +223,15 @@ def test_damage_names_the_newest_restorable_moment(kind, url, tmp_path, capsys):
     states = {}
     revstore.open(tmp_path / "data").close()  # A new store's span would need no base.
     with open_store(tmp_path / "data", url) as store:
+        states[store.revision] = state_of(store)
         for number in range(3):
             wait_archived(url, store.put("key", f"{number}").revision)
             states[store.revision] = state_of(store)
     root, target = tmp_path / "archive", tmp_path / "new"
-    for name, data in files(root).items():
-        if name.endswith(("/head", "/log/000000000000")):
-            continue
+    unneeded = ("/head", "/log/000000000000")
+    needed = {n: data for n, data in files(root).items() if not n.endswith(unneeded)}
+    assert {"/log/" in name for name in needed} == {True, False}
+    for name, data in needed.items():
         DAMAGE[kind](root / name)
         error = run(capsys, "restore", url, f"--data-dir={target}", status=1)
         assert name in error or "has no base backup" in error
@@ -242,7 +244,7 @@ def test_damage_names_the_newest_restorable_moment(kind, url, tmp_path, capsys):
             assert int(revision) == int(name[-3:])
             with restored(url, tmp_path, to_time=time) as store:
                 assert store.revision == int(revision)
-                assert state_of(store) == states.get(store.revision, state_of(store))
+                assert state_of(store) == states[store.revision]
         else:
             assert "no earlier moment can be restored" in error
         (root / name).write_bytes(data)

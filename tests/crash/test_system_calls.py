@@ -96,15 +96,17 @@ class Recording:
         replay.files.crashed(random, in_order=True).dump(self.root, workdir)
         self._check(replay, workdir)
 
-    def check_gap(self, replay: Replay, workdir: Path) -> None:
-        """If RocksDB has two logs, cut the power and drop the older one's tail."""
+    def check_gap(self, replay: Replay, workdir: Path) -> bool:
+        """Cut the power and drop the older log's tail; return whether there are two."""
         everything = replay.files.after_cut(EVERYTHING).contents(self.root)
         synced = replay.files.after_cut(METADATA_ONLY).contents(self.root)
         logs = sorted(name for name in everything if fnmatch(name, "*/[0-9]*.log"))
-        if len(logs) < 2 or everything[logs[-2]] == synced[logs[-2]]:
-            return
-        write_contents(everything | {logs[-2]: synced[logs[-2]]}, workdir)
-        self._check(replay, workdir)
+        if len(logs) < 2:
+            return False
+        if everything[logs[-2]] != synced[logs[-2]]:
+            write_contents(everything | {logs[-2]: synced[logs[-2]]}, workdir)
+            self._check(replay, workdir)
+        return True
 
     def _check(self, replay: Replay, workdir: Path) -> None:
         """Open the surviving files and verify their state."""
@@ -171,8 +173,9 @@ def test_nothing_acknowledged_is_lost(
 def test_no_gap_between_rocksdb_logs(tmpfs_path: Path) -> None:
     """RocksDB rotates logs without syncing, and would replay past a resulting gap."""
     recording = Recording(tmpfs_path / "root", "rocksdb", seed=3)
-    replay = Replay(recording.root)
+    replay, has_rotated = Replay(recording.root), False
     for call in parse_trace(recording.trace):
         replay.apply(call)
         if call.name in ("write", "pwrite64"):
-            recording.check_gap(replay, tmpfs_path / "cut")
+            has_rotated |= recording.check_gap(replay, tmpfs_path / "cut")
+    assert has_rotated

@@ -191,5 +191,7 @@ def test_split_responses_at_every_byte() -> None:
 def test_stream_end_is_reported_once() -> None:
     """No stream produces more than one terminal event."""
     calls, _ = _serve(client_traffic(5, 200, resets=True))
+    ends = (Request, Cancelled, HalfClosed)
     for history in calls.values():
-        assert sum(map(history.count, (Request, Cancelled, HalfClosed))) <= 1, history
+        assert sum(map(history.count, ends)) <= 1, history
+    assert set(ends) <= {kind for history in calls.values() for kind in history}

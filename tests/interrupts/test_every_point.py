@@ -132,7 +132,8 @@ def test_interrupted_close(tmp_path: Path, backend: str, long_run: bool) -> None
             del store
         check_durable(tmp_path / "data", at, location)
         if not location:
-            return
+            break
+    assert at > 10
 
 
 @pytest.mark.slow
@@ -146,7 +147,8 @@ def test_interrupted_open(tmp_path: Path, backend: str, long_run: bool) -> None:
         location = interrupted(lambda: revstore.open(path, **OPTIONS), at, lines=True)
         check_durable(path, 1, location)
         if not location:
-            return
+            break
+    assert at > 30
 
 
 @pytest.mark.slow
@@ -164,7 +166,8 @@ def test_interrupted_watcher_misses_no_events(tmp_path: Path) -> None:
                 seen.append((event.key, int(event.value)))
             assert seen == [(b"a", at), (b"b", at)], location
             if not location:
-                return
+                break
+    assert at > 3
 
 
 async def next_change(store: AsyncStore) -> None:

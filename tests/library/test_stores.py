@@ -289,7 +289,7 @@ async def test_compaction_discards_history(store: AsyncStore) -> None:
     with pytest.raises(errors.CompactedError):
         await store.compact(old)
     with pytest.raises(errors.CompactedError):
-        assert [event async for event in store.history("a", since=old)]
+        _ = [event async for event in store.history("a", since=old)]
     assert [event.value async for event in store.history("a")] == [b"2"]
     with pytest.raises(errors.FutureRevisionError, match="not reached"):
         await store.get("a", revision=newest + 1)

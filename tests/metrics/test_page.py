@@ -70,6 +70,7 @@ def pages(
 def test_names_types_and_labels_match_etcd(pages: tuple[Families, Families]) -> None:
     """Every metric shared with etcd has the same type and labels."""
     ours, theirs = pages
+    assert "etcd_server_has_leader" in ours
     for name, family in ours.items():
         if name.startswith("revstore_"):
             continue

@@ -310,11 +310,14 @@ def test_large_deletes_do_not_retain_old_rows(store: Store) -> None:
         put(store, b"%02d" % number, b"v" * 100_000)
     store.drain_events()
     txn = store.begin()
-    assert finish(txn.delete(b"\x00", b"\x00", None)) == 40
+    assert finish(txn.delete(b"00", b"05", None)) == 5
+    txn.commit()
+    assert [len(event.prev) > 100_000 for event in store.drain_events()] == [True] * 5
+    txn = store.begin()
+    assert finish(txn.delete(b"\x00", b"\x00", None)) == 35
     revision = txn.commit()
     events = store.drain_events()
-    assert len(events) == 40
-    assert events[0].prev is None or len(events[0].prev) > 100_000
+    assert len(events) == 35
     assert sum(len(event.prev or b"") for event in events) <= 1 << 20
     assert store.get(b"39", revision - 1) is not None
 
@@ -337,6 +340,7 @@ def test_data_and_applied_index_are_atomic(backend: Backend) -> None:
                 value = 0 if row is None else int(decode_kv(row).value)
                 assert recovered.applied_index == value == recovered.revision - 1
                 assert recovered.applied_term == (3 if value else 0)
+    assert write.call_count == 6  # One for each flush.
     assert all(call.args[0].keyspaces[META].puts for call in write.call_args_list)
 
 

@@ -105,7 +105,7 @@ def test_groups_match_single_proposals(tmp_path: Path) -> None:
 
 
 def test_queued_group_follows_a_new_leader(cluster: VirtualCluster) -> None:
-    """If the leader steps down first, its queued puts are forwarded one by one."""
+    """If the leader steps down first, each queued put is applied once, in order."""
     old, new = cluster["a"], cluster["b"]
     old.paused = True
     cluster.until(lambda: new.replica.leader not in (0, old.id))
@@ -117,7 +117,9 @@ def test_queued_group_follows_a_new_leader(cluster: VirtualCluster) -> None:
     assert [type(item) for item in old.replica.proposer.queue] == [ProposalGroup]
     cluster.leaders()[-1].replica.tick()
     cluster.deliver_some(len(cluster.wire))
-    assert all(type(cluster.wait(call)) is bytes for call in calls)
+    responses = [rpc_pb2.PutResponse.FromString(cluster.wait(call)) for call in calls]
+    first = responses[0].header.revision
+    assert [each.header.revision - first for each in responses] == [0, 1, 2]
 
 
 def make_group(count: int, outcomes: list[object]) -> ProposalGroup:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 from collections.abc import Callable
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 from unittest.mock import Mock, patch
 
@@ -123,11 +124,22 @@ async def test_transfer_is_retried(pair: Pair, fault: Callable[[bytes], bytes]) 
 
 async def test_close_during_transfer(pair: Pair) -> None:
     """Both ends can close in the middle of a transfer without leaking a thread."""
+    before = set(threading.enumerate())
+
+    def new_threads() -> list[str]:
+        threads = set(threading.enumerate()) - before
+        return [thread.name for thread in threads if thread.name.startswith("revstore")]
+
     leader = await pair.leader()
     # The receiver never reads, so the sender blocks until it is closed.
     with patch.object(SnapshotStreams, "receive") as receive:
         opening = asyncio.ensure_future(pair.open("joiner"))
         await until(lambda: receive.called)
+        await until(lambda: "revstore-snapshot_0" in new_threads())
         await asyncio.wait_for(leader.close(), TIMEOUT_S)
         opening.cancel()
         await asyncio.gather(opening, return_exceptions=True)
+    await pair.aclose()
+    with suppress(TimeoutError):
+        await until(lambda: not new_threads())
+    assert new_threads() == []

@@ -179,6 +179,7 @@ def test_crash_during_install(cluster: LaggingCluster) -> None:
         if finished:
             break
         cluster.fall_behind()
+    assert steps > 3, "no crash was in the middle of the install"
     cluster.deliver = cluster.deliver_snapshot
     cluster.catch_up()
 

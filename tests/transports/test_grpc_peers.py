@@ -13,9 +13,11 @@ from typing import Any
 
 import grpc
 import grpc.aio
+import hpack
 import msgspec
 import pytest
 from google_crc32c import value as crc32c
+from tests.http2 import wire
 from tests.transports.grpc_peers_support import (
     FAKE,
     RAW_CALLER,
@@ -34,6 +36,7 @@ from tests.transports.support import (
     connected_pair,
     exchange,
     make_cluster,
+    open_socket,
 )
 
 from revstore.errors import ApiError, Code, TransportError
@@ -49,6 +52,7 @@ from revstore_conformance.transport.members import (
 from revstore_conformance.transport.server import until
 from revstore_grpc.client import ClientLink
 from revstore_grpc.peer_wire import (
+    LANE_PATH,
     META_BYTES_MAX,
     PEER_FRAME_BYTES_MAX,
     STREAM_PATH,
@@ -68,7 +72,8 @@ from revstore_grpc.peer_wire import (
     write_welcome,
 )
 from revstore_grpcio.client import GrpcioClient
-from revstore_http2.codes import PREFACE
+from revstore_http2.codes import PREFACE, FrameType
+from revstore_net import unread_responses
 
 NO_SENDER = tuple(pair for pair in VALID_HELLO if pair[0] != "revstore-sender")
 BAD_SENDER = "revstore-sender is missing or not a number"
@@ -201,13 +206,42 @@ async def test_oversized_frame(cluster: PeerGroup, size: int) -> None:
 
 @pytest.mark.slow
 async def test_probe_flood(cluster: PeerGroup) -> None:
-    """The latest probe gets a response, and unread responses do not pile up."""
+    """Every probe of a flood gets its response, in order."""
     m2 = await cluster.start(2)
     async with raw_call(m2) as caller:
         for number in range(2000):
             await caller.send(Ping(number))
-        while (await caller.next(read_pong)).number != 1999:
-            pass
+        numbers = [(await caller.next(read_pong)).number for _ in range(2000)]
+    assert numbers == list(range(2000))
+
+
+@pytest.mark.slow
+async def test_unread_probe_responses(
+    cluster: PeerGroup, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Responses do not pile up for a caller that sends probes and never reads."""
+    limit = unread_responses.STREAM_QUEUE_BYTES_FLOOR
+    monkeypatch.setattr(unread_responses, "STREAM_QUEUE_BYTES_MAX", limit)
+    m2 = await cluster.start(2)
+    head = hpack.Encoder().encode(wire.call_fields(LANE_PATH, *VALID_HELLO))
+    probes = wire.data(1, wire.message(encode(Ping(2**40))) * 100)
+    no_credit = wire.settings((4, 0))
+    async with open_socket(m2.peers.addresses()[0]) as (reader, writer):
+
+        async def send(data: bytes) -> None:
+            """Send frames, and wait for the acknowledgement of a SETTINGS after them."""
+            writer.write(data + no_credit)
+            ack = wire.frame(FrameType.SETTINGS, wire.ACK, 0)
+            await asyncio.wait_for(reader.readuntil(ack), TIMEOUT_S)
+
+        await send(PREFACE)
+        await send(wire.frame(FrameType.HEADERS, wire.END_HEADERS, 1, head))
+        connection = m2.peers.inbound[RAW_CALLER, Lane.LOG].stream.link.connection
+        queued = []
+        for _ in range(4 * limit // (10 * len(probes))):
+            await send(10 * probes)
+            queued.append(connection.queued_bytes)
+    assert limit / 2 < max(queued) < 2 * limit
 
 
 async def test_reopened_lane_replaces_old_one(cluster: PeerGroup) -> None:
