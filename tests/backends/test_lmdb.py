@@ -84,8 +84,8 @@ def test_append_mode_drops_unsorted_keys(tmp_path: Path) -> None:
     """putmulti(append=True) silently stops at an unsorted key, so we check first."""
     with lmdb.open(str(tmp_path)) as env, env.begin(write=True) as txn:
         cursor = txn.cursor()
-        consumed, _ = cursor.putmulti([(b"b", b""), (b"a", b"")], append=True)
-        assert consumed < 2 or [key for key, _ in cursor] == [b"b"]
+        cursor.putmulti([(b"b", b""), (b"a", b"")], append=True)
+        assert [key for key, _ in txn.cursor()] == [b"b"]
     for keys in ([b"c", b"c"], [b"d", b"c"], [b"", b"c"], [b"c" * 511]):
         assert not is_appendable([(key, b"") for key in keys])
     assert is_appendable([(b"c", b""), (b"d", b"")])

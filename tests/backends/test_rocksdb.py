@@ -153,6 +153,7 @@ def test_missing_key_is_distinguished_from_failure(store: RocksdbBackend) -> Non
 def test_iterator_bounds_are_never_set() -> None:
     """The driver frees the upper bound and uses the lower bound as the upper."""
     package = Path(__file__).parents[2] / "backends" / "revstore_rocksdb"
+    assert (package / "snapshot.py").exists()
     for module in package.glob("*.py"):
         assert not re.search(r"set_iterate|(?<!keyspaces)\.items\(", module.read_text())
 
@@ -191,11 +192,13 @@ def test_sync_goes_through_flush_wal(store: RocksdbBackend) -> None:
 
 def test_inverted_range_delete_is_skipped(store: RocksdbBackend) -> None:
     """RocksDB would turn an inverted range delete into a permanent error."""
+    write_pairs(store, "rows", [(b"m", b"v")])
     batch = WriteBatch()
     batch.delete_range("rows", b"z", b"a")
     batch.delete_range("rows", b"a", b"a")
     store.write(batch, Durability.SYNC)
     write_pairs(store, "rows", [(b"a", b"v")], Durability.SYNC)
+    assert contents(store, ROWS)["rows"] == [(b"a", b"v"), (b"m", b"v")]
 
 
 def test_range_delete_strategy(store: RocksdbBackend) -> None:

@@ -33,6 +33,7 @@ def no_flush_wait(monkeypatch):
 def test_shapes_run_on_revstore_and_etcd(secure, tmp_path):
     """Both servers take every shape, and report its rate, its CPU time and memory."""
     loads = {n: s for n, s in shapes.LOADS.items() if isinstance(s, shapes.Shape)}
+    assert "plain put" in loads
     bench = shapes.ShapesBenchmark("shapes", "", loads, 0.005, secure)
     for result in run(bench, tmp_path, LMDB, Subject("etcd", "etcd")):
         assert not result.problem

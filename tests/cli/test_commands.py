@@ -170,10 +170,8 @@ def test_plugins_show(cli: Cli) -> None:
     assert "persistent = False" in out
     (detail,) = json.loads(cli.out("plugins show lmdb --json"))
     assert detail["extra"] == "lmdb"
-    assert all(
-        {"name", "type", "default", "secret", "flag"} == set(option)
-        for option in detail["options"]
-    )
+    fields = {frozenset(option) for option in detail["options"]}
+    assert fields == {frozenset({"name", "type", "default", "secret", "flag"})}
     assert "did you mean 'memory'?" in cli.error("plugins show memry")
 
 
