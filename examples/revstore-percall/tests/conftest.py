@@ -1,4 +1,4 @@
-"""Stops with advice if revstore is missing."""
+"""Stops the tests of revstore-percall with advice if revstore is missing."""
 
 from importlib.util import find_spec
 
