@@ -16,7 +16,8 @@ B-07  With ORDERED durability, a crash keeps a prefix of the batches and never c
 B-08  Returned values are independent ``bytes`` objects that outlive the snapshot, the
       batch and the backend.
 B-09  ``close`` is idempotent and closes any open snapshots. After it, every other
-      method raises StorageError.
+      method raises StorageError. A repeated ``close``, of a snapshot too, affects no
+      other snapshot, file or instance.
 B-10  Opening a store that another process or instance has open raises LockedError.
 B-11  After a failed write, the backend raises PoisonedError until it is reopened.
 B-12  A batch's puts may be in any order, and may sort anywhere among the existing keys.
@@ -28,14 +29,17 @@ B-16  ``get_many`` returns one value per requested key, in order, including dupl
 B-17  Calls may come from any thread, not just the one that opened the backend or
       snapshot. Readers run concurrently with a single writer.
 B-18  Closing a snapshot or backend frees its descriptors, threads and temporary files.
+      So does an open that raises LockedError.
 B-19  Every call returns.
 B-20  A checkpoint is an atomically written point-in-time copy that opens as a backend.
       Without the capability, ``checkpoint`` raises UsageError.
 B-21  ``compact`` never changes the data, and ``verify`` finds no problems in a healthy
-      store. Without the capability, ``verify`` raises UsageError.
+      store. Without the capability, ``verify`` raises UsageError. After a failed or
+      killed compaction, the data is unchanged, and reads work or raise PoisonedError.
 B-22  The backend works in a real member: puts, a watch, lease expiry and a restart.
 B-23  If a read from the disk fails, the call raises StorageError or still returns the
       correct result. The failure never looks like a missing key or the end of a range.
+      A file that cannot be opened is never taken for a missing one.
 B-24  With ``checksums``, opening or reading damaged files raises CorruptionError or
       still returns the correct result.
 B-25  ``set_quota`` never makes a write fail, and lets the engine close only snapshots

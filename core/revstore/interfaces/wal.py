@@ -30,12 +30,14 @@ W-11  Opening a log that is open elsewhere raises LockedError.
 W-12  Memory usage does not grow with the length of the log.
 W-13  ``append_here`` behaves like ``append``, but may sync the batch and run the
       callback on the calling thread before it returns.
-W-14  Closing a log frees its descriptors and threads.
+W-14  Closing a log frees its descriptors and threads, and so does an open that raises
+      LockedError or CorruptionError. A repeated ``close`` affects no other file or log.
 W-15  Every call returns.
 W-16  ``read`` returns each entry's index, term, type and data exactly as appended.
 W-17  The log works in a real member: puts, a watch, lease expiry and a restart.
 W-18  If a read from the disk fails, the call raises StorageError or still returns the
       correct result. The failure never looks like a torn tail or the end of the log.
+      A file that cannot be opened is never taken for a missing one.
 """
 
 from __future__ import annotations
