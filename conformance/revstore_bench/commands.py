@@ -188,14 +188,12 @@ def report(
         click.echo(f"wrote {html}")
     if guide:
         write_guide(run, guide)
-    if html or guide:
-        return
-    click.echo(tables.plain(tables.winner_table(run.comparisons())))
-    click.echo("\n".join(verdict.summary(run)))
-    if old:
+    if not (html or guide):
+        click.echo(tables.plain(tables.winner_table(run.comparisons())))
+        click.echo("\n".join(verdict.summary(run)))
+    if old and not html:
         click.echo("\n" + tables.plain(tables.changes_table(old, run)))
-        lines = verdict.contradictions(old, run)
-        click.echo("\n".join([f"Verdicts contradicted: {len(lines)}", *lines]))
+        click.echo(verdict.contradiction_report(old, run))
 
 
 @bench.command()

@@ -7,6 +7,7 @@ from importlib import resources
 from itertools import groupby
 from pathlib import Path
 from string import Template
+from urllib.parse import quote
 
 import click
 
@@ -24,7 +25,8 @@ FIGURES = ("rate", "cpu_us", "offered", "p50_us", "p99_us", *COSTS, "open_ms")
 
 def write(run: Run, path: Path) -> None:
     """Write the page, and its plots into a folder of the same name."""
-    text, folder = render(run, path.stem), path.parent / path.stem
+    folder = path.with_name(path.stem if path.suffix else f"{path.name}-plots")
+    text = render(run, quote(folder.name))
     images = plots.draw(run)
     (folder if images else path.parent).mkdir(parents=True, exist_ok=True)
     for name, image in images.items():
@@ -58,7 +60,8 @@ def render(run: Run, folder: str) -> str:
 
 
 def _flaws(run: Run) -> Iterator[str]:
-    if "other work" in run.machine.get("warning", ""):
+    is_monitored = all(result.comparison.size for result in run.results)
+    if "other work" in run.machine.get("warning", "") and not is_monitored:
         yield run.machine["warning"]
     yield from (f"{k}: {v}" for k, v in run.machine.items() if k in FLAWS)
     for comparison, results in run.comparisons():

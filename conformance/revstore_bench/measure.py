@@ -243,6 +243,8 @@ def measure(task: Task) -> Sample:
             raise MeasurementError(f"{writes} writes created {revisions} revisions")
     if task.is_steady:
         time.sleep(FLUSH_WAIT_S if task.port else 0)
+        if task.stays_open:
+            driver.sync()
         # Background threads catch up during the paced phase, so it counts too.
         used_s = usage.cpu_s() - driver.waiting_s
         sample["cpu_us"] = used_s * 1e6 / total(lambda operation: operation.keys)
@@ -278,7 +280,7 @@ def _time_calls(task: Task, driver: Any, calls: Sequence[Any]) -> float:
     load, start = task.workload, time.perf_counter()
     with ThreadPoolExecutor(1) as pool:
         # An open scan needs the history that a compaction would remove.
-        compacts = task.stays_open and load.writes and not load.held_range
+        compacts = task.is_steady and load.writes and not (task.port or load.held_range)
         compaction = pool.submit(compact, driver.store) if compacts else None
         for turn in turns * task.repeat:
             start += 0 if task.is_steady else end_turn()
@@ -341,8 +343,9 @@ class Usage:
 
 
 def fill_page_cache(directory: Path) -> None:
+    """Read all files again: some systems drop idle pages despite free memory."""
     for path in filter(Path.is_file, directory.rglob("*")):
-        with path.open("rb") as file:
+        with suppress(FileNotFoundError), path.open("rb") as file:
             while file.read(1 << 20):
                 pass
 

@@ -34,10 +34,10 @@ OVERWRITES, COMPACTIONS = 2, 40
 DISK_PER_BYTE, DISK_MIN = 4, 1_000_000_000
 """Free space that each subject needs: per byte of data, and for a long reader."""
 CALLS_MAX, COLD_CALLS = 150_000, 1000
-PACED_MIN, PACED_MAX = 500, 10_000
-"""The least gives a 99th percentile."""
-WEIGHTS = {"writes-100": 3, "large-values": 2, "kubernetes": 2, "cold": 0.5}
-"""Pure writes get time for several of an LSM tree's merges."""
+PACED_MIN, PACED_EVERY = 500, 3
+"""Enough calls for a 99th percentile; the rounds per paced phase that spans a flush."""
+WRITES_WEIGHT = 3
+"""A round ends with a flush, so one with writes must outlast the flush interval."""
 MEMBER = "m0"
 """The name and the directory of a ``BenchCluster``'s first member."""
 
@@ -89,15 +89,15 @@ class SteadyBenchmark(WorkloadBenchmark):
         size = stores.size
         name, title = f"{workload.name} {size}", f"{workload.title}, {size}"
         self.comparison = replace(self.comparison, name=name, title=title, size=size)
-        self.weight = WEIGHTS.get(workload.name, 1)
-        self.sample_max_s, self.rounds_max = 1.5 * max(1, self.weight), 100
+        self._spans_flush = workload.writes and not workload.crash
+        self.weight = WRITES_WEIGHT if self._spans_flush else 1
+        self.sample_max_s, self.rounds_max = 1.5 * self.weight, 100
         self._stores, stores.last_user = stores, self
         self._rounds, self._offered = 0, 0.0
 
     def set_up(self, subject: Subject, directory: Path) -> None:
         stores, load = self._stores, self.workload
-        if stores.generator is not None:
-            self._generator.follow(stores.generator)
+        self._generator.follow(stores.generator or self._generator)
         stores.generator = self._generator
         if subject.name not in stores.settled:
             # Beside the comparison's directory, which is deleted when it ends.
@@ -106,10 +106,9 @@ class SteadyBenchmark(WorkloadBenchmark):
         path = stores.settled[subject.name]
         task = Task(subject, load, path / MEMBER, is_steady=True)
         self.tasks[subject.name] = task
-        measure.fill_page_cache(path)
+        run_in_process(drop_history, replace(task, workload=Workload(mix={"put": 1})))
         if self.comparison.level == SERVER:
-            cluster = BenchCluster(subject, path, flags=self.flags)
-            self.clusters[subject.name] = cluster
+            cluster = self.clusters[subject.name] = self.start_cluster(subject, path, 1)
             task.port, task.pids = cluster.leader().port, cluster.pids
 
     def _settle(self, subject: Subject, path: Path) -> None:
@@ -129,8 +128,11 @@ class SteadyBenchmark(WorkloadBenchmark):
         # Repeated calls would find their keys in a cache, so all are different.
         count = min(int(rate * seconds * (1 - PACED_FRACTION)), CALLS_MAX)
         count = COLD_CALLS if self.workload.cold else max(count, 100)
-        paced = min(int(self._offered * seconds * PACED_FRACTION), PACED_MAX)
-        paced = max(paced, PACED_MIN) if self._rounds > self.warmups else 0
+        paced_s, number = seconds * PACED_FRACTION, self._rounds - self.warmups - 1
+        if self._spans_flush:
+            paced_s = 0 if number % PACED_EVERY else measure.FLUSH_WAIT_S
+        is_paced = paced_s and number >= 0
+        paced = max(int(self._offered * paced_s), PACED_MIN) if is_paced else 0
         operations = self._generator.take(count + paced)
         for task in self.tasks.values():
             task.operations, task.paced = operations[:count], operations[count:]
@@ -141,14 +143,16 @@ class SteadyBenchmark(WorkloadBenchmark):
         if subject.name not in self._children:
             self._children[subject.name] = Child(task.pids)
         child = self._children[subject.name]
+        if not self.workload.cold:
+            measure.fill_page_cache(task.directory)
         try:
             sample: Sample = child.run(measure.measure, task)
         finally:
             if not task.stays_open:
                 self._children.pop(subject.name).close()
         self._rates.append(calls_per_s(task, sample))
-        # The peak would include the round's calls.
-        sample["memory_mb"] = child.latest_mb
+        # The peak includes the round's calls, but a cold store is closed by now.
+        sample["memory_mb"] = child.peak_mb if self.workload.cold else child.latest_mb
         return {**sample, "offered": task.rate, "disk_mb": disk_mb(task.directory)}
 
     def tear_down(self, subject: Subject) -> Sample:
@@ -159,6 +163,12 @@ class SteadyBenchmark(WorkloadBenchmark):
         if self._stores.last_user is self and subject.name in self._stores.settled:
             shutil.rmtree(self._stores.settled.pop(subject.name))
         return {}
+
+
+def drop_history(task: Task) -> None:
+    """Recover and compact what the last workload left."""
+    measure.compact(measure.open_driver(task).store)
+    measure.close_driver(task)
 
 
 def settle(task: Task) -> None:

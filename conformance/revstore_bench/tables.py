@@ -72,7 +72,7 @@ def changes_table(old: Run, new: Run) -> list[Row]:
             continue
         for metric in metric_names([result]):
             ratio = unpaired_ratio(result.values(metric), previous.values(metric))
-            if ratio is None or not ratio.differs:
+            if ratio is None or not ratio.differs or metric == "offered":
                 continue
             better = (ratio.value > 1) is get_metric(metric).higher_is_better
             change = f"{ratio.value:.2f} x, {'better' if better else 'worse'}"

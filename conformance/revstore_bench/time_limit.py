@@ -12,6 +12,8 @@ from math import inf
 
 import click
 
+from revstore_bench.processes import repeating
+
 BAR_WIDTH = 20
 LINE_WIDTH = 78
 TICK_S = 0.5
@@ -43,20 +45,16 @@ class TimeLimit:
                 raise OutOfTime
 
         def tick() -> None:
-            while not stopped.wait(TICK_S):
-                self._draw()
-                if time.monotonic() > self.end:
-                    signal.pthread_kill(main_thread, signal.SIGUSR1)
+            self._draw()
+            if time.monotonic() > self.end:
+                signal.pthread_kill(main_thread, signal.SIGUSR1)
 
-        stopped, main_thread = threading.Event(), threading.get_ident()
+        main_thread = threading.get_ident()
         previous = signal.signal(signal.SIGUSR1, on_signal)
-        ticker = threading.Thread(target=tick, daemon=True)
-        ticker.start()
         try:
-            yield
+            with repeating(tick, TICK_S):
+                yield
         finally:
-            stopped.set()
-            ticker.join()
             signal.signal(signal.SIGUSR1, previous)
 
     def show(self, activity: str) -> None:

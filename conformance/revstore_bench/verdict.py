@@ -127,24 +127,25 @@ def choose(results: Sequence[Result]) -> Choice | None:
     return Choice(tied[0].subject, ratio, True)
 
 
-def contradictions(old: Run, new: Run) -> list[str]:
-    """Return the comparisons in which ``new`` contradicts a verdict of ``old``.
+def contradiction_report(old: Run, new: Run) -> str:
+    """List the comparisons in which ``new`` contradicts a verdict of ``old``.
 
     It contradicts a lead if it shows the winner behind, or rules out a lead of
     ``LEAD_MIN``. It contradicts a tie if it shows that much of a lead for certain.
     """
-    titles = []
+    titles, compared = [], 0
     later = {result.key: result for result in new.results}
     for comparison, results in old.comparisons():
         pair = _rank(candidates(results))[:2]
         if len(pair) < 2 or any(result.key not in later for result in pair):
             continue
+        compared += 1
         before, now = lead_over(*pair), lead_over(*(later[r.key] for r in pair))
         if now and _is_lead(before) and now.high < LEAD_MIN:
             titles.append(f"{comparison.title}: {before}, now {now}")
         elif now and _is_tie(before) and max(now.low, 1 / now.high) > LEAD_MIN:
             titles.append(f"{comparison.title}: a tie, now {now}")
-    return titles
+    return "\n".join([f"Verdicts contradicted: {len(titles)} of {compared}", *titles])
 
 
 def _is_lead(ratio: Ratio | None) -> bool:

@@ -2,17 +2,18 @@
 
 import re
 from random import Random
+from urllib.parse import unquote
 from xml.etree import ElementTree
 
 import pytest
 
 from revstore.cli.main import main
 from revstore.errors import UsageError
-from revstore_bench.guide import render
+from revstore_bench.guide import render, write
 from revstore_bench.results import Comparison, Result, Run, save
 from revstore_bench.runner import DISTURBED
 from revstore_bench.statistics import mean_ratio
-from revstore_bench.verdict import NOT_MEASURED, choose, contradictions
+from revstore_bench.verdict import NOT_MEASURED, choose, contradiction_report
 
 NOISE = (0.98, 1.0, 1.01, 0.99, 1.0, 1.02, 1.0, 0.99)
 DISK_MB = {"lmdb": 30.0, "rocksdb": 10.0, "mykv": 20.0}
@@ -76,7 +77,6 @@ def test_guide_says_where_the_winner_changes():
     [
         (lambda run: run.machine.update({DISTURBED: "cold 9%"}), "cold 9%"),
         (lambda run: run.machine.update({NOT_MEASURED: "crash"}), "crash"),
-        (lambda run: run.machine.update(warning="other work uses 99%"), "uses 99%"),
         (lambda run: setattr(run.results[3], "problem", "disk full"), "disk full"),
         (lambda run: run.results[3].samples.clear(), "writes-5 20 MB"),
         (lambda run: run.results[3].samples.__delitem__(slice(4)), "neither a lead"),
@@ -95,6 +95,23 @@ def test_a_flawed_run_generates_no_guide(spoil, message, tmp_path, capsys):
     assert main(["bench", "report", *map(str, files), f"--guide={page}"]) == 2
     assert message in capsys.readouterr().err
     assert page.read_text() == "old"
+
+
+def test_a_busy_start_spoils_only_unmonitored_rounds():
+    """A sweep checks each round for other load; other runs have only that reading."""
+    machine = {"warning": "other work uses 99%"}
+    assert "other work uses 99%" in render(Run(machine, sweep().results), "plots")
+    with pytest.raises(UsageError, match="uses 99%"):
+        render(Run(machine, steady(size="", lmdb=1, rocksdb=2)), "plots")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["GUIDE", "my (new) guide.md"])
+def test_plots_are_found_under_any_name(name, tmp_path):
+    """Every link is valid Markdown, and leads to a file."""
+    write(sweep(), tmp_path / name)
+    links = re.findall(r"!\[.*\]\(([^ ()]*)\)$", (tmp_path / name).read_text(), re.M)
+    assert [(tmp_path / unquote(link)).is_file() for link in links] == [True] * 3
 
 
 @pytest.mark.slow
@@ -148,4 +165,5 @@ def test_interval_of_means_holds_its_confidence(rounds):
 def test_a_second_run_can_contradict_a_verdict(before, now, contradicts):
     """A smaller lead does not; a lost lead or a broken tie does."""
     old, new = (Run({}, steady(lmdb=rate, rocksdb=100)) for rate in (before, now))
-    assert len(contradictions(old, new)) == contradicts
+    assert f"contradicted: {contradicts} of 1" in contradiction_report(old, new)
+    assert "contradicted: 0 of 0" in contradiction_report(old, Run({}))

@@ -2,13 +2,16 @@
 
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
 import revstore
 from revstore.cli.main import main
-from revstore_bench import steady, steal
+from revstore.replica.settings import FLUSH_INTERVAL_S
+from revstore_bench import measure, steady, steal
 from revstore_bench.measure import Task
+from revstore_bench.operations import Generator
 from revstore_bench.runner import run_all
 from revstore_bench.subjects import Subject
 from revstore_bench.workload import Workload
@@ -38,6 +41,38 @@ def test_workloads_share_a_store(backend, names, tmp_path, monkeypatch):
         assert result.samples[0].keys() >= METRICS | {result.comparison.decided_by}
     assert left[0] == 1
     assert left[-1] == 0
+
+
+@pytest.mark.parametrize("name", ["writes-1", "writes-100", "large-values"])
+def test_rounds_with_writes_outlast_the_flush_interval(name):
+    """Each full-speed phase does, and so does the paced phase of every third round."""
+    subject, rate = Subject("lmdb", "lmdb"), 400
+    ((bench, _),) = steady.sweep([subject], ["1MB"], [name])
+    task = bench.tasks["lmdb"] = Task(subject, bench.workload, Path())
+    spans = []
+    for _ in range(bench.warmups + 6):
+        bench._rates = [rate]
+        bench.start_round([subject], bench.sample_max_s)
+        assert len(task.operations) / rate > FLUSH_INTERVAL_S
+        spans.append(len(task.paced) / task.rate > FLUSH_INTERVAL_S)
+    assert spans[bench.warmups :] == [True, False, False] * 2
+
+
+def test_a_round_pays_for_the_flush_of_its_paced_writes(tmp_path, monkeypatch):
+    """The last flush comes after the last write, and before the costs are read."""
+    load = Workload(mix={"put": 1}, keys=10)
+    task = Task(Subject("lmdb", "lmdb"), load, tmp_path, rate=1e6, is_steady=True)
+    task.operations = task.paced = Generator(load).take(5)
+    driver, flushed, counted = measure.open_driver(task), [], []
+    monkeypatch.setattr(driver, "sync", lambda: flushed.append(driver.revision()))
+    monkeypatch.setattr(
+        measure.Usage, "written_bytes", lambda _: counted.append(flushed[-1])
+    )
+    try:
+        measure.measure(task)
+        assert counted == [driver.revision()]
+    finally:
+        measure.close_driver(task)
 
 
 def stores(directory):
