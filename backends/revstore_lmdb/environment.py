@@ -69,6 +69,7 @@ def open_environment(
                 max_dbs=2 * len(names),
                 max_readers=readers,
                 metasync=False,
+                readahead=options.readahead,
                 lib_version=ENGINES[options.engine],
             )
         except lmdb.Error as exc:

@@ -37,6 +37,10 @@ class LmdbOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The LMDB version, which determines the file format. Versions cannot open each
     other's files.
     """
+    readahead: bool = True
+    """Also read a page's neighbors from disk. This warms the page cache sooner; turn it
+    off if the data is larger than memory.
+    """
 
 
 def make_backend(directory: Path, keyspaces: Sequence[str], options: Any) -> Backend:
