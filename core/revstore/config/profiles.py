@@ -33,7 +33,8 @@ PROFILES: dict[str, Profile] = {
             ("wal", "segment"): {
                 "segment_bytes": 128 * 1024**2,
                 "tail_bytes_max": 64 * 1024**2,
-            }
+            },
+            ("backend", "rocksdb"): {"write_buffer_bytes": 128 * 1024**2},
         },
     ),
     "kubernetes": Profile(
