@@ -100,7 +100,7 @@ large: $(STAMP) ## operate stores of 1 GB and 10 GB; needs 35 GB of disk (ARGS="
 	$(BIN)/revstore bench large --out large.parquet $(ARGS)
 
 RUNS := docs/runs
-LONG ?= 60
+LONG ?= 105
 
 bench-docs: $(STAMP) ## rerun the benchmarks for docs/choosing-a-backend.md; needs an idle machine (LONG=minutes)
 	$(BIN)/revstore bench sweep lmdb rocksdb --minutes $(LONG) --out $(RUNS)/backends.parquet $(ARGS)

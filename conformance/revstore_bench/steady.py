@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
+import psutil
 from msgspec.structs import replace
 
 from revstore.common.quantities import parse_size
@@ -22,7 +23,7 @@ from revstore_bench.measure import Sample, Task
 from revstore_bench.operations import Generator, largest_batch
 from revstore_bench.processes import Child, run_in_process
 from revstore_bench.runner import Entry
-from revstore_bench.servers import BenchCluster, disk_mb, require_disk
+from revstore_bench.servers import disk_mb, require_disk
 from revstore_bench.subjects import EMBEDDED, SERVER, Subject, backends_on_disk
 from revstore_bench.workload import Workload, builtin_workloads
 
@@ -38,6 +39,7 @@ PACED_MIN, PACED_EVERY = 500, 3
 """Enough calls for a 99th percentile; the rounds per paced phase that spans a flush."""
 WRITES_WEIGHT = 3
 """A round ends with a flush, so one with writes must outlast the flush interval."""
+IDLE_PERCENT = 10
 MEMBER = "m0"
 """The name and the directory of a ``BenchCluster``'s first member."""
 
@@ -166,8 +168,10 @@ class SteadyBenchmark(WorkloadBenchmark):
 
 
 def drop_history(task: Task) -> None:
-    """Recover and compact what the last workload left."""
+    """Recover and compact what the last workload left, and let the engine catch up."""
     measure.compact(measure.open_driver(task).store)
+    while psutil.Process().cpu_percent(interval=0.5) > IDLE_PERCENT:
+        pass
     measure.close_driver(task)
 
 
