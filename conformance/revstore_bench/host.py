@@ -9,6 +9,7 @@ import shutil
 import subprocess
 import time
 import timeit
+from contextlib import suppress
 from importlib import metadata
 from pathlib import Path
 from statistics import median
@@ -70,11 +71,9 @@ def sync_us(directory: Path, count: int = 50) -> float:
 
 
 def _processor() -> str:
-    cpuinfo = Path("/proc/cpuinfo")
-    if cpuinfo.exists() and (
-        m := re.search(r"model name\s*: (.*)", cpuinfo.read_text())
-    ):
-        return m[1]
+    with suppress(OSError):
+        if m := re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text()):
+            return m[1]
     return platform.processor() or platform.machine()
 
 

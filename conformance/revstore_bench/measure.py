@@ -151,11 +151,10 @@ class EmbeddedDriver:
 
 def _delay(call: Call, fraction: float) -> None:
     """Run a call, then spin for a fraction of its duration."""
-    clock = time.perf_counter
-    start = clock()
+    start = time.perf_counter()
     call()
-    end = start + (clock() - start) * (1 + fraction)
-    while clock() < end:
+    end = start + (time.perf_counter() - start) * (1 + fraction)
+    while time.perf_counter() < end:
         pass
 
 

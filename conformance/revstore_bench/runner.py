@@ -105,6 +105,4 @@ def print_comparison(comparison: Comparison, results: Sequence[Result]) -> None:
         for trade_off in verdict.trade_offs:
             click.echo(f"    {trade_off}")
     if repeated := max((len(result.disturbed) for result in results), default=0):
-        click.echo(
-            f"    rounds repeated because of other load or steal time: {repeated}"
-        )
+        click.echo(f"    rounds repeated because of other load: {repeated}")

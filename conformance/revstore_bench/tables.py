@@ -58,8 +58,7 @@ def metric_names(results: Sequence[Result]) -> list[str]:
 def details(comparison: Comparison, results: Sequence[Result]) -> list[Row]:
     rows: list[Row] = [[comparison.title, *[result.subject for result in results]]]
     for metric in metric_names(results):
-        medians = [result.format(metric) for result in results]
-        rows.append([get_metric(metric).title, *medians])
+        rows.append([get_metric(metric).title, *(r.format(metric) for r in results)])
     return rows
 
 
@@ -132,11 +131,9 @@ class Target(msgspec.Struct, frozen=True):
         return "yes" if self.at_least <= value / unit <= self.at_most else "NO"
 
     def _baseline_median(self, comparisons: Comparisons) -> float | None:
-        for comparison, results in comparisons:
-            for result in results:
-                if (comparison.name, result.subject) == (self.baseline, self.subject):
-                    return result.typical(self.metric)
-        return None
+        results = {(c.name, r.subject): r for c, group in comparisons for r in group}
+        result = results.get((self.baseline, self.subject))
+        return result.typical(self.metric) if result else None
 
 
 def target_table(comparisons: Comparisons, targets: Sequence[Target]) -> list[Row]:
