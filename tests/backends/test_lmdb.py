@@ -43,6 +43,12 @@ def store(tmp_path: Path) -> Iterator[LmdbBackend]:
         yield backend
 
 
+@pytest.mark.parametrize("readahead", [True, False])
+def test_readahead_option_reaches_the_engine(tmp_path, readahead):
+    with closing(open_lmdb(tmp_path, readahead=readahead)) as backend:
+        assert backend._env.flags()["readahead"] is readahead
+
+
 def test_file_holds_at_most_two_versions_of_a_page(store: LmdbBackend) -> None:
     """Each batch reuses the pages freed by the previous one.
 
