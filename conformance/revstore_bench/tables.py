@@ -56,10 +56,9 @@ def metric_names(results: Sequence[Result]) -> list[str]:
 
 
 def details(comparison: Comparison, results: Sequence[Result]) -> list[Row]:
-    rows: list[Row] = [[comparison.title, *[result.subject for result in results]]]
-    for metric in metric_names(results):
-        rows.append([get_metric(metric).title, *(r.format(metric) for r in results)])
-    return rows
+    names = metric_names(results)
+    rows = [[get_metric(m).title, *(r.format(m) for r in results)] for m in names]
+    return [[comparison.title, *(result.subject for result in results)], *rows]
 
 
 def changes_table(old: Run, new: Run) -> list[Row]:

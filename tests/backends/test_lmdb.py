@@ -45,6 +45,7 @@ def store(tmp_path: Path) -> Iterator[LmdbBackend]:
 
 @pytest.mark.parametrize("readahead", [True, False])
 def test_readahead_option_reaches_the_engine(tmp_path, readahead):
+    """LMDB reports the flag that the option sets."""
     with closing(open_lmdb(tmp_path, readahead=readahead)) as backend:
         assert backend._env.flags()["readahead"] is readahead
 

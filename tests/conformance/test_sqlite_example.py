@@ -7,6 +7,7 @@ from revstore.errors import StorageError
 
 
 def test_failed_open_releases_the_directory(tmp_path):
+    """A file that is no database is a StorageError, and leaves no lock behind."""
     file = tmp_path / "data.sqlite"
     file.write_bytes(b"no database" * 100)
     with pytest.raises(StorageError, match="cannot be opened"):
