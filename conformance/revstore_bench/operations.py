@@ -32,6 +32,7 @@ class Operation(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """Pairs written by a put, an insert or an update."""
     number: int = 0
     """The lease ID to renew, or the number of writes preceding a compaction."""
+    end: bytes = b"\0"
 
     @property
     def keys(self) -> int:
@@ -43,8 +44,8 @@ class Generator:
     """An endless stream of operations that only touch live keys."""
 
     def __init__(self, workload: Workload) -> None:
-        self._workload = workload
-        self._random = Random(SEED)
+        self._workload, self._random = workload, Random(SEED)
+        self._format = b"/%%0%dd" % (workload.key_bytes - 1)
         self._first, self._next = 0, workload.keys
         self._values = [_value(workload.value_bytes, n) for n in range(VALUE_COUNT)]
         skewed_keys = 0 if workload.choice == "uniform" else workload.keys
@@ -94,7 +95,7 @@ class Generator:
         live, latest = self._next - self._first, self._workload.choice == "latest"
         number = self._next - 1 - rank % live if latest else self._first + rank % live
         if kind == "range":
-            return Operation("range", self._range_start(number))
+            return self._range(number)
         if kind == "put" and batch > 1:
             offsets = {rank % live: None for rank in self._ranks(batch)}
             keys = (self._next - 1 - n if latest else self._first + n for n in offsets)
@@ -113,18 +114,22 @@ class Generator:
             return [self._random.randrange(keys) for _ in range(count)]
         return self._random.choices(range(keys), cum_weights=self._weights, k=count)
 
-    def _range_start(self, number: int) -> bytes:
-        """Return a start key that is followed by enough keys to fill a range."""
-        scale = max(0.0, 1 - self._workload.rows / (self._next - self._first))
-        if self._workload.key_order == "time":
-            return self.key(self._first + int((number - self._first) * scale))
-        position = int(number * SPREAD % POSITIONS * scale)
-        return b"/%0*d" % (self._workload.key_bytes - 1, position)
+    def _range(self, number: int) -> Operation:
+        """Return a range that has enough keys to fill its response."""
+        load, live = self._workload, self._next - self._first
+        scale, width = max(0.0, 1 - load.rows / live), load.range_keys
+        if load.key_order == "time":
+            start = self._first + int((number - self._first) * scale)
+        else:
+            start = int(number * SPREAD % POSITIONS * scale)
+            width = min(width * POSITIONS // live, POSITIONS)
+        end = self._format % (start + width) if width else b"\0"
+        return Operation("range", self._format % start, end=end)
 
     def key(self, number: int) -> bytes:
         if self._workload.key_order == "random":
             number = number * SPREAD % POSITIONS
-        return b"/%0*d" % (self._workload.key_bytes - 1, number)
+        return self._format % number
 
     def _pair(self, number: int) -> Pair:
         return self.key(number), self._random.choice(self._values)

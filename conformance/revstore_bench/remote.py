@@ -54,7 +54,7 @@ def _message(operation: Operation, rows: int, revision: int) -> tuple[str, Messa
         put = put_op(key, value)
         return TXN, rpc_pb2.TxnRequest(compare=[exists], success=[get, put])
     if kind == "range":
-        return RANGE, rpc_pb2.RangeRequest(key=key, range_end=b"\0", limit=rows)
+        return RANGE, rpc_pb2.RangeRequest(key=key, range_end=operation.end, limit=rows)
     if kind == "take":
         return DELETE, rpc_pb2.DeleteRangeRequest(key=key, prev_kv=True)
     if kind == "renew":

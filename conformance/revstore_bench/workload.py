@@ -40,6 +40,8 @@ class Workload(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     """Keys written per transaction by a put or an insert."""
     rows: int = 100
     """Keys read per range query."""
+    range_keys: int = 0
+    """Keys in a range, which a server counts beyond ``rows``; 0 for all later keys."""
     clients: int = 16
     """Number of concurrent callers; embedded stores have one."""
     watchers: int = 0
@@ -67,6 +69,8 @@ class Workload(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
             raise ValueError("key_bytes must be at least 16, value_bytes at least 0")
         if self.batch > min(100, self.keys):
             raise ValueError("batch must not exceed 100 or the number of keys")
+        if self.range_keys and self.range_keys < self.rows:
+            raise ValueError("range_keys must be 0, or at least rows")
         if "renew" in self.mix and not self.leases:
             raise ValueError("renew requires leases = N")
 

@@ -8,8 +8,10 @@ import pytest
 from msgspec.structs import replace
 
 from revstore.errors import UsageError
+from revstore.proto.rpc_pb2 import RangeRequest
 from revstore_bench.operations import Generator
 from revstore_bench.record import estimate
+from revstore_bench.remote import make_request
 from revstore_bench.workload import Workload, builtin_workloads, find_workload, to_toml
 
 
@@ -37,6 +39,20 @@ def test_operations_are_valid(name: str) -> None:
     for operation in ranges[:20]:
         keys_in_range = sum(key >= operation.key for key in live_keys)
         assert keys_in_range >= 0.8 * min(workload.rows, len(live_keys))
+
+
+@pytest.mark.parametrize("key_order", ["random", "time"])
+@pytest.mark.parametrize("keys", [100, 2000, 20_000])
+def test_ranges_do_not_grow_with_the_store(keys, key_order):
+    """A server is asked to count ``range_keys`` keys, or those that are left."""
+    workload = Workload(mix={"range": 1}, keys=keys, key_bytes=16, rows=50)
+    generator = Generator(replace(workload, range_keys=500, key_order=key_order))
+    live_keys = [key for batch in generator.fill() for key, _ in batch]
+    for operation in generator.take(20):
+        request = RangeRequest.FromString(make_request(operation, 50, 0)[1])
+        later = [key for key in live_keys if key >= request.key]
+        counted = sum(key < request.range_end for key in later)
+        assert counted == pytest.approx(min(500, len(later)), abs=5)
 
 
 def test_a_workload_follows_another():
@@ -77,6 +93,7 @@ def test_toml_round_trip(tmp_path: Path) -> None:
         ("mix = {renew = 1}", "leases = N"),
         ("mix = {get = 1}\nkeyz = 1", "keyz"),
         ("mix = {put = 1}\nbatch = 1000", "batch must not exceed 100"),
+        ("mix = {range = 1}\nrange_keys = 5", "at least rows"),
         ("mix = ", "cannot read"),
     ],
 )
