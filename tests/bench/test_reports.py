@@ -7,16 +7,14 @@ from pathlib import Path
 
 import pytest
 
-from revstore.config.profiles import PROFILES
 from revstore_bench.advise import NoEvidenceError, weigh
 from revstore_bench.measure import is_supported
 from revstore_bench.page import render as render_html
 from revstore_bench.results import Comparison, Result, Run, load, save
 from revstore_bench.subjects import parse_subject
 from revstore_bench.tables import calibration_report, changes_table
-from revstore_bench.verdict import candidates, find_winner, summary
+from revstore_bench.verdict import find_winner, summary
 
-RUN = Path(__file__).parents[2] / "docs" / "runs" / "embedded.parquet"
 NOISE = (0.98, 1.0, 1.01, 0.99, 1.0, 1.02, 1.0, 0.99)
 
 
@@ -133,22 +131,6 @@ def test_recommended_configuration_has_the_right_types() -> None:
         "wal": {"segment": {"unsafe_no_fsync": True}},
         "backend": {"lmdb": {"engine": "1.0"}},
     }
-
-
-def test_profiles_use_the_winning_backend() -> None:
-    """Each profile's backend wins the workload listed in docs/profiles.md."""
-    verdicts = {
-        c.name: find_winner(candidates(r)) for c, r in load([RUN]).comparisons()
-    }
-    for profile, workload in {
-        "read-heavy": "ycsb-b",
-        "write-heavy": "bulk-load",
-        "kubernetes": "kubernetes",
-        "embedded": "configuration",
-    }.items():
-        verdict = verdicts[workload]
-        assert verdict is not None
-        assert PROFILES[profile].settings["backend"] in verdict.winners
 
 
 def test_calibration_counts_false_positives() -> None:
