@@ -13,6 +13,7 @@ from collections.abc import Iterable
 from typing import NoReturn
 
 from revstore.errors import RevstoreError
+from revstore_console.archive_health import ArchiveHealth
 from revstore_console.members import Probe, Prober
 from revstore_console.scrape import Metrics, quantile
 from revstore_console.wire import Json, describe_error, format_id
@@ -57,6 +58,7 @@ class Monitor:
         self._probes: list[Probe] = []
         self._error: RevstoreError | None = None
         self._points: deque[Json] = deque(maxlen=POINTS_MAX)
+        self._archive = ArchiveHealth()
         self._has_probed = asyncio.Event()
 
     async def run(self) -> NoReturn:
@@ -72,6 +74,7 @@ class Monitor:
             self._error = error
         else:
             self._points.append(make_point(self._probes, probes))
+            self._archive.observe(probes)
             self._probes, self._error = probes, None
         self._has_probed.set()
 
@@ -94,6 +97,7 @@ class Monitor:
             "term": str(latest.raft_term) if latest else "",
             # Listing the alarms would write to the log; the status has them too.
             "alarms": _alarms(text for status in statuses for text in status.errors),
+            "is_archive_failing": self._archive.is_failing,
             "points": list(self._points),
         }
 

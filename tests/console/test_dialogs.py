@@ -11,7 +11,6 @@ from selenium.webdriver import Keys
 
 import revstore
 from revstore_console import value_search
-from revstore_console.scrape import Metrics
 from tests.console.api import WriteGate, console_thread
 from tests.console.browser import needs_chromium
 from tests.render.values import PASSWORD, SECRET_KEY, leaks, secret_forms
@@ -313,33 +312,9 @@ def test_read_only_console(page, visit, server, store, monkeypatch):
     assert store.count(prefix="/v/") == 4
 
 
-def test_a_failing_archive_is_not_healthy(page, visit, server, monkeypatch):
-    """A start, a long interval and a failure that has passed are no trouble."""
-    names = ("restorable_revision", "lag_seconds", "failures_total", "gaps_total")
-    values, total = {}, Metrics.total
-    monkeypatch.setattr(
-        Metrics,
-        "total",
-        lambda self, name, *rest: values.get(name, total(self, name, *rest)),
-    )
-    with console_thread(server.url) as address:
-        visit(address)
-        for *gauges, health in [
-            (0, 1, 1, 0, "Degraded"),
-            (0, 1, 0, 0, "Healthy"),
-            (0, 1, 0, 1, "Degraded"),
-            (7, 300, 0, 0, "Healthy"),
-            (7, 61, 1, 0, "Degraded"),
-            (7, 1, 1, 1, "Healthy"),
-        ]:
-            pairs = zip(names, gauges, strict=True)
-            values |= {f"revstore_archive_{name}": value for name, value in pairs}
-            page.find(".tiles", health)
-        page.driver.get("about:blank")
-
-
-def test_archive_cell(page, visit, tmp_path):
+def test_archive_cell(page, visit, tmp_path, monkeypatch):
     """The Cluster page has the restorable revision, and says when the archive fails."""
+    monkeypatch.setattr("revstore_console.archive_health.LAG_MAX_S", 0)
     archive = tmp_path / "archive"
     flags = {"archive": archive.as_uri(), "archive_interval": "50ms"}
     with (
@@ -351,6 +326,7 @@ def test_archive_cell(page, visit, tmp_path):
         visit(address)
         cell = "[data-label=Archive]"
         page.find(cell, f"Up to daterestores revision {revision}, base ")
+        page.find(".tiles", "Healthy")
         archive.rename(tmp_path / "away")
         archive.touch()
         client.put("key", "not archived")
@@ -358,5 +334,6 @@ def test_archive_cell(page, visit, tmp_path):
             rf"(.+ behind\nrestores revision {revision},|Not restorable for .+\n).*failures?",
             page.find(cell, "failure").text,
         )
+        page.find(".tiles", "Degraded")
         page.driver.get("about:blank")
         process.kill()

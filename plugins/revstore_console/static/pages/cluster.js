@@ -10,7 +10,6 @@ import { plot } from "../widgets/plot.js";
 import { failure, loading, notice } from "../widgets/states.js";
 
 const POLL_MS = 1000;
-const ARCHIVE_LAG_MAX_S = 60; // As in the alert RevstoreArchiveLagging.
 const NO_METRICS = "No member serves these metrics on its client URL";
 const ALARMS = {
   NOSPACE:
@@ -102,24 +101,13 @@ function overview(cluster) {
   );
 }
 
-function health({ alarms, members: all }, up) {
+function health({ alarms, members: all, is_archive_failing: isArchiveFailing }, up) {
   if (all.every((member) => member.error?.kind === "denied")) return ["Unknown", "warn"];
   if (!up.length) return ["Unreachable", "bad"];
   if (!up.some((member) => member.has_leader)) return ["No leader", "bad"];
   if (alarms.length) return ["Alarm", "bad"];
-  const isTroubled = (each) => each.error || each.damaged || each.stalled || each.problems.length || isArchiveFailing(each);
-  return all.some(isTroubled) ? ["Degraded", "warn"] : ["Healthy", "good"];
-}
-
-function isArchiveFailing(member) {
-  // A long upload interval causes lag too, but no failures.
-  const isStuck = member.archive_lag_s > ARCHIVE_LAG_MAX_S && member.archive_failures > 0;
-  return member.role === "leader" && (isStuck || isUnrestorable(member));
-}
-
-function isUnrestorable({ archive_revision: revision, archive_failures: failures, archive_gaps: gaps }) {
-  // Every start and every new leader begins without a proved revision.
-  return revision === 0 && (failures > 0 || gaps > 0);
+  const isTroubled = (each) => each.error || each.damaged || each.stalled || each.problems.length;
+  return isArchiveFailing || all.some(isTroubled) ? ["Degraded", "warn"] : ["Healthy", "good"];
 }
 
 function members(all) {
@@ -183,10 +171,10 @@ function archive(member) {
   return lines([archiveState(member), gaps && " ", gaps], [revision, base, failures].filter(Boolean).join(", "));
 }
 
-function archiveState(member) {
-  const { archive_revision: revision, archive_lag_s: lag } = member;
+function archiveState({ archive_revision: revision, archive_lag_s: lag, archive_failures: failures, archive_gaps: gaps }) {
   if (revision !== 0) return lag ? `${duration(lag)} behind` : "Up to date";
-  const state = isUnrestorable(member) ? badge("Not restorable", "bad") : badge("Not verified yet", "warn");
+  // Every start and every new leader begins without a proved revision.
+  const state = failures || gaps ? badge("Not restorable", "bad") : badge("Not verified yet", "warn");
   return [state, lag > 0 && ` for ${duration(lag)}`];
 }
 
