@@ -11,6 +11,7 @@ import pytest
 import yaml
 from hatchling.builders.wheel import WheelBuilder
 from packaging.requirements import Requirement
+from tests.tidy.files import REPOSITORY, ROOTS
 
 from revstore.cli.main import main
 from revstore.cli.new_plugin import EXAMPLES, make_repository
@@ -49,6 +50,26 @@ def test_rejects_unusable_names(tmp_path: Path) -> None:
         make_repository("backend", "mykv", tmp_path)
 
 
+def test_rejects_the_names_of_shipped_packages(tmp_path):
+    """pip would replace their files, and delete them with the plugin."""
+    packages = [p for root in ROOTS for p in (REPOSITORY / root).glob("revstore_*")]
+    assert packages
+    for package in packages:
+        with pytest.raises(UsageError, match=f"overwrite .* {package.name};"):
+            make_repository("wal", package.name.removeprefix("revstore_"), tmp_path)
+
+
+def test_stray_files_of_an_example_are_not_copied(tmp_path, monkeypatch):
+    """Someone has built and tried the example in their clone."""
+    example = make_repository("backend", "sqlite", tmp_path)
+    for name in ("dist/a.whl", "venv/a.py", "src/.DS_Store"):
+        (example / name).parent.mkdir(exist_ok=True)
+        (example / name).write_bytes(b"\xff")
+    monkeypatch.setattr("revstore.cli.new_plugin._find_example", lambda _: example)
+    folder = make_repository("backend", "mine", tmp_path)
+    assert sum(path.is_file() for path in folder.rglob("*")) == 9
+
+
 def revstore_urls(folder):
     """Return the URL of each requirement on revstore; None stands for an index."""
     # The build backend reads the file, because it also has to accept the URL.
@@ -68,6 +89,10 @@ def test_revstore_comes_only_from_the_named_source(kind, tmp_path, monkeypatch, 
     assert main(["plugins", "new", kind, "named", "--revstore-source", url]) == 0
     assert capsys.readouterr().err == ""
     assert revstore_urls(tmp_path / "revstore-named") == [url]
+    assert (
+        main(["plugins", "new", kind, "here", f"--revstore-source={REPOSITORY}"]) == 0
+    )
+    assert "hosted CI cannot reach" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("source", ['my "clone"', 'my "clone"/revstore.whl'])
@@ -94,6 +119,7 @@ def test_a_local_source_becomes_an_absolute_url(source, tmp_path, monkeypatch):
         ("https://[broken/revstore.whl", "not a URL"),
         ("https://git.example/revstore.git@v1", "use git.https://git.example"),
         ("git+https://me:secret@git.example/revstore.git", "password"),
+        ("git+https://secret@git.example/revstore.git", "token"),
     ],
 )
 def test_rejects_unusable_sources(source, advice, tmp_path, monkeypatch):

@@ -17,6 +17,11 @@ EXAMPLES = {
 }
 """The example that ``plugins new`` copies for each kind of plugin."""
 
+_SHIPPED = """archive bench conformance console ctl demo etcd grpc grpcio http2 lmdb
+memory net postgres raft render rocksdb sim solo tcp wal"""
+"""The names of revstore's own ``revstore_NAME`` packages."""
+_FILES = "README.md pyproject.toml .github/*/*.yml src/*/*.py src/*/py.typed tests/*.py"
+"""An example in a clone may also hold build output or a virtual environment."""
 _SOURCE_LINE = re.compile(r'# ("revstore\[conformance\] @ )[^"]+')
 """The requirement that the examples' ``pyproject.toml`` has as a comment."""
 _SCHEMES = ("git+https", "git+http", "git+ssh", "git+file", "https", "http", "file")
@@ -39,6 +44,11 @@ def make_repository(
             f"{name!r} is not a valid plugin name: use lowercase letters and digits, "
             "for example 'mykv'"
         )
+    if name in _SHIPPED.split():
+        raise UsageError(
+            f"installing the plugin would overwrite revstore's package revstore_{name}; "
+            f"choose another name, for example 'my{name}'"
+        )
     url = None if revstore_source is None else _source_url(revstore_source)
     target = parent / f"revstore-{name}"
     if target.exists():
@@ -47,8 +57,8 @@ def make_repository(
     # Match the plugin's name in code, file names and commands, but not 'data.sqlite'.
     pattern = re.compile(rf"(?:(?<=revstore[-_])|(?<=test_)|(?<![\w.])){example}(?!\w)")
     source = _find_example(example)
-    for file in sorted(source.rglob("*")):
-        if file.is_file() and "__pycache__" not in file.parts:
+    for files in _FILES.split():
+        for file in source.glob(files):
             text = pattern.sub(name, file.read_text("utf-8"))
             if url and file.name == "pyproject.toml":
                 text = _SOURCE_LINE.sub(lambda match: match[1] + url, text)
@@ -70,10 +80,11 @@ def _source_url(source: str) -> str:
         url = urlsplit(source)
     except ValueError as exc:
         raise UsageError(f"the source is not a URL ({exc}): {_SOURCE_ADVICE}") from exc
-    if url.password:
+    # Over HTTP, hosts accept a token in place of the user name.
+    if url.password or (url.username and "http" in url.scheme):
         raise UsageError(
-            "the source's password would be written to pyproject.toml; leave it out, "
-            "and keep it in a credential helper or in ~/.netrc"
+            "the source's password or token would be written to pyproject.toml; leave "
+            "out the login, and keep it in a credential helper or in ~/.netrc"
         )
     if url.scheme in ("https", "http") and url.path.partition("@")[0].endswith(".git"):
         raise UsageError(f"a git URL starts with 'git+': use git+{source}")

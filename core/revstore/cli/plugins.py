@@ -112,6 +112,8 @@ def new(kind: str, name: str, revstore_source: str | None) -> None:
             "the project's CI fails until you name a source of revstore in the 'test' "
             f"extra of {folder}/pyproject.toml"
         )
+    elif "://" not in revstore_source or "file://" in revstore_source:
+        output.warn("the source is a local path, which hosted CI cannot reach")
 
 
 @plugins.command()
