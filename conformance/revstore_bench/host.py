@@ -30,6 +30,7 @@ def describe(directory: Path) -> dict[str, str]:
     # Noise: how much slower the 75th percentile of a fixed task is than its best time.
     times = sorted(timeit.repeat("sum(range(100_000))", number=1, repeat=60))
     noise = times[len(times) * 3 // 4] / times[0] - 1
+    versions = {package.name: package.version for package in metadata.distributions()}
     details = {
         "measured": time.strftime("%Y-%m-%d"),
         "processor": f"{os.cpu_count()} x {_processor()}",
@@ -37,7 +38,7 @@ def describe(directory: Path) -> dict[str, str]:
         "system": f"{platform.system()} {platform.release()}, {_file_system(directory)}",
         "synced write of 4 KB": f"{sync_us(directory):.0f} us",
         "python": platform.python_version(),
-        **{name: _version(name) for name in LIBRARIES},
+        **{name: versions.get(name, "not installed") for name in LIBRARIES},
         "noise": f"{noise:.0%}",
         "busy with other work": f"{busy:.0%}",
     }
@@ -80,10 +81,3 @@ def _processor() -> str:
 def _file_system(directory: Path) -> str:
     types = {Path(p.mountpoint): p.fstype for p in psutil.disk_partitions(all=True)}
     return next((types[p] for p in directory.resolve().parents if p in types), "?")
-
-
-def _version(name: str) -> str:
-    try:
-        return metadata.version(name)
-    except metadata.PackageNotFoundError:
-        return "not installed"

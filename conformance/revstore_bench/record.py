@@ -87,6 +87,7 @@ def estimate(deltas: dict[str, float], keys: int, watchers: int) -> Workload:
         key_bytes=KEY_BYTES,
         value_bytes=int(value_bytes),
         rows=max(1, int(rows)),
+        range_keys=2 * int(rows) if "range" in mix else 0,
         watchers=min(10, watchers),
         leases=1000 if "renew" in mix else 0,
     )

@@ -124,15 +124,12 @@ class Target(msgspec.Struct, frozen=True):
         ratio = subject_ratio(results, self.metric)
         medians = {result.subject: result.typical(self.metric) for result in results}
         value = ratio.value if ratio and not self.subject else medians.get(self.subject)
-        unit = self._baseline_median(comparisons) if self.baseline else 1.0
+        baseline = next((r for c, r in comparisons if c.name == self.baseline), ())
+        units = {result.subject: result.typical(self.metric) for result in baseline}
+        unit = units.get(self.subject) if self.baseline else 1.0
         if value is None or not unit:
             return "NO RESULT"
         return "yes" if self.at_least <= value / unit <= self.at_most else "NO"
-
-    def _baseline_median(self, comparisons: Comparisons) -> float | None:
-        results = {(c.name, r.subject): r for c, group in comparisons for r in group}
-        result = results.get((self.baseline, self.subject))
-        return result.typical(self.metric) if result else None
 
 
 def target_table(comparisons: Comparisons, targets: Sequence[Target]) -> list[Row]:

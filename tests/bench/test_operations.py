@@ -125,6 +125,7 @@ def test_workload_is_estimated_from_metrics() -> None:
         key_bytes=40,
         value_bytes=500,
         rows=10,
+        range_keys=20,
         watchers=3,
     )
     with pytest.raises(UsageError, match="record for longer"):
