@@ -43,7 +43,7 @@ class FullDisk:
     def __init__(self, patch: pytest.MonkeyPatch, at: int, *, once: bool) -> None:
         self.count = 0
         self._at, self._once = at, once
-        for name in CALLS:
+        for name in vars(os).keys() & CALLS:
             patch.setattr(os, name, self._failing(getattr(os, name)))
 
     def _failing(self, call: Callable[..., Any]) -> Callable[..., Any]:

@@ -22,7 +22,7 @@ from pathlib import Path
 sys.modules["fcntl"] = None
 for name in ("fdatasync", "posix_fallocate", "pread", "pwrite", "fork",
              "register_at_fork", "O_CLOEXEC", "O_DIRECTORY"):
-    delattr(os, name)
+    vars(os).pop(name, None)
 import revstore, revstore.client
 from revstore.client import connect, connect_sync
 for name in ("new", "old"):
@@ -44,8 +44,8 @@ def test_macos(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, backend: str) ->
         full_syncs.append(handle)
         return 0
 
-    monkeypatch.delattr(os, "fdatasync")
-    monkeypatch.delattr(os, "posix_fallocate")
+    monkeypatch.delattr(os, "fdatasync", raising=False)
+    monkeypatch.delattr(os, "posix_fallocate", raising=False)
     monkeypatch.setattr(fcntl, "F_FULLFSYNC", F_FULLFSYNC, raising=False)
     monkeypatch.setattr(fcntl, "fcntl", fake_fcntl)
     shell = VirtualShell()
@@ -68,7 +68,7 @@ def test_file_system_without_fallocate(
     def unsupported(*_: object) -> None:
         raise OSError(code, os.strerror(code))
 
-    monkeypatch.setattr(os, "posix_fallocate", unsupported)
+    monkeypatch.setattr(os, "posix_fallocate", unsupported, raising=False)
     assert [put_once(tmp_path, backend="lmdb") for _ in range(2)] == [2, 3]
 
 

@@ -90,6 +90,7 @@ def test_rejects_oversized_request(shell: VirtualShell) -> None:
     assert shell.replica.store.revision == 1
 
 
+@pytest.mark.skipif(not hasattr(os, "fdatasync"), reason="needs fdatasync")
 def test_failed_sync_stops_replica(shell: VirtualShell) -> None:
     """After a failed sync, both pending and new requests fail."""
     replica = shell.serve()

@@ -20,14 +20,16 @@ def tracked() -> tuple[Path, ...]:
             command, cwd=REPOSITORY, capture_output=True, check=True, text=True
         ).stdout
     except (OSError, subprocess.CalledProcessError):
-        paths = (path for root in (*ROOTS, "tests", "docs") for path in _walk(root))
-        return tuple(sorted(paths))
+        roots = (*ROOTS, "tests", "docs", "examples", ".github", ".ci")
+        paths = [path for root in roots for path in _walk(root)]
+        return tuple(sorted([*paths, *filter(Path.is_file, REPOSITORY.iterdir())]))
     names = sorted(name for name in listed.split("\0") if name)
     return tuple(path for name in names if (path := REPOSITORY / name).is_file())
 
 
 def _walk(root: str) -> list[Path]:
-    return [path for path in (REPOSITORY / root).rglob("*") if path.is_file()]
+    files = filter(Path.is_file, (REPOSITORY / root).rglob("*"))
+    return [path for path in files if not {".pyc", ".so"} & set(path.suffixes)]
 
 
 def relative(path: Path) -> str:

@@ -198,6 +198,7 @@ async def test_slow_answer_serves_the_next_attempt(
             await server.channel(url=url).connect()
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="needs 127.0.0.2")
 async def test_silent_address_is_tried_last(dns: FakeDns) -> None:
     """After an address has timed out, the host's next address comes first."""
     dns.addresses["two.test"] = ["127.0.0.2", "127.0.0.1"]

@@ -302,7 +302,7 @@ def test_unsafe_no_fsync_disables_syncs(
 ) -> None:
     """Nothing is synced, but callbacks still run."""
     calls: list[int] = []
-    monkeypatch.setattr(os, "fdatasync", calls.append)
+    monkeypatch.setattr(os, "fdatasync", calls.append, raising=False)
     monkeypatch.setattr(os, "fsync", calls.append)
     options = SegmentOptions(unsafe_no_fsync=True)
     wal = SegmentWal(tmp_path / "wal", b"meta", False, options)

@@ -116,7 +116,7 @@ class FileWal(Wal):
         self._pending += [on_durable] if on_durable else []
 
     def sync(self) -> None:
-        os.fdatasync(self._file.fileno())
+        getattr(os, "fdatasync", os.fsync)(self._file.fileno())
         pending, self._pending = self._pending, []
         for on_durable in pending:
             on_durable(None)
