@@ -6,19 +6,26 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping, Sequence
 
 import pytest
 
 from revstore.api.inprocess import (
+    NO_METADATA,
     DirectCall,
     DirectStream,
-    InProcessServer,
-    InProcessTransport,
+    invoke,
+    open_stream,
 )
-from revstore.errors import ApiError
+from revstore.errors import ApiError, message_too_large
 from revstore.interfaces.channel import Channel, ChannelOptions, ChannelStream
-from revstore.interfaces.transport import ClientServer, ServeOptions, Transport
+from revstore.interfaces.transport import (
+    ClientServer,
+    ServeOptions,
+    ServiceTable,
+    Transport,
+    TransportCapabilities,
+)
 from revstore_conformance.harness import short_name
 from revstore_conformance.transport.server import CHECKS, Check, Harness
 from revstore_grpc.transport import GrpcTransport
@@ -37,6 +44,56 @@ class CrossHarness:
 
     async def connect(self, server: ClientServer) -> Channel:
         return self._client().open_channel(server.addresses()[0], ChannelOptions())
+
+
+class InProcessServer(ClientServer):
+    """A service table that can be called until it is drained."""
+
+    def __init__(self, table: ServiceTable, request_bytes_max: int) -> None:
+        self.table = table
+        self._request_bytes_max = request_bytes_max
+        self._streams: list[DirectStream] = []
+
+    def addresses(self) -> Sequence[str]:
+        return ("inprocess:",)
+
+    def invoke(
+        self,
+        path: str,
+        message: bytes,
+        metadata: Mapping[str, str] = NO_METADATA,
+        on_done: Callable[[DirectCall], None] | None = None,
+    ) -> DirectCall:
+        if len(message) > self._request_bytes_max:
+            call = DirectCall(metadata, on_done)
+            call.fail(message_too_large(len(message), self._request_bytes_max))
+            return call
+        return invoke(self.table, path, message, metadata, on_done)
+
+    def open_stream(
+        self, path: str, metadata: Mapping[str, str] = NO_METADATA
+    ) -> DirectStream:
+        stream = open_stream(self.table, path, metadata)
+        self._streams = [other for other in self._streams if not other.closed]
+        self._streams.append(stream)
+        return stream
+
+    async def drain(self, grace_s: float) -> None:
+        self.table = {}
+        for stream in self._streams:
+            stream.cancel()
+        self._streams.clear()
+
+
+class InProcessTransport(Transport):
+    """An in-process transport. It ignores all options except ``request_bytes_max``."""
+
+    capabilities = TransportCapabilities(clients=True)
+
+    async def serve_clients(
+        self, table: ServiceTable, options: ServeOptions
+    ) -> InProcessServer:
+        return InProcessServer(table, options.request_bytes_max)
 
 
 class DirectClientStream(ChannelStream):
