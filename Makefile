@@ -55,7 +55,7 @@ test-slow: $(STAMP) ## run all other tests: crashes, real clusters, simulation, 
 	$(PYTEST) -m slow $(ARGS)
 
 test-install: build ## install in fresh environments, and follow the README and the tutorial
-	$(BIN)/python -m tests.tools.installs dist/*.whl
+	$(BIN)/python -m tests.tools.installs dist/*.whl $(ARGS)
 
 WHEEL_VENV := .wheel-venv
 

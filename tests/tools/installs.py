@@ -1,8 +1,9 @@
 """Installs revstore as users do, without extras, and uses each installation.
 
-    python -m tests.tools.installs WHEEL
+    python -m tests.tools.installs WHEEL [TRIAL ...]
 
 Each trial runs in a clean shell and an empty folder, on the default ports.
+The trials with pip take long, and run only if they are named.
 """
 
 import os
@@ -12,6 +13,7 @@ import subprocess
 import sys
 import tempfile
 from contextlib import suppress
+from itertools import chain, product
 from pathlib import Path
 
 from tests.tidy.files import REPOSITORY, relative, tracked
@@ -67,6 +69,25 @@ def trials(wheel):
     yield "plugin tutorial", ".", script(tutorial, check_output=False)
 
 
+def pip_trials(wheel):
+    """Yield a trial for each source, with and without a C compiler on the path."""
+    [sdist] = wheel.parent.glob("*.tar.gz")
+    sources = {"wheel": wheel, "sdist": sdist, "git URL": f"git+file://{REPOSITORY}"}
+    hide_compiler = "mkdir bin; ln -s $(command -v git grep sed) bin; PATH=$PWD/bin"
+    for (name, source), has_compiler in product(sources.items(), (True, False)):
+        kernels = "compiled" if has_compiler or name == "wheel" else "none"
+        yield (
+            f"pip: {name}, {'with' if has_compiler else 'without'} a compiler",
+            ".",
+            "set -ex -o pipefail\nunset CC REVSTORE_KERNELS\npython3 -m venv env\n"
+            f"{'' if has_compiler else hide_compiler}\nPATH=$PWD/env/bin:$PATH\n"
+            # A cached wheel would come from the other trial.
+            f"pip install -q --no-cache-dir '{source}'\n"
+            f"revstore version | grep '^Kernels: {kernels}'\n"
+            f"python=python\n{SMOKE_TEST}",
+        )
+
+
 def run(directory, commands):
     """Run a script beside a copy of the repository; return True if it succeeds."""
     environment = {**os.environ, "PIP_CONSTRAINT": str(REPOSITORY / "constraints.txt")}
@@ -96,7 +117,9 @@ def run(directory, commands):
 
 def main(wheel, *only):
     """Run the trials, or those whose name starts with one of ``only``."""
-    for name, directory, commands in trials(Path(wheel).resolve()):
+    wheel = Path(wheel).resolve()
+    optional = pip_trials(wheel) if only else ()
+    for name, directory, commands in chain(trials(wheel), optional):
         if name.startswith(only or ""):
             if not run(directory, commands):
                 return f"FAILED: {name}"
