@@ -1,8 +1,4 @@
-"""Derives a workload from the metrics of a running revstore or etcd.
-
-The metrics don't distinguish gets from ranges or keys from values, so all sizes are
-estimates.
-"""
+"""Derives a workload from the metrics of a running revstore or etcd."""
 
 from __future__ import annotations
 
@@ -16,8 +12,9 @@ from revstore_bench.workload import Workload
 
 TIMEOUT_S = 10
 KEY_BYTES = 40
-FRAMING_BYTES = 15
-"""Approximate overhead of a key-value pair in a response."""
+FRAMING_BYTES, REPLY_BYTES = 15, 64
+"""Approximate overhead of a key-value pair in a response, and of a response."""
+STORED = "revstore_wal_appended_bytes_total etcd_debugging_mvcc_total_put_size_in_bytes"
 KEYS_MAX = 1_000_000
 SAMPLE = re.compile(r"^(\w+)(?:\{(.*?)\})? ([\d.e+-]+)$", re.M)
 CALLS = ("grpc_server_started_total", "grpc_server_msg_received_total")
@@ -63,31 +60,34 @@ def record(endpoint: str, seconds: float) -> Workload:
 
 
 def estimate(deltas: dict[str, float], keys: int, watchers: int) -> Workload:
-    """Estimate a workload from counter deltas."""
+    """Estimate a workload from counter deltas, which do not tell gets from ranges."""
     reads = deltas.get("Range", 0.0)
     mix = {kind: deltas[rpc] for rpc, kind in METHODS.items() if deltas.get(rpc)}
     writes = mix.get("put", 0.0) + mix.get("update", 0.0)
-    if not reads + sum(mix.values()):
+    if not (total := reads + sum(mix.values())):
         raise UsageError("no reads or writes were observed; record for longer")
     received = deltas["etcd_network_client_grpc_received_bytes_total"]
-    sent = deltas["etcd_network_client_grpc_sent_bytes_total"]
-    value_bytes = (received - KEY_BYTES * (reads + writes)) / writes if writes else 0.0
-    if not writes and reads:
+    sent = deltas["etcd_network_client_grpc_sent_bytes_total"] - REPLY_BYTES * total
+    value_bytes = (received - KEY_BYTES * total) / writes if writes else 0.0
+    # Prefer the bytes stored: the headers of many reads swamp a few writes.
+    stored = sum(deltas.get(name, 0.0) for name in STORED.split())
+    if stored and (puts := deltas.get("etcd_mvcc_put_total")):
+        value_bytes = stored / puts - KEY_BYTES
+    elif not writes and reads:
         value_bytes = sent / reads - KEY_BYTES - FRAMING_BYTES
-    value_bytes = max(16.0, value_bytes)
-    rows = sent / reads / (value_bytes + KEY_BYTES + FRAMING_BYTES) if reads else 0.0
+    value_bytes, rows = max(16, int(value_bytes)), 1
     if reads:
-        mix["range" if rows >= 2 else "get"] = reads
-    total = sum(mix.values())
+        rows = max(1, round(sent / reads / (value_bytes + KEY_BYTES + FRAMING_BYTES)))
+        mix["range" if rows > 1 else "get"] = reads
     return Workload(
         name="recorded",
         title="Recorded workload",
         mix={kind: round(100 * count / total, 1) for kind, count in mix.items()},
         keys=min(KEYS_MAX, max(1000, keys)),
         key_bytes=KEY_BYTES,
-        value_bytes=int(value_bytes),
-        rows=max(1, int(rows)),
-        range_keys=2 * int(rows) if "range" in mix else 0,
+        value_bytes=value_bytes,
+        rows=rows,
+        range_keys=2 * rows if "range" in mix else 0,
         watchers=min(10, watchers),
         leases=1000 if "renew" in mix else 0,
     )
