@@ -137,7 +137,7 @@ def measure(plugin: str, only: tuple[str, ...], thorough: bool) -> bool:
         else:
             fate = known.get(mutant.name, "UNCLASSIFIED")
         fates[fate] += 1
-        click.echo(f"{fate:14}{mutant.name}" + (killer and f"  [{killer}]"))
+        click.echo(f"{fate:20} {mutant.name}" + (killer and f"  [{killer}]"))
     counts = ", ".join(f"{count} {fate}" for fate, count in sorted(fates.items()))
     click.echo(f"{plugin}: {fates.total()} mutants: {counts}")
     return not any(fate.isupper() for fate in fates)
