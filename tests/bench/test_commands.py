@@ -138,7 +138,7 @@ def test_server_errors_and_metrics(tmp_path: Path) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "subject",
-    [LMDB, pytest.param(parse_subject("etcd"), marks=needs_etcd)],
+    [LMDB, pytest.param(parse_subject("etcd"), marks=[pytest.mark.etcd, needs_etcd])],
     ids=["lmdb", "etcd"],
 )
 def test_estimate_holds_at_any_write_share(subject, tmp_path):
@@ -148,10 +148,10 @@ def test_estimate_holds_at_any_write_share(subject, tmp_path):
         with revstore.connect(url) as store:
             for puts in 4, 100, 196:
                 before = read_metrics(url)
-                for call in range(200):
-                    store.put("k" * 30, bytes(1000)) if call < puts else store.get(
-                        "k" * 30
-                    )
+                for _ in range(puts):
+                    store.put("k" * 30, bytes(1000))
+                for _ in range(200 - puts):
+                    store.get("k" * 30)
                 deltas = {k: v - before.get(k, 0) for k, v in read_metrics(url).items()}
                 workload = estimate(deltas, keys=1, watchers=0)
                 assert workload.mix == {"put": puts / 2, "get": 100 - puts / 2}
