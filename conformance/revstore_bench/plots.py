@@ -43,10 +43,9 @@ def plan(run: Run) -> dict[str, tuple[str, Callable[[Any], None]]]:
     comparisons = [entry for entry in run.comparisons() if entry[0].size]
     sizes = by_write_share(comparisons)
     writes = {size: shares["100"] for size, shares in sizes.items() if "100" in shares}
-    rates = [(size, "rate", "% of keys written", s) for size, s in sizes.items()]
     costs = [(get_metric(m).title, m, "", writes) for m in (*COSTS, "p99_us") if writes]
     plots: dict[str, tuple[str, Callable[[Any], None]]] = {}
-    if rates:
+    if rates := [(size, "rate", "% of keys written", s) for size, s in sizes.items()]:
         plots["writes.svg"] = "Throughput by write share", partial(_lines, rates)
     if costs:
         plots["costs.svg"] = "The cost of overwrites", partial(_lines, costs)
@@ -81,6 +80,7 @@ def _lines(panels: Sequence[tuple[str, str, str, Series]], figure: Any) -> None:
             axes.plot(list(series), values, "o-", label=results[0].subject)
         axes.set(title=title, xlabel=label, ylabel=get_metric(metric).unit)
         axes.set_yscale("log")
+        axes.set_ylim(min(axes.get_ylim()[0], axes.get_ylim()[1] / 5))  # Two labels.
         _plain_ticks(axes.yaxis)
 
 

@@ -10,6 +10,7 @@ import pytest
 from revstore.cli.main import main
 from revstore.errors import UsageError
 from revstore_bench.guide import render, write
+from revstore_bench.plots import plan
 from revstore_bench.results import Comparison, Result, Run, save
 from revstore_bench.runner import DISTURBED
 from revstore_bench.statistics import mean_ratio
@@ -129,6 +130,22 @@ def test_another_backend_is_in_every_table_and_plot(tmp_path):
         assert "mykv" in ElementTree.fromstring(image).itertext()
     assert main(command) == 0
     assert {n: (tmp_path / "g" / n).read_text() for n in images} == images
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("low", [0.9, 2.1, 11, 55, 101, 59_800])
+@pytest.mark.parametrize("spread", [1, 1.3, 2, 3.9, 40])
+def test_every_axis_has_a_scale(low, spread):
+    """It takes two labels to read a value, however close the values are."""
+    from matplotlib.figure import Figure
+
+    run = Run({}, steady(100, lmdb=low, rocksdb=low * spread))
+    for name in ("writes.svg", "costs.svg"):
+        _, plot = plan(run)[name]
+        plot(figure := Figure())
+        for axes in figure.axes:
+            bottom, top = axes.get_ylim()
+            assert sum(bottom <= tick <= top for tick in axes.get_yticks()) >= 2
 
 
 def test_bursts_of_background_work_count():
