@@ -77,10 +77,10 @@ def _lines(panels: Sequence[tuple[str, str, str, Series]], figure: Any) -> None:
     for axes, (title, metric, label, series) in zip(grid, panels, strict=True):
         for results in zip(*series.values(), strict=True):
             values = [result.typical(metric) for result in results]
-            axes.plot(list(series), values, "o-", label=results[0].subject)
+            axes.semilogy(list(series), values, "o-", label=results[0].subject)
         axes.set(title=title, xlabel=label, ylabel=get_metric(metric).unit)
-        axes.set_yscale("log")
-        axes.set_ylim(min(axes.get_ylim()[0], axes.get_ylim()[1] / 5))  # Two labels.
+        low, high = axes.get_ylim()
+        axes.set_ylim(min(low, high / 5))  # A fivefold range has at least two labels.
         _plain_ticks(axes.yaxis)
 
 
