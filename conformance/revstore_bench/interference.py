@@ -9,6 +9,7 @@ from __future__ import annotations
 import select
 import time
 from collections import Counter
+from functools import partial
 from typing import Any
 
 from google.protobuf.message import Message
@@ -23,13 +24,8 @@ from revstore_bench.subjects import SERVER, Subject
 
 MAINTENANCE = "/etcdserverpb.Maintenance/"
 ALL_KEYS: dict[str, Any] = {"key": b"\0", "range_end": b"\0"}
-BY_VALUE: dict[str, Any] = {**ALL_KEYS, "sort_target": 4, "sort_order": 1}
 LEASES = "/etcdserverpb.Lease/"
 LEASE = 1
-
-
-def _ranges(count: int, **fields: Any) -> list[rpc_pb2.RequestOp]:
-    return [rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(**fields))] * count
 
 
 def _nested(width: int) -> rpc_pb2.TxnRequest:
@@ -43,36 +39,29 @@ def _nested(width: int) -> rpc_pb2.TxnRequest:
 
 def expensive_requests(old_revision: int) -> dict[str, tuple[str, Message]]:
     """Return the non-destructive expensive requests, by name."""
-    txn, range_request = rpc_pb2.TxnRequest, rpc_pb2.RangeRequest
+    txn, scan = rpc_pb2.TxnRequest, partial(rpc_pb2.RangeRequest, **ALL_KEYS)
     compare = rpc_pb2.Compare(**ALL_KEYS, result=rpc_pb2.Compare.GREATER, version=0)
-    sorts = _ranges(5, **BY_VALUE, limit=1)
-    guarded_put = txn(compare=[compare], success=[remote.put_op(b"z")])
+    sort = partial(scan, sort_target="VALUE", sort_order="ASCEND")
+    sorts = [rpc_pb2.RequestOp(request_range=sort(limit=1))] * 5
+    counts = [rpc_pb2.RequestOp(request_range=scan(count_only=True))] * 20
+    guarded = txn(compare=[compare], success=[remote.put_op(b"z")])
     lease_keys = rpc_pb2.LeaseTimeToLiveRequest(ID=LEASE, keys=True)
     return {
-        "a range": (remote.RANGE, range_request(**ALL_KEYS)),
-        "a count": (remote.RANGE, range_request(**ALL_KEYS, count_only=True)),
-        "a sort": (remote.RANGE, range_request(**BY_VALUE)),
-        "a filter": (remote.RANGE, range_request(**ALL_KEYS, min_mod_revision=1 << 60)),
-        "an old revision": (
-            remote.RANGE,
-            range_request(**ALL_KEYS, revision=old_revision),
-        ),
+        "a range": (remote.RANGE, scan()),
+        "a count": (remote.RANGE, scan(count_only=True)),
+        "a sort": (remote.RANGE, sort()),
+        "a filter": (remote.RANGE, scan(min_mod_revision=1 << 60)),
+        "an old revision": (remote.RANGE, scan(revision=old_revision)),
         "20 comparisons": (remote.TXN, txn(compare=[compare] * 20)),
-        "20 counts": (
-            remote.TXN,
-            txn(success=_ranges(20, **ALL_KEYS, count_only=True)),
-        ),
+        "20 counts": (remote.TXN, txn(success=counts)),
         "5 sorts and a put": (remote.TXN, txn(success=[remote.put_op(b"z"), *sorts])),
         "a hash": (MAINTENANCE + "HashKV", rpc_pb2.HashKVRequest()),
         "a backend hash": (MAINTENANCE + "Hash", rpc_pb2.HashRequest()),
         "a backup": (MAINTENANCE + "Snapshot", rpc_pb2.SnapshotRequest()),
         "defragmentation": (MAINTENANCE + "Defragment", rpc_pb2.DefragmentRequest()),
         "3,600 puts": (remote.TXN, _nested(60)),
-        "a comparison and a put": (remote.TXN, guarded_put),
-        "a nested comparison": (
-            remote.TXN,
-            txn(success=[{"request_txn": guarded_put}]),
-        ),
+        "a comparison and a put": (remote.TXN, guarded),
+        "a nested comparison": (remote.TXN, txn(success=[{"request_txn": guarded}])),
         "a list of a lease's keys": (LEASES + "LeaseTimeToLive", lease_keys),
         "a list of leases": (LEASES + "LeaseLeases", rpc_pb2.LeaseLeasesRequest()),
     }
@@ -120,10 +109,8 @@ class InterferenceBenchmark(Benchmark):
     def _fill(self, connection: Connection) -> None:
         # Shuffle the values so that sorting by value has work to do.
         values = (b"%07d" % (n * 7919 % self._keys) * 14 for n in range(self._keys))
-        remote.put_all(
-            connection,
-            (remote.put_op(b"key%07d" % n, v, LEASE) for n, v in enumerate(values)),
-        )
+        puts = (remote.put_op(b"key%07d" % n, v, LEASE) for n, v in enumerate(values))
+        remote.put_all(connection, puts)
 
 
 def latencies_during(

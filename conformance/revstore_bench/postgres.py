@@ -143,10 +143,8 @@ class PostgresWorkload(WorkloadBenchmark, OnPostgres):
         super().start_round(subjects, max(seconds, CROWDED_SAMPLE_S * is_crowded))
 
     def sample(self, subject: Subject) -> Sample:
-        database, member = (
-            self.databases.get(subject.name),
-            self.clusters[subject.name].members[0],
-        )
+        database = self.databases.get(subject.name)
+        member = self.clusters[subject.name].members[0]
         if database is None or not self.workload.writes:
             return super().sample(subject)
         used_s, revision = _cpu_s(database), member.status().header.revision
