@@ -22,6 +22,9 @@ def main(folder):
         shutil.rmtree(site)
     elif site.exists() and any(site.iterdir()):
         return f"{site} is not empty and is not a site; remove it or name another"
+    # Sphinx writes its index last; an interrupted build must count as a site too.
+    site.mkdir(parents=True, exist_ok=True)
+    (site / "searchindex.js").touch()
     with TemporaryDirectory() as scratch:
         sources = Path(scratch, "sources")
         write_sources([path.relative_to(REPOSITORY) for path in tracked()], sources)
