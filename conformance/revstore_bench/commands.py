@@ -199,7 +199,7 @@ def report(
 @bench.command()
 @click.option("--workload", "name", help="A name or a TOML file.")
 @click.option("--record", "endpoint", help="Derive the workload from a running server.")
-@click.option("--seconds", default=60.0, help="How long to record.")
+@click.option("--seconds", type=suites.DURATION, default=60.0, help="Time to record.")
 @click.option("--backend", "backends", multiple=True, help="Candidate (repeatable).")
 @level
 @suites.minutes(2.0)

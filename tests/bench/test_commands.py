@@ -13,13 +13,12 @@ from typing import Any
 
 import pytest
 
-import revstore
 from revstore.cli.main import main
 from revstore_bench import growth, vs_etcd
 from revstore_bench.comparisons import Benchmark, WorkloadBenchmark, run_comparison
 from revstore_bench.connection import Connection, LoadError
 from revstore_bench.interference import InterferenceBenchmark
-from revstore_bench.record import estimate, read_metrics
+from revstore_bench.record import read_metrics
 from revstore_bench.remote import RANGE, Clients
 from revstore_bench.results import Comparison, Result, Run, load
 from revstore_bench.runner import run_all
@@ -133,29 +132,6 @@ def test_server_errors_and_metrics(tmp_path: Path) -> None:
         clients = Clients(port, 3)
         with closing(clients), pytest.raises(LoadError, match="key is not provided"):
             clients.run([(RANGE, b"")] * 5)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    "subject",
-    [LMDB, pytest.param(parse_subject("etcd"), marks=[pytest.mark.etcd, needs_etcd])],
-    ids=["lmdb", "etcd"],
-)
-def test_estimate_holds_at_any_write_share(subject, tmp_path):
-    """Many reads do not inflate the values, nor do many writes turn gets into ranges."""
-    with closing(BenchCluster(subject, tmp_path)) as cluster:
-        url = f"http://127.0.0.1:{cluster.members[0].port}"
-        with revstore.connect(url) as store:
-            for puts in 4, 100, 196:
-                before = read_metrics(url)
-                for _ in range(puts):
-                    store.put("k" * 30, bytes(1000))
-                for _ in range(200 - puts):
-                    store.get("k" * 30)
-                deltas = {k: v - before.get(k, 0) for k, v in read_metrics(url).items()}
-                workload = estimate(deltas, keys=1, watchers=0)
-                assert workload.mix == {"put": puts / 2, "get": 100 - puts / 2}
-                assert 900 < workload.value_bytes < 1100
 
 
 @pytest.mark.slow

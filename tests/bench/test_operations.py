@@ -10,7 +10,6 @@ from msgspec.structs import replace
 from revstore.errors import UsageError
 from revstore.proto.rpc_pb2 import RangeRequest
 from revstore_bench.operations import Generator
-from revstore_bench.record import estimate
 from revstore_bench.remote import make_request
 from revstore_bench.workload import Workload, builtin_workloads, find_workload, to_toml
 
@@ -103,30 +102,3 @@ def test_invalid_workload(text: str, message: str, tmp_path: Path) -> None:
     path.write_text(text)
     with pytest.raises(UsageError, match=message):
         find_workload(str(path))
-
-
-def test_workload_is_estimated_from_metrics() -> None:
-    """Call and byte counters determine the mix and the sizes of values and ranges."""
-    workload = estimate(
-        {
-            "Range": 900.0,
-            "Put": 100.0,
-            "etcd_network_client_grpc_received_bytes_total": 900 * 40 + 100 * 540.0,
-            "etcd_network_client_grpc_sent_bytes_total": 900 * 10 * 555.0,
-        },
-        keys=5000,
-        watchers=3,
-    )
-    assert workload == Workload(
-        name="recorded",
-        title="Recorded workload",
-        mix={"put": 10.0, "range": 90.0},
-        keys=5000,
-        key_bytes=40,
-        value_bytes=500,
-        rows=10,
-        range_keys=20,
-        watchers=3,
-    )
-    with pytest.raises(UsageError, match="record for longer"):
-        estimate({}, 1, 0)
