@@ -1,6 +1,6 @@
 """The suites that ``python -m`` also runs, at their smallest."""
 
-import shutil
+import os
 import subprocess
 import sys
 
@@ -10,6 +10,7 @@ from revstore.cli.main import main
 from revstore_bench import activity, archive, budget, comparisons
 from revstore_bench.results import load
 from tests.bench.test_commands import run
+from tests.support.etcd import TOOLS, needs_tools
 
 ALIASES = {
     "activity": "--seconds --load",
@@ -82,9 +83,10 @@ def test_viewer_is_sampled(tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(not shutil.which("benchmark"), reason="run make tools")
+@needs_tools
 def test_archived_puts_report_the_lag(tmp_path, monkeypatch):
     """Only the server with an archive has a lag."""
+    monkeypatch.setenv("PATH", str(TOOLS), prepend=os.pathsep)
     monkeypatch.setattr(archive, "STEADY", "--total 200")
     (bench, subjects), _ = archive.suite((), True, 1)
     archived, plain = run(bench, tmp_path, *subjects)
