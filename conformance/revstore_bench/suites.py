@@ -13,7 +13,7 @@ from revstore_bench.runner import Entry, print_comparison, run_all
 
 NEW_FILE = click.Path(dir_okay=False, path_type=Path)
 POSITIVE = click.IntRange(min=1)
-DURATION = click.FloatRange(min=0, min_open=True)
+DURATION = click.FloatRange(min=0)
 
 Suite = Callable[..., list[Entry]]
 """Builds benchmarks from extra server flags, ``--small``, and the suite's own options."""
@@ -42,7 +42,8 @@ def out(default: str = "results.parquet") -> Decorator:
 
 
 def minutes(default: float, text: str = "Approximate total duration.") -> Decorator:
-    return click.option("--minutes", type=DURATION, default=default, help=text)
+    kind = click.FloatRange(min=0, min_open=True)
+    return click.option("--minutes", type=kind, default=default, help=text)
 
 
 def suite_command(
