@@ -52,7 +52,7 @@ from revstore.interfaces.backend_tools import (
 from revstore.interfaces.plugin_tools import advance, check_room_for_copy, run_detached
 from revstore_lmdb.batch_size import rows_per_batch
 from revstore_lmdb.commit import commit
-from revstore_lmdb.defragment import Rewrite
+from revstore_lmdb.defragment import MapGrewError, Rewrite
 from revstore_lmdb.directory import (
     DATA_FILE,
     LOCK_FILE,
@@ -280,7 +280,7 @@ class LmdbBackend(Backend):
             # LMDB unmaps the old map before it maps the new one, so check first.
             _check_address_space(2 * self._map_bytes)
             if self._rewrite is not None:
-                self._rewrite.cancel("the map grew during the copy; defragment again")
+                self._rewrite.cancel("the map grew during the copy", MapGrewError)
             self._remap(views)
 
     def _remap(self, attached: list[LmdbSnapshot]) -> None:
@@ -426,13 +426,17 @@ class LmdbBackend(Backend):
 
     def compact(self) -> Generator[None, None, None]:
         """See ``Backend.compact``; rewrites the file without its free pages."""
-        with closing(self._compact()) as steps:
-            while True:
-                # A step reads the map, so it must exclude ``close`` and ``_grow``.
-                with self._write_lock:
-                    if not advance(steps):
-                        return
-                yield
+        # Each resize doubles the map, so the copy rarely starts over more than once.
+        while True:
+            with suppress(MapGrewError), closing(self._compact()) as steps:
+                while self._advance(steps):
+                    yield
+                return
+
+    def _advance(self, steps: Generator[None, None, None]) -> bool:
+        """Run one step, which reads the map and so excludes ``close`` and ``_grow``."""
+        with self._write_lock:
+            return advance(steps)
 
     def _compact(self) -> Generator[None, None, None]:
         self._check_usable()

@@ -35,6 +35,10 @@ Spaces = dict[str, Keyspace]
 Open = Callable[[Path], tuple[lmdb.Environment, Spaces]]
 
 
+class MapGrewError(StorageError):
+    """A resize of the map ended the copy's read transaction."""
+
+
 class _Changes(msgspec.Struct, array_like=True):
     """The on-disk form of a ``KeyspaceBatch``."""
 
@@ -87,9 +91,9 @@ class Rewrite:
         except (OSError, ValueError) as exc:
             self._failure = exc
 
-    def cancel(self, reason: str) -> None:
-        """Release the old environment; ``steps`` then fails."""
-        self._failure = StorageError(reason)
+    def cancel(self, reason: str, error: type[StorageError] = StorageError) -> None:
+        """Release the old environment; ``steps`` then raises ``error``."""
+        self._failure = error(reason)
         self._txn.abort()
 
     def steps(self) -> Iterator[None]:

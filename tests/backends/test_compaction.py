@@ -154,17 +154,25 @@ def test_abandoned_defragmentation_cleans_up(tmp_path: Path) -> None:
         next(steps)
 
 
-def test_map_resize_aborts_defragmentation(tmp_path: Path) -> None:
-    """Resizing the map invalidates the copy's reader, but the store stays usable."""
-    backend = open_lmdb(tmp_path, map_bytes=1 << 20)
-    steps = backend.compact()
-    next(steps)
-    write_pairs(backend, "one", [(b"large", bytes(2 << 20))], Durability.ORDERED)
-    with pytest.raises(StorageError, match="the map grew"):
-        next(steps)
-    list(backend.compact())
-    assert latest(backend)["one"] == {b"large": bytes(2 << 20)}
-    backend.close()
+@pytest.mark.parametrize("steps_between", [1, 2, 3, 4])
+def test_defragmentation_survives_resizes(tmp_path: Path, steps_between: int) -> None:
+    """The map may grow after any step, and the data file is still replaced."""
+    with closing(open_lmdb(tmp_path, map_bytes=1 << 20)) as backend:
+        data_file = tmp_path / lmdb_directory.DATA_FILE
+        inode = data_file.stat().st_ino
+        expected = {}
+        steps = backend.compact()
+        for _ in range(3):
+            for _ in range(steps_between):
+                next(steps)
+            size = backend.stats().engine["map_bytes"]
+            pairs = [(b"%d" % size, bytes(size))]
+            write_pairs(backend, "one", pairs, Durability.ORDERED)
+            expected.update(pairs)
+        list(steps)
+        assert latest(backend)["one"] == expected
+        assert data_file.stat().st_ino != inode
+        assert not list(tmp_path.glob("copy-*"))
 
 
 def test_copy_needs_free_space(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
