@@ -109,9 +109,10 @@ bench-docs: $(STAMP) ## rerun the benchmarks for docs/choosing-a-backend.md; nee
 choose: $(STAMP) ## generate docs/choosing-a-backend.md from the results in docs/runs
 	$(BIN)/revstore bench report $(RUNS)/backends.parquet --guide docs/choosing-a-backend.md
 
+# The damage sweep takes longest, so it starts first.
 soak: $(STAMP) ## run the long crash, fault, fuzz and differential tests
-	$(PYTEST) tests/archive tests/conformance tests/crash tests/damage tests/differential tests/backends tests/faults tests/fuzz tests/kernels tests/queries tests/render tests/sim/test_repairs.py --long $(ARGS)
-	for programs in $(or $(PGBINS),''); do PGBIN=$$programs $(PYTEST) tests/postgres --long $(ARGS) || exit; done
+	$(PYTEST) tests/damage tests/archive tests/conformance tests/crash tests/differential tests/backends tests/faults tests/fuzz tests/kernels tests/queries tests/render tests/sim/test_repairs.py --long --timeout=3600 $(ARGS)
+	for programs in $(or $(PGBINS),''); do PGBIN=$$programs $(PYTEST) tests/postgres --long --timeout=3600 $(ARGS) || exit; done
 	$(BIN)/python -m revstore_conformance.table docs/plugins/conformance.md
 	git diff --exit-code docs/plugins/conformance.md
 	$(MAKE) fuzz ARGS=
