@@ -21,6 +21,7 @@ from typing import NamedTuple
 
 import pytest
 
+from revstore.replica.repair import HISTORY
 from tests.damage import members
 from tests.support.cluster import Cluster, MemberProcess
 from tests.support.damage import KINDS, damage, files_by_kind
@@ -108,6 +109,8 @@ class Sweep:
         kept = victim.data_dir / "damaged"
         self.outcomes["repaired" if kept.exists() else "needed no repair"] += 1
         shutil.rmtree(kept, ignore_errors=True)
+        # A member gives up after three recent repairs, so make them old.
+        (victim.data_dir / HISTORY).write_text('{"times": [0]}')
 
     def _next_case(self) -> Case:
         cases = sorted(
