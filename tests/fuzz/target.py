@@ -19,7 +19,7 @@ from revstore.errors import ApiError
 from revstore.proto import health_pb2
 from revstore.proto import rpc_pb2 as rpc
 from revstore.state.apply.requests import parse_txn
-from tests.fuzz.wire import number_field
+from tests.fuzz.wire import nested_txn, number_field
 from tests.support.server import ServerProcess, start_server
 
 CALL_TIMEOUT_S = 60.0
@@ -206,7 +206,9 @@ class Target:
             raise AssertionError(context, self.server.run_log_text[-4000:])
         well_formed = parses(method.request, raw)
         if outcome.ok:
-            if parses(method.request, raw, deep=False):
+            # A response nests deeper than its request, and protobuf limits the depth.
+            deeper = nested_txn(1, raw, 2) if method.request is rpc.TxnRequest else raw
+            if parses(method.request, deeper, deep=False):
                 for message in outcome.messages:
                     method.response.FromString(message)
             assert outcome.messages or method.server_stream, context
