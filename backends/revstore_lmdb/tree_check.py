@@ -5,7 +5,8 @@ Invariants:
 1. Every page on the way lists all its nodes (``PageMap.open_page``).
 2. A leaf at either end of a range belongs where its parents put it.
 3. A misplaced leaf between them is not looked for. It puts rows out of order or fails
-   their checksums, which the store notices.
+   their checksums, which the store notices. ``confirmed`` checks the order itself,
+   because its caller may stop before the row that would show the fault.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
 from itertools import islice
+from operator import lt
 
 from lmdb import CorruptedError
 
@@ -87,12 +89,16 @@ class TreeCheck:
         """Pass on the rows of a cursor that covers lo <= key < hi."""
         size = 1
         while block := list(islice(rows, size)):
+            keys = [key for key, _ in (reversed(block) if reverse else block)]
+            is_inside = lo <= keys[0] and (hi is None or keys[-1] < hi)
+            if not (is_inside and all(map(lt, keys, keys[1:]))):
+                raise CorruptedError("keys are out of order")
             if reverse:
-                self.confirm(block[-1][0], hi, len(block))
-                hi = block[-1][0]
+                self.confirm(keys[0], hi, len(block))
+                hi = keys[0]
             else:
-                self.confirm(lo, block[-1][0] + b"\0", len(block))
-                lo = block[-1][0] + b"\0"
+                self.confirm(lo, keys[-1] + b"\0", len(block))
+                lo = keys[-1] + b"\0"
             yield from block
             size = min(2 * size, READ_AHEAD_ROWS_MAX)
         self.confirm(lo, hi, 0)

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import shutil
 from bisect import bisect_left
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
+from itertools import chain, permutations, product
 from random import Random
 from struct import pack, unpack_from
 from unittest import mock
@@ -169,6 +170,27 @@ def test_pointers_to_the_wrong_row_or_page(sample, long_run):
             with sample.changed(at, word), backend.snapshot() as view:
                 for key in (below[lost][0], below[lost][-1]):
                     sample.read_around(view, key)
+
+
+@pytest.mark.parametrize("engine", ["0.9", "1.0"])
+def test_scan_that_ends_in_a_misplaced_leaf_of_long_keys(tmp_path, engine):
+    """Such a scan reads ahead, so its result can be in order when the leaves are not."""
+    sample = Sample(tmp_path, engine, has_long_keys=True)
+    offset, page, below = next(entry for entry in sample.pages if not entry[1].is_leaf)
+    assert below[-1][-1].startswith(LONG)
+    origin = offset - (engine == "0.9") * HEADER_BYTES["0.9"]
+    rows = [row for row in sample.rows if b"key/02995" < row[0] < b"key/03005"]
+    random = Random(4)
+    with closing(open_backend(tmp_path, engine)) as backend:
+        for lost, other in permutations(range(len(page.nodes)), 2):
+            at = origin + sample.word(offset + 2 * lost)
+            with sample.changed(at, page.nodes[other].size), backend.snapshot() as view:
+                for cut, step in product(range(len(rows)), (1, -1)):
+                    part, limit = rows[::step][cut:], random.randint(1, 70)
+                    span = min(part)[0], max(part)[0] + b"\0"
+                    with suppress(CorruptionError):
+                        found = view.scan(CURRENT, *span, limit=limit, reverse=step < 0)
+                        assert [*chain(*found)] == part[:limit], (lost, other, cut)
 
 
 @pytest.mark.parametrize("crashes", [False, True])
