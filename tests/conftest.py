@@ -5,7 +5,10 @@ from __future__ import annotations
 import asyncio
 import inspect
 import signal
+from collections.abc import Iterator
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
+from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any
 
 import hypothesis
@@ -20,6 +23,7 @@ hypothesis.settings.register_profile("revstore", deadline=None)
 hypothesis.settings.load_profile("revstore")
 
 
+TMPFS_ROOT = Path("/dev/shm")
 TEST_TIMEOUT_S = 10_000.0
 """Timeout for ``async`` tests on virtual time; the others use pytest-timeout."""
 
@@ -43,6 +47,16 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def long_run(request: pytest.FixtureRequest) -> bool:
     """True if ``--long`` was given."""
     return bool(request.config.getoption("--long"))
+
+
+@pytest.fixture
+def tmpfs_path(tmp_path: Path) -> Iterator[Path]:
+    """A directory on tmpfs if available, for tests that need no real disk."""
+    if not TMPFS_ROOT.is_dir():
+        yield tmp_path
+        return
+    with TemporaryDirectory(dir=TMPFS_ROOT, prefix="revstore-") as path:
+        yield Path(path)
 
 
 @pytest.fixture

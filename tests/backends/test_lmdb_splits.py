@@ -53,11 +53,11 @@ def refuse_skewed_batches():
     [("lmdb", {}), ("lmdb", {"engine": "1.0"}), ("rocksdb", {}), ("memory", {})],
     ids=["lmdb", "lmdb-1.0", "rocksdb", "memory"],
 )
-def test_skewed_sweep(tmp_path, name, options, long_run):
+def test_skewed_sweep(tmpfs_path, name, options, long_run):
     """Every backend stores tiny keys beside large ones; 100,000 batches in a long run."""
     count = SWEEP_BATCHES // SWEEP_SEEDS if long_run else 400
     for seed in range(SWEEP_SEEDS if long_run else 1):
-        directory = tmp_path / str(seed)
+        directory = tmpfs_path / str(seed)
         directory.mkdir()
         backend = PluginManager().make_backend(name, directory, KEYSPACES, options)
         with closing(backend):

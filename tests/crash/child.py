@@ -13,6 +13,8 @@ import socket
 import sys
 import threading
 import traceback
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from random import Random
 from types import FrameType
@@ -87,6 +89,16 @@ class Countdown:
         sys.setprofile(None)
         threading.setprofile(None)
 
+    @contextmanager
+    def paused(self) -> Iterator[None]:
+        """Do not count this thread's calls, which makes them several times faster."""
+        previous = sys.getprofile()
+        sys.setprofile(None)
+        try:
+            yield
+        finally:
+            sys.setprofile(previous)
+
     def _count(self, frame: FrameType, event: str, arg: Any) -> None:
         self.calls += 1
         if self.calls == self._limit:
@@ -139,6 +151,7 @@ def read_state(store: EmbeddedStore, plan: Plan, countdown: Countdown) -> Opened
     calls = countdown.calls
     events: list[WatchEvent] = []
 
+    @countdown.paused()
     def read(replica: Replica) -> Summary:
         inner = replica.store
         next_revision = plan.known + 1

@@ -51,6 +51,18 @@ def put(member: MemberProcess, pairs: dict[bytes, bytes]) -> None:
     until(lambda: call(member, "kv/txn", success=puts), "a write")
 
 
+def compact(member: MemberProcess) -> None:
+    """Discard the history, retrying until that is acknowledged or found to be done."""
+    header = until(lambda: call(member, "kv/range", key="AA=="), "a read")["header"]
+    body = {"revision": header["revision"]}
+
+    def is_done() -> bool:
+        status, text = request(member, "/v3/kv/compaction", body)
+        return status == 200 or "has been compacted" in text
+
+    until(is_done, "a compaction")
+
+
 def contents(member: MemberProcess) -> dict[bytes, bytes] | None:
     """Return all keys and values, or None if the member does not serve them."""
     response = call(member, "kv/range", key="AA==", range_end="AA==")

@@ -44,6 +44,8 @@ runpy.run_path(sys.argv[0], run_name="__main__")
 """
 """On a busy machine, a scrub with its usual share of the time would take a minute."""
 KEYS = 300
+TRIALS_PER_COMPACTION = 20
+"""Every trial waits for scrubs, which take longer as the history grows."""
 DATA_FILE = re.compile(r".*\.(wal|sst|log)|data\.mdb|MANIFEST-N|CURRENT|durable")
 """These files tend to come before locks and the like, which helps a short sweep."""
 
@@ -157,6 +159,8 @@ def test_one_of_three(tmp_path: Path, long_run: bool) -> None:
         sweep.write(cluster.members["a"], 25)
         for number in range(trials):
             sweep.trial(number)
+            if (number + 1) % TRIALS_PER_COMPACTION == 0:
+                members.compact(cluster.members["a"])
     report(dict(sweep.outcomes), f"{len(+sweep.tried)} of {len(sweep.tried)} cases")
     report("files:", *sorted({case.file for case in sweep.tried}))
     cpu_s, wall_s = sum(os.times()[:4]) - cpu_s, time.monotonic() - wall_s
