@@ -53,7 +53,7 @@ def run_command(*command: object, status: int = 0, **options: Any) -> str:
     """Run a command, assert its exit status, and return its standard output."""
     arguments = list(map(str, command))
     result = subprocess.run(arguments, capture_output=True, text=True, **options)
-    assert result.returncode == status, (command, result.stderr)
+    assert result.returncode == status, f"{command}\n{result.stdout}{result.stderr}"
     return str(result.stdout)
 
 
