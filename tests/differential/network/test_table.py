@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import socket
+import ssl
 from collections.abc import Iterator
 
 import pytest
@@ -180,6 +181,10 @@ def test_table(side: Side, name: str) -> None:
     if "IPv6" in name and not socket.has_dualstack_ipv6():
         pytest.skip("no IPv6")
     accepted_by, probe = TABLE[name]
+    if name == "CBC with SHA-1":  # Python's default suites depend on its build.
+        suites = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).get_ciphers()
+        if any(suite["name"] == "ECDHE-ECDSA-AES128-SHA" for suite in suites):
+            accepted_by = BOTH
     assert probe(side) == (("etcd" if side.is_etcd else "revstore") in accepted_by)
 
 
