@@ -67,7 +67,8 @@ def accounts(client):
 def unpack(archive, parent):
     """Extract a data directory, and return its path."""
     with tarfile.open(archive) as tar:
-        tar.extractall(parent, filter="data")
+        tar.extraction_filter = getattr(tarfile, "data_filter", None)  # Since 3.11.4.
+        tar.extractall(parent)
     directory = parent / archive.name.removesuffix(".tar.gz")
     # With this marker, a copy counts as taken from a running store and is rejected.
     (directory / "open").unlink(missing_ok=True)

@@ -31,7 +31,8 @@ def last_release(source: Path) -> list[str]:
     if result.returncode:
         pytest.skip(f"the repository does not have {RELEASE}; set REVSTORE_PREVIOUS")
     with tarfile.open(fileobj=BytesIO(result.stdout)) as tar:
-        tar.extractall(source, filter="data")
+        tar.extraction_filter = getattr(tarfile, "data_filter", None)  # Since 3.11.4.
+        tar.extractall(source)
     path = os.pathsep.join(f"{source / root}" for root in ROOTS)
     prefix = ["env", f"PYTHONPATH={path}"]
     # If the installed packages came first, a test would compare them with themselves.
