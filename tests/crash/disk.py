@@ -107,9 +107,9 @@ def _copy(source: Path, target: Path) -> None:
     """
     patterns = ("data.mdb", "format", "*.sst", "MANIFEST-*", "CURRENT", "OPTIONS-*")
     for _ in range(COPY_ATTEMPTS_MAX):
-        before = _sizes(source)
         target.mkdir()
         try:
+            before = _sizes(source)
             for pattern in (*patterns, "IDENTITY", "rocksdict-config.json", "*.log"):
                 for path in source.glob(pattern):
                     shutil.copyfile(path, target / path.name)
