@@ -12,7 +12,7 @@ KERNELS := build_kernels.py $(shell find core plugins backends transports -name 
 # spend most of its startup compiling the editable install.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup tools serve test test-python test-slow test-install test-wheel check fix docs bench targets vs-etcd growth large bench-docs choose soak fuzz mutation proto kubernetes lock build clean
+.PHONY: help setup tools serve test test-python test-slow test-install test-wheel check fix docs bench targets vs-etcd growth large bench-docs choose soak soak-fuzz soak-tests fuzz mutation proto kubernetes lock build clean
 
 help: ## list the available targets
 	@grep -E '^[a-z-]+:.*##' Makefile | sed -E 's/:.*## /\t/' | expand -t 14
@@ -109,13 +109,18 @@ bench-docs: $(STAMP) ## rerun the benchmarks for docs/choosing-a-backend.md; nee
 choose: $(STAMP) ## generate docs/choosing-a-backend.md from the results in docs/runs
 	$(BIN)/revstore bench report $(RUNS)/backends.parquet --guide docs/choosing-a-backend.md
 
-# The damage sweep takes longest, so it starts first.
 soak: $(STAMP) ## run the long crash, fault, fuzz and differential tests
+	$(MAKE) -j2 soak-tests soak-fuzz
+
+# The fuzzer counts CPU time, so it can use what the tests leave idle.
+soak-fuzz:
+	nice -n 19 $(MAKE) fuzz ARGS=
+
+soak-tests: $(STAMP)
 	$(PYTEST) tests/damage tests/archive tests/conformance tests/crash tests/differential tests/backends tests/faults tests/fuzz tests/kernels tests/queries tests/render tests/sim/test_repairs.py --long --timeout=3600 $(ARGS)
 	for programs in $(or $(PGBINS),''); do PGBIN=$$programs $(PYTEST) tests/postgres --long --timeout=3600 $(ARGS) || exit; done
 	$(BIN)/python -m revstore_conformance.table docs/plugins/conformance.md
 	git diff --exit-code docs/plugins/conformance.md
-	$(MAKE) fuzz ARGS=
 
 FUZZ_S ?= 600
 

@@ -37,12 +37,12 @@ def fuzz(name, first_seed, seconds):
 
     assert kernels.status() == kernels.IN_USE, kernels.status()
     comparisons.load(name)
-    cases, deadline = 0, time.monotonic() + seconds
+    cases, deadline = 0, time.process_time() + seconds
     for seed in count(first_seed):
         # A sanitizer ends the process at once.
         (SANITIZED / f"{name}.seed").write_text(str(seed))
         cases += comparisons.run(name, seed)
-        if time.monotonic() >= deadline:
+        if time.process_time() >= deadline:
             break
     sys.stdout.write(
         f"{name}: seeds {first_seed} to {seed}, {cases} cases, no finding\n"
@@ -68,7 +68,7 @@ def sanitizer_environment():
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("names", nargs="*")
-    parser.add_argument("--seconds", type=float, default=600)
+    parser.add_argument("--seconds", type=float, default=600, help="of CPU time")
     parser.add_argument("--seed", type=int, default=0)
     parser.add_argument("--child", action="store_true", help=argparse.SUPPRESS)
     options = parser.parse_args()
@@ -88,7 +88,7 @@ def main():
             seed = SANITIZED / f"{name}.seed"
             return f"{name} at seed {seed.read_text() if seed.exists() else 'none'}"
 
-    with ThreadPoolExecutor(os.cpu_count()) as pool:
+    with ThreadPoolExecutor(len(NAMES)) as pool:
         failures = list(filter(None, pool.map(run, options.names or NAMES)))
     return f"FAILED: {', '.join(failures)}" if failures else None
 
