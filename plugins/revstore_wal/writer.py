@@ -279,15 +279,30 @@ class SegmentWriter:
             self.begin()
         self._files.truncate(self._handle, self.offset)
         self._files.fdatasync(self._handle)
-        self.prepare()
-        assert self._prepared_handle is not None
-        handle, self._prepared_handle = self._prepared_handle, None
+        handle = self._open_next()
         previous_handle, self._handle = self._handle, handle
         self._files.close(previous_handle)
         publish(self._files, self._directory, handle, segment, preamble)
         self.segment = segment
         self.offset = self.synced = len(preamble)
         self._sync_witness()
+
+    def _open_next(self) -> int:
+        """Return the file for the next segment, which has the temporary name.
+
+        Another program may have deleted or replaced the prepared file, so we open it
+        again. Writes to the old handle would be lost.
+        """
+        files = self._files
+        if (handle := self._prepared_handle) is not None:
+            self._prepared_handle = None
+            files.close(handle)
+            with suppress(FileNotFoundError):
+                handle = files.open(self._directory / PREPARED_NAME)
+                if files.size(handle) == self._segment_bytes:
+                    return handle
+                files.close(handle)
+        return preallocate_segment(files, self._directory, self._segment_bytes)
 
     def needs_next_segment(self) -> bool:
         if self._prepared_handle is not None or self.offset == self._opened_at:

@@ -131,6 +131,32 @@ def test_next_segment_is_prepared(files: SimulatedFiles) -> None:
     assert "0.tmp" not in files.listdir(DIRECTORY)
 
 
+@pytest.mark.parametrize("harm", ["deleted", "replaced", "emptied"])
+def test_prepared_segment_may_be_lost(files: SimulatedFiles, harm: str) -> None:
+    """A job that cleans up temporary files neither stops the log nor loses entries."""
+    prepared, path = threading.Event(), DIRECTORY / "0.tmp"
+    entries = make_entries(1, 41)
+    with closing(open_wal(files, threaded=True)) as wal:
+        files.before = lambda op: prepared.set() if op.kind == "fallocate" else None
+        wal.append(None, entries[:20])
+        assert prepared.wait(TIMEOUT_S)
+        wal.append(None, entries[20:21])
+        wal.sync()
+        content = files.content(path)
+        if harm == "emptied":
+            files.replace(path, b"")
+        else:
+            files.remove(path)
+        if harm == "replaced":
+            files.close(files.open(path, create=True))
+            files.replace(path, content)
+        wal.append(None, entries[21:])
+        wal.sync()
+        assert len(files.content(segment_paths(files)[1])) == len(content)
+    with closing(open_wal(files)) as wal:
+        assert wal.read(1, 42) == entries
+
+
 def test_marker_is_durable_before_a_purge(files: SimulatedFiles) -> None:
     """Files are removed only after the snapshot marker is durable."""
     wal = open_wal(files)
