@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import shutil
 import signal
 from collections.abc import Iterator
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
@@ -52,7 +53,8 @@ def long_run(request: pytest.FixtureRequest) -> bool:
 @pytest.fixture
 def tmpfs_path(tmp_path: Path) -> Iterator[Path]:
     """A directory on tmpfs if available, for tests that need no real disk."""
-    if not TMPFS_ROOT.is_dir():
+    # Containers often have only 64 MB there.
+    if not TMPFS_ROOT.is_dir() or shutil.disk_usage(TMPFS_ROOT).free < 1 << 30:
         yield tmp_path
         return
     with TemporaryDirectory(dir=TMPFS_ROOT, prefix="revstore-") as path:

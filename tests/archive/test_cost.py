@@ -30,7 +30,7 @@ def run_for(world, seconds):
 @pytest.mark.parametrize(
     ("interval_s", "may_delete"), [(1, True), (60, True), (1, False)]
 )
-def test_a_day(interval_s, may_delete, tmp_path, monkeypatch, long_run):
+def test_a_day(interval_s, may_delete, tmpfs_path, monkeypatch, long_run):
     """The day ends just before the next base. Without ``--long``, it has 30 minutes."""
 
     def link(actor, kind, name, action):
@@ -39,7 +39,7 @@ def test_a_day(interval_s, may_delete, tmp_path, monkeypatch, long_run):
         return action()
 
     flags = {"archive_interval": f"{interval_s}s", "archive_retention": "7d"}
-    world = World(1, tmp_path, monkeypatch, **flags)
+    world = World(1, tmpfs_path, monkeypatch, **flags)
     world.link, seconds = link, 86_000 if long_run else 1800
     with world.store:
         run_for(world, 130)
@@ -56,4 +56,4 @@ def test_a_day(interval_s, may_delete, tmp_path, monkeypatch, long_run):
     assert 0.95 < billed <= 1.1
     assert fetched <= 500
     assert len(world.objects) <= 500 or not may_delete
-    assert (tmp_path / "a" / FILE).stat().st_size < 50 * (SPARE_MARKS + 1000)
+    assert (tmpfs_path / "a" / FILE).stat().st_size < 50 * (SPARE_MARKS + 1000)

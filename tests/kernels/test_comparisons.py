@@ -24,8 +24,9 @@ def test_one_seed(name):
 @pytest.mark.slow
 @pytest.mark.timeout(7200)
 @pytest.mark.parametrize("name", comparisons.NAMES)
-def test_many_seeds(name, long_run):
+def test_many_seeds(name, long_run, tmpfs_path, monkeypatch):
     """They agree on more seeds; in a long run, on ``LONG_CASES`` cases."""
+    monkeypatch.setattr("tempfile.tempdir", str(tmpfs_path))
     cases, wanted = 0, comparisons.load(name).LONG_CASES if long_run else 0
     for seed in count(1):
         cases += comparisons.run(name, seed)
