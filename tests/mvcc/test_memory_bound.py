@@ -1,6 +1,9 @@
 """Unflushed data and history reads are bounded in bytes, whatever the size of the values."""
 
+import multiprocessing
+import site
 import tracemalloc
+from concurrent.futures import ProcessPoolExecutor
 
 import pytest
 from tests.support.store import memory_store, put
@@ -12,10 +15,15 @@ from revstore.state.mvcc.options import StoreOptions
 FLUSH_BYTES = 128 << 10
 
 
-@pytest.mark.parametrize("value_bytes", [0, 100, 1000, 30_000])
-@pytest.mark.parametrize("keys", [1, 10**6])
-def test_writes_wait_behind_a_stuck_flush(keys, value_bytes):
-    """While a flush is stuck, the store accepts only a few flush sizes of memory."""
+@pytest.fixture(scope="module")
+def fresh_process(pytestconfig):
+    """A process to measure in: tracemalloc also counts the threads of pytest and its fixtures."""
+    spawn, root = multiprocessing.get_context("spawn"), str(pytestconfig.rootpath)
+    with ProcessPoolExecutor(1, spawn, site.addsitedir, (root,)) as pool:
+        yield pool
+
+
+def peak_behind_a_stuck_flush(keys, value_bytes):
     store = memory_store(flush_bytes=FLUSH_BYTES, flush_events=FLUSH_BYTES // 640)
     put(store, b"allocates the key filter, whose size is fixed")
     store.flush()
@@ -31,6 +39,14 @@ def test_writes_wait_behind_a_stuck_flush(keys, value_bytes):
     finally:
         tracemalloc.stop()
     assert job is not None, "a flush must be due before writes wait"
+    return peak
+
+
+@pytest.mark.parametrize("value_bytes", [0, 100, 1000, 30_000])
+@pytest.mark.parametrize("keys", [1, 10**6])
+def test_writes_wait_behind_a_stuck_flush(keys, value_bytes, fresh_process):
+    """While a flush is stuck, the store accepts only a few flush sizes of memory."""
+    peak = fresh_process.submit(peak_behind_a_stuck_flush, keys, value_bytes).result()
     assert FLUSH_BYTES / 2 < peak < 6 * FLUSH_BYTES
 
 
