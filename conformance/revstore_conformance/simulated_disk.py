@@ -327,6 +327,10 @@ class SimulatedFiles:
             self._handles[self._next_handle] = _Handle(path, self._file(path))
             return self._next_handle
 
+    def is_only_name(self, path: Path, handle: int) -> bool:
+        with self._mutex:
+            return self._find(path) is self._lookup(handle).inode
+
     def close(self, handle: int) -> None:
         with self._mutex:
             self._lookup(handle)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
-from typing import Protocol
+from typing import Protocol, runtime_checkable
 
 from revstore.interfaces.backend_tools import DirectoryLock
 from revstore.interfaces.plugin_tools import (
@@ -66,6 +66,14 @@ class Files(Protocol):
         """Lock a file exclusively, creating it if needed. Raises: LockedError."""
 
 
+@runtime_checkable
+class NamedFiles(Protocol):
+    """An optional part of ``Files``; without it, the log trusts no prepared segment."""
+
+    def is_only_name(self, path: Path, handle: int) -> bool:
+        """Return True if ``path`` names the open file, and nothing else does."""
+
+
 class OsFiles:
     """The real file system."""
 
@@ -86,6 +94,13 @@ class OsFiles:
 
     def size(self, handle: int) -> int:
         return os.fstat(handle).st_size
+
+    def is_only_name(self, path: Path, handle: int) -> bool:
+        try:
+            status = os.lstat(path)
+        except FileNotFoundError:
+            return False
+        return status.st_nlink == 1 and os.path.samestat(status, os.fstat(handle))
 
     def read(self, handle: int, size: int, offset: int) -> bytes:
         data = os.pread(handle, size, offset)

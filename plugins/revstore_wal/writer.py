@@ -28,7 +28,7 @@ from revstore_wal.encode import (
     encode_batch_header,
     encode_preamble,
 )
-from revstore_wal.files import Files
+from revstore_wal.files import Files, NamedFiles
 from revstore_wal.index import LogIndex, Sample
 from revstore_wal.segments import PREPARED_NAME, Segment
 from revstore_wal.syncer import Syncer
@@ -290,18 +290,21 @@ class SegmentWriter:
     def _open_next(self) -> int:
         """Return the file for the next segment, which has the temporary name.
 
-        Another program may have deleted or replaced the prepared file, so we open it
-        again. Writes to the old handle would be lost.
+        If another program has deleted, replaced or linked the prepared file, writes to
+        it could be lost, so we create a new one.
         """
         files = self._files
         if (handle := self._prepared_handle) is not None:
+            path = self._directory / PREPARED_NAME
+            is_intact = (
+                isinstance(files, NamedFiles)
+                and files.is_only_name(path, handle)
+                and files.size(handle) == self._segment_bytes
+            )
             self._prepared_handle = None
+            if is_intact:
+                return handle
             files.close(handle)
-            with suppress(FileNotFoundError):
-                handle = files.open(self._directory / PREPARED_NAME)
-                if files.size(handle) == self._segment_bytes:
-                    return handle
-                files.close(handle)
         return preallocate_segment(files, self._directory, self._segment_bytes)
 
     def needs_next_segment(self) -> bool:

@@ -29,6 +29,7 @@ from revstore.errors import ConfigError, CorruptionError, PoisonedError, Storage
 from revstore.types import Entry, HardState, SnapshotMeta
 from revstore_conformance.simulated_disk import Operation, SimulatedFiles
 from revstore_conformance.wal.simulated import stop_at_sync
+from revstore_wal.files import UnsyncedFiles
 from revstore_wal.log import SegmentWal
 from revstore_wal.options import SegmentOptions
 
@@ -131,29 +132,42 @@ def test_next_segment_is_prepared(files: SimulatedFiles) -> None:
     assert "0.tmp" not in files.listdir(DIRECTORY)
 
 
-@pytest.mark.parametrize("harm", ["deleted", "replaced", "emptied"])
-def test_prepared_segment_may_be_lost(files: SimulatedFiles, harm: str) -> None:
-    """A job that cleans up temporary files neither stops the log nor loses entries."""
-    prepared, path = threading.Event(), DIRECTORY / "0.tmp"
-    entries = make_entries(1, 41)
-    with closing(open_wal(files, threaded=True)) as wal:
-        files.before = lambda op: prepared.set() if op.kind == "fallocate" else None
+@pytest.mark.parametrize(
+    "harm", ["deleted", "emptied", "copy", "junk", "linked", "hard link", "symlink"]
+)
+def test_prepared_segment_may_be_lost(tmp_path: Path, harm: str) -> None:
+    """A job that cleans up or deduplicates files neither stops the log nor loses entries."""
+    directory, other = tmp_path / "wal", tmp_path / "other"
+    prepared, path = threading.Event(), directory / "0.tmp"
+    entries, zeros = make_entries(1, 41), bytes(SMALL.segment_bytes)
+
+    class Files(UnsyncedFiles):
+        def fallocate(self, handle: int, size: int) -> None:
+            super().fallocate(handle, size)
+            if path.exists():
+                prepared.set()
+
+    with closing(SegmentWal(directory, b"", True, SMALL, Files())) as wal:
+        prepared.clear()
         wal.append(None, entries[:20])
         assert prepared.wait(TIMEOUT_S)
-        wal.append(None, entries[20:21])
+        if harm == "linked":
+            other.hardlink_to(path)
+        other.write_bytes(zeros)
+        if harm not in ("emptied", "linked"):
+            path.unlink()
+        contents = {"emptied": b"", "copy": zeros, "junk": b"?" * len(zeros)}
+        if harm in contents:
+            path.write_bytes(contents[harm])
+        elif harm == "hard link":
+            path.hardlink_to(other)
+        elif harm == "symlink":
+            path.symlink_to(other)
+        wal.append(None, entries[20:])
         wal.sync()
-        content = files.content(path)
-        if harm == "emptied":
-            files.replace(path, b"")
-        else:
-            files.remove(path)
-        if harm == "replaced":
-            files.close(files.open(path, create=True))
-            files.replace(path, content)
-        wal.append(None, entries[21:])
-        wal.sync()
-        assert len(files.content(segment_paths(files)[1])) == len(content)
-    with closing(open_wal(files)) as wal:
+        assert sorted(directory.glob("*.wal"))[1].stat().st_size == len(zeros)
+    assert other.read_bytes() == zeros
+    with closing(SegmentWal(directory, b"", False, SMALL, Files())) as wal:
         assert wal.read(1, 42) == entries
 
 
