@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import lmdb
@@ -155,7 +156,12 @@ class Rewrite:
             changes.delete_ranges = part.delete_ranges
             changes.deletes = part.deletes
             changes.puts = part.puts
-        commit(self._copy, self._copy_spaces, decoded.keyspaces)
+        while True:
+            try:
+                return commit(self._copy, self._copy_spaces, decoded.keyspaces)
+            except lmdb.MapFullError:
+                # The copy's pages are full, so more of them split than in the store.
+                self._copy.set_mapsize(2 * self._copy.info()["map_size"])
 
     def replace(self, directory: Path) -> None:
         """Atomically rename the copy over the data file.
@@ -173,7 +179,8 @@ class Rewrite:
     def discard(self) -> None:
         """Delete the copy unless it has been detached."""
         self._txn.abort()
-        self._batches.close()
+        with suppress(OSError):  # Closing flushes, which fails on a full disk.
+            self._batches.close()
         if not self._detached:
             self._copy.close()
         shutil.rmtree(self._path, ignore_errors=True)

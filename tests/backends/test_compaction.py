@@ -192,3 +192,46 @@ def test_full_disk_is_detected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
     raise_enospc = Mock(side_effect=OSError(errno.ENOSPC, "No space left on device"))
     monkeypatch.setattr(tempfile, "TemporaryFile", raise_enospc)
     assert lmdb_directory.describe_failure(error, tmp_path) == "No space left on device"
+
+
+@pytest.mark.parametrize("engine", ["0.9", "1.0"])
+def test_copy_may_outgrow_its_map(tmp_path: Path, engine: str) -> None:
+    """The copy's pages are full, so writes that fit in the store's map can overflow its own."""
+    pairs = [(b"%06d" % n, bytes(100)) for n in range(18_000)]
+    options = LmdbOptions(map_bytes=1 << 20, engine=engine)
+    with closing(LmdbBackend(tmp_path, NAMES, options)) as backend:
+        for start in range(0, len(pairs), 200):
+            write_pairs(backend, "one", pairs[start : start + 200], Durability.ORDERED)
+            batch = WriteBatch()
+            for key, _ in pairs[start : start + 200 : 20]:
+                batch.delete("one", key)
+            backend.write(batch, Durability.ORDERED)
+        steps = backend.compact()
+        next(steps)
+        write_pairs(backend, "one", pairs[:15_000:20], Durability.ORDERED)
+        list(steps)
+        del pairs[15_000::20]
+        assert latest(backend)["one"] == dict(pairs)
+        assert backend.verify() == []
+
+
+@pytest.mark.skipif(not Path("/dev/full").exists(), reason="needs /dev/full")
+@pytest.mark.parametrize("goes_on", [False, True])
+def test_full_disk_leaves_no_copy(tmp_path: Path, monkeypatch, goes_on: bool) -> None:
+    """If batches cannot be spooled, the copy is deleted and the store closes cleanly."""
+    monkeypatch.setattr(
+        defragment,
+        "open",
+        lambda _, mode: Path("/dev/full").open(mode),
+        raising=False,
+    )
+    with closing(open_lmdb(tmp_path)) as backend:
+        steps = backend.compact()
+        next(steps)
+        write_pairs(backend, "one", [(b"a", b"b")], Durability.ORDERED)
+        if goes_on:
+            with pytest.raises(StorageError, match="No space left"):
+                list(steps)
+    assert not list(tmp_path.glob("copy-*"))
+    with closing(open_lmdb(tmp_path)) as backend:
+        assert latest(backend)["one"] == {b"a": b"b"}
