@@ -219,12 +219,7 @@ def test_copy_may_outgrow_its_map(tmp_path: Path, engine: str) -> None:
 @pytest.mark.parametrize("goes_on", [False, True])
 def test_full_disk_leaves_no_copy(tmp_path: Path, monkeypatch, goes_on: bool) -> None:
     """If batches cannot be spooled, the copy is deleted and the store closes cleanly."""
-    monkeypatch.setattr(
-        defragment,
-        "open",
-        lambda _, mode: Path("/dev/full").open(mode),
-        raising=False,
-    )
+    monkeypatch.setattr(defragment, "BATCHES_FILE", "/dev/full")
     with closing(open_lmdb(tmp_path)) as backend:
         steps = backend.compact()
         next(steps)
