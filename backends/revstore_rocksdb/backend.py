@@ -131,12 +131,17 @@ class RocksdbBackend(Backend):
             on_error.callback(self._lock.release)
             validate(directory, options)
             self._db = open_database(directory, options)
-            on_error.callback(self._db.close)
+            on_error.callback(self._abandon)
             with suppress(OSError):
                 (directory / TABLE_FILE).unlink()
             self._prefixes = self._load_prefixes(keyspaces)
             on_error.pop_all()
         guard_forks(self)
+
+    def _abandon(self) -> None:
+        # Closing repeats a background error, which would hide the translated one.
+        with suppress(Exception):
+            self._db.close()
 
     def _load_prefixes(self, keyspaces: Sequence[str]) -> dict[str, bytes]:
         try:

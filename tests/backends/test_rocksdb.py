@@ -307,3 +307,27 @@ def test_scans_skip_a_known_gap(store: RocksdbBackend) -> None:
     assert counts == [1, 1, 2, 0, 0]
     targets = [call.args[0][1:] for call in cursor.seek.call_args_list]
     assert targets == [b"b", b"x", b"a", b"y", b""]
+
+
+def test_background_error_while_opening(tmp_path: Path) -> None:
+    """A compaction may find damage as soon as RocksDB opens, and closing then fails too."""
+    with closing(open_rocksdb(tmp_path, compression="none")) as backend:
+        for _ in range(2):
+            pairs = [(b"%04d" % n, bytes(1000)) for n in range(100)]
+            write_pairs(backend, "rows", pairs, Durability.SYNC)
+            backend._db.flush()
+    with min(tmp_path.glob("*.sst")).open("r+b") as table:
+        table.seek(50_000)
+        table.write(b"damage")
+
+    def open_and_compact(*arguments: Any) -> rocksdict.Rdict:
+        database = open_database(*arguments)
+        database.compact_range(None, None)
+        return database
+
+    with mock.patch("revstore_rocksdb.backend.open_database", open_and_compact):
+        errors = []  # An error that is kept must not keep the directory locked.
+        for _ in range(2):
+            with pytest.raises(CorruptionError, match="checksum mismatch") as error:
+                open_rocksdb(tmp_path)
+            errors.append(error)
