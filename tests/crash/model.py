@@ -82,8 +82,10 @@ def _rows(store: Store, revision: int) -> int:
 def sample_revisions(store: Store, random: Random, count: int) -> list[int]:
     """Pick random past revisions that are not compacted."""
     lowest = max(store.compact_revision + 1, 1)
+    if lowest >= store.revision:
+        return []
     wanted = {random.randint(lowest, store.revision) for _ in range(count)}
-    return sorted(wanted - {store.revision}) if lowest < store.revision else []
+    return sorted(wanted - {store.revision})
 
 
 class Model:
