@@ -133,7 +133,18 @@ def test_next_segment_is_prepared(files: SimulatedFiles) -> None:
 
 
 @pytest.mark.parametrize(
-    "harm", ["deleted", "emptied", "copy", "junk", "linked", "hard link", "symlink"]
+    "harm",
+    [
+        "deleted",
+        "emptied",
+        "copy",
+        "junk",
+        "linked",
+        "hard link",
+        "symlink",
+        "dangling",
+        "loop",
+    ],
 )
 def test_prepared_segment_may_be_lost(tmp_path: Path, harm: str) -> None:
     """A job that cleans up or deduplicates files neither stops the log nor loses entries."""
@@ -157,12 +168,13 @@ def test_prepared_segment_may_be_lost(tmp_path: Path, harm: str) -> None:
         if harm not in ("emptied", "linked"):
             path.unlink()
         contents = {"emptied": b"", "copy": zeros, "junk": b"?" * len(zeros)}
+        targets = {"symlink": other, "dangling": tmp_path / "missing", "loop": path}
         if harm in contents:
             path.write_bytes(contents[harm])
         elif harm == "hard link":
             path.hardlink_to(other)
-        elif harm == "symlink":
-            path.symlink_to(other)
+        elif harm in targets:
+            path.symlink_to(targets[harm])
         wal.append(None, entries[20:])
         wal.sync()
         assert sorted(directory.glob("*.wal"))[1].stat().st_size == len(zeros)

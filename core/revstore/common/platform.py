@@ -96,6 +96,9 @@ def remove_file(path: Path) -> None:
 
     Freeing takes about a millisecond per megabyte, and is done by the last ``close``.
     """
+    if os.path.islink(path):  # Opening it would fail if its target is gone.
+        os.remove(path)
+        return
     handle = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     is_large = False
     try:
