@@ -169,7 +169,7 @@ class LoopThread:
             if not state.call_soon(partial(call.start, state.calls)):
                 raise ClosedError(CLOSED)
             while not call.done.acquire(True, LIVENESS_CHECK_S):
-                if state.exited:
+                if state.exited and call.done.locked():  # It may have just finished.
                     raise ClosedError(CLOSED)
                 if threading.current_thread() is self._thread:
                     raise UsageError("the client cannot be called from its own thread")

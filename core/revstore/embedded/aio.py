@@ -140,9 +140,9 @@ class AsyncMemberConnection(AsyncConnection):
         If the call is interrupted, the store keeps closing in the background, and the
         next call waits for it to finish.
         """
-        self.shell.close_soon()
         promise = LoopPromise(self.shell)
-        self.shell.when_closed(promise)
+        self.shell.when_closed(promise)  # First, so that it gets any error in closing.
+        self.shell.close_soon()
         await promise.wait()
 
     def __repr__(self) -> str:

@@ -12,6 +12,7 @@ from __future__ import annotations
 from _thread import allocate_lock
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any, Protocol
 
 from revstore.errors import ApiError
@@ -28,10 +29,10 @@ class Producer(Protocol):
     ready: list[Promise]
     """Resolved promises whose callers have not been notified yet."""
 
-    def on_long_wait(self) -> None:
+    def on_long_wait(self, promise: Promise) -> None:
         """Release whatever the calling thread holds that the store may wait for.
 
-        Raises: RevstoreError, if the store's thread has exited.
+        If the store's thread has exited, finish the promise instead.
         """
         ...
 
@@ -39,11 +40,12 @@ class Producer(Protocol):
 class Promise(ABC):
     """The eventual outcome of a job."""
 
-    __slots__ = ("outcome", "producer")
+    __slots__ = ("awaits_close", "outcome", "producer")
 
     def __init__(self, producer: Producer) -> None:
         self.producer = producer
         self.outcome: Any = PENDING
+        self.awaits_close = False
 
     def resolve(self, outcome: Any) -> None:
         """Set the outcome; only the first call has an effect."""
@@ -52,9 +54,11 @@ class Promise(ABC):
             self.producer.ready.append(self)
 
     def finish(self, outcome: Any) -> None:
-        """Resolve and notify in one call, for use after the store's thread exits."""
-        self.outcome = outcome
-        self.notify()
+        """Resolve and notify after the store's thread exits; safe to repeat."""
+        if self.outcome is PENDING:
+            self.outcome = outcome
+        with suppress(RuntimeError):  # The caller has been notified already.
+            self.notify()
 
     def value(self) -> Any:
         """Return the outcome, or raise it if it is an exception."""
@@ -66,7 +70,7 @@ class Promise(ABC):
 
     @abstractmethod
     def notify(self) -> None:
-        """Wake the caller; called once, after ``resolve``."""
+        """Wake the caller, once the outcome is set."""
 
     @classmethod
     def notify_all(cls, promises: Sequence[Promise]) -> None:
@@ -98,5 +102,5 @@ class ThreadPromise(Promise):
         if timeout_s is not None:
             return self._done.acquire(True, timeout_s)
         while not self._done.acquire(True, LONG_WAIT_S):
-            self.producer.on_long_wait()
+            self.producer.on_long_wait(self)
         return True

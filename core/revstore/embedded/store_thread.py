@@ -25,6 +25,7 @@ import shutil
 import time
 from _thread import get_ident, start_new_thread
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from math import inf
 from queue import Empty, SimpleQueue
@@ -187,6 +188,7 @@ class EmbeddedShell:
         """
         if self.make_error is _forked_error:
             raise _forked_error()
+        promise.awaits_close = True
         self._jobs.put((None, promise))
         if self._exited:
             self._reject_jobs()
@@ -196,12 +198,12 @@ class EmbeddedShell:
         if self.make_error is not None:
             raise self.make_error()
 
-    def on_long_wait(self) -> None:
+    def on_long_wait(self, promise: Promise) -> None:
         """See ``Producer``; in a forked child the store's thread does not exist."""
         if self._exited:
-            raise (self.make_error or _closed_error)()
-        # The caller may be a signal handler that has suspended a read.
-        if self._head is not None:
+            self._reject(promise)
+        elif self._head is not None:
+            # The caller may be a signal handler that has suspended a read.
             self._head.close_own_views()
 
     @property
@@ -474,15 +476,14 @@ class EmbeddedShell:
 
     def _reject_jobs(self) -> None:
         """Reject jobs that were posted too late; runs on any thread."""
-        while True:
-            try:
-                begin, promise = self._jobs.get(False)
-            except Empty:
-                return
-            if promise is not None:
-                promise.finish(
-                    None if begin is None else (self.make_error or _closed_error)()
-                )
+        with suppress(Empty):
+            while True:
+                if (promise := self._jobs.get(False)[1]) is not None:
+                    self._reject(promise)
+
+    def _reject(self, promise: Promise) -> None:
+        succeeded = promise.awaits_close and not self.forked
+        promise.finish(None if succeeded else (self.make_error or _closed_error)())
 
 
 def _closed_error() -> RevstoreError:

@@ -139,9 +139,9 @@ class MemberConnection(Connection):
         If the call is interrupted, the store keeps closing in the background, and the
         next call waits for it to finish.
         """
-        self.shell.close_soon()
         promise = ThreadPromise(self.shell)
-        self.shell.when_closed(promise)
+        self.shell.when_closed(promise)  # First, so that it gets any error in closing.
+        self.shell.close_soon()
         promise.wait()
 
     def __repr__(self) -> str:
