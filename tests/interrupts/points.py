@@ -8,7 +8,7 @@ exactly one of these points.
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from opcode import opmap
 from types import FrameType
 from typing import Any
@@ -52,11 +52,18 @@ class Tracer:
 def interrupted(call: Callable[[], Any], at: int, *, lines: bool = False) -> str:
     """Interrupt a call and return the location, or "" if the call finished first."""
     tracer = Tracer(at, lines=lines)
-    tracer.start()
-    try:
-        call()
-    except Interrupt:
-        pass
-    finally:
-        sys.settrace(None)
+
+    # Raising at the edge of an ``except`` block can leave its exception marked as being
+    # handled for good. A generator has its own such state, which ends with it.
+    def run() -> Iterator[None]:
+        tracer.start()
+        try:
+            call()
+        except Interrupt:
+            pass
+        finally:
+            sys.settrace(None)
+        yield
+
+    list(run())
     return tracer.location

@@ -8,6 +8,7 @@ acknowledged write when reopened.
 from __future__ import annotations
 
 import asyncio
+import gc
 import sys
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import suppress
@@ -35,12 +36,16 @@ pytestmark = [
 
 
 @pytest.fixture(autouse=True)
-def ignore_interrupted_destructors(monkeypatch: pytest.MonkeyPatch) -> None:
+def ignore_interrupted_destructors(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     """Tolerate interrupts in destructors, which are reported but do not propagate.
 
     pytest would retain the exception, keeping the object alive.
     """
     monkeypatch.setattr(sys, "unraisablehook", lambda _: None)
+    yield
+    # An interrupt can leave an unstarted coroutine in a cycle. Its warning would fail
+    # whichever test collects it.
+    gc.collect()
 
 
 Store = revstore.EmbeddedStore
@@ -79,6 +84,21 @@ CALLS: dict[str, Callable[[Store], Any]] = {
     "backup": lambda store: store.backup(f"{store._shell.directory}.db"),
     "sync": lambda store: store.sync(),
 }
+
+
+def test_injection_leaves_no_exception_behind() -> None:
+    """No exception from an interrupted call becomes the context of a later one."""
+
+    def call() -> None:
+        try:
+            raise ValueError
+        except ValueError:
+            return
+
+    for at in count(1):
+        if not interrupted(call, at):
+            break
+        assert sys.exception() is None
 
 
 def check_durable(path: Path, number: int, location: str = "") -> None:
