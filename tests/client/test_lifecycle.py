@@ -168,6 +168,54 @@ def test_fork(url: str) -> None:
     run_python("-m", "tests.client.fork_program", url)
 
 
+FORK_IN_WAIT = """
+import asyncio, os, sys, threading
+from revstore.client.loopthread import LoopThread
+from revstore.errors import Unavailable
+def fork(frame, event, function):
+    if event == "c_call" and function.__name__ == "acquire":
+        sys.setprofile(None)
+        if child := os.fork():
+            assert os.waitpid(child, 0)[1] == 0
+            os._exit(0)
+thread = LoopThread("client")
+thread.call_soon(threading.Event().wait)
+sys.setprofile(fork)
+try:
+    thread.close() if sys.argv[1] == "close" else thread.run(asyncio.sleep, 0)
+except Unavailable as error:
+    assert "fork" in str(error)
+print("returned", flush=True)
+os._exit(0)
+"""
+
+
+@pytest.mark.parametrize("call", ["run", "close"])
+def test_fork_during_a_wait(call: str) -> None:
+    """A child that a signal handler forks stops waiting for the parent's thread."""
+    assert run_python("-c", FORK_IN_WAIT, call) == "returned\n"
+
+
+DESTRUCTOR = """
+import sys, revstore.client
+from revstore.errors import ClosedError
+class Owner:
+    def __del__(self):
+        try:
+            self.client.put("k", "1")
+        except ClosedError:
+            self.client.close()
+            print("closed")
+owner = Owner()
+owner.client = revstore.client.connect_sync(sys.argv[1])
+"""
+
+
+def test_destructor_at_exit(url: str) -> None:
+    """Nothing waits for the client's thread once the interpreter has stopped it."""
+    assert run_python("-c", DESTRUCTOR, url) == "closed\n"
+
+
 def test_dropped_client_is_closed(url: str) -> None:
     """The client's thread exits, and a warning shows where the client was opened."""
     before = set(threading.enumerate())

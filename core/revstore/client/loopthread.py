@@ -13,6 +13,7 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
+import sys
 import threading
 from _thread import LockType, allocate_lock
 from collections.abc import Awaitable, Callable, Coroutine
@@ -169,6 +170,8 @@ class LoopThread:
             if not state.call_soon(partial(call.start, state.calls)):
                 raise ClosedError(CLOSED)
             while not call.done.acquire(True, LIVENESS_CHECK_S):
+                if self._forked:
+                    raise Unavailable(FORKED)
                 if state.exited and call.done.locked():  # It may have just finished.
                     raise ClosedError(CLOSED)
                 if threading.current_thread() is self._thread:
@@ -185,7 +188,7 @@ class LoopThread:
     def _check_open(self) -> None:
         if self._forked:
             raise Unavailable(FORKED)
-        if self._state.closing:
+        if self._state.closing or sys.is_finalizing():
             raise ClosedError(CLOSED)
 
     def close(self) -> None:
@@ -194,12 +197,13 @@ class LoopThread:
         if self._forked:
             return
         state.close_soon()
-        if threading.current_thread() is self._thread:
+        # Daemon threads no longer run once the interpreter is shutting down.
+        if sys.is_finalizing() or threading.current_thread() is self._thread:
             return
         waiter = _acquired_lock()
         state.exit_waiters.append(waiter)
-        while not state.exited and not waiter.acquire(True, LIVENESS_CHECK_S):
-            continue
+        while not (state.exited or self._forked):
+            waiter.acquire(True, LIVENESS_CHECK_S)
         # The thread is about to return. Use a timeout, since a signal handler that
         # interrupts this call may wait here, too.
         self._thread.join(LIVENESS_CHECK_S)
