@@ -49,8 +49,7 @@ def store(tmp_path):
 def stop(store):
     """Close the store, and wait until its thread is gone."""
     thread = store.run(lambda _: threading.current_thread())
-    close_soon = store._shell.close_soon
-    return lambda: (close_soon(), thread.join())
+    return lambda: (store._shell.close_soon(), thread.join())
 
 
 def test_write_is_acknowledged(store, stop, time_out, tmp_path):
@@ -92,8 +91,9 @@ def test_unanswered_call_is_rejected(store, stop, time_out, monkeypatch):
         store.put("a", "1")
 
 
-def test_close_reports_a_failed_final_write(store, stop, monkeypatch):
-    """The error arrives even if the thread exits before the caller starts to wait."""
+@pytest.mark.parametrize("exited", [False, True])
+def test_close_reports_a_failed_final_write(store, stop, monkeypatch, exited):
+    """The error is raised once, and only by ``close``, however late that is called."""
     close_member = store_thread.close_member
 
     def fail(member):
@@ -101,9 +101,14 @@ def test_close_reports_a_failed_final_write(store, stop, monkeypatch):
         raise OSError("disk failure")
 
     monkeypatch.setattr(store_thread, "close_member", fail)
-    monkeypatch.setattr(store._shell, "close_soon", stop)
+    next_open = promises.ThreadPromise(store._shell)
+    store._shell.when_closed(next_open)
+    if exited:
+        stop()
     with pytest.raises(OSError, match="disk failure"):
         store.close()
+    store.close()
+    assert next_open.wait() is None
 
 
 def test_client_returns_the_result(time_out):

@@ -6,7 +6,7 @@ import asyncio
 import gc
 import os
 import subprocess
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -239,6 +239,25 @@ def test_store_cannot_wait_for_itself(tmp_path: Path) -> None:
         with pytest.raises(UsageError, match="its own thread"):
             store.run(lambda _: store.put("a", "1"))
         assert store.put("a", "1").revision == 2
+
+
+@pytest.mark.parametrize("thread", ["store", "flush"])
+def test_close_on_own_thread(tmp_path: Path, thread: str) -> None:
+    """Where other calls are refused, ``close`` works, but does not wait."""
+    store = revstore.open(tmp_path / "data", backend="memory")
+
+    def destructor() -> None:
+        with pytest.raises(UsageError, match="its own thread"):
+            store.put("a", "1")
+        store.close()
+
+    if thread == "store":
+        store.run(lambda _: destructor())
+    else:
+        outcome = Future()
+        store.run(lambda _: store._shell.run_in_thread(destructor, outcome.set_result))
+        assert outcome.result() is None
+    revstore.open(tmp_path / "data").close()
 
 
 @pytest.mark.slow

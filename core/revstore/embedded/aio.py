@@ -140,10 +140,13 @@ class AsyncMemberConnection(AsyncConnection):
         If the call is interrupted, the store keeps closing in the background, and the
         next call waits for it to finish.
         """
-        promise = LoopPromise(self.shell)
-        self.shell.when_closed(promise)  # First, so that it gets any error in closing.
         self.shell.close_soon()
+        promise, errors = LoopPromise(self.shell), self.shell.close_errors
+        self.shell.when_closed(promise)
         await promise.wait()
+        if errors:
+            self.shell.close_errors = []  # Calls that are already waiting raise it too.
+            raise errors[0]
 
     def __repr__(self) -> str:
         if self.shell.make_error is not None:

@@ -89,6 +89,8 @@ class EmbeddedShell:
         self._close_called = False
         self.closing = False
         """True once the store has been asked to close."""
+        self.close_errors: list[Exception] = []
+        """The error of the final write, until ``close`` has raised it."""
         self.temporary = False
         """True if the directory is deleted when the store is closed."""
         self.make_error: Callable[[], BaseException] | None = None
@@ -109,7 +111,7 @@ class EmbeddedShell:
         self._next_tick = self._wait_s = 0.0
         self._pump_requested = False
         self._handle: ref[object] | None = None
-        self._ident = 0
+        self._own_threads: set[int] = set()
         self._exited = False
         self._opening: Promise | None = None
         self._head: HeadReader | None = None
@@ -134,7 +136,7 @@ class EmbeddedShell:
             UsageError: called on the store's thread, which cannot wait for itself.
         """
         self.check_open()
-        if get_ident() == self._ident:
+        if get_ident() in self._own_threads:
             raise UsageError(
                 "calling the store from its own thread would deadlock; this happens "
                 "in a function passed to run(), or in a destructor invoked by the "
@@ -181,13 +183,16 @@ class EmbeddedShell:
         self.closing = self._close_called = True
 
     def when_closed(self, promise: Promise) -> None:
-        """Resolve ``promise`` once the store has closed.
+        """Resolve ``promise`` once the store has closed, or at once on its own threads.
 
         Raises:
             Unavailable: the store was opened before a fork.
         """
         if self.make_error is _forked_error:
             raise _forked_error()
+        if get_ident() in self._own_threads:
+            promise.finish(None)
+            return
         promise.awaits_close = True
         self._jobs.put((None, promise))
         if self._exited:
@@ -244,6 +249,7 @@ class EmbeddedShell:
 
     def _run_worker(self) -> None:
         """Main loop of the flush thread."""
+        self._own_threads.add(get_ident())
         while (task := self._worker_queue.get()) is not None:
             work, done = task
             try:
@@ -251,6 +257,7 @@ class EmbeddedShell:
             except BaseException as exc:
                 result = exc
             self._jobs.put((partial(self._on_worker_done, done, result), None))
+        self._own_threads.remove(get_ident())  # Another thread may get this ID.
 
     def _on_worker_done(self, done: Callable[[Any], None], result: Any) -> None:
         self._worker_tasks -= 1
@@ -271,7 +278,7 @@ class EmbeddedShell:
             self._shut_down()
 
     def _run(self) -> None:
-        self._ident = get_ident()
+        self._own_threads.add(get_ident())
         open_stores.stores[self] = None
         guard_forks(self)
         try:
@@ -445,8 +452,8 @@ class EmbeddedShell:
             close_member(member)
         except Exception as exc:
             LOG.error("the final write to the backend failed", error=f"{exc}")
-            for waiter in self._close_waiters:
-                waiter.resolve(exc)
+            if failure is None or self._close_waiters:
+                self.close_errors.append(exc)
 
     def _fail_pending(self) -> None:
         make_error = self.make_error or _closed_error
