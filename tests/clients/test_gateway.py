@@ -89,6 +89,16 @@ def clients(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[GatewayCl
         yield [GatewayClient(server.address) for server in servers]
 
 
+@pytest.fixture
+def fresh_clients(tmp_path: Path) -> Iterator[list[GatewayClient]]:
+    """For tests that compare revisions, which drift apart on the shared servers.
+
+    For example, etcd may leave the key of a lock request that timed out.
+    """
+    with start_servers(tmp_path) as servers:
+        yield [GatewayClient(server.address) for server in servers]
+
+
 def check_equal(
     clients: list[GatewayClient], path: str, body: Any, method: str = "POST"
 ) -> Any:
@@ -136,12 +146,12 @@ CALLS: list[tuple[str, Any]] = [
 ]
 
 
-def test_responses_match_etcd(clients: list[GatewayClient]) -> None:
+def test_responses_match_etcd(fresh_clients: list[GatewayClient]) -> None:
     """Valid and invalid calls return the same status and fields as on etcd."""
-    for client in clients:
+    for client in fresh_clients:
         client.lease = client.request("/v3/lease/grant", {"TTL": 300})[2][0]["ID"]
     for path, body in CALLS:
-        check_equal(clients, path, body)
+        check_equal(fresh_clients, path, body)
 
 
 @pytest.mark.parametrize("path", PATHS)
@@ -257,19 +267,19 @@ def test_odd_values(clients: list[GatewayClient], path: str) -> None:
     assert not differences
 
 
-def test_exact_values(clients: list[GatewayClient]) -> None:
+def test_exact_values(fresh_clients: list[GatewayClient]) -> None:
     """Large integers, wrapped base64 and nested transactions arrive unchanged."""
-    for client in clients:
+    for client in fresh_clients:
         for number in ("9007199254740993.0", '"9.007199254740995e15"'):
             body = f'{{"TTL": 9, "ID": {number}}}'
             granted = client.request("/v3/lease/grant", body)[2][0]["ID"]
             assert granted == str(int(Decimal(number.strip('"'))))
     wrapped = base64.encodebytes(b"v" * 99).decode()
-    check_equal(clients, "/v3/kv/put", {"key": Z, "value": wrapped})
+    check_equal(fresh_clients, "/v3/kv/put", {"key": Z, "value": wrapped})
     txn: Any = {"success": [{"request_range": {"key": Z, "keys_only": False}}]}
     for _ in range(100):
         txn = {"success": [{"request_txn": txn}]}
-    for client in clients:
+    for client in fresh_clients:
         status, _, (response,) = client.request("/v3/kv/txn", txn)
         assert status == 200
         assert json.dumps(response).count("response_txn") == 100
@@ -289,11 +299,11 @@ def test_timeout_header(clients: list[GatewayClient], timeout: str) -> None:
     assert results[0] == results[1]
 
 
-def test_watch_and_keepalive(clients: list[GatewayClient]) -> None:
+def test_watch_and_keepalive(fresh_clients: list[GatewayClient]) -> None:
     """Streams send each message or error on its own line."""
     key = b64("watched")
     lines: list[list[Any]] = []
-    for client in clients:
+    for client in fresh_clients:
         body = {"create_request": {"key": key, "prev_kv": True}}
         response = client.open("/v3/watch", json.dumps(body))
         messages = [response.status, json.loads(response.readline())]
@@ -307,7 +317,7 @@ def test_watch_and_keepalive(clients: list[GatewayClient]) -> None:
         lines.append(masked(messages))
     assert lines[0] == lines[1]
     requests = '{"ID": "77"} {"ID": "78"}'
-    assert len(check_equal(clients, "/v3/lease/keepalive", requests)[2]) == 2
+    assert len(check_equal(fresh_clients, "/v3/lease/keepalive", requests)[2]) == 2
 
 
 def test_lock(clients: list[GatewayClient]) -> None:
