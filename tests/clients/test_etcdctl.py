@@ -216,8 +216,9 @@ def test_watch(pair: ServerPair) -> None:
         check_equal([session.stop() for session in sessions])
 
 
-def test_lease(pair: ServerPair) -> None:
+def test_lease(fresh_pair: ServerPair) -> None:
     """All ``lease`` commands have the same output, from grant to expiry."""
+    pair = fresh_pair  # Other tests leave leases behind.
     pair.grant("one", 600)
     pair.ok("put", "lease/b", "1", "--lease={one}")
     pair.ok("put", "lease/a", "2", "--lease={one}")

@@ -80,8 +80,10 @@ def deaf_watcher(url, key):
             runner.run(stack.aclose())
 
 
-def test_cluster(page):
+def test_cluster(page, console):
     """The member's name is text, a plot has a line, and the address has no token."""
+    page.driver.get("about:blank")  # Another test may have left the first page.
+    page.driver.get(console)
     page.find(".members tr", r"<b>m\xe2\x80\xae")
     page.find(".members tr", "Leader")
     page.find(".members tr", "memory")

@@ -13,6 +13,7 @@ from revstore import errors
 from revstore.interfaces.backend import Pair
 from revstore.proto import rpc_pb2 as r
 from revstore.state.mvcc.layers import COUNT_KEYS, PAGE_ROWS
+from revstore.state.mvcc.undo import STEP_CHANGES
 from revstore_memory.backend import MemorySnapshot
 from tests.api.member import FakeMember
 
@@ -46,6 +47,9 @@ READS: list[tuple[str, Message]] = [
     ("KV/Txn", r.TxnRequest(success=[RANGE] * 3)),
     ("Lease/LeaseTimeToLive", r.LeaseTimeToLiveRequest(ID=LEASE, keys=True)),
     ("Maintenance/HashKV", r.HashKVRequest()),
+]
+FLUSHED_READS: list[tuple[str, Message]] = [
+    *READS,
     ("Maintenance/Hash", r.HashRequest()),
     *[("KV/Range", r.RangeRequest(**ALL, **fields)) for fields in SORTS],
 ]
@@ -79,8 +83,8 @@ class RowCounter:
 
 
 @pytest.fixture(scope="module")
-def member() -> Iterator[FakeMember]:
-    """Yield a member with many keys, half of which are flushed."""
+def member(request: pytest.FixtureRequest) -> Iterator[FakeMember]:
+    """Yield a member with many keys, half or all of which are flushed."""
     member = FakeMember()
     grant = r.LeaseGrantRequest(ID=LEASE, TTL=1000)
     member.call("Lease/LeaseGrant", grant, r.LeaseGrantResponse)
@@ -89,29 +93,43 @@ def member() -> Iterator[FakeMember]:
             txn = member.store.begin()
             txn.put(b"key%06d" % number, b"%d" % (number * 7919 % KEYS), LEASE)
             txn.commit()
-        if not half:
+        if not half or request.param == "all":
             member.store.system_put("cluster", b"a", b"")
             member.store.flush()
     yield member
     member.close()
 
 
-@pytest.mark.parametrize(("path", "message"), READS)
+@pytest.mark.parametrize(
+    ("member", "path", "message"),
+    [("half", *read) for read in READS] + [("all", *read) for read in FLUSHED_READS],
+    indirect=["member"],
+)
 def test_rows_per_iteration(
-    member: FakeMember, monkeypatch: pytest.MonkeyPatch, path: str, message: Message
+    member: FakeMember,
+    monkeypatch: pytest.MonkeyPatch,
+    request: pytest.FixtureRequest,
+    path: str,
+    message: Message,
 ) -> None:
     """No loop iteration reads more than a few pages."""
-    if path == "Maintenance/Hash":
-        member.store.flush()
+    limit = max(ROWS_PER_ITERATION_MAX, COUNT_KEYS)
+    if (
+        getattr(message, "count_only", False)
+        and request.node.callspec.params["member"] == "all"
+    ):
+        # Below the flushed revision, each step of a count also reads changes.
+        limit = ROWS_PER_ITERATION_MAX + 2 * STEP_CHANGES
     rows = RowCounter(monkeypatch)
     call = member.begin(path, message)
     rows_max = rows.take()
     while member.turn():
         rows_max = max(rows_max, rows.take())
-    assert rows_max <= max(ROWS_PER_ITERATION_MAX, COUNT_KEYS)
+    assert rows_max <= limit
     assert call.result()
 
 
+@pytest.mark.parametrize("member", ["all"], indirect=True)
 def test_large_txn_is_validated_in_steps(member: FakeMember) -> None:
     """Other requests can run before a duplicate in the last branch is found."""
     request = r.TxnRequest()
