@@ -39,6 +39,7 @@ from revstore.interfaces.wal import (
     WalStats,
 )
 from revstore.types import Entry, HardState, SnapshotMeta
+from revstore_wal.creation import create_log, make_durable_dir
 from revstore_wal.encode import (
     HEADER_BYTES_MAX,
     SNAPSHOT,
@@ -56,13 +57,7 @@ from revstore_wal.reader import Reader
 from revstore_wal.scan import Scanner
 from revstore_wal.segments import LOCK_NAME, Segment, list_segments, read_witness
 from revstore_wal.syncer import make_syncer
-from revstore_wal.writer import (
-    BatchWriter,
-    Item,
-    SegmentWriter,
-    create_log,
-    make_durable_dir,
-)
+from revstore_wal.writer import BatchWriter, Item, SegmentWriter
 
 
 class SegmentWal(Wal):

@@ -1,4 +1,4 @@
-"""Writes batches to the newest segment and creates new segments.
+"""Writes batches to the newest segment, and switches to the next one.
 
 I/O errors propagate as ``OSError`` and are never retried; the writer must not be used
 after one.
@@ -21,13 +21,8 @@ from revstore.interfaces.plugin_tools import (
     encode_witness,
 )
 from revstore.interfaces.wal import OnDurable
-from revstore.types import HardState, SnapshotMeta
-from revstore_wal.encode import (
-    OFFSET_MAX,
-    EncodedRecords,
-    encode_batch_header,
-    encode_preamble,
-)
+from revstore_wal.creation import create_segment, preallocate_segment
+from revstore_wal.encode import OFFSET_MAX, EncodedRecords, encode_batch_header
 from revstore_wal.files import Files, NamedFiles
 from revstore_wal.index import LogIndex, Sample
 from revstore_wal.segments import PREPARED_NAME, Segment
@@ -279,19 +274,19 @@ class SegmentWriter:
             self.begin()
         self._files.truncate(self._handle, self.offset)
         self._files.fdatasync(self._handle)
-        handle = self._open_next()
+        path, size = self._directory / segment.name, self._segment_bytes
+        prepared = self._take_prepared()
+        handle = create_segment(self._files, path, preamble, size, prepared)
         previous_handle, self._handle = self._handle, handle
         self._files.close(previous_handle)
-        publish(self._files, self._directory, handle, segment, preamble)
         self.segment = segment
         self.offset = self.synced = len(preamble)
         self._sync_witness()
 
-    def _open_next(self) -> int:
-        """Return the file for the next segment, which has the temporary name.
+    def _take_prepared(self) -> int | None:
+        """Return the prepared file, unless another program has changed or linked it.
 
-        If another program has deleted, replaced or linked the prepared file, writes to
-        it could be lost, so we create a new one.
+        Writing to a linked file could overwrite the segment of another log.
         """
         files = self._files
         if (handle := self._prepared_handle) is not None:
@@ -305,7 +300,7 @@ class SegmentWriter:
             if is_intact:
                 return handle
             files.close(handle)
-        return preallocate_segment(files, self._directory, self._segment_bytes)
+        return None
 
     def needs_next_segment(self) -> bool:
         if self._prepared_handle is not None or self.offset == self._opened_at:
@@ -340,51 +335,3 @@ class SegmentWriter:
         if self._witness_handle is not None:
             self._files.close(self._witness_handle)
         self._files.close(self._handle)
-
-
-def preallocate_segment(files: Files, directory: Path, segment_bytes: int) -> int:
-    """Create a preallocated file with a temporary name."""
-    path = directory / PREPARED_NAME
-    if PREPARED_NAME in files.listdir(directory):
-        files.remove(path)  # Left over from a crash.
-    handle = files.open(path, create=True)
-    try:
-        files.fallocate(handle, segment_bytes)
-    except OSError:
-        files.close(handle)
-        files.remove(path)
-        raise
-    return handle
-
-
-def publish(
-    files: Files, directory: Path, handle: int, segment: Segment, preamble: bytes
-) -> None:
-    """Sync the preamble, then durably rename the file. Only then may it be used."""
-    files.pwrite(handle, preamble, 0)
-    files.fdatasync(handle)
-    files.rename(directory / PREPARED_NAME, directory / segment.name)
-    files.fsync_dir(directory)
-
-
-def make_durable_dir(files: Files, directory: Path) -> None:
-    """Create a directory and its parents durably."""
-    try:
-        files.make_dir(directory)
-    except FileNotFoundError:
-        make_durable_dir(files, directory.parent)
-        files.make_dir(directory)
-    files.fsync_dir(directory.parent)
-
-
-def create_log(
-    files: Files, directory: Path, metadata: bytes, segment_bytes: int
-) -> Segment:
-    segment = Segment(0, 0)
-    handle = preallocate_segment(files, directory, segment_bytes)
-    try:
-        preamble, _ = encode_preamble(0, metadata, HardState(), SnapshotMeta())
-        publish(files, directory, handle, segment, preamble)
-    finally:
-        files.close(handle)
-    return segment
