@@ -1,7 +1,7 @@
 """Creates segments under a temporary name, and renames them into place.
 
 Cleanup and deduplication jobs may delete or replace the temporary file at any moment.
-So a segment receives entries only after it was reopened and checked by its final name.
+So a segment receives entries only after it was checked under its final name.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from pathlib import Path
 from revstore.errors import StorageError
 from revstore.types import HardState, SnapshotMeta
 from revstore_wal.encode import encode_preamble
-from revstore_wal.files import Files
+from revstore_wal.files import Files, NamedFiles
 from revstore_wal.segments import PREPARED_NAME, Segment
 
 ATTEMPTS = 3
@@ -21,47 +21,61 @@ ATTEMPTS = 3
 def create_segment(
     files: Files, path: Path, preamble: bytes, size: int, prepared: int | None = None
 ) -> int:
-    """Durably create and open a segment; this uses and closes ``prepared``, if given."""
-    directory = path.parent
+    """Create a segment from ``prepared`` or a new file, and return its handle.
+
+    This takes over ``prepared``. The caller must sync the directory.
+    """
     for _ in range(ATTEMPTS):
         handle, prepared = prepared, None
-        with suppress(FileNotFoundError, FileExistsError):
-            if handle is None:
-                handle = preallocate_segment(files, directory, size)
+        if handle is None:
             try:
-                files.pwrite(handle, preamble, 0)
-                files.fdatasync(handle)
-            finally:
-                files.close(handle)
-            files.rename(directory / PREPARED_NAME, path)
-            files.fsync_dir(directory)
-            if (handle := _reopen(files, path, preamble, size)) is not None:
+                handle = preallocate_segment(files, path.parent, size)
+            except FileExistsError:
+                continue
+        with ExitStack() as cleanup:
+            cleanup.callback(files.close, handle)
+            if _publish(files, handle, path, preamble, size):
+                cleanup.pop_all()
                 return handle
-            files.remove(path)
-            files.fsync_dir(directory)
     raise StorageError(
-        f"cannot create {path}: another program deleted or changed {PREPARED_NAME} "
-        f"or its directory; keep other programs out of {directory}, and restart"
+        f"cannot create {path}: another program keeps changing {PREPARED_NAME}; "
+        f"keep other programs out of {path.parent}, and restart"
     )
 
 
-def _reopen(files: Files, path: Path, preamble: bytes, size: int) -> int | None:
-    """Open a new segment, or return None if it is not the one that we wrote."""
-    with suppress(FileNotFoundError), ExitStack() as cleanup:
-        handle = files.open(path)
-        cleanup.callback(files.close, handle)
-        start = files.read(handle, len(preamble), 0)
-        if start == preamble and files.size(handle) >= size:
-            cleanup.pop_all()
-            return handle
-    return None
+def _publish(files: Files, handle: int, path: Path, preamble: bytes, size: int) -> bool:
+    """Sync the preamble and rename the file; return False if the file was lost."""
+
+    def is_at(name: Path) -> bool:
+        return (
+            (not isinstance(files, NamedFiles) or files.is_only_name(name, handle))
+            and files.size(handle) >= size
+            and files.read(handle, len(preamble), 0) == preamble
+        )
+
+    temporary = path.with_name(PREPARED_NAME)
+    files.pwrite(handle, preamble, 0)
+    files.fdatasync(handle)
+    if not is_at(temporary):  # Once renamed, a foreign file could survive a crash.
+        return False
+    try:
+        files.rename(temporary, path)
+    except FileNotFoundError:
+        return False
+    if is_at(path):
+        return True
+    with suppress(FileNotFoundError):
+        files.remove(path)
+    files.fsync_dir(path.parent)
+    return False
 
 
 def preallocate_segment(files: Files, directory: Path, segment_bytes: int) -> int:
     """Create a preallocated file with a temporary name."""
     path = directory / PREPARED_NAME
     if PREPARED_NAME in files.listdir(directory):
-        files.remove(path)  # Left over from a crash.
+        with suppress(FileNotFoundError):
+            files.remove(path)  # Left over from a crash, or not ours.
     handle = files.open(path, create=True)
     try:
         files.fallocate(handle, segment_bytes)
@@ -89,4 +103,5 @@ def create_log(
     preamble, _ = encode_preamble(0, metadata, HardState(), SnapshotMeta())
     path = directory / segment.name
     files.close(create_segment(files, path, preamble, segment_bytes))
+    files.fsync_dir(directory)
     return segment

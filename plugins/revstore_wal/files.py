@@ -100,7 +100,8 @@ class OsFiles:
             status = os.lstat(path)
         except FileNotFoundError:
             return False
-        return status.st_nlink == 1 and os.path.samestat(status, os.fstat(handle))
+        # Some file systems do not count links, and report 0.
+        return status.st_nlink <= 1 and os.path.samestat(status, os.fstat(handle))
 
     def read(self, handle: int, size: int, offset: int) -> bytes:
         data = os.pread(handle, size, offset)

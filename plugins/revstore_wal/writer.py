@@ -279,6 +279,7 @@ class SegmentWriter:
         handle = create_segment(self._files, path, preamble, size, prepared)
         previous_handle, self._handle = self._handle, handle
         self._files.close(previous_handle)
+        self._files.fsync_dir(self._directory)
         self.segment = segment
         self.offset = self.synced = len(preamble)
         self._sync_witness()
