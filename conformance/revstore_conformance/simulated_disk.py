@@ -327,9 +327,12 @@ class SimulatedFiles:
             self._handles[self._next_handle] = _Handle(path, self._file(path))
             return self._next_handle
 
-    def is_only_name(self, path: Path, handle: int) -> bool:
+    def identify(self, file: Path | int) -> object | None:
         with self._mutex:
-            return self._find(path) is self._lookup(handle).inode
+            inode = (
+                self._lookup(file).inode if isinstance(file, int) else self._find(file)
+            )
+            return (id(inode), len(inode.live)) if isinstance(inode, _Inode) else None
 
     def close(self, handle: int) -> None:
         with self._mutex:

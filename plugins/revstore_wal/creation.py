@@ -45,18 +45,23 @@ def create_segment(
 
 def _publish(files: Files, handle: int, path: Path, preamble: bytes, size: int) -> bool:
     """Sync the preamble and rename the file; return False if the file was lost."""
-
-    def is_at(name: Path) -> bool:
-        return (
-            (not isinstance(files, NamedFiles) or files.is_only_name(name, handle))
-            and files.size(handle) >= size
-            and files.read(handle, len(preamble), 0) == preamble
-        )
-
     temporary = path.with_name(PREPARED_NAME)
     files.pwrite(handle, preamble, 0)
     files.fdatasync(handle)
-    if not is_at(temporary):  # Once renamed, a foreign file could survive a crash.
+    synced = _identify(files, handle)
+
+    def is_at(name: Path) -> bool:
+        # A rename may change the inode number (mergerfs), or break fstat on the open
+        # file (WSL's Windows drives), so either view of the handle will do.
+        found = _identify(files, name)
+        return (
+            found is not None
+            and (found == synced or _is_whole(files, handle, found, size))
+            and files.read(handle, len(preamble), 0) == preamble
+        )
+
+    # Once renamed, a foreign file could survive a crash.
+    if not (is_at(temporary) and _is_whole(files, handle, synced, size)):
         return False
     try:
         files.rename(temporary, path)
@@ -70,6 +75,16 @@ def _publish(files: Files, handle: int, path: Path, preamble: bytes, size: int) 
     return False
 
 
+def _identify(files: Files, file: Path | int) -> object | None:
+    """Return a file's identity; all are the same if ``files`` cannot tell."""
+    return files.identify(file) if isinstance(files, NamedFiles) else ()
+
+
+def _is_whole(files: Files, handle: int, identity: object, size: int) -> bool:
+    """Return True if the open file has this identity and its full length."""
+    return _identify(files, handle) == identity and files.size(handle) >= size
+
+
 def preallocate_segment(files: Files, directory: Path, segment_bytes: int) -> int:
     """Create a preallocated file with a temporary name."""
     path = directory / PREPARED_NAME
@@ -81,7 +96,8 @@ def preallocate_segment(files: Files, directory: Path, segment_bytes: int) -> in
         files.fallocate(handle, segment_bytes)
     except OSError:
         files.close(handle)
-        files.remove(path)
+        with suppress(OSError):
+            files.remove(path)
         raise
     return handle
 

@@ -70,8 +70,11 @@ class Files(Protocol):
 class NamedFiles(Protocol):
     """An optional part of ``Files``; without it, the log trusts no prepared segment."""
 
-    def is_only_name(self, path: Path, handle: int) -> bool:
-        """Return True if ``path`` names the open file, and nothing else does."""
+    def identify(self, file: Path | int) -> object | None:
+        """Return a value that is equal only for the same file at the same length.
+
+        ``file`` is a path or a handle. Return None if it is gone or has several names.
+        """
 
 
 class OsFiles:
@@ -95,13 +98,14 @@ class OsFiles:
     def size(self, handle: int) -> int:
         return os.fstat(handle).st_size
 
-    def is_only_name(self, path: Path, handle: int) -> bool:
+    def identify(self, file: Path | int) -> object | None:
         try:
-            status = os.lstat(path)
+            status = os.fstat(file) if isinstance(file, int) else os.lstat(file)
         except FileNotFoundError:
-            return False
-        # Some file systems do not count links, and report 0.
-        return status.st_nlink <= 1 and os.path.samestat(status, os.fstat(handle))
+            return None
+        if status.st_nlink > 1:  # Some file systems do not count links, and report 0.
+            return None
+        return status.st_dev, status.st_ino, status.st_size
 
     def read(self, handle: int, size: int, offset: int) -> bytes:
         data = os.pread(handle, size, offset)

@@ -21,7 +21,7 @@ from __future__ import annotations
 import errno
 import threading
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from revstore.errors import (
@@ -474,15 +474,15 @@ class SegmentWal(Wal):
         else:
             with self._drain_lock:
                 self._drain()
-        with self._storage_errors("close"):
+        with self._storage_errors("close"), ExitStack() as cleanup:
+            cleanup.callback(self._directory_lock.release)
+            cleanup.callback(self._writer.close)
             try:
                 if self._poison is None:
                     self._writer.sync()
             finally:
                 with self._read_lock:
                     self._reader.close()
-                self._writer.close()
-                self._directory_lock.release()
         if self._poison is not None:
             raise self._wrap(self._poison)
 

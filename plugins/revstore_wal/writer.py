@@ -7,7 +7,7 @@ after one.
 from __future__ import annotations
 
 import threading
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -280,6 +280,7 @@ class SegmentWriter:
         previous_handle, self._handle = self._handle, handle
         self._files.close(previous_handle)
         self._files.fsync_dir(self._directory)
+        self._prepare_threshold = size // 2
         self.segment = segment
         self.offset = self.synced = len(preamble)
         self._sync_witness()
@@ -294,7 +295,8 @@ class SegmentWriter:
             path = self._directory / PREPARED_NAME
             is_intact = (
                 isinstance(files, NamedFiles)
-                and files.is_only_name(path, handle)
+                and (found := files.identify(path)) is not None
+                and found == files.identify(handle)
                 and files.size(handle) == self._segment_bytes
             )
             self._prepared_handle = None
@@ -328,11 +330,11 @@ class SegmentWriter:
 
     def close(self) -> None:
         """Close the files without writing."""
-        if self._prepared_handle is not None:
-            handle, self._prepared_handle = self._prepared_handle, None
-            self._files.close(handle)
+        prepared, self._prepared_handle = self._prepared_handle, None
+        with ExitStack() as cleanup:
+            for handle in (self._handle, self._witness_handle, prepared):
+                if handle is not None:
+                    cleanup.callback(self._files.close, handle)
+        if prepared is not None:
             with suppress(FileNotFoundError):
                 self._files.remove(self._directory / PREPARED_NAME)
-        if self._witness_handle is not None:
-            self._files.close(self._witness_handle)
-        self._files.close(self._handle)

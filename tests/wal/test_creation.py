@@ -65,8 +65,8 @@ class Interrupted:
 
         return call
 
-    def is_only_name(self, path, handle):
-        return self.__getattr__("is_only_name")(path, handle)
+    def identify(self, file):
+        return self.__getattr__("identify")(file)
 
 
 def stored(directory):

@@ -83,7 +83,6 @@ def reserve(handle: int, size: int) -> None:
     if hasattr(os, "posix_fallocate"):
         try:
             os.posix_fallocate(handle, 0, size)
-            return
         except OSError as exc:
             if exc.errno not in _NOT_SUPPORTED:
                 raise
@@ -102,8 +101,8 @@ def remove_file(path: Path) -> None:
     handle = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     is_large = False
     try:
-        os.remove(path)
         is_large = os.fstat(handle).st_size >= LARGE_FILE_BYTES
+        os.remove(path)
     finally:
         if is_large:
             free_in_background(partial(os.close, handle))
