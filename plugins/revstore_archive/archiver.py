@@ -90,8 +90,8 @@ class Archiver(Listener):
             return 0.0
         return max(now_us() - since_us, 1) / 1e6
 
-    def _failures(self, *names: str) -> int:
-        return sum(self.workers[name].failures for name in names)
+    def _failed_proofs(self) -> int:
+        return sum(self.workers[name].lasting_failures for name in ("bases", "upkeep"))
 
     def metrics(self) -> list[Measurement]:
         # The lag goes first: a lag of 0 must not be paired with an older revision.
@@ -120,7 +120,10 @@ class Archiver(Listener):
                 "Time of the newest base backup.",
                 base.time_us / 1e6 if base else 0,
             ),
-            "failures_total": ("Failed attempts.", self._failures(*self.workers)),
+            "failures_total": (
+                "Failed attempts.",
+                sum(worker.failures for worker in self.workers.values()),
+            ),
             "gaps_total": (
                 "Gaps and holes that this process has found.",
                 segments.takeover.gaps + self._upkeep.holes,
@@ -129,15 +132,15 @@ class Archiver(Listener):
         return [Measurement(f"revstore_archive_{n}", *v) for n, v in values.items()]
 
     def drain(self) -> bool:
-        """Wait for the last segment, then for proof or for one more failure."""
+        """Wait for the last segment, then for proof or for a lasting failure."""
         if self._failures_at_drain is None:
-            self._failures_at_drain = self._failures("bases", "upkeep")
+            self._failures_at_drain = self._failed_proofs()
             for worker in self.workers.values():
-                worker.wake()
+                worker.hurry()
         if not self.workers["segments"].drain():
             return False
         tenure = self._current()
-        has_failed = self._failures("bases", "upkeep") > self._failures_at_drain
+        has_failed = self._failed_proofs() > self._failures_at_drain
         return tenure is None or tenure.unproved_since_us is None or has_failed
 
     def close(self) -> None:

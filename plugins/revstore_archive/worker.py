@@ -8,11 +8,13 @@ from threading import Event, Thread
 
 from revstore.errors import RevstoreError
 from revstore.interfaces.plugin_tools import get_logger, use_long_pauses
+from revstore_archive.buckets import TransientError
 
 LOG = get_logger(__name__)
 
 POLL_S = 0.05
 BACKOFF_MAX_S = 5.0
+HURRIED_DELAY_MAX_S = 0.2
 WARNING_INTERVAL_S = 60.0
 
 
@@ -27,11 +29,14 @@ class Worker:
         self._slowness = slowness
         self.step = step
         self._wake = Event()
+        self._is_hurried = False
         self._is_draining = False
         self._warned_at: float | None = None
         self.is_drained = False
         self.is_closed = False
         self.failures = 0
+        self.lasting_failures = 0
+        """The failures that a prompt retry is unlikely to cure."""
 
     def start(self) -> None:
         # A request to the bucket cannot be interrupted, and must not delay the exit.
@@ -40,8 +45,13 @@ class Worker:
     def wake(self) -> None:
         self._wake.set()
 
+    def hurry(self) -> None:
+        """Step at once, and wait only briefly after a failure from now on."""
+        self._is_hurried = True
+        self.wake()
+
     def drain(self) -> bool:
-        """Return whether the remaining work has been done, or has failed."""
+        """Return whether the remaining work has been done, or has failed for good."""
         if not self._is_draining:
             self._is_draining = True
             self.wake()
@@ -56,16 +66,22 @@ class Worker:
         delay_s = POLL_S
         while not self.is_closed and not self.is_drained:
             self._wake.clear()
-            is_draining = self._is_draining
+            is_last_step = self._is_draining
             try:
-                if self.step(is_draining):
+                if self.step(is_last_step):
                     continue
                 delay_s = POLL_S
             except BaseException as exc:  # A panic in a library is no Exception.
                 self._report(exc)
+                if isinstance(exc, TransientError):
+                    is_last_step = False
+                else:
+                    self.lasting_failures += 1
                 delay_s = min(2 * delay_s, self._slowness * BACKOFF_MAX_S)
-            self.is_drained = is_draining
-            if not is_draining:
+                if self._is_hurried:
+                    delay_s = min(delay_s, HURRIED_DELAY_MAX_S)
+            self.is_drained = is_last_step
+            if not is_last_step:
                 self._wake.wait(delay_s)
 
     def _report(self, exc: BaseException) -> None:

@@ -1,15 +1,18 @@
 """MinIO behind a link that is slow, fails, lies or has a private CA."""
 
+import re
 import secrets
 import time
 from itertools import count
 from random import Random
+from threading import Event
 
 import pytest
 
 import revstore
 from revstore.errors import ConfigError, StorageError
-from revstore_archive import bases, catalog, cloud, patience
+from revstore_archive import bases, catalog, cloud, patience, worker
+from revstore_archive.archiver import Archiver
 from revstore_archive.buckets import TransientError
 from revstore_archive.options import open_archive
 from revstore_archive.plugin import initial_history
@@ -102,6 +105,47 @@ def test_restore_outlasts_errors_anywhere(link, url, tmp_path, capsys):
     text = run(capsys, "restore", url, f"--data-dir={tmp_path}/new")
     assert "the server responds 503 Service Unavailable; trying again" in text
     assert "is at revision 2" in text
+
+
+@pytest.fixture
+def closing(monkeypatch):
+    """An event that is set once a store waits for its last uploads."""
+    is_closing, drain = Event(), Archiver.drain
+
+    def drain_and_tell(self):
+        is_done = drain(self)
+        is_closing.set()
+        return is_done
+
+    monkeypatch.setattr(Archiver, "drain", drain_and_tell)
+    return is_closing
+
+
+def test_close_outlasts_errors_anywhere(link, url, closing, tmp_path, monkeypatch):
+    """All the work is left for the close, and each request fails at first."""
+    monkeypatch.setattr(worker, "BACKOFF_MAX_S", 0.01)
+    seen = set()
+
+    def fail_once(kind, path):
+        closing.wait(60)
+        request = kind, re.sub(r"\d{8}T[^/]+|\d{20}-[^/]+", "ID", path)
+        is_new = request not in seen
+        seen.add(request)
+        return (503, b"") if is_new else None
+
+    link.fault = fail_once
+    state = write(tmp_path / "data", url, "value")
+    link.fault = lambda *_: None
+    assert restored_state(url, tmp_path) == state
+
+
+@pytest.mark.parametrize(("status", "timeout"), [(503, "300ms"), (403, "1000h")])
+def test_close_gives_up(status, timeout, link, url, tmp_path, caplog):
+    """It waits until its timeout, but not for an error that will not pass."""
+    link.fault = lambda *_: (status, b"")
+    with open_store(tmp_path / "data", url, archive_close_timeout=timeout) as store:
+        store.put("key", "value")
+    assert "stopped before everything was archived" in caplog.text
 
 
 def test_server_that_never_responded(monkeypatch):
