@@ -251,6 +251,17 @@ def test_hanging_bucket(tmp_path):
     assert SECRET_KEY not in server.log_text
 
 
+def test_shutdown_allows_for_the_close_timeout(tmp_path, url, monkeypatch):
+    """A server that waits for its bucket is not taken for one with a stalled disk."""
+    hook = "import revstore.server.server as s; s.SHUTDOWN_S = s.SHUTDOWN_TIMEOUTS = 0"
+    (tmp_path / "sitecustomize.py").write_text(hook)
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path))
+    flags = {"archive": url, "archive_close_timeout": "1000h"}
+    with start_server("lmdb", tmp_path / "data", **flags) as server:
+        assert server.stop() == 0
+    assert "Traceback" not in server.log_text
+
+
 def test_walk_through(tmp_path, capsys, monkeypatch):
     """The commands of "Undo a deletion" print what the page shows."""
     section = PAGE.read_text().partition("## Undo a deletion")[2].partition("\n## ")[0]

@@ -13,7 +13,7 @@ import gc
 import os
 import socket
 import sys
-from collections.abc import Coroutine, Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -48,7 +48,8 @@ LOG = logs.get(__name__)
 DRAIN_TIMEOUT_S = 5.0
 SHUTDOWN_S = 10.0
 SHUTDOWN_TIMEOUTS = 5
-"""A shutdown may take ``SHUTDOWN_S`` plus this many election timeouts."""
+"""A shutdown may take ``SHUTDOWN_S`` plus this many election timeouts, and the time
+that the replica's listeners ask for."""
 SWITCH_INTERVAL_S = 0.0005
 GC_THRESHOLD = 50_000
 DEFAULT_QUOTA_BYTES = 2 * 1024**3
@@ -182,11 +183,13 @@ async def serve(loaded: LoadedConfig) -> int:
     stop = asyncio.Event()
     on_signal = partial(asyncio.get_running_loop().call_soon_threadsafe, stop.set)
     timeout_s = SHUTDOWN_S + SHUTDOWN_TIMEOUTS * loaded.config.election_timeout / 1000
-    with handle_signals(on_signal, timeout_s):
-        return await _serve_until(loaded, stop)
+    with handle_signals(on_signal, timeout_s) as allow:
+        return await _serve_until(loaded, stop, allow)
 
 
-async def _serve_until(loaded: LoadedConfig, stop: asyncio.Event) -> int:
+async def _serve_until(
+    loaded: LoadedConfig, stop: asyncio.Event, allow: Callable[[float], None]
+) -> int:
     config = loaded.config
     settings = member_settings(loaded)
     LOG.info(
@@ -211,6 +214,8 @@ async def _serve_until(loaded: LoadedConfig, stop: asyncio.Event) -> int:
     damage = None
     while node := await _open_node(repairs.open_node(damage), stop):
         try:
+            attached = node.replica.listeners.attached
+            allow(max((each.drain_timeout_s for each in attached), default=0))
             for text in security_warnings(config, peers, node.replica.auth.enabled):
                 LOG.warn(text)
             await _serve(node, listeners, config, stop)

@@ -24,21 +24,32 @@ LOG = logs.get(__name__)
 SIGNALS = (signal.SIGTERM, signal.SIGINT)
 BACKSTOP_S = 2.0
 """How long after the deadline the process exits even if it cannot run Python code."""
+EXTRA_MAX_S = 86_400.0
+"""The timers overflow on far longer times."""
 
 
 @contextmanager
-def handle_signals(stop: Callable[[], object], timeout_s: float) -> Iterator[None]:
+def handle_signals(
+    stop: Callable[[], object], timeout_s: float
+) -> Iterator[Callable[[float], None]]:
     """Call ``stop`` on another thread when a signal arrives inside the block.
 
     The process exits if the block is still running ``timeout_s`` later, or if a second
-    signal arrives. Must be used on the main thread.
+    signal arrives. Must be used on the main thread. Yields a function that sets how many
+    seconds are allowed beyond ``timeout_s``.
     """
+    allowed_s = timeout_s
+
+    def allow(extra_s: float) -> None:
+        nonlocal allowed_s
+        allowed_s = timeout_s + min(extra_s, EXTRA_MAX_S)
+
     with ExitStack() as undo:
         reader, writer = map(undo.enter_context, socket.socketpair())
         writer.setblocking(False)
         thread = threading.Thread(
             target=_watch,
-            args=(reader, stop, timeout_s),
+            args=(reader, stop, lambda: allowed_s),
             name="revstore-signals",
             daemon=True,
         )
@@ -50,12 +61,15 @@ def handle_signals(stop: Callable[[], object], timeout_s: float) -> Iterator[Non
             previous = signal.signal(signum, lambda *_: None)
             undo.callback(signal.signal, signum, previous or signal.SIG_DFL)
             signal.siginterrupt(signum, False)
-        yield
+        yield allow
 
 
-def _watch(reader: socket.socket, stop: Callable[[], object], timeout_s: float) -> None:
+def _watch(
+    reader: socket.socket, stop: Callable[[], object], allowed_s: Callable[[], float]
+) -> None:
     if (signum := _next_signal(reader, None)) is None:
         return
+    timeout_s = allowed_s()
     deadline = time.monotonic() + timeout_s
     # This timer needs no GIL, which RocksDB holds during some of its file calls.
     with ExitStack() as undo:
