@@ -135,6 +135,7 @@ class Archiver(Listener):
         """Wait for the last segment, then for proof or for a lasting failure."""
         if self._failures_at_drain is None:
             self._failures_at_drain = self._failed_proofs()
+            self._bases.is_hurried = True
             for worker in self.workers.values():
                 worker.hurry()
         if not self.workers["segments"].drain():
@@ -149,7 +150,7 @@ class Archiver(Listener):
             worker.close()
         self._segments.receipt.close()
         self._journal.close()
-        if self._lag_s():
+        if self._lag_s() or (self._segments.tenure and self._backlog.waiting_since_us):
             LOG.warn(
                 "stopped before everything was archived; the next start continues",
                 url=self._options.archive.url,

@@ -53,6 +53,8 @@ class Bases:
         self._without_base: Tenure | None = None
         self.uploading = ""
         """The ID of the base that is being uploaded."""
+        self.is_hurried = False
+        """Set to cut short the back-off between the attempts at a part."""
         self.abandoned = 0
         """The number of uploads that may have left parts behind."""
 
@@ -178,4 +180,4 @@ class Bases:
             # The name is unique, so an existing object is from an earlier attempt.
             self._archive.write(name, header, body)
 
-        patiently(attempt, lambda error: None)
+        patiently(attempt, lambda error: None, lambda: self.is_hurried)

@@ -12,7 +12,7 @@ from revstore.errors import StorageError
 from revstore_archive.buckets import TransientError
 
 _STATUS = re.compile(r"status code: ((\d{3})[\w ]*)")
-_TRANSIENT_RESPONSE = re.compile(r"^(40[89]|429|5(?!01|05))|<Code>RequestTimeout<")
+_TRANSIENT_RESPONSE = re.compile(r"^(40[89]|4[29]9|5(?!01|05))|<Code>RequestTimeout<")
 
 
 def explain(action: str, url: str, exc: BaseException) -> StorageError:

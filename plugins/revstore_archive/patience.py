@@ -20,9 +20,14 @@ PATIENCE_S = 300.0
 FIRST_CONTACT_S = 10.0
 """A server that has never responded is more likely mistyped than down."""
 DELAY_MIN_S, DELAY_MAX_S = 0.2, 10.0
+POLL_S = 0.2
 
 
-def patiently(call: Callable[[], T], on_wait: Callable[[TransientError], None]) -> T:
+def patiently(
+    call: Callable[[], T],
+    on_wait: Callable[[TransientError], None],
+    is_hurried: Callable[[], bool] = lambda: False,
+) -> T:
     """Retry with back-off. ``on_wait`` can raise to give up. Raises: StorageError."""
     started_at, delay_s = time.monotonic(), DELAY_MIN_S
     while True:
@@ -33,7 +38,10 @@ def patiently(call: Callable[[], T], on_wait: Callable[[TransientError], None]) 
                 text = f"{exc}; gave up after {PATIENCE_S / 60:.0f} minutes"
                 raise TransientError(text, exc.cause, is_response=False) from None
             on_wait(exc)
-        time.sleep(delay_s * random.uniform(0.5, 1))
+        left_s = delay_s * random.uniform(0.5, 1)
+        while left_s > 0:
+            time.sleep(min(left_s, POLL_S))
+            left_s = 0 if is_hurried() else left_s - POLL_S
         delay_s = min(2 * delay_s, DELAY_MAX_S)
 
 

@@ -6,7 +6,7 @@ Invariants:
    members that both think they lead, one succeeds and the other reads the tail again.
    A merge frees names, but only before the head, so the writer checks that too.
 2. Only committed entries are uploaded, so even a deposed leader uploads the truth.
-3. A follower makes no request.
+3. A follower makes no request, except to finish the last upload of its own tenure.
 """
 
 from __future__ import annotations
@@ -94,11 +94,14 @@ class Segments:
             return not feed.is_damaged()
         if tenure is not None and not self._has_conflict:
             # A deposed leader uploads once more: its successor may be stopping too.
-            was_deposed = not feed.is_leader()
+            is_last = not feed.is_leader()
             try:
-                return self._maybe_upload(tenure, is_draining or was_deposed)
+                return self._maybe_upload(tenure, is_draining or is_last)
+            except TransientError:
+                is_last = False
+                raise
             finally:
-                if was_deposed:
+                if is_last:
                     self._end_tenure()
         if feed.is_leader():
             self._take_over()

@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable
 from threading import Event, Thread
 
-from revstore.errors import RevstoreError
+from revstore.errors import RevstoreError, Unavailable
 from revstore.interfaces.plugin_tools import get_logger, use_long_pauses
 from revstore_archive.buckets import TransientError
 
@@ -73,7 +73,7 @@ class Worker:
                 delay_s = POLL_S
             except BaseException as exc:  # A panic in a library is no Exception.
                 self._report(exc)
-                if isinstance(exc, TransientError):
+                if isinstance(exc, TransientError | Unavailable):
                     is_last_step = False
                 else:
                     self.lasting_failures += 1

@@ -4,6 +4,7 @@ import re
 import secrets
 import time
 from itertools import count
+from math import inf
 from random import Random
 from threading import Event
 
@@ -16,6 +17,7 @@ from revstore_archive.archiver import Archiver
 from revstore_archive.buckets import TransientError
 from revstore_archive.options import open_archive
 from revstore_archive.plugin import initial_history
+from revstore_archive.segments import Segments
 from tests.archive.link import running_link
 from tests.archive.support import (
     SECRET_KEY,
@@ -77,7 +79,7 @@ def test_cut_download_continues(link, url):
 @pytest.mark.parametrize(
     ("status", "body", "may_pass"),
     [
-        *((status, b"", True) for status in (408, 409, 429, 500, 502, 503, 504)),
+        *((status, b"", True) for status in (408, 409, 429, 499, 500, 502, 503, 504)),
         (400, b"<Error><Code>RequestTimeout</Code></Error>", True),
         *((status, b"\x1b[2J", False) for status in (400, 401, 403, 501)),
     ],
@@ -137,6 +139,53 @@ def test_close_outlasts_errors_anywhere(link, url, closing, tmp_path, monkeypatc
     state = write(tmp_path / "data", url, "value")
     link.fault = lambda *_: None
     assert restored_state(url, tmp_path) == state
+
+
+def test_close_outlasts_a_conflict(url, closing, tmp_path, monkeypatch):
+    """The first base meets a segment that seems taken, because its response was lost."""
+    write(tmp_path / "data", None, "only in the base")
+    upload_to, answers = Segments.upload_to, [None]
+
+    def fail_at_first(*arguments):
+        closing.wait(60)
+        return answers.pop() if answers else upload_to(*arguments)
+
+    monkeypatch.setattr(Segments, "upload_to", fail_at_first)
+    state = write(tmp_path / "data", url, "value")
+    assert restored_state(url, tmp_path) == state
+
+
+def test_close_ends_the_back_off_of_a_base(link, url, closing, tmp_path, monkeypatch):
+    write(tmp_path / "data", None, "only in the base")
+    monkeypatch.setattr(patience.random, "uniform", lambda *_: 10**6)
+    link.fault = lambda _, path: (
+        (503, b"") if "/parts/0" in path and link.count("PUT", "/parts/0") < 2 else None
+    )
+    with open_store(tmp_path / "data", url) as store:
+        wait_for(lambda: link.count("PUT", "/parts/0"), "an attempt", poll_s=0.02)
+        state = state_of(store)
+    assert restored_state(url, tmp_path) == state
+
+
+@pytest.mark.parametrize("failures", [3, inf])
+def test_deposed_leader_keeps_trying(
+    failures, link, url, tmp_path, monkeypatch, caplog
+):
+    """It may have no successor, so it uploads its last changes, or says that it has not."""
+    timeout, attempts = "300ms" if failures == inf else "60s", count()
+    with open_store(tmp_path / "data", url, archive_close_timeout=timeout) as store:
+        wait_for(lambda: metrics_of(store)["restorable_revision"], "proof", poll_s=0.02)
+        link.fault = lambda *_: (503, b"")
+        store.put("key", "value")
+        wait_for(lambda: metrics_of(store)["lag_seconds"], "the put", poll_s=0.02)
+        state = state_of(store)
+        feed = store.run(lambda replica: replica.listeners.attached[0]._feed)
+        monkeypatch.setattr(type(feed), "is_leader", lambda _: False)
+        link.fault = lambda *_: (503, b"") if next(attempts) < failures else None
+    monkeypatch.undo()
+    assert ("stopped before everything" in caplog.text) == (failures == inf)
+    if failures != inf:
+        assert restored_state(url, tmp_path) == state
 
 
 @pytest.mark.parametrize(("status", "timeout"), [(503, "300ms"), (403, "1000h")])
