@@ -12,6 +12,7 @@ from revstore.errors import Unavailable
 from revstore.interfaces.listener import BackupStream, Feed
 from revstore.interfaces.plugin_tools import get_logger
 from revstore_archive import catalog
+from revstore_archive.buckets import TransientError
 from revstore_archive.catalog import Tail
 from revstore_archive.clocks import Stopwatch
 from revstore_archive.objects import BaseHeader, PartHeader, numbered
@@ -154,7 +155,8 @@ class Bases:
         last = self._upload_to(tenure, index)
         head = catalog.read_head(self._archive, tenure.span, [])
         if last is None or head > tenure.tail.number:
-            raise Unavailable("another member or span has taken over")
+            text = "another member or span has taken over"
+            raise TransientError(text, "a conflict", is_response=True)
         return last.header.time_us if last.header.end.index == index else 0
 
     def _parts(self, tenure: Tenure, stream: BackupStream) -> Iterator[bytes]:

@@ -19,7 +19,7 @@ from threading import Lock
 
 import msgspec
 
-from revstore.errors import StorageError, Unavailable
+from revstore.errors import StorageError
 from revstore.interfaces.listener import Feed
 from revstore.interfaces.plugin_tools import get_logger
 from revstore_archive import catalog
@@ -41,6 +41,8 @@ SEGMENT_BYTES = 8 << 20
 IDLE_INTERVALS = 10
 """The head is also updated after this many intervals without an upload."""
 STARTUP_VIEW_S = 30.0
+DEPOSED_RETRY_S = 30.0
+"""How long a deposed leader repeats its last upload, unless it is stopping."""
 TAKEOVERS_MAX = 3
 """After this many in a row without a result, each counts as a failure."""
 
@@ -94,11 +96,12 @@ class Segments:
             return not feed.is_damaged()
         if tenure is not None and not self._has_conflict:
             # A deposed leader uploads once more: its successor may be stopping too.
-            is_last = not feed.is_leader()
+            is_last, now = not feed.is_leader(), time.monotonic()
+            tenure.deposed_at = min(tenure.deposed_at, now) if is_last else inf
             try:
                 return self._maybe_upload(tenure, is_draining or is_last)
             except TransientError:
-                is_last = False
+                is_last = not is_draining and now - tenure.deposed_at >= DEPOSED_RETRY_S
                 raise
             finally:
                 if is_last:
@@ -119,9 +122,8 @@ class Segments:
         self._takeovers += 1
         if (found := self.takeover.run()) is None:
             if self._takeovers >= TAKEOVERS_MAX:
-                raise Unavailable(
-                    f"other writes to {self._archive.url} keep conflicting"
-                )
+                text = f"other writes to {self._archive.url} keep conflicting"
+                raise TransientError(text, "a conflict", is_response=True)
             return
         self._takeovers = 0
         (tail, first), tenure = found, self.tenure

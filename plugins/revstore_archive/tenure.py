@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from dataclasses import dataclass, field
+from math import inf
 from typing import NamedTuple
 
 from revstore.interfaces.listener import BackupStream, Feed
@@ -36,6 +37,8 @@ class Tenure:
         default_factory=lambda: deque(maxlen=SIZES_MAX)
     )
     """The numbers and uncompressed sizes of new segments, for ``Upkeep`` to take."""
+    deposed_at: float = inf
+    """When the member was found not to lead, by the monotonic clock."""
 
     # Written by ``Bases``.
     base: BaseHeader | None = None

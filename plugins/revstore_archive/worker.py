@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable
 from threading import Event, Thread
 
-from revstore.errors import RevstoreError, Unavailable
+from revstore.errors import RevstoreError
 from revstore.interfaces.plugin_tools import get_logger, use_long_pauses
 from revstore_archive.buckets import TransientError
 
@@ -64,25 +64,25 @@ class Worker:
     def _run(self) -> None:
         use_long_pauses()
         delay_s = POLL_S
-        while not self.is_closed and not self.is_drained:
+        while not self.is_closed:
             self._wake.clear()
-            is_last_step = self._is_draining
+            is_final = self._is_draining
             try:
-                if self.step(is_last_step):
+                if self.step(is_final):
                     continue
                 delay_s = POLL_S
             except BaseException as exc:  # A panic in a library is no Exception.
                 self._report(exc)
-                if isinstance(exc, TransientError | Unavailable):
-                    is_last_step = False
+                if isinstance(exc, TransientError):
+                    is_final = False
                 else:
                     self.lasting_failures += 1
                 delay_s = min(2 * delay_s, self._slowness * BACKOFF_MAX_S)
                 if self._is_hurried:
                     delay_s = min(delay_s, HURRIED_DELAY_MAX_S)
-            self.is_drained = is_last_step
-            if not is_last_step:
-                self._wake.wait(delay_s)
+            # The steps go on, because another worker may still need this one.
+            self.is_drained |= is_final
+            self._wake.wait(delay_s)
 
     def _report(self, exc: BaseException) -> None:
         self.failures += 1

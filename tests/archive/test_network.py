@@ -141,21 +141,31 @@ def test_close_outlasts_errors_anywhere(link, url, closing, tmp_path, monkeypatc
     assert restored_state(url, tmp_path) == state
 
 
-def test_close_outlasts_a_conflict(url, closing, tmp_path, monkeypatch):
-    """The first base meets a segment that seems taken, because its response was lost."""
+def test_close_outlasts_a_conflict(url, tmp_path, monkeypatch):
+    """After the last segment, the first base finds that the tail must be read again."""
     write(tmp_path / "data", None, "only in the base")
-    upload_to, answers = Segments.upload_to, [None]
+    upload_to, is_drained, conflicts = Segments.upload_to, Event(), [True]
+    drain = worker.Worker.drain
 
-    def fail_at_first(*arguments):
-        closing.wait(60)
-        return answers.pop() if answers else upload_to(*arguments)
+    def drain_and_tell(self):
+        if is_done := drain(self):
+            is_drained.set()
+        return is_done
 
-    monkeypatch.setattr(Segments, "upload_to", fail_at_first)
+    def conflict_at_first(segments, *arguments):
+        if not conflicts:
+            return upload_to(segments, *arguments)
+        is_drained.wait(60)
+        segments._has_conflict = conflicts.pop()
+        return None
+
+    monkeypatch.setattr(worker.Worker, "drain", drain_and_tell)
+    monkeypatch.setattr(Segments, "upload_to", conflict_at_first)
     state = write(tmp_path / "data", url, "value")
     assert restored_state(url, tmp_path) == state
 
 
-def test_close_ends_the_back_off_of_a_base(link, url, closing, tmp_path, monkeypatch):
+def test_close_ends_the_back_off_of_a_base(link, url, tmp_path, monkeypatch):
     write(tmp_path / "data", None, "only in the base")
     monkeypatch.setattr(patience.random, "uniform", lambda *_: 10**6)
     link.fault = lambda _, path: (
@@ -167,6 +177,24 @@ def test_close_ends_the_back_off_of_a_base(link, url, closing, tmp_path, monkeyp
     assert restored_state(url, tmp_path) == state
 
 
+def depose_in_an_outage(store, link, monkeypatch):
+    """Leave a change that the bucket has refused, and tell the archiver that it follows."""
+    wait_for(lambda: metrics_of(store)["restorable_revision"], "proof", poll_s=0.02)
+    link.fault = lambda *_: (503, b"")
+    store.put("key", "value")
+    wait_for(lambda: metrics_of(store)["lag_seconds"], "the put", poll_s=0.02)
+    feed = store.run(lambda replica: replica.listeners.attached[0]._feed)
+    monkeypatch.setattr(type(feed), "is_leader", lambda _: False)
+
+
+def test_deposed_leader_stops_trying(link, url, tmp_path, monkeypatch):
+    """In a long outage, it leaves the archive to its successor."""
+    monkeypatch.setattr("revstore_archive.segments.DEPOSED_RETRY_S", 0.1)
+    with open_store(tmp_path / "data", url) as store:
+        depose_in_an_outage(store, link, monkeypatch)
+        wait_for(lambda: not metrics_of(store)["revision"], "its end", poll_s=0.02)
+
+
 @pytest.mark.parametrize("failures", [3, inf])
 def test_deposed_leader_keeps_trying(
     failures, link, url, tmp_path, monkeypatch, caplog
@@ -174,13 +202,8 @@ def test_deposed_leader_keeps_trying(
     """It may have no successor, so it uploads its last changes, or says that it has not."""
     timeout, attempts = "300ms" if failures == inf else "60s", count()
     with open_store(tmp_path / "data", url, archive_close_timeout=timeout) as store:
-        wait_for(lambda: metrics_of(store)["restorable_revision"], "proof", poll_s=0.02)
-        link.fault = lambda *_: (503, b"")
-        store.put("key", "value")
-        wait_for(lambda: metrics_of(store)["lag_seconds"], "the put", poll_s=0.02)
+        depose_in_an_outage(store, link, monkeypatch)
         state = state_of(store)
-        feed = store.run(lambda replica: replica.listeners.attached[0]._feed)
-        monkeypatch.setattr(type(feed), "is_leader", lambda _: False)
         link.fault = lambda *_: (503, b"") if next(attempts) < failures else None
     monkeypatch.undo()
     assert ("stopped before everything" in caplog.text) == (failures == inf)
