@@ -166,6 +166,7 @@ def test_close_outlasts_a_conflict(url, tmp_path, monkeypatch):
 
 
 def test_close_ends_the_back_off_of_a_base(link, url, tmp_path, monkeypatch):
+    """A base that waits to repeat a part does not sleep through the close."""
     write(tmp_path / "data", None, "only in the base")
     monkeypatch.setattr(patience.random, "uniform", lambda *_: 10**6)
     link.fault = lambda _, path: (
