@@ -32,7 +32,7 @@ HEARTBEAT_TIMEOUT_S = 15.0
 """Generous, because a healthy call may hold the GIL for a while."""
 STARTUP_TIMEOUT_S = 120.0
 SLOW_MACHINE_FACTOR = 4
-"""The default time limit is multiplied by this factor until a check fails."""
+"""Until a check fails, the next result may take this many default time limits."""
 POLL_S = 0.5
 """Timeouts count polls rather than wall time, in case this process gets suspended."""
 
@@ -51,7 +51,12 @@ class Runner:
         self._outcomes: dict[str, Outcome] = {}
         self._call_timeout_s = 4.0 if subject.quick else 30.0
         self._failing_timeout_s = timeout_s or (12.0 if subject.quick else 285.0)
-        self._timeout_s = timeout_s or SLOW_MACHINE_FACTOR * self._failing_timeout_s
+        self._extension_s = (
+            0.0 if timeout_s else SLOW_MACHINE_FACTOR * self._failing_timeout_s
+        )
+        """The time that each result grants, so that a busy machine changes no verdict."""
+        self._timeout_s = timeout_s or self._extension_s
+        self._elapsed_s = 0.0
 
     def run(self, jobs: int = 2) -> list[Outcome]:
         with (
@@ -60,7 +65,7 @@ class Runner:
         ):
             asyncio.run(self._supervise(root, min(jobs, len(self._pending))))
         reason = (
-            f"the run timed out after {self._timeout_s:g} s; raise --timeout, "
+            f"the run timed out after {self._elapsed_s:g} s; raise --timeout, "
             "or run this check on its own with --check"
         )
         for name in self._checks.keys() - self._outcomes.keys():
@@ -73,10 +78,9 @@ class Runner:
             jobs = {
                 group.create_task(self._run_workers(root)) for _ in range(job_count)
             }
-            elapsed_s = 0.0
-            while jobs and elapsed_s < self._timeout_s:
+            while jobs and self._elapsed_s < self._timeout_s:
                 _, jobs = await asyncio.wait(jobs, timeout=POLL_S)
-                elapsed_s += POLL_S
+                self._elapsed_s += POLL_S
             for job in jobs:
                 job.cancel()
 
@@ -130,7 +134,9 @@ class Runner:
     def _record(self, outcome: Outcome) -> None:
         self._outcomes[outcome.check] = outcome
         if outcome.verdict is Verdict.FAIL:
-            self._timeout_s = self._failing_timeout_s
+            self._timeout_s, self._extension_s = self._failing_timeout_s, 0.0
+        elif self._extension_s:
+            self._timeout_s = self._elapsed_s + self._extension_s
         self.on_outcome(outcome)
 
 
