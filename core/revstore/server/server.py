@@ -183,12 +183,12 @@ async def serve(loaded: LoadedConfig) -> int:
     stop = asyncio.Event()
     on_signal = partial(asyncio.get_running_loop().call_soon_threadsafe, stop.set)
     timeout_s = SHUTDOWN_S + SHUTDOWN_TIMEOUTS * loaded.config.election_timeout / 1000
-    with handle_signals(on_signal, timeout_s) as allow:
-        return await _serve_until(loaded, stop, allow)
+    with handle_signals(on_signal, timeout_s) as extend_deadline:
+        return await _serve_until(loaded, stop, extend_deadline)
 
 
 async def _serve_until(
-    loaded: LoadedConfig, stop: asyncio.Event, allow: Callable[[float], None]
+    loaded: LoadedConfig, stop: asyncio.Event, extend_deadline: Callable[[float], None]
 ) -> int:
     config = loaded.config
     settings = member_settings(loaded)
@@ -215,7 +215,7 @@ async def _serve_until(
     while node := await _open_node(repairs.open_node(damage), stop):
         try:
             attached = node.replica.listeners.attached
-            allow(max((each.drain_timeout_s for each in attached), default=0))
+            extend_deadline(max((each.drain_timeout_s for each in attached), default=0))
             for text in security_warnings(config, peers, node.replica.auth.enabled):
                 LOG.warn(text)
             await _serve(node, listeners, config, stop)

@@ -40,7 +40,7 @@ def handle_signals(
     """
     allowed_s = timeout_s
 
-    def allow(extra_s: float) -> None:
+    def extend_deadline(extra_s: float) -> None:
         nonlocal allowed_s
         allowed_s = timeout_s + min(extra_s, EXTRA_MAX_S)
 
@@ -61,7 +61,7 @@ def handle_signals(
             previous = signal.signal(signum, lambda *_: None)
             undo.callback(signal.signal, signum, previous or signal.SIG_DFL)
             signal.siginterrupt(signum, False)
-        yield allow
+        yield extend_deadline
 
 
 def _watch(
