@@ -64,7 +64,7 @@ class Archiver(Listener):
         return self._segments.tenure
 
     def _step_bases(self, is_draining: bool) -> bool:
-        return self._bases.step(self._failures_at_drain is not None)
+        return self._bases.step()
 
     def _step_upkeep(self, is_draining: bool) -> bool:
         return self._upkeep.step()
@@ -90,7 +90,8 @@ class Archiver(Listener):
             return 0.0
         return max(now_us() - since_us, 1) / 1e6
 
-    def _failed_proofs(self) -> int:
+    def _lasting_failures(self) -> int:
+        """Count those of the workers that the proof depends on."""
         return sum(self.workers[name].lasting_failures for name in ("bases", "upkeep"))
 
     def metrics(self) -> list[Measurement]:
@@ -134,14 +135,14 @@ class Archiver(Listener):
     def drain(self) -> bool:
         """Wait for the last segment, then for proof or for a lasting failure."""
         if self._failures_at_drain is None:
-            self._failures_at_drain = self._failed_proofs()
-            self._bases.is_hurried = True
+            self._failures_at_drain = self._lasting_failures()
+            self._bases.is_closing = True
             for worker in self.workers.values():
                 worker.hurry()
         if not self.workers["segments"].drain():
             return False
         tenure = self._current()
-        has_failed = self._failed_proofs() > self._failures_at_drain
+        has_failed = self._lasting_failures() > self._failures_at_drain
         return tenure is None or tenure.unproved_since_us is None or has_failed
 
     def close(self) -> None:

@@ -12,7 +12,7 @@ from revstore.errors import Unavailable
 from revstore.interfaces.listener import BackupStream, Feed
 from revstore.interfaces.plugin_tools import get_logger
 from revstore_archive import catalog
-from revstore_archive.buckets import TransientError
+from revstore_archive.buckets import ConflictError
 from revstore_archive.catalog import Tail
 from revstore_archive.clocks import Stopwatch
 from revstore_archive.objects import BaseHeader, PartHeader, numbered
@@ -54,8 +54,8 @@ class Bases:
         self._without_base: Tenure | None = None
         self.uploading = ""
         """The ID of the base that is being uploaded."""
-        self.is_hurried = False
-        """Set to cut short the back-off between the attempts at a part."""
+        self.is_closing = False
+        """Set to skip periodic bases, and to cut short the back-off of a part."""
         self.abandoned = 0
         """The number of uploads that may have left parts behind."""
 
@@ -63,7 +63,7 @@ class Bases:
         """Take a new span's first base; called on another thread."""
         self._first.append((tenure, tenure.tail, backup))
 
-    def step(self, is_closing: bool) -> bool:
+    def step(self) -> bool:
         """Upload a base if one is due; return whether more may be due."""
         tenure = self._current()  # Read first: it is set after ``begin_span``.
         if self._first and (tenure is not None or not self._feed.is_leader()):
@@ -85,7 +85,7 @@ class Bases:
         if tenure.base is None or tenure.base is tenure.broken:
             is_due = not tenure.is_overtaken
         else:  # A periodic base can wait for the next start.
-            is_due = not is_closing and self._is_due(tenure.tail, tenure.base)
+            is_due = not self.is_closing and self._is_due(tenure.tail, tenure.base)
         if not is_due or time.monotonic() < self._not_before:
             return False
         tail, backup = tenure.tail, open_backup(self._feed)
@@ -155,8 +155,7 @@ class Bases:
         last = self._upload_to(tenure, index)
         head = catalog.read_head(self._archive, tenure.span, [])
         if last is None or head > tenure.tail.number:
-            text = "another member or span has taken over"
-            raise TransientError(text, "a conflict", is_response=True)
+            raise ConflictError("another member or span has taken over")
         return last.header.time_us if last.header.end.index == index else 0
 
     def _parts(self, tenure: Tenure, stream: BackupStream) -> Iterator[bytes]:
@@ -182,4 +181,4 @@ class Bases:
             # The name is unique, so an existing object is from an earlier attempt.
             self._archive.write(name, header, body)
 
-        patiently(attempt, lambda error: None, lambda: self.is_hurried)
+        patiently(attempt, lambda error: None, lambda: self.is_closing)

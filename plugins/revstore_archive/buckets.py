@@ -27,6 +27,13 @@ class TransientError(StorageError):
         self.is_response = is_response
 
 
+class ConflictError(TransientError):
+    """Another writer has got ahead of this one."""
+
+    def __init__(self, text: str) -> None:
+        super().__init__(text, "a conflict", is_response=True)
+
+
 class Stat(NamedTuple):
     size: int
     version: str

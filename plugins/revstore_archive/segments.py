@@ -24,7 +24,7 @@ from revstore.interfaces.listener import Feed
 from revstore.interfaces.plugin_tools import get_logger
 from revstore_archive import catalog
 from revstore_archive.backlog import Backlog, Changes, is_request
-from revstore_archive.buckets import TransientError
+from revstore_archive.buckets import ConflictError, TransientError
 from revstore_archive.catalog import Tail
 from revstore_archive.clocks import Stopwatch, order_times
 from revstore_archive.objects import Head, SegmentBody, SegmentHeader, requests
@@ -95,23 +95,29 @@ class Segments:
             self._end_tenure()
             return not feed.is_damaged()
         if tenure is not None and not self._has_conflict:
-            # A deposed leader uploads once more: its successor may be stopping too.
-            is_last, now = not feed.is_leader(), time.monotonic()
-            tenure.deposed_at = min(tenure.deposed_at, now) if is_last else inf
-            try:
-                return self._maybe_upload(tenure, is_draining or is_last)
-            except TransientError:
-                is_last = not is_draining and now - tenure.deposed_at >= DEPOSED_RETRY_S
-                raise
-            finally:
-                if is_last:
-                    self._end_tenure()
+            if not feed.is_leader():
+                return self._upload_deposed(tenure, is_draining)
+            tenure.deposed_at = inf
+            return self._maybe_upload(tenure, is_draining)
         if feed.is_leader():
             self._take_over()
             return True
         self._end_tenure()
         self.seeking_since_us = now_us()
         return False
+
+    def _upload_deposed(self, tenure: Tenure, is_draining: bool) -> bool:
+        """Upload once more and end the tenure: the successor may be stopping too."""
+        now, will_retry = time.monotonic(), False
+        tenure.deposed_at = min(tenure.deposed_at, now)
+        try:
+            return self._maybe_upload(tenure, is_last_chance=True)
+        except TransientError:
+            will_retry = is_draining or now - tenure.deposed_at < DEPOSED_RETRY_S
+            raise
+        finally:
+            if not will_retry:
+                self._end_tenure()
 
     def _end_tenure(self) -> None:
         if (tenure := self.tenure) is not None:
@@ -123,7 +129,7 @@ class Segments:
         if (found := self.takeover.run()) is None:
             if self._takeovers >= TAKEOVERS_MAX:
                 text = f"other writes to {self._archive.url} keep conflicting"
-                raise TransientError(text, "a conflict", is_response=True)
+                raise ConflictError(text)
             return
         self._takeovers = 0
         (tail, first), tenure = found, self.tenure
