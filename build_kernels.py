@@ -29,7 +29,7 @@ HEADERS = ROOT / "core" / "revstore" / "common"
 SUFFIX = sysconfig.get_config_var("EXT_SUFFIX")
 OPTIMIZED = ("-O2", "-g0", "-DNDEBUG")
 SANITIZED = (
-    *("-O1", "-g", "-fno-omit-frame-pointer"),
+    *("-O0", "-g", "-fno-omit-frame-pointer"),
     *("-fsanitize=address,undefined", "-fno-sanitize-recover=all"),
 )
 
