@@ -17,6 +17,8 @@ READY_S = 60.0
 REVSTORE = str(Path(sys.executable).with_name("revstore"))
 STOP_S = 30.0
 POLL_S = 0.005
+LOG_POLL_S = 0.025
+"""Each poll reads the whole log, and no line can be missed."""
 
 Result = TypeVar("Result")
 
@@ -136,7 +138,7 @@ class LoggingProcess:
             return result
 
         try:
-            return wait_for(poll, f"{self.command[:2]} ready", timeout_s)
+            return wait_for(poll, f"{self.command[:2]} ready", timeout_s, LOG_POLL_S)
         except TimeoutError as exc:
             raise TimeoutError(f"{exc}:\n{self.run_log_text[-4000:]}") from exc
 
