@@ -3,7 +3,8 @@
     python -m tests.tools.installs WHEEL [TRIAL ...]
 
 Each trial runs in a clean shell and an empty folder, on the default ports.
-The trials with pip take long, and run only if they are named.
+The trials with pip, and the tutorial's full conformance run, take long. They run only
+if they are named.
 """
 
 import os
@@ -22,6 +23,12 @@ from tests.tools.pages import script
 BIN = Path(sys.executable).parent
 TIMEOUT_S = 1800
 """Only ends a trial that hangs. One can take over ten minutes beside the slow tests."""
+
+TUTORIAL = REPOSITORY / "docs/plugins/writing.md"
+QUICK_RUN = "$ revstore conformance run mykv --quick"
+FULL_RUN = "$ revstore conformance run mykv --report"
+NO_KERNELS = "export REVSTORE_KERNELS=0\n"
+"""Saves a build; the README's trial compiles the kernels, and the wheel has them."""
 
 SMOKE_TEST = """
 for backend in lmdb rocksdb; do
@@ -62,18 +69,20 @@ def trials(wheel):
     yield (
         "git URL, with pipx",
         ".",
-        f"{start}export PIPX_HOME=$PWD/pipx PIPX_BIN_DIR=$PWD/bin PIPX_MAN_DIR=$PWD\n"
+        f"{start}{NO_KERNELS}"
+        "export PIPX_HOME=$PWD/pipx PIPX_BIN_DIR=$PWD/bin PIPX_MAN_DIR=$PWD\n"
         f"mkdir bin; ln -s '{BIN}/pipx' bin; pipx install -q 'git+file://{REPOSITORY}'\n"
         f"python=pipx/venvs/revstore/bin/python\n{SMOKE_TEST}",
     )
-    tutorial = (REPOSITORY / "docs/plugins/writing.md").read_text("utf-8")
-    # The other trials have kernels; this one installs as if there were no compiler.
-    commands = f"export REVSTORE_KERNELS=0\n{script(tutorial, check_output=False)}"
-    yield "plugin tutorial", ".", commands
+    before, after = TUTORIAL.read_text("utf-8").split(f"{QUICK_RUN}\n{FULL_RUN}")
+    tutorial = f"{before}{QUICK_RUN} --report{after}"
+    yield "plugin tutorial", ".", NO_KERNELS + script(tutorial, check_output=False)
 
 
 def pip_trials(wheel):
-    """Yield a trial for each source, with and without a C compiler on the path."""
+    """Yield the tutorial as typed, and each source with and without a C compiler."""
+    tutorial = script(TUTORIAL.read_text("utf-8"), check_output=False)
+    yield "pip: plugin tutorial, in full", ".", tutorial
     [sdist] = wheel.parent.glob("*.tar.gz")
     sources = {"wheel": wheel, "sdist": sdist, "git URL": f"git+file://{REPOSITORY}"}
     hide_compiler = "mkdir bin; ln -s $(command -v git grep sed) bin; PATH=$PWD/bin"
