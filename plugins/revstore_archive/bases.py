@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections import deque
 from collections.abc import Callable, Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from math import inf
 
 from revstore.errors import Unavailable
@@ -28,6 +28,10 @@ LOG_TO_BASE_RATIO = 2
 """A base is due once the log after the last one exceeds both of these."""
 DELAY_MAX_S = 600.0
 """While the bucket loses every base, or takes only a part of it, the delay doubles."""
+
+
+class _TenureEndedError(Exception):
+    """Abandons an upload. It is no failure, so a close still waits for the next base."""
 
 
 class Bases:
@@ -68,7 +72,7 @@ class Bases:
         tenure = self._current()  # Read first: it is set after ``begin_span``.
         if self._first and (tenure is not None or not self._feed.is_leader()):
             owner, tail, backup = self._first.popleft()
-            with closing(backup.stream):
+            with closing(backup.stream), suppress(_TenureEndedError):
                 if owner is self._current():
                     self._upload(owner, tail, backup)
             return True
@@ -89,7 +93,7 @@ class Bases:
         if not is_due or time.monotonic() < self._not_before:
             return False
         tail, backup = tenure.tail, open_backup(self._feed)
-        with closing(backup.stream):
+        with closing(backup.stream), suppress(_TenureEndedError):
             self._upload(tenure, tail, backup)
         return True
 
@@ -171,7 +175,7 @@ class Bases:
 
     def _check_is_current(self, tenure: Tenure) -> None:
         if self._current() is not tenure:
-            raise Unavailable("this member is no longer a healthy leader")
+            raise _TenureEndedError
 
     def _write(
         self, tenure: Tenure, name: str, header: object, body: bytes = b""

@@ -178,6 +178,32 @@ def test_close_ends_the_back_off_of_a_base(link, url, tmp_path, monkeypatch):
     assert restored_state(url, tmp_path) == state
 
 
+def test_close_outlasts_the_base_of_an_earlier_span(link, url, tmp_path, monkeypatch):
+    """An outage has begun a new span, while the old one's first base still backs off."""
+    write(tmp_path / "data", None, "only in the base")
+    monkeypatch.setattr(patience.random, "uniform", lambda *_: 10**6)
+    monkeypatch.setattr("revstore_archive.backlog.BYTES_MAX", 50_000)
+    is_down = Event()
+
+    def fail_from_the_first_part(_, path):
+        if "/parts/" in path:
+            is_down.set()
+        return (503, b"") if is_down.is_set() else None
+
+    link.fault = fail_from_the_first_part
+    with open_store(tmp_path / "data", url) as store:
+        assert is_down.wait(60)
+        segments = store.run(lambda replica: replica.listeners.attached[0]._segments)
+        old = segments.tenure
+        for number in range(30):
+            store.put(f"key {number}", bytes(10_000))
+        link.fault = lambda *_: None
+        wait_for(lambda: segments.tenure not in (old, None), "a new span", poll_s=0.02)
+        state = state_of(store)
+    monkeypatch.undo()
+    assert restored_state(url, tmp_path) == state
+
+
 def depose_in_an_outage(store, link, monkeypatch):
     """Leave a change that the bucket has refused, and tell the archiver that it follows."""
     wait_for(lambda: metrics_of(store)["restorable_revision"], "proof", poll_s=0.02)
