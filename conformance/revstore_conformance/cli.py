@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 import sys
 import time
 from pathlib import Path
@@ -46,7 +47,8 @@ def conformance() -> None:
     "timeout_s",
     default=0.0,
     metavar="SECONDS",
-    help="Time limit for a failing plugin [default: 285, or 12 with --quick].",
+    help="Time limit for the whole run [default: 285, or 12 with --quick, once a "
+    "check has failed].",
 )
 @click.option("--json", "as_json", is_flag=True, help="Print the report as JSON.")
 def run(
@@ -67,6 +69,10 @@ def run(
     """
     if malformed := [option for option in options if "=" not in option]:
         raise click.BadParameter(f"{malformed[0]!r} is not KEY=VALUE")
+    if jobs < 1:
+        raise click.BadParameter("must be at least 1", param_hint="--jobs")
+    if not timeout_s >= 0:
+        raise click.BadParameter("must be a positive number", param_hint="--timeout")
     values = dict(option.split("=", 1) for option in options)
     subject = find(name, options=values, seed=seed, quick=quick)
     # Validate the options now, so that a typo is not blamed on the plugin.
@@ -76,6 +82,11 @@ def run(
         valid = ", ".join(checks)
         raise click.UsageError(f"unknown check {unknown[0]!r}; valid checks: {valid}")
     runner = Runner(subject, only or checks, timeout_s)
+    # Like Ctrl-C, this ends the workers and deletes their files.
+    previous = signal.signal(signal.SIGTERM, signal.default_int_handler)
+    click.get_current_context().call_on_close(
+        lambda: signal.signal(signal.SIGTERM, previous)
+    )
     start, label = time.monotonic(), f"{subject.kind} {subject.name}"
     with click.progressbar(
         only or checks, label=label, file=sys.stderr, item_show_func=lambda name: name

@@ -5,11 +5,12 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
+import socket
 import sys
-from asyncio.subprocess import PIPE, Process
+from asyncio.subprocess import Process
 from collections import deque
 from collections.abc import Callable, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from tempfile import TemporaryDirectory, TemporaryFile
 from typing import IO
 
@@ -64,10 +65,13 @@ class Runner:
             load_suite(self._subject.kind).HARNESS.share(self._subject) as self._shared,
         ):
             asyncio.run(self._supervise(root, min(jobs, len(self._pending))))
-        reason = (
-            f"the run timed out after {self._elapsed_s:g} s; raise --timeout, "
-            "or run this check on its own with --check"
-        )
+        if self._extension_s:
+            reason = f"no check finished for {self._extension_s:g} s; set a --timeout"
+        else:
+            reason = (
+                f"the run timed out after {self._elapsed_s:g} s; raise --timeout, "
+                "or run this check on its own with --check"
+            )
         for name in self._checks.keys() - self._outcomes.keys():
             outcome = make_outcome(self._checks[name], Verdict.NOT_RUN)
             self._record(replace(outcome, reason=reason))
@@ -89,40 +93,47 @@ class Runner:
         subject = msgspec.json.encode(self._subject).decode()
         command = [sys.executable, "-m", "revstore_conformance.worker", subject, root]
         while self._pending:
-            with TemporaryFile() as log:
+            # With pipes, ``wait`` would also wait for daemons that the plugin starts.
+            ours, theirs = socket.socketpair()
+            with TemporaryFile() as log, ours, theirs:
                 worker = await asyncio.create_subprocess_exec(
                     *command,
                     str(self._call_timeout_s),
-                    stdin=PIPE,
-                    stdout=PIPE,
+                    stdin=theirs.fileno(),
+                    stdout=theirs.fileno(),
                     stderr=log,
                     env=child_environment() | self._shared,
                     start_new_session=True,
-                    limit=sys.maxsize,
                 )
                 try:
-                    await self._dispatch(worker, log)
+                    theirs.close()
+                    await self._dispatch(worker, ours, log)
                 finally:
                     with suppress(ProcessLookupError):
                         os.killpg(worker.pid, signal.SIGKILL)
                     await worker.wait()
 
-    async def _dispatch(self, worker: Process, log: IO[bytes]) -> None:
-        assert worker.stdin is not None
+    async def _dispatch(
+        self, worker: Process, channel: socket.socket, log: IO[bytes]
+    ) -> None:
+        reader, writer = await asyncio.open_connection(sock=channel, limit=sys.maxsize)
         timeout_s = STARTUP_TIMEOUT_S
-        while self._pending:
-            name = self._pending.popleft()
-            worker.stdin.write(f"{name}\n".encode())
-            try:
-                outcome = await _read_outcome(worker, timeout_s)
-            except ChildProcessError as exc:
-                self._record_crash(self._checks[name], str(exc), log)
-                return
-            self._record(outcome)
-            if outcome.explanation and TIMED_OUT in outcome.explanation.found:
-                self._call_timeout_s = min(self._call_timeout_s, TIMEOUT_AFTER_HANG_S)
-                return
-            timeout_s = HEARTBEAT_TIMEOUT_S
+        with closing(writer):
+            while self._pending:
+                name = self._pending.popleft()
+                writer.write(f"{name}\n".encode())
+                try:
+                    outcome = await _read_outcome(worker, reader, timeout_s)
+                except ChildProcessError as exc:
+                    self._record_crash(self._checks[name], str(exc), log)
+                    return
+                self._record(outcome)
+                if outcome.explanation and TIMED_OUT in outcome.explanation.found:
+                    self._call_timeout_s = min(
+                        self._call_timeout_s, TIMEOUT_AFTER_HANG_S
+                    )
+                    return
+                timeout_s = HEARTBEAT_TIMEOUT_S
 
     def _record_crash(self, check: Check, reason: str, log: IO[bytes]) -> None:
         log.seek(0)
@@ -140,12 +151,15 @@ class Runner:
         self.on_outcome(outcome)
 
 
-async def _read_outcome(worker: Process, remaining_s: float) -> Outcome:
-    assert worker.stdout is not None
+async def _read_outcome(
+    worker: Process, reader: asyncio.StreamReader, remaining_s: float
+) -> Outcome:
     while remaining_s > 0:
         try:
             async with asyncio.timeout(POLL_S):
-                line = await worker.stdout.readline()
+                line = await reader.readline()
+        except ConnectionError:  # The worker has died before it read the check's name.
+            line = b""
         except TimeoutError:
             remaining_s -= POLL_S / BUSY_FACTOR if is_busy(worker.pid) else POLL_S
             continue

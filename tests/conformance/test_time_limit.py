@@ -53,16 +53,17 @@ def test_slow_machine_changes_no_verdict(run, seconds, verdict):
 
 
 def test_run_without_progress_ends(run):
-    """A check that never finishes ends the run, which says how long it took."""
+    """A check that never finishes ends the run, which says why."""
     outcomes = run([(30.2, PASS), (1000, PASS)])
     assert verdicts(outcomes) == [PASS, NOT_RUN]
-    assert "timed out after 78 s" in outcomes[1].reason
+    assert "no check finished for 48 s" in outcomes[1].reason
 
 
 def test_failure_limits_the_whole_run(run):
     """After a failure, checks that pass grant no more time."""
     outcomes = run([(5, FAIL), (5, PASS), (5, PASS)])
     assert verdicts(outcomes) == [FAIL, PASS, NOT_RUN]
+    assert "timed out after 12 s" in outcomes[2].reason
 
 
 def test_given_limit_holds_for_the_whole_run(run):
