@@ -143,4 +143,6 @@ def main(wheel, *only):
 
 
 if __name__ == "__main__":
+    # A trial has its own session, which only ``run`` can end.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     sys.exit(main(*sys.argv[1:]))
