@@ -6,6 +6,7 @@ import signal
 import sys
 import time
 from pathlib import Path
+from threading import current_thread, main_thread
 
 import click
 
@@ -71,7 +72,7 @@ def run(
         raise click.BadParameter(f"{malformed[0]!r} is not KEY=VALUE")
     if jobs < 1:
         raise click.BadParameter("must be at least 1", param_hint="--jobs")
-    if not timeout_s >= 0:
+    if not timeout_s >= 0:  # Also refuses NaN.
         raise click.BadParameter("must be a positive number", param_hint="--timeout")
     values = dict(option.split("=", 1) for option in options)
     subject = find(name, options=values, seed=seed, quick=quick)
@@ -82,11 +83,12 @@ def run(
         valid = ", ".join(checks)
         raise click.UsageError(f"unknown check {unknown[0]!r}; valid checks: {valid}")
     runner = Runner(subject, only or checks, timeout_s)
-    # Like Ctrl-C, this ends the workers and deletes their files.
-    previous = signal.signal(signal.SIGTERM, signal.default_int_handler)
-    click.get_current_context().call_on_close(
-        lambda: signal.signal(signal.SIGTERM, previous)
-    )
+    if current_thread() is main_thread():  # No other thread may set a handler.
+        # Like Ctrl-C, this ends the workers and deletes their files.
+        previous = signal.signal(signal.SIGTERM, signal.default_int_handler)
+        click.get_current_context().call_on_close(
+            lambda: signal.signal(signal.SIGTERM, previous)
+        )
     start, label = time.monotonic(), f"{subject.kind} {subject.name}"
     with click.progressbar(
         only or checks, label=label, file=sys.stderr, item_show_func=lambda name: name

@@ -2,10 +2,13 @@
 
 import os
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 from tests.support.process import REVSTORE, wait_for
+
+from revstore_conformance import cli
 
 PLUGIN = """
 import os, time
@@ -83,6 +86,13 @@ def test_sigterm_leaves_nothing_behind(tmp_path):
     assert not list(tmp_path.glob("revstore-*"))
     with pytest.raises(ProcessLookupError):
         os.kill(int((tmp_path / "pid").read_text()), 0)
+
+
+def test_command_runs_in_any_thread():
+    """A program calls it where no signal handler can be set."""
+    arguments = ["memory", "--quick", "--check", "order_within_a_batch"]
+    with ThreadPoolExecutor() as pool:
+        assert pool.submit(cli.run, arguments, standalone_mode=False).result() == 0
 
 
 @pytest.mark.parametrize("flag", ["--jobs=0", "--timeout=-1", "--timeout=nan"])
