@@ -79,7 +79,7 @@ def trials(wheel):
     yield "plugin tutorial", ".", NO_KERNELS + script(tutorial, check_output=False)
 
 
-def pip_trials(wheel):
+def release_trials(wheel):
     """Yield the tutorial as typed, and each source with and without a C compiler."""
     tutorial = script(TUTORIAL.read_text("utf-8"), check_output=False)
     yield "pip: plugin tutorial, in full", ".", tutorial
@@ -133,7 +133,7 @@ def run(directory, commands):
 def main(wheel, *only):
     """Run the trials, or those whose name starts with one of ``only``."""
     wheel = Path(wheel).resolve()
-    optional = pip_trials(wheel) if only else ()
+    optional = release_trials(wheel) if only else ()
     for name, directory, commands in chain(trials(wheel), optional):
         if name.startswith(only or ""):
             if not run(directory, commands):
