@@ -5,6 +5,7 @@ from __future__ import annotations
 import signal
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
+from threading import current_thread, main_thread
 from types import FrameType
 
 
@@ -33,6 +34,7 @@ def _handling(
     numbers: Iterable[int], handler: Callable[[int, FrameType | None], object]
 ) -> Iterator[None]:
     with ExitStack() as stack:
-        for number in numbers:
-            stack.callback(signal.signal, number, signal.signal(number, handler))
+        if current_thread() is main_thread():  # No other thread may set a handler.
+            for number in numbers:
+                stack.callback(signal.signal, number, signal.signal(number, handler))
         yield
