@@ -5,6 +5,8 @@ from __future__ import annotations
 import signal
 import sys
 import time
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from threading import current_thread, main_thread
 
@@ -83,18 +85,13 @@ def run(
         valid = ", ".join(checks)
         raise click.UsageError(f"unknown check {unknown[0]!r}; valid checks: {valid}")
     runner = Runner(subject, only or checks, timeout_s)
-    if current_thread() is main_thread():  # No other thread may set a handler.
-        # Like Ctrl-C, this ends the workers and deletes their files.
-        previous = signal.signal(signal.SIGTERM, signal.default_int_handler)
-        click.get_current_context().call_on_close(
-            lambda: signal.signal(signal.SIGTERM, previous)
-        )
     start, label = time.monotonic(), f"{subject.kind} {subject.name}"
     with click.progressbar(
         only or checks, label=label, file=sys.stderr, item_show_func=lambda name: name
     ) as bar:
         runner.on_outcome = lambda outcome: bar.update(1, outcome.check)
-        outcomes = runner.run(jobs)
+        with _interrupt_on_signals(runner):
+            outcomes = runner.run(jobs)
     report = make_report(subject, outcomes, time.monotonic() - start)
     click.echo(report.to_json().decode() if as_json else report.to_text())
     if report_dir is not None:
@@ -107,3 +104,15 @@ def run(
     if only:
         return int(any(outcome.verdict in ("fail", "not run") for outcome in outcomes))
     return int(report.verdict != "PASS")
+
+
+@contextmanager
+def _interrupt_on_signals(runner: Runner) -> Iterator[None]:
+    """Treat SIGTERM and SIGHUP like Ctrl-C, unless they are handled or ignored."""
+    with ExitStack() as stack:
+        if current_thread() is main_thread():  # No other thread may set a handler.
+            for number in (signal.SIGTERM, signal.SIGHUP):
+                if signal.getsignal(number) is signal.SIG_DFL:
+                    stack.callback(signal.signal, number, signal.SIG_DFL)
+                    signal.signal(number, lambda *_: runner.interrupt())
+        yield

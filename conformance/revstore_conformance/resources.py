@@ -59,14 +59,20 @@ def run_in_fork(call: Callable[[], None]) -> None:
         os._exit(0)
     code = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
     if code not in (0, -signal.SIGKILL, -signal.SIGXFSZ):
-        sys.exit(
-            code if code > 0 else f"the process died of {signal.Signals(-code).name}"
-        )
+        sys.exit(code if code > 0 else f"the process died of {signal_name(-code)}")
 
 
 def kill_self() -> None:
     """End this process without running any destructor."""
     os.kill(os.getpid(), signal.SIGKILL)
+
+
+def signal_name(number: int) -> str:
+    """Name a signal; most real-time signals have only a number."""
+    try:
+        return signal.Signals(number).name
+    except ValueError:
+        return f"signal {number}"
 
 
 def is_busy(process: int | str = "self") -> bool:

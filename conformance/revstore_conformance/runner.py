@@ -25,7 +25,7 @@ from revstore_conformance.harness import (
     Subject,
     load_suite,
 )
-from revstore_conformance.resources import is_busy
+from revstore_conformance.resources import is_busy, signal_name
 from revstore_conformance.system_calls import child_environment
 from revstore_conformance.verdict import Explanation, Outcome, Verdict
 
@@ -58,13 +58,25 @@ class Runner:
         """The time that each result grants, so that a busy machine changes no verdict."""
         self._timeout_s = timeout_s or self._extension_s
         self._elapsed_s = 0.0
+        self._has_started = self._is_interrupted = False
+
+    def interrupt(self) -> None:
+        """From a signal handler, make ``run`` clean up and raise KeyboardInterrupt."""
+        # Raising inside the event loop, or twice, could skip a part of the cleanup.
+        is_deferred = self._has_started or self._is_interrupted
+        self._is_interrupted = True
+        if not is_deferred:
+            raise KeyboardInterrupt
 
     def run(self, jobs: int = 2) -> list[Outcome]:
         with (
             TemporaryDirectory(prefix="revstore-", ignore_cleanup_errors=True) as root,
             load_suite(self._subject.kind).HARNESS.share(self._subject) as self._shared,
         ):
+            self._has_started = True
             asyncio.run(self._supervise(root, min(jobs, len(self._pending))))
+        if self._is_interrupted:
+            raise KeyboardInterrupt
         if self._extension_s:
             reason = f"no check finished for {self._extension_s:g} s; set a --timeout"
         else:
@@ -85,6 +97,8 @@ class Runner:
             while jobs and self._elapsed_s < self._timeout_s:
                 _, jobs = await asyncio.wait(jobs, timeout=POLL_S)
                 self._elapsed_s += POLL_S
+                if self._is_interrupted:
+                    break
             for job in jobs:
                 job.cancel()
 
@@ -95,6 +109,7 @@ class Runner:
         while self._pending:
             # With pipes, ``wait`` would also wait for daemons that the plugin starts.
             ours, theirs = socket.socketpair()
+            theirs.setblocking(True)  # The plugin may have set a default timeout.
             with TemporaryFile() as log, ours, theirs:
                 worker = await asyncio.create_subprocess_exec(
                     *command,
@@ -161,11 +176,13 @@ async def _read_outcome(
         except ConnectionError:  # The worker has died before it read the check's name.
             line = b""
         except TimeoutError:
-            remaining_s -= POLL_S / BUSY_FACTOR if is_busy(worker.pid) else POLL_S
-            continue
+            if worker.returncode is None:
+                remaining_s -= POLL_S / BUSY_FACTOR if is_busy(worker.pid) else POLL_S
+                continue
+            line = b""  # A fork of the dead worker keeps the socket open.
         if not line:
             code = await worker.wait()
-            status = signal.Signals(-code).name if code < 0 else f"exit code {code}"
+            status = signal_name(-code) if code < 0 else f"exit code {code}"
             raise ChildProcessError(f"the worker process died unexpectedly: {status}")
         if line.strip():
             return msgspec.json.decode(line, type=Outcome)

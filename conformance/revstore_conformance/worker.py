@@ -32,11 +32,15 @@ def pytest_cmdline_main() -> None:
     # Keep anything that the plugin prints out of the outcome stream.
     out = os.dup(1)
     os.dup2(2, 1)
+    # Neither the plugin nor its children may read the names, or keep the socket open.
+    names = os.fdopen(os.dup(0))
+    with Path(os.devnull).open("rb") as nothing:
+        os.dup2(nothing.fileno(), 0)
     pytest.register_assert_rewrite(f"revstore_conformance.{subject.kind}")
     assertion_util._reprcompare = record_comparison
     checks = subject.checks()
     threading.Thread(target=_send_heartbeats, args=(out,), daemon=True).start()
-    for name in map(str.strip, sys.stdin):
+    for name in map(str.strip, names):
         with subject.harness(root / name, call_timeout_s) as harness:
             outcome = run_check(checks[name], harness)
         os.write(out, msgspec.json.encode(outcome) + b"\n")
