@@ -10,6 +10,8 @@ import pytest
 from tests.support.process import REVSTORE, wait_for
 
 from revstore_conformance import cli
+from revstore_conformance.harness import find
+from revstore_conformance.runner import Runner
 
 PLUGIN = """
 import os, signal, socket, subprocess, sys, time
@@ -129,9 +131,21 @@ def test_sigterm_while_a_worker_starts(tmp_path, on_sigint):
     setup = f"signal.signal(signal.SIGINT, signal.{on_sigint}); sys.addaudithook(stop)"
     run = start(tmp_path, in_run=setup)
     output = finish(run)
-    assert run.returncode != 0
+    assert run.returncode == 1
+    assert "error: interrupted" in output
     assert "Traceback" not in output
     assert not list(tmp_path.glob("revstore-*"))
+
+
+def test_only_the_first_interrupt_ends_the_setup():
+    """The setup may hang, but a second signal must not cut its cleanup short."""
+    runner, raised = Runner(find("memory"), []), []
+    for attempt in (1, 2):
+        try:
+            runner.interrupt()
+        except KeyboardInterrupt:
+            raised.append(attempt)
+    assert raised == [1]
 
 
 def test_ignored_sighup_stays_ignored(tmp_path):
