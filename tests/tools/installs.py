@@ -120,14 +120,17 @@ def run(directory, commands):
             start_new_session=True,
         )
         try:
-            return shell.wait(TIMEOUT_S) == 0
+            if shell.wait(TIMEOUT_S) == 0:
+                return True
         except subprocess.TimeoutExpired:
             print(f"gave up after {TIMEOUT_S} s", flush=True)  # noqa: T201
-            return False
         finally:
             # A failed script leaves its servers behind.
             with suppress(ProcessLookupError):
                 os.killpg(shell.pid, signal.SIGKILL)
+        for log in Path(folder, directory).glob("*.log"):
+            print(f"{log.name}:\n{log.read_text('utf-8', 'replace')}")  # noqa: T201
+        return False
 
 
 def main(wheel, *only):

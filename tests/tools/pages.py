@@ -8,6 +8,9 @@ COMMAND = re.compile(r"^\$ (.*)\n((?:[^$].*\n)*)", re.MULTILINE)
 READY = {"revstore serve": "ready to serve client", "revstore demo": "is the leader"}
 """Commands that run until Ctrl-C, and what they print once they have started."""
 
+SLOW_START_S = 8
+"""Delays background servers beyond ctl's default timeouts, as a busy machine can."""
+
 UNTIL_CTRL_C = """
 {command} >foreground.log 2>&1 &
 foreground=$!
@@ -18,8 +21,9 @@ for attempt in $(seq 240); do
 done
 grep -q {ready} foreground.log || {{ cat foreground.log; exit 1; }}
 eval "$(grep -o 'export ETCDCTL_ENDPOINTS=.*' foreground.log)"
-revstore ctl put typed page
-revstore ctl get typed | grep -qx page
+patience='--dial-timeout 60s --command-timeout 60s'
+revstore ctl put typed page $patience
+revstore ctl get typed $patience | grep -qx page
 unset ETCDCTL_ENDPOINTS
 kill -TERM $foreground
 wait $foreground
@@ -48,6 +52,8 @@ def _run(command, output):
     for start, ready in READY.items():
         if command.startswith(start) and not command.endswith("&"):
             return UNTIL_CTRL_C.format(command=command, ready=shlex.quote(ready))
+    if command.endswith("&"):
+        return f"(sleep {SLOW_START_S}; exec {command.removesuffix('&')}) &"
     if output:
         return f"{command} | diff - <(printf %s {shlex.quote(output)})"
     return command
