@@ -36,7 +36,7 @@ for backend in lmdb rocksdb; do
   revstore serve --config-file etcd.yml --backend $backend 2>server.log &
   server=$!
   revstore ctl --command-timeout 60s --dial-timeout 60s put greeting hello
-  revstore ctl get greeting | grep -qx hello
+  revstore ctl --command-timeout 60s --dial-timeout 60s get greeting | grep -qx hello
   $python -c 'import urllib.request as http
 assert b"etcd_server_has_leader 1" in http.urlopen("http://127.0.0.1:2379/metrics").read()'
   kill -TERM $server
@@ -128,8 +128,9 @@ def run(directory, commands):
             # A failed script leaves its servers behind.
             with suppress(ProcessLookupError):
                 os.killpg(shell.pid, signal.SIGKILL)
-        for log in Path(folder, directory).glob("*.log"):
-            print(f"{log.name}:\n{log.read_text('utf-8', 'replace')}")  # noqa: T201
+        for log in Path(folder, directory).rglob("*.log"):
+            if log.stem in ("server", "foreground"):
+                print(f"{log.name}:\n{log.read_text('utf-8', 'replace')}")  # noqa: T201
         return False
 
 
