@@ -11,6 +11,7 @@ import importlib
 import importlib.metadata
 import inspect
 import json
+import pkgutil
 import re
 import sys
 import tempfile
@@ -19,6 +20,7 @@ from pathlib import Path
 
 import click
 import msgspec
+from google.protobuf.message import Message
 
 from revstore.api.gateway_rules import RULES
 from revstore.cli.main import cli
@@ -29,26 +31,13 @@ from revstore.embedded.settings import TUNABLE
 from revstore.plugin import PluginManager
 from revstore.plugin.kinds import KINDS
 from tests.support.server import start_server
+from tests.tidy.files import REPOSITORY
 
 LISTINGS = Path(__file__).with_name("surface")
 LIBRARY = ("revstore", "revstore.aio", "revstore.client")
-MODULES = (
-    *LIBRARY,
-    *(f"revstore.{name}" for name in ["codecs", "errors", "hookspecs", "plugin"]),
-    *(f"revstore.{name}" for name in ["recipes", "testing", "types"]),
-    *(
-        f"revstore.interfaces.{name}"
-        for name in ("backend", "backend_tools", "channel", "consensus", "peers")
-    ),
-    *(f"revstore.interfaces.{n}" for n in ("transport", "transport_tools", "wal")),
-    *(
-        f"revstore.interfaces.{name}"
-        for name in ("command", "external_log", "inspection", "listener")
-    ),
-    *("revstore.interfaces.plugin_tools", "revstore.client.raw"),
-    *(f"revstore.cli.{name}" for name in ("files", "lazy", "output")),
-    "revstore_conformance.testing",
-)
+IMPORTS_PAGE = REPOSITORY / "docs" / "plugins" / "imports.md"
+TEST_HELPERS = ("revstore.testing", "revstore_conformance.testing")
+"""Promised by the pages on testing, since only tests import them."""
 SPECIAL = {
     f"__{name}__"
     for name in [
@@ -67,10 +56,30 @@ SPECIAL = {
 Parameter = inspect.Parameter
 
 
+def promised_modules():
+    """Return the modules in the first column of the tables on ``IMPORTS_PAGE``."""
+    cells = re.findall(r"^\| (`revstore[^|]*)\|", IMPORTS_PAGE.read_text(), re.M)
+    modules = []
+    for name in re.findall(r"`([^`]+)`", "".join(cells)):
+        modules += _submodules(name[:-2]) if name.endswith(".*") else [name]
+    return modules
+
+
+def _submodules(package):
+    """List the public modules. Kernels are optional, so no plugin can rely on them."""
+    found = pkgutil.iter_modules(importlib.import_module(package).__path__)
+    return [
+        f"{package}.{module.name}"
+        for module in found
+        if not module.name.startswith("_") and not module.name.endswith("_kernel")
+    ]
+
+
 def python_names():
     """Describe the documented modules, and the classes behind a client's attributes."""
     found = {}
-    for module in map(importlib.import_module, MODULES):
+    for module in map(importlib.import_module, (*promised_modules(), *TEST_HELPERS)):
+        found[module.__name__] = ""
         for name in _exports(module):
             found.update(_describe(f"{module.__name__}.{name}", getattr(module, name)))
     admin = importlib.import_module("revstore.client.admin")
@@ -82,6 +91,9 @@ def python_names():
 def _exports(module):
     if hasattr(module, "__all__"):
         return module.__all__
+    if module.__name__.endswith("_pb2"):
+        file = module.DESCRIPTOR
+        return [*file.message_types_by_name, *file.enum_types_by_name]
     defined = re.findall(
         r"^(?:class |def |async def )?([A-Za-z]\w*)(?:[(:]| = (?!TypeVar))",
         inspect.getsource(module),
@@ -95,6 +107,9 @@ def _describe(path, value):
         return {path: call_form(value)}
     if not inspect.isclass(value):
         return {path: ""}
+    if issubclass(value, Message):
+        fields = value.DESCRIPTOR.fields
+        return {path: ""} | {f"{path}.{f.name}": str(f.number) for f in fields}
     if issubclass(value, enum.Enum):
         return {f"{path}.{member.name}": repr(member.value) for member in value}
     found = {path: "", **_members(path, value)}

@@ -19,6 +19,12 @@ def test_released_surface_is_intact(section):
         assert not problems, "\n".join([f"since {listing.stem}:", *problems])
 
 
+def test_promised_modules_come_from_the_manual():
+    """Single names, lists and wildcards on the page are all guarded."""
+    samples = {"revstore.version", "revstore.codecs", "revstore.interfaces.ports"}
+    assert samples <= set(surface.promised_modules())
+
+
 @pytest.mark.parametrize(
     ("before", "after", "compatible"),
     [

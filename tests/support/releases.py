@@ -14,7 +14,7 @@ import pytest
 from tests.support.process import REVSTORE, run_command
 from tests.tidy.files import REPOSITORY
 
-RELEASE = "bc133227"
+RELEASE = "c02c13a8"
 ROOTS = ("core", "plugins", "backends", "transports")
 FIND_PACKAGES = (
     "import importlib.util, sys\n"
