@@ -175,13 +175,18 @@ class Compactor:
         # them now.
         self._position = (max(self.finished, 0), 0)
         self._started = True
+        self._delete_superseded(goal)
         return True
 
-    def _end_pass(self, goal: int) -> None:
+    def _delete_superseded(self, goal: int) -> None:
+        # These go first. A superseded put that outlived its key's deletion would bring
+        # the key back in a backup.
         end = log_key(goal + 1, 0, False)
         if superseded := system_scan(self._layers, SUPERSEDED, b"", end):
             rows = self._layers.active.system.setdefault(SUPERSEDED, {})
             rows.update(dict.fromkeys(key for key, _ in superseded))
+
+    def _end_pass(self, goal: int) -> None:
         self.finished = goal
         self._reader = ChangeReader()  # Free its index.
         self._goal = None
