@@ -8,6 +8,12 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} has damaged data and is not serving; see its /readyz."
+      - alert: RevstoreMemberDiverged
+        expr: max without (instance) (max_over_time(revstore_member_diverged[2m])) == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: "Member {{ $labels.name }} ({{ $labels.member }}) has different data from its peers; the members' logs say what to do."
       - alert: RevstoreMemberRepaired
         expr: increase(revstore_repairs_total[1h]) > 0 or (revstore_repairs_total > 0 unless revstore_repairs_total offset 1h > 0)
         labels:

@@ -5,7 +5,7 @@ The rules come from figure 3 of the Raft paper and from the consensus contract.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NoReturn
 from zlib import crc32
 
@@ -20,12 +20,14 @@ from revstore.interfaces.consensus import (
     Snapshot,
     Status,
 )
+from revstore.replica.agreement.differences import Matches
 from revstore.replica.replica import Replica
 from revstore.types import ConfState, Entry, Event
 from revstore_sim.disk import SimulatedWal
 from revstore_sim.journal import Journal
 from revstore_sim.world import World
 
+DIGESTS = "equal digests"
 STATE_MACHINE = "state-machine safety"
 DURABLE_MESSAGES = "durable votes and acknowledgements"
 
@@ -124,6 +126,7 @@ class MemberChecker:
         self._resume_at(replica.store.applied_index, self._status().conf_state)
         self._hook_consensus()
         self._hook_store()
+        self._hook_digests()
 
     def _fail(self, checker: str, problem: str) -> NoReturn:
         self._world.fail(checker, f"{self._name} {problem}")
@@ -281,6 +284,19 @@ class MemberChecker:
         store.set_applied = checked_applied  # type: ignore[method-assign] # hook
         hub.notify = checked_notify  # type: ignore[method-assign] # hook
         snapshots.adopt = checked_adopt  # type: ignore[method-assign] # hook
+
+    def _hook_digests(self) -> None:
+        """No member ever reports that its data differs from a peer's."""
+        differences = self._replica.digest_check.differences
+        record = differences.record
+
+        def checked_record(index: int, results: Mapping[int, Matches]) -> None:
+            record(index, results)
+            self._world.counters["checked: digests compared"] += len(results)
+            if differences.odd_members:
+                self._fail(DIGESTS, f"reports a difference at entry {index}: {results}")
+
+        differences.record = checked_record  # type: ignore[method-assign] # hook
 
     def _resume_at(self, index: int, conf: ConfState) -> None:
         """Check the state at ``index`` after a restart or a snapshot install."""

@@ -565,3 +565,16 @@ def exact_deadlines() -> Sequence[Patch]:
         (deadlines, "lifetime_s", lambda timeout_s: timeout_s),
         (deadlines, "EXPIRED", deadlines.PASSED),
     ]
+
+
+@mutant()
+def one_member_skips_compactions() -> Sequence[Patch]:
+    """One member ignores compactions, which no client notices."""
+    original = Replica.update_membership
+
+    def update_membership(self: Replica) -> None:
+        original(self)
+        if self.settings.name == "m1":
+            self.store.compact = lambda revision: None  # type: ignore[method-assign] # the bug
+
+    return [(Replica, "update_membership", update_membership)]

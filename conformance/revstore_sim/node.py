@@ -186,6 +186,7 @@ class Node:
             snapshot_count=profile.snapshot_count,
             catchup_entries=profile.catchup_entries,
             compaction_batch_limit=profile.compaction_batch_limit,
+            digest_check_s=profile.digest_check_s,
             scrub_interval_s=profile.scrub_interval_s,
             flush_interval_s=1.0,
             progress_notify_s=3.0,

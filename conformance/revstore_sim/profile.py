@@ -114,6 +114,7 @@ class Profile(msgspec.Struct, frozen=True, kw_only=True):
     election_timeout_s: float = 1.0
     snapshot_count: int = 40
     catchup_entries: int = 10
+    digest_check_s: float = 3.0
     scrub_interval_s: float = 0.0
     repair_period_s: float = 15.0
     """The time within which a member repairs itself at most three times."""

@@ -18,12 +18,12 @@ from tests.replica.cluster import MakeCluster, VirtualCluster
 PERIOD_S = 10.0
 
 
-FAST_COMPACTION = {"compaction_sleep_s": 0.0, "backend": "lmdb"}
+HASHES_ONLY = {"compaction_sleep_s": 0.0, "backend": "lmdb", "digest_check_s": 0}
 
 
 @pytest.fixture
 def cluster(make_cluster: MakeCluster) -> VirtualCluster:
-    return make_cluster(corrupt_check_s=PERIOD_S, **FAST_COMPACTION)
+    return make_cluster(corrupt_check_s=PERIOD_S, **HASHES_ONLY)
 
 
 def put(cluster: VirtualCluster, count: int = 1) -> None:
@@ -148,7 +148,7 @@ def test_peer_that_reports_a_failed_hash(cluster: VirtualCluster) -> None:
 
 def test_no_majority(make_cluster: MakeCluster) -> None:
     """If the only two members disagree, the alarm covers the whole cluster."""
-    cluster = make_cluster(count=2, corrupt_check_s=PERIOD_S)
+    cluster = make_cluster(count=2, corrupt_check_s=PERIOD_S, **HASHES_ONLY)
     corrupt_puts(cluster["b"].replica)
     put(cluster)
     assert alarms_after(cluster) == [WHOLE_CLUSTER]
@@ -188,7 +188,7 @@ def test_only_leader_starts_checks(cluster: VirtualCluster) -> None:
 @pytest.mark.slow
 def test_compaction_hash_check(make_cluster: MakeCluster) -> None:
     """A matching compaction hash is checked only once; a mismatch raises the alarm."""
-    cluster = make_cluster(compact_hash_check_s=5.0, **FAST_COMPACTION)
+    cluster = make_cluster(compact_hash_check_s=5.0, **HASHES_ONLY)
     store, calls = cluster["a"].replica.store, cluster.record_calls()
     put(cluster, 5)
     compact(cluster, 4)
@@ -204,7 +204,7 @@ def test_compaction_hash_check(make_cluster: MakeCluster) -> None:
 
 def test_equal_check_intervals(make_cluster: MakeCluster) -> None:
     """Regression: with equal intervals, one check starved the other."""
-    cluster = make_cluster(corrupt_check_s=5, compact_hash_check_s=5, **FAST_COMPACTION)
+    cluster = make_cluster(corrupt_check_s=5, compact_hash_check_s=5, **HASHES_ONLY)
     put(cluster, 3)
     compact(cluster, 3)
     calls = cluster.record_calls()

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from revstore_sim.checkers import DIGESTS
 from revstore_sim.cli import run_seed
 from revstore_sim.mutants import MUTANTS, is_broken_mutant
 from revstore_sim.profile import PROFILES
@@ -36,6 +37,14 @@ def test_mutant_is_caught(name: str) -> None:
             assert not is_broken_mutant(outcome.message), outcome.message
             return
     pytest.fail(f"{name} was not caught; {mutant.patches.__doc__}")
+
+
+@pytest.mark.slow
+def test_members_report_a_divergence() -> None:
+    """The members' own comparison catches a bug, before the final checks do."""
+    name = "one-member-skips-compactions"
+    outcomes = (run_seed(seed, PROFILES["standard"], name) for seed in range(4))
+    assert DIGESTS in (outcome.checker for outcome in outcomes)
 
 
 def test_mutants_are_described() -> None:

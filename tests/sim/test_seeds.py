@@ -46,6 +46,7 @@ def test_profile(name: str, seed: int) -> None:
     replay = f"replay: revstore sim --seed {seed} --profile {name} --trace"
     assert outcome.ok, f"{outcome.checker}: {outcome.message}\n{replay}"
     assert outcome.counters[counter] > 0
+    assert name == "solo" or outcome.counters["checked: digests compared"] > 0
 
 
 @pytest.mark.parametrize("name", PROFILES)

@@ -351,6 +351,9 @@ class ServerConfig:
     self_repair: bool = _store(
         True, "Set damaged data aside and rebuild it from the other members."
     )
+    digest_check_time: float = _store(
+        10.0, "Interval between comparisons of members' data; 0 disables them.", low=0
+    )
     corrupt_check_time: float = _store(
         0.0, "Interval between corruption checks; 0 disables them.", low=0
     )

@@ -14,7 +14,7 @@ Invariants:
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from itertools import islice
 from time import perf_counter
 from typing import Any
@@ -22,6 +22,7 @@ from typing import Any
 from revstore import errors
 from revstore.common import logs
 from revstore.errors import ApiError
+from revstore.proto.rpc_pb2 import AlarmRequest
 from revstore.replica.membership import Membership
 from revstore.replica.pending import Proposal, ProposalGroup, Proposals
 from revstore.replica.read_scheduler import ReadScheduler
@@ -103,6 +104,13 @@ class Applier:
         self.slow = 0
         """Number of entries that took longer than ``slow_apply_s`` to apply."""
         self._slow_s = replica.settings.slow_apply_s
+        self.on_alarm: Callable[[AlarmRequest], None] = lambda request: None
+        """Called after an alarm entry, before the next entry is applied."""
+
+    @property
+    def is_mid_entry(self) -> bool:
+        """True while a long request is partly applied."""
+        return self._partial is not None
 
     def __bool__(self) -> bool:
         """Return whether there are committed entries to apply."""
@@ -278,10 +286,12 @@ class Applier:
         replica = self._replica
         proposal = self._pending.pop(entry.index, entry.term)
         outcome: Outcome = NOTHING
+        request: object = None
         try:
             if entry.type is not EntryType.NORMAL:
                 self._membership.apply(entry)
             elif proposal is not None:
+                request = proposal.request
                 outcome = self._machine.begin(
                     proposal.tag, proposal.request, proposal.info
                 )
@@ -292,6 +302,7 @@ class Applier:
                     entry.data
                 )
                 outcome = self._machine.begin(logged.tag, logged.request, logged.info)
+                request = logged.request
                 proposal = self._pending.pop_forwarded(logged.request_id)
             else:
                 self._on_new_term(entry)
@@ -305,6 +316,8 @@ class Applier:
             self._fail(exc, proposal)
             return False
         self._finish(entry, proposal, outcome, started_at)
+        if type(request) is AlarmRequest:
+            self.on_alarm(request)
         return True
 
     def _on_new_term(self, entry: Entry) -> None:

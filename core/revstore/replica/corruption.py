@@ -15,7 +15,7 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from functools import partial
 
 import msgspec
@@ -40,7 +40,7 @@ HASH_KV = "HashKV"
 HASH_REQUESTS_MAX = 4
 """Limit on concurrent hash requests from peers."""
 HASH_TIMEOUT_S = 3600.0
-"""Hard limit on the wait for a peer's hash; ``_compare`` usually gives up sooner."""
+"""Hard limit on the wait for a peer's hash; ``collect_hashes`` usually ends sooner."""
 WHOLE_CLUSTER = 0
 """The member ID in a cluster-wide alarm."""
 NO_COMPACTION_HASH = ApiError(
@@ -56,6 +56,8 @@ class HashRequest(msgspec.Struct, frozen=True, array_like=True):
     """Log index that must be applied before hashing (invariant 1)."""
     compaction: bool = False
     """If true, return the hash recorded by the compaction at this revision."""
+    must_catch_up: bool = False
+    """Also enforce ``applied`` over etcd's protocol, where that needs a leader."""
 
 
 class HashReport(msgspec.Struct, frozen=True, array_like=True):
@@ -85,6 +87,8 @@ class ComparisonResult(msgspec.Struct, frozen=True):
     cluster_size: int
     unreadable: frozenset[int] = frozenset()
     """Peers that failed to read their data (invariant 5)."""
+    hashing_s: float = 0.0
+    """The time until the last report arrived."""
 
     def groups(self) -> list[set[int]]:
         """Group the members by hash, with this member's group first."""
@@ -201,9 +205,8 @@ class Corruption:
             # After a second linearizable read, no member can be ahead of us.
             ahead = result.members_ahead(store.revision, store.compact_revision)
             self._checking = False
-            self._raise_alarms(
-                result, result.corrupt_members() | result.blame_for(ahead)
-            )
+            corrupt = result.corrupt_members() | result.blame_for(ahead)
+            self.raise_alarms(corrupt, result.log_fields())
             LOG.info("finished peer corruption check", **result.log_fields())
 
         self._compare(store.revision, on_compared)
@@ -216,7 +219,7 @@ class Corruption:
             if result is not None:
                 if result.compared() == result.cluster_size:
                     self._checked_compaction = result.revision
-                self._raise_alarms(result, result.corrupt_members())
+                self.raise_alarms(result.corrupt_members(), result.log_fields())
                 LOG.info("finished compaction hash check", **result.log_fields())
 
         for stored in self._replica.store.compaction_hashes():
@@ -225,7 +228,9 @@ class Corruption:
                 return
         self._checking = False
 
-    def _raise_alarms(self, result: ComparisonResult, corrupt: set[int]) -> None:
+    def raise_alarms(self, corrupt: set[int], fields: Mapping[str, object]) -> None:
+        """As the leader, raise the CORRUPT alarm for members, and log ``fields``."""
+
         def done(outcome: ApplyResult | ApiError) -> None:
             if isinstance(outcome, ApiError):
                 LOG.warn("failed to raise the CORRUPT alarm", error=outcome.message)
@@ -233,7 +238,6 @@ class Corruption:
         already_raised = {
             row.memberID for row in self._replica.alarms.members(rpc_pb2.CORRUPT)
         }
-        fields = result.log_fields()
         for member in sorted(corrupt - already_raised):
             LOG.error("found hash mismatch", corrupt=f"{member:x}", **fields)
             alarm = rpc_pb2.AlarmRequest(
@@ -270,18 +274,36 @@ class Corruption:
     ) -> None:
         replica = self._replica
         request = HashRequest(revision, replica.applied, compaction)
+        self.collect_hashes(request, [member.ID for member in replica.members()], done)
+
+    def collect_hashes(
+        self, request: HashRequest, members: Collection[int], done: OnCompared
+    ) -> None:
+        """Hash the data here and on the given members."""
+        replica = self._replica
         started_at, local_id = replica.clock.now(), replica.member_id
-        members = [member.ID for member in replica.members()]
+        cluster_size = len(replica.members())
+        hashing_s = 0.0
         waiting = {local_id, *members}
         reports: dict[int, HashReport] = {}
         unreadable: set[int] = set()
 
         def on_finished(member: int) -> None:
+            nonlocal hashing_s
             waiting.remove(member)
+            if member in reports:
+                hashing_s = replica.clock.now() - started_at
             if not waiting and not replica.stopped:
-                local, size = reports.pop(local_id), len(members)
-                failed = frozenset(unreadable)
-                done(ComparisonResult(revision, local_id, local, reports, size, failed))
+                result = ComparisonResult(
+                    request.revision,
+                    local_id,
+                    reports.pop(local_id),
+                    reports,
+                    cluster_size,
+                    frozenset(unreadable),
+                    hashing_s,
+                )
+                done(result)
 
         def on_response(peer: int, response: bytes | ApiError) -> None:
             try:

@@ -33,6 +33,8 @@ from revstore.interfaces.consensus import (
     Role,
     Snapshot,
 )
+from revstore.replica.agreement.check import DigestCheck
+from revstore.replica.agreement.digests import Digests
 from revstore.replica.applier import Applier
 from revstore.replica.background import BackgroundTask
 from revstore.replica.compaction import Compaction
@@ -125,6 +127,10 @@ class Replica(ReplicaView):
         )
         self.stalls = Stalls(
             self, self.log_appender, self.flusher, self.applier, self.leadership
+        )
+        self.digests = Digests(self, self.calls, self.reads, self.applier, self.flusher)
+        self.digest_check = DigestCheck(
+            self, self.digests, self.calls, self.proposer, self.reads, self.corruption
         )
         self.slow_requests = SlowRequestLogger(self, self.proposer.pending, self.reads)
         self._bind_entry_points()
@@ -413,6 +419,7 @@ class Replica(ReplicaView):
         self.calls.expire(now)
         self.forwarding.tick(now)
         self.corruption.tick(now)
+        self.digest_check.tick(now)
         self.space.measure()
         self._start_due_work()
         self.leases.tick()

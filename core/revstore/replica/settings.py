@@ -83,6 +83,8 @@ class MemberSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Interval between the leader's corruption checks; 0 disables them."""
     compact_hash_check_s: Seconds = 0.0
     """Interval between the leader's compaction hash checks; 0 disables them."""
+    digest_check_s: Seconds = 10.0
+    """Interval between comparisons with the other members; 0 disables them."""
     scrub_interval_s: Seconds = 30.0
     """Pause between scrubs of the stored data; 0 disables them."""
     scrub_rate_bytes: Positive = 8 << 20

@@ -82,6 +82,7 @@ class MetricsPage:
             *_disk(replica),
             *_identity(replica),
             *_damage(node),
+            *_differences(replica),
             *_listeners(replica),
             *_stalls(replica),
             *_kernels(),
@@ -303,6 +304,22 @@ def _damage(node: AsyncNode) -> Iterator[Metric]:
             "End of the last scrub, or 0.",
             scrubber.completed_at,
         )
+
+
+def _differences(replica: Replica) -> Iterator[Metric]:
+    differences = replica.digest_check.differences
+    diverged, compared = [], []
+    for member in replica.members():
+        labels = {"member": f"{member.ID:x}", "name": member.name}
+        diverged.append((labels, member.ID in differences.odd_members))
+        if member.ID in differences.compared_at:
+            compared.append((labels, differences.compared_at[member.ID]))
+    yield gauge("revstore_member_diverged", "1 if the member's data differs.", diverged)
+    yield gauge(
+        "revstore_member_compared_timestamp_seconds",
+        "Last comparison with the member's data.",
+        compared,
+    )
 
 
 def _stalls(replica: Replica) -> Iterator[Metric]:

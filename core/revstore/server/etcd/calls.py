@@ -3,6 +3,7 @@
     leases      POST /leases, /leases/internal            (lease/leasehttp/http.go)
     promotion   POST /members/promote/ID                  (etcdserver/cluster_util.go)
     hashes      GET  /members/hashkv                      (etcdserver/corrupt.go)
+    digests     GET  /revstore/digest                     (etcd responds with 404)
 
 Other membership changes need no request: as in etcd, they are proposed locally and
 Raft forwards them to the leader.
@@ -24,6 +25,7 @@ from revstore.errors import ApiError, TransportError
 from revstore.interfaces.etcd_peers import EtcdPeers, HttpReply
 from revstore.proto import lease_pb2, rpc_pb2
 from revstore.replica import corruption, forwarding
+from revstore.replica.agreement import digests
 from revstore.replica.peers.calls import NOT_SENT
 from revstore.replica.replica import Replica
 from revstore.requests import MemberChange, MemberChangeKind, OnResponse
@@ -33,6 +35,9 @@ LOG = logs.get(__name__)
 LEASES, LEASES_INTERNAL = "/leases", "/leases/internal"
 PROMOTE = "/members/promote/"
 HASH_KV = "/members/hashkv"
+DIGEST = "/revstore/digest"
+DOWNGRADE_ENABLED = "/downgrade/enabled"
+FUTURE_REVISION = "mvcc: required revision is a future revision"
 NOT_READY = "can only promote a learner member which is in sync with leader"
 NOT_LEARNER = "can only promote a learner member"
 
@@ -69,6 +74,7 @@ class EtcdCalls:
             forwarding.BATCH: self._batch,
             forwarding.MEMBER_CHANGE: self._change_members,
             corruption.HASH_KV: self._hash,
+            digests.DIGEST: self._digest,
         }
 
     def send_request(
@@ -170,13 +176,38 @@ class EtcdCalls:
             raise errors.MEMBER_NOT_LEARNER.fresh()
         raise ApiError(errors.Code.UNKNOWN, f"member promote: {text.strip()}")
 
+    async def _digest(self, member: int, body: bytes) -> bytes:
+        try:
+            # Otherwise each round would leave a connection to a frozen peer behind.
+            async with asyncio.timeout(digests.DIGEST_TIMEOUT_S):
+                reply = await self.request(member, "GET", DIGEST, body)
+        except TimeoutError as exc:
+            raise errors.TIMEOUT.fresh() from exc
+        if reply.status == 404:
+            raise ApiError(errors.Code.UNIMPLEMENTED, "the member has no digest")
+        if reply.status != 200:
+            raise ApiError(errors.Code.UNAVAILABLE, reply.body.decode(errors="replace"))
+        return reply.body
+
+    async def _catch_up(self, member: int) -> None:
+        """Wait until a member has applied everything that is committed now."""
+        # This request has no effect, and is served after a linearizable read.
+        reply = await self.request(member, "GET", DOWNGRADE_ENABLED)
+        if reply.status != 200:
+            raise errors.TIMEOUT_WAIT_APPLIED_INDEX.fresh()
+
     async def _hash(self, member: int, body: bytes) -> bytes:
         request = corruption.decode_hash_request(body)
+        if request.must_catch_up:
+            await self._catch_up(member)
         etcd_request = msgspec.json.encode(EtcdHashRequest(request.revision))
         reply = await self.request(member, "GET", HASH_KV, etcd_request)
         if reply.status != 200:
-            # Not a sign of corruption: a lagging etcd member also returns an error.
             text = reply.body.decode(errors="replace").strip()
+            # A member that may be lagging returns this error too.
+            if request.must_catch_up and FUTURE_REVISION in text:
+                report = corruption.HashReport(0, 0, 0, missing=True)
+                return corruption.encode_hash_report(report)
             raise ApiError(errors.Code.UNAVAILABLE, f"failed to get hash: {text}")
         response = msgspec.json.decode(reply.body, type=EtcdHashResponse)
         return corruption.encode_hash_report(

@@ -12,12 +12,13 @@ from functools import partial
 import msgspec
 
 from revstore import errors
-from revstore.api.http import HttpCall, HttpRoutes
+from revstore.api.http import JSON, HttpCall, HttpRoutes
 from revstore.api.http_health import add_version
 from revstore.errors import ApiError
 from revstore.interfaces.transport_tools import TEXT
 from revstore.proto import lease_pb2, rpc_pb2
 from revstore.replica import corruption, forwarding
+from revstore.replica.agreement.digests import DIGEST
 from revstore.replica.replica import Replica
 from revstore.requests import MemberChange, MemberChangeKind, OnResponse
 from revstore.server.etcd import calls
@@ -44,7 +45,8 @@ def peer_routes(replica: Replica) -> HttpRoutes:
         calls.HASH_KV: _hash,
         calls.LEASES: _renew,
         calls.LEASES_INTERNAL: _time_to_live,
-        "/downgrade/enabled": _downgrade,
+        calls.DOWNGRADE_ENABLED: _downgrade,
+        calls.DIGEST: _digest,
     }.items():
         routes.register(path, partial(function, replica))
     return routes
@@ -95,7 +97,7 @@ def _hash(replica: Replica, call: HttpCall) -> None:
             return
         report = corruption.decode_hash_report(response)
         if report.missing:
-            call.text(400, "mvcc: required revision is a future revision\n")
+            call.text(400, f"{calls.FUTURE_REVISION}\n")
             return
         header = calls.HashHeader(report.revision)
         revision = request.revision or report.revision
@@ -106,6 +108,17 @@ def _hash(replica: Replica, call: HttpCall) -> None:
 
     body = corruption.encode_hash_request(corruption.HashRequest(request.revision, 0))
     replica.calls.serve_local(corruption.HASH_KV, body, on_response)
+
+
+def _digest(replica: Replica, call: HttpCall) -> None:
+    def on_response(response: bytes | ApiError) -> None:
+        if isinstance(response, ApiError):
+            call.text(400, f"{response.message}\n")
+        else:
+            call.respond(200, JSON, response)
+
+    if call.require_get():
+        replica.calls.serve_local(DIGEST, call.body, on_response)
 
 
 def _renew(replica: Replica, call: HttpCall) -> None:

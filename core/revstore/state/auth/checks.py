@@ -63,6 +63,11 @@ class AuthChecks:
         }
 
     @property
+    def state(self) -> AuthState:
+        """The users and roles; a snapshot replaces this object."""
+        return self._state
+
+    @property
     def enabled(self) -> bool:
         return self._state.enabled
 

@@ -20,6 +20,8 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from operator import attrgetter
 from random import Random
+from struct import Struct
+from zlib import crc32
 
 from revstore.common.steps import Steps
 from revstore.interfaces.ports import Clock
@@ -54,6 +56,15 @@ CHECKPOINTS_MAX = 1_000
 """Maximum number of leases in one checkpoint request."""
 
 NEVER = math.inf
+
+MIN_TTL_MAX_S = 75
+"""The minimum TTL of a member with the longest election timeout."""
+_pack_lease = Struct(">qq").pack
+
+
+def _checksum(lease_id: int, ttl: int) -> int:
+    # Each member raises a TTL to its own minimum, so short ones may differ.
+    return crc32(_pack_lease(lease_id, ttl if ttl > MIN_TTL_MAX_S else 0))
 
 
 @dataclass(slots=True, eq=False)
@@ -162,9 +173,12 @@ class Lessor:
         """Step down and reload all leases, as needed after a snapshot install."""
         self.demote()
         self._leases = {}
+        self.checksum = 0
+        """Covers the IDs and TTLs, but not checkpoints, which etcd may not store."""
         for _, row in self._store.system_scan(LEASE):
             lease = LeaseRow.FromString(row)
             self._leases[lease.ID] = Lease(lease.ID, lease.TTL, lease.RemainingTTL)
+            self.checksum += _checksum(lease.ID, lease.TTL)
 
     def promote(self, extend_s: float) -> None:
         """Become primary, and give every lease a deadline.
@@ -330,6 +344,7 @@ class Lessor:
 
     def granted(self, lease_id: int, ttl: int) -> None:
         self.counts.granted += 1
+        self.checksum += _checksum(lease_id, ttl)
         if not self._leases:
             self.clock.restart()
         lease = self._leases[lease_id] = Lease(lease_id, ttl)
@@ -344,6 +359,7 @@ class Lessor:
             return
         lease.alive = False
         self.counts.revoked += 1
+        self.checksum -= _checksum(lease_id, lease.ttl)
         if lease.revoking:
             self.counts.expired += 1
             self._revoking -= 1

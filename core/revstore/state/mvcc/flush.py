@@ -99,6 +99,7 @@ class FlushJob:
             started = perf_counter()
             self._backend.write(batch, self.durability, self._previous(batch))
             self.write_s = perf_counter() - started
+            self._read_key_sums()
             if len(self.overlay.events) > FREE_INLINE_MAX:
                 # Invariant 4. Clear copies, since the backend may have kept the batch.
                 puts = [list(paced(part.puts)) for part in batch.keyspaces.values()]
@@ -112,6 +113,13 @@ class FlushJob:
             self.error.__cause__ = exc
         except BaseException as exc:
             self.error = exc
+
+    def _read_key_sums(self) -> None:
+        overlay = self.overlay
+        for sums in overlay.key_sums:
+            later = overlay.events[overlay.find_position(sums.revision + 1) :]
+            with self._backend.snapshot() as view:
+                sums.read(view, later)
 
     def _batch(self) -> WriteBatch:
         overlay = self.overlay

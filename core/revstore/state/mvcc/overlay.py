@@ -19,6 +19,7 @@ from operator import attrgetter
 from msgspec.structs import replace
 
 from revstore.common.steps import Steps, clear
+from revstore.state.mvcc.key_sums import KeySums
 from revstore.state.mvcc.records import RANGES
 from revstore.types import Event
 
@@ -44,6 +45,7 @@ class Overlay:
         "fetched",
         "fresh",
         "indexed",
+        "key_sums",
         "leases",
         "moved",
         "preds",
@@ -71,6 +73,8 @@ class Overlay:
         """Positions of the deletion events that omit the replaced row."""
         self.compacted: dict[str, list[bytes]] = {}
         """Row keys to delete for compaction, by keyspace."""
+        self.key_sums: list[KeySums] = []
+        """Sums that the flush of this layer fills in."""
         self.size = 0
         """Estimated size of the new rows, which a flush adds to the backend."""
         self.moved = 0

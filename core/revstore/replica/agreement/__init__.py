@@ -1,0 +1,1 @@
+"""Compares the members' data, and reports those that differ (docs/adr/0039)."""

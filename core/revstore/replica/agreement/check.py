@@ -1,0 +1,165 @@
+"""The periodic comparison of a member's digest with those of its peers.
+
+Every member runs its own rounds, so it does not matter which one leads, or whether the
+leader is etcd. A round uses a marker that has been applied since the last one, or else
+the applied index. Only if a peer has already passed that index is a marker proposed, so
+an idle cluster writes nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from functools import partial
+
+import msgspec
+
+from revstore.common import logs
+from revstore.errors import ApiError, Code
+from revstore.replica.agreement.differences import Differences, Matches
+from revstore.replica.agreement.digests import (
+    DIGEST,
+    DIGEST_TIMEOUT_S,
+    MARKER,
+    Aspect,
+    Digest,
+    Digests,
+    decode_digest,
+    encode_index,
+)
+from revstore.replica.agreement.hashes import HashCheck
+from revstore.replica.corruption import WHOLE_CLUSTER, Corruption
+from revstore.replica.peers.calls import PeerCalls
+from revstore.replica.proposals import Proposer
+from revstore.replica.reads import Reads
+from revstore.replica.shared_state import ReplicaView
+from revstore.requests import Tag
+from revstore.types import ApplyResult
+
+LOG = logs.get(__name__)
+
+
+@dataclass(slots=True)
+class _DigestRound:
+    index: int
+    is_marked: bool
+    waiting: set[int]
+    """The members that have yet to respond, including this one."""
+    digests: dict[int, Digest] = field(default_factory=dict)
+    hash_peers: list[int] = field(default_factory=list)
+    """The peers that do not know the call."""
+
+
+class DigestCheck:
+    """Runs one round at a time."""
+
+    def __init__(
+        self,
+        replica: ReplicaView,
+        digests: Digests,
+        calls: PeerCalls,
+        proposer: Proposer,
+        reads: Reads,
+        corruption: Corruption,
+    ) -> None:
+        self._replica = replica
+        self._digests = digests
+        self._calls = calls
+        self._proposer = proposer
+        self._corruption = corruption
+        self._hashes = HashCheck(replica, corruption, reads, self._record)
+        self.differences = Differences(replica)
+        self._is_running = False
+        self._last_index = 0
+        self._due_at = replica.clock.now() + replica.settings.digest_check_s
+
+    def tick(self, now: float) -> None:
+        """Start a round if one is due. Raises: StorageError."""
+        replica, interval_s = self._replica, self._replica.settings.digest_check_s
+        if not interval_s or now < self._due_at:
+            return
+        if self._is_running or replica.installing:
+            return
+        self._due_at = now + interval_s
+        peers = self._peers()
+        self.differences.retain(peers)
+        if peers:
+            self._start(peers)
+
+    def _peers(self) -> list[int]:
+        members = [member.ID for member in self._replica.members()]
+        return [member for member in members if member != self._replica.member_id]
+
+    def _start(self, peers: list[int]) -> None:
+        replica, marker = self._replica, self._digests.marker_index
+        is_marked = marker > self._last_index
+        index = self._last_index = marker if is_marked else replica.applied
+        current = _DigestRound(index, is_marked, {replica.member_id, *peers})
+        self._is_running = True
+
+        def on_digest(digest: Digest) -> None:
+            current.digests[replica.member_id] = digest
+            self._on_finished(current, replica.member_id)
+
+        self._digests.get(index, on_digest)
+        for peer in peers:
+            done = partial(self._on_response, current, peer)
+            self._calls.call(peer, DIGEST, encode_index(index), DIGEST_TIMEOUT_S, done)
+
+    def _on_response(
+        self, current: _DigestRound, peer: int, response: bytes | ApiError
+    ) -> None:
+        if not isinstance(response, ApiError):
+            try:
+                current.digests[peer] = decode_digest(response)
+            except (msgspec.MsgspecError, UnicodeError) as exc:
+                LOG.warn("malformed digest", member=f"{peer:x}", error=f"{exc}")
+        elif response.code == Code.UNIMPLEMENTED:
+            current.hash_peers.append(peer)
+        self._on_finished(current, peer)
+
+    def _on_finished(self, current: _DigestRound, member: int) -> None:
+        replica = self._replica
+        current.waiting.remove(member)
+        if current.waiting or replica.stopped:
+            return
+        self._is_running = False
+        if replica.has_external_log and not replica.is_leader:
+            # Such a follower reaches only the leader, which can tell who is odd.
+            self.differences.retain(current.hash_peers)
+        else:
+            self._compare(current)
+        if current.hash_peers:
+            self._hashes.start_if_due(current.hash_peers)
+
+    def _compare(self, current: _DigestRound) -> None:
+        local = current.digests.pop(self._replica.member_id)
+        results = {
+            peer: {name: local[name] == other[name] for name in local if name in other}
+            for peer, other in current.digests.items()
+        }
+        self._record(current.index, results)
+        has_marker = current.is_marked or self._digests.marker_index > current.index
+        if not all(results.values()) and not has_marker and self._replica.leader:
+            payload = MARKER.SerializeToString()
+            self._proposer.propose(Tag.ALARM, payload, MARKER, self._on_marked)
+
+    def _on_marked(self, outcome: ApplyResult | ApiError) -> None:
+        if not isinstance(outcome, ApiError):
+            self._due_at = self._replica.clock.now()
+
+    def _record(self, index: int, results: Mapping[int, Matches]) -> None:
+        settings, differences = self._replica.settings, self.differences
+        results = {peer: results[peer] for peer in self._peers() if results.get(peer)}
+        differences.record(index, results)
+        may_alarm = settings.corrupt_check_s or settings.compact_hash_check_s
+        is_corrupt = any(map(_is_corrupt, results.values()))
+        if may_alarm and is_corrupt and self._replica.is_leader:
+            odd = differences.odd_members
+            corrupt = odd if differences.has_majority else {WHOLE_CLUSTER}
+            self._corruption.raise_alarms(corrupt, {"index": index})
+
+
+def _is_corrupt(matches: Matches) -> bool:
+    # Before 3.5, each etcd member hashed a password with its own salt.
+    return not all(matches[name] for name in matches if name != Aspect.PASSWORDS)

@@ -1,0 +1,24 @@
+"""Members on PostgreSQL compare their data, although followers have no links."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.digests.processes import (
+    FREQUENT,
+    assert_agrees,
+    plant_value,
+    wait_for_report,
+)
+from tests.postgres.support import connect
+
+
+@pytest.mark.slow
+def test_leader_names_the_odd_member(cluster):
+    """A value that was planted in a stopped follower is reported."""
+    leader, odd, _ = (cluster.run(each, FREQUENT) for each in cluster.members.values())
+    with connect(odd) as client:
+        client.put("key", "right")
+    assert_agrees(leader, odd)
+    plant_value(odd)
+    wait_for_report(leader, odd.name)
