@@ -39,6 +39,7 @@ _CAMPAIGN_TYPES = frozenset(
         MessageType.PRE_VOTE_RESP,
     }
 )
+_LOG_ID_TYPES = _CAMPAIGN_TYPES | {MessageType.HEARTBEAT}
 _TERMLESS_TYPES = frozenset({MessageType.PROP, MessageType.READ_INDEX})
 """Requests that carry no term, because they go to whichever member is leader."""
 _AFTER_APPEND_TYPES = frozenset(
@@ -153,7 +154,7 @@ class Raft:
             index,
             entries,
             commit,
-            self.config.log_id if is_campaign else NONE,
+            self.config.log_id if kind in _LOG_ID_TYPES else NONE,
             snapshot,
             reject,
             reject_hint,

@@ -274,8 +274,8 @@ class ConsensusStart(msgspec.Struct, frozen=True):
     election_ticks: int = 10
     heartbeat_ticks: int = 1
     log_id: int = 0
-    """Identifies the log. Vote requests and responses carry it in ``vote``, so that
-    peers can detect a member that has lost its data.
+    """Identifies the log. Vote requests, their responses and heartbeats carry it in
+    ``vote``, so that peers can detect a member that has lost its data.
     """
     external_log: LogAccess | None = None
     """Set by a server if the plugin has that capability. ``log`` then has no entries,

@@ -60,9 +60,18 @@ _NUMBER = Struct(">Q")
 Publication = membership_pb2.ClusterMemberAttrSetRequest
 
 
+def matches_published(cluster: ClusterState, member_id: int, log_id: int) -> bool:
+    """Return False if a member is known to have had another log."""
+    if is_replacement(log_id):
+        return True
+    member = cluster.member(member_id)
+    # Members whose log predates log IDs publish 0.
+    return member is None or member.member_attributes.log_id in (0, log_id)
+
+
 def has_lost_log(cluster: ClusterState, message: Message) -> bool:
     """Return whether a vote or vote request must be ignored."""
-    if _matches_published(cluster, message.sender, message.vote):
+    if matches_published(cluster, message.sender, message.vote):
         return False
     LOG.warn("ignored vote from member that lost its log", member=f"{message.sender:x}")
     return True
@@ -70,7 +79,7 @@ def has_lost_log(cluster: ClusterState, message: Message) -> bool:
 
 def check_log_not_lost(cluster: ClusterState, member_id: int, log_id: int) -> None:
     """Raise OutdatedError if this member has published a different log ID."""
-    if log_id and not _matches_published(cluster, member_id, log_id):
+    if log_id and not matches_published(cluster, member_id, log_id):
         raise OutdatedError(f"member {member_id:x} has lost its original log")
 
 
@@ -276,14 +285,6 @@ def _find_peer(cluster: ClusterState, member_id: int) -> membership_pb2.Member |
     if (member := cluster.member(member_id)) is not None:
         return member
     return next((voter for voter in cluster.leaving() if member_id == voter.ID), None)
-
-
-def _matches_published(cluster: ClusterState, member_id: int, log_id: int) -> bool:
-    if is_replacement(log_id):
-        return True
-    member = cluster.member(member_id)
-    # Members whose log predates log IDs publish 0.
-    return member is None or member.member_attributes.log_id in (0, log_id)
 
 
 def _disarming(replica: ReplicaView, member: int) -> rpc_pb2.AlarmRequest | None:

@@ -41,6 +41,7 @@ from revstore.replica.compaction import Compaction
 from revstore.replica.corruption import Corruption
 from revstore.replica.external.roster import MEMBERSHIP_IS_AUTOMATIC
 from revstore.replica.flusher import Flusher
+from revstore.replica.forks import Forks
 from revstore.replica.forwarding import Forwarding
 from revstore.replica.leadership import Leadership
 from revstore.replica.leases import Leases, outage_min_s
@@ -114,6 +115,7 @@ class Replica(ReplicaView):
             self, self.calls, self.reads, self.leases, self.membership
         )
         self.corruption = Corruption(self, self.calls, self.proposer, self.reads)
+        self.forks = Forks(self)
         self.rebuild = Rebuild(self, self.calls, self.proposer, self.flusher)
         RebuildService(self, self.calls, self.proposer)
         self.scrubber = Scrubber(self)
@@ -176,6 +178,8 @@ class Replica(ReplicaView):
             if self.stall and not self.stalls.admits(message):
                 continue
             try:
+                if not self.forks.admits(message):
+                    continue
                 if message.type in VOTE_TYPES and has_lost_log(self.cluster, message):
                     continue
                 self.consensus.step(message)
