@@ -18,7 +18,7 @@ from revstore.backup.file import Database, Progress, no_progress
 from revstore.errors import CorruptionError, FormatError
 from revstore.interfaces.backend import Backend, Pair
 from revstore.interfaces.consensus import ConfChange, ConfChangeSingle, ConfChangeType
-from revstore.proto import rpc_pb2
+from revstore.proto import membership_pb2, rpc_pb2
 from revstore.proto.auth_pb2 import Role, User
 from revstore.proto.lease_pb2 import Lease
 from revstore.state.apply.alarms import Alarms
@@ -97,6 +97,12 @@ def load_store(
     """Load everything but the membership: history, leases, alarms, users and roles."""
     state, history = read_state(database), database.rows(schema.KEY)
     store = load_history(history, state, backend, progress, bump_revision)
+    load_system_rows(database, store)
+    return store
+
+
+def load_system_rows(database: Database, store: Store) -> None:
+    """Load the leases, alarms, users and roles."""
     try:
         for count, (_, row) in enumerate(_rows(database, schema.LEASES), start=1):
             lease = Lease.FromString(row)
@@ -112,7 +118,6 @@ def load_store(
         _load_auth(database, store)
     except DecodeError as exc:
         raise CorruptionError(f"the snapshot has a malformed row: {exc}") from exc
-    return store
 
 
 def _load_auth(database: Database, store: Store) -> None:
@@ -166,10 +171,19 @@ def load_member(
 
 
 def load_cluster_version(database: Database, cluster: ClusterState) -> None:
-    """Load the cluster version, if the members have agreed on one."""
+    """Load the cluster version, if there is one, and the target of a downgrade."""
     rows = dict(_rows(database, schema.CLUSTER))
     if schema.VERSION in rows:
         cluster.set_version(rows[schema.VERSION].decode())
+    try:
+        fields = json.loads(rows.get(schema.DOWNGRADE, b"{}"))
+        downgrade = membership_pb2.DowngradeInfoSetRequest(
+            enabled=fields.get("enabled"), ver=fields.get("target-version")
+        )
+    except (ValueError, AttributeError, TypeError) as exc:
+        raise CorruptionError(f"malformed downgrade in snapshot: {exc}") from exc
+    if downgrade.enabled:
+        cluster.set_downgrade(downgrade)
 
 
 def _decode_conf_state(row: bytes) -> ConfState:

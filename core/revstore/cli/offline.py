@@ -39,6 +39,7 @@ Usage: revstore restore FILE|URL --data-dir DIRECTORY [SERVE FLAGS]
   Create a data directory from a revstore or etcd snapshot. The member starts a new
   cluster. To restore a multi-member cluster, run this on every member with the same
   FILE and --initial-cluster, but a unique --name and --initial-advertise-peer-urls.
+  All must print the same cluster ID; it differs if they got different states.
   If --consensus has an external log, run this once: it also creates the store there.
   A URL names a history that a listener plugin has recorded.
 

@@ -241,6 +241,12 @@ class PeerHandler:
     def on_refused(self, member: int, reason: str) -> None:
         """Called when a peer rejects this member (P-07, P-08)."""
 
+    def on_other_cluster(self, member: int) -> None:
+        """Called when a caller has this member's ID right, but not its cluster's.
+
+        The caller has been rejected (P-07). A transport need not report this.
+        """
+
     def admit(self, member: int) -> str:
         """Return a reason to reject a connecting member, or "" to accept it (P-08)."""
         return ""
@@ -318,6 +324,8 @@ class PeerTransport(Transport):
         """
 
 
+OTHER_CLUSTER = "cluster id mismatch"
+"""The start of the reason for rejecting a member of another cluster (P-07)."""
 REMOVED = "the member was removed from the cluster"
 """The reason passed to a removed member's ``on_refused`` (P-11)."""
 

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from pathlib import Path
+from secrets import token_bytes
 from time import time
 from typing import Any
 
 from revstore.backup.file import Progress, no_progress, open_snapshot
-from revstore.backup.load import add_member, load_store
+from revstore.backup.fingerprint import FingerprintLoader
+from revstore.backup.load import add_member
 from revstore.common.paths import AnyPath
 from revstore.embedded.settings import make_settings
 from revstore.interfaces.backend import Backend
@@ -46,17 +48,16 @@ def restore_snapshot(
 ) -> BuildResult:
     """Create ``settings.data_dir``, raising the same errors as ``restore``.
 
-    Every member in ``settings.initial_cluster`` must be restored from the same file.
+    Every member in ``settings.initial_cluster`` must be restored to the same state.
     """
     initial_members(settings)  # Reject bad flags before reading a large file.
     check_is_new(settings.data_dir)
     with open_snapshot(
         file, skip_hash_check=skip_hash_check, progress=progress
     ) as backup:
+        loader = FingerprintLoader(backup, progress, bump_revision)
         return build_new_cluster(
-            settings,
-            plugins,
-            lambda backend: load_store(backup, backend, progress, bump_revision),
+            settings, plugins, loader.load, fingerprint=loader.fingerprint
         )
 
 
@@ -65,17 +66,23 @@ def build_new_cluster(
     plugins: PluginFactory,
     load_data: Callable[[Backend], Store],
     requests: Sequence[bytes] = (),
+    *,
+    fingerprint: Callable[[], bytes] = token_bytes,
 ) -> BuildResult:
-    """Create a new cluster's member, which applies ``requests`` at its first start."""
+    """Create a new cluster's member, which applies ``requests`` at its first start.
+
+    ``fingerprint`` identifies the state once it is loaded. By default it is random, so no
+    other new member is taken to have the same state.
+    """
     members = initial_members(settings)
     member_id = next(m.ID for m in members if m.member_attributes.name == settings.name)
     voters = tuple(member.ID for member in members)
-    identity = Identity(
-        member_id, ids.cluster_id(voters), ids.log_id(member_id, time())
-    )
+    log_id = ids.log_id(member_id, time())
 
     def load(backend: Backend) -> Store:
         store = load_data(backend)
+        cluster_id = ids.cluster_id(voters, fingerprint())
+        builder.identity = Identity(member_id, cluster_id, log_id)
         # Record the initial membership as if its log entries had been applied.
         cluster = ClusterState(store)
         for member in members:
@@ -85,7 +92,8 @@ def build_new_cluster(
         return store
 
     with new_directory(settings) as directory:
-        builder = MemberBuilder(settings, plugins, directory, identity)
+        before_load = Identity(member_id, 0, log_id)
+        builder = MemberBuilder(settings, plugins, directory, before_load)
         revision, meta = builder.write_backend(load)
         entries = [
             Entry(meta.term, index, data)
@@ -97,7 +105,7 @@ def build_new_cluster(
         )
         state = HardState(term=meta.term, vote=0, commit=meta.index + len(entries))
         builder.write_log(meta, state, batches)
-    return BuildResult(identity, revision, len(entries))
+    return BuildResult(builder.identity, revision, len(entries))
 
 
 def restore(

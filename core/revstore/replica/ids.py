@@ -1,4 +1,4 @@
-"""Derives member, cluster and log IDs. The first two match etcd's."""
+"""Derives member, cluster and log IDs. In a new cluster, the first two are etcd's."""
 
 from __future__ import annotations
 
@@ -34,9 +34,14 @@ def is_replacement(log_id: int) -> bool:
     return log_id >> _SERIAL_BITS == _REPLACEMENT_PREFIX
 
 
-def cluster_id(voter_ids: Iterable[int]) -> int:
-    """Return the cluster ID for a set of initial voters."""
-    return _hash(b"".join(pack(">Q", member) for member in sorted(voter_ids)))
+def cluster_id(voter_ids: Iterable[int], fingerprint: bytes = b"") -> int:
+    """Return the cluster ID for the initial voters and a restored state, if any.
+
+    Raft never compares the state before the first entry. Unlike in etcd, its fingerprint
+    is part of the ID, so members that start from different states reject each other.
+    """
+    voters = b"".join(pack(">Q", member) for member in sorted(voter_ids))
+    return _hash(voters + fingerprint)
 
 
 def _hash(data: bytes) -> int:

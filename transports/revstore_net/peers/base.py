@@ -18,6 +18,7 @@ from weakref import WeakSet
 
 from revstore.errors import ConfigError, TransportError
 from revstore.interfaces.peers import (
+    OTHER_CLUSTER,
     QUESTION_BYTES_MAX,
     REMOVED,
     IncomingStream,
@@ -266,8 +267,11 @@ class BasePeers(Peers):
         """Return the reason a call is misaddressed, or "" (P-07)."""
         options = self.options
         if cluster_id != options.cluster_id:
+            if to == options.member_id:
+                report = self._handler.on_other_cluster
+                self.loop.call_soon(self._notify, report, sender)
             return (
-                f"cluster id mismatch: the caller is in cluster {cluster_id:x}, "
+                f"{OTHER_CLUSTER}: the caller is in cluster {cluster_id:x}, "
                 f"but this member is in {options.cluster_id:x}"
             )
         if to != options.member_id:

@@ -13,6 +13,7 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Sequence
+from math import inf
 from random import Random
 from typing import Protocol
 
@@ -23,6 +24,7 @@ from revstore.common import logs
 from revstore.errors import ConfigError, TransportError
 from revstore.interfaces.consensus import Message, MessageType
 from revstore.interfaces.peers import (
+    OTHER_CLUSTER,
     REMOVED,
     IncomingStream,
     Lane,
@@ -53,6 +55,14 @@ SMALL_CALL_BYTES = 64 * 1024
 
 MEMBER_LIST_REQUEST = b"members"
 """Requests the member list; the response is an etcdserverpb.MemberListResponse."""
+
+OTHER_ORIGIN_ADVICE = (
+    "restore every member from the same backup, or from the same --timeline and "
+    "--to-revision of an archive, with the same flags and release. If a majority already "
+    "serves the right data, start each other member with an empty data directory and "
+    "--initial-cluster-state existing"
+)
+ADVICE_INTERVAL_S = 60.0
 
 
 class PeerSettings(msgspec.Struct, frozen=True):
@@ -85,6 +95,9 @@ class Peering(PeerHandler):
         self._peers: Peers | None = None
         self._streams: SnapshotStreams | None = None
         self.snapshot_sender: SnapshotSender | None = None
+        self._advise_at = -inf
+        self.obstacle = ""
+        """A reason not to finish the startup, found in a peer's response."""
 
     @classmethod
     async def join(
@@ -281,6 +294,19 @@ class Peering(PeerHandler):
         LOG.warn("rejected by peer", member=f"{member:x}", reason=reason)
         if reason == REMOVED:
             self._replica.membership.removal.on_rejected(member)
+        elif reason.startswith(OTHER_CLUSTER):
+            self.on_other_cluster(member)
+
+    def on_other_cluster(self, member: int) -> None:
+        """See ``PeerHandler``. Only the operator knows which side has the right data."""
+        now = self._replica.clock.now()
+        if now >= self._advise_at and not self._replica.has_external_log:
+            self._advise_at = now + ADVICE_INTERVAL_S
+            LOG.error(
+                "refusing a member that did not start from the same state, "
+                f"--initial-cluster and token as this one; {OTHER_ORIGIN_ADVICE}",
+                member=f"{member:x}",
+            )
 
     def admit(self, member: int) -> str:
         """See ``PeerHandler`` and invariant 2."""
