@@ -54,6 +54,7 @@ class ArchivedHistory(History):
             check_is_past(target.time_us, newest_time_us(self._spans))
             self._spans = resolve_time(self._spans, target.time_us)
         self._span = span = choose_span(self._spans, target)
+        self.had_peers = span.last is not None and span.last.is_from_cluster
         self._bases = usable_bases(span, target)
         if self._bases:
             base = self._bases[0]

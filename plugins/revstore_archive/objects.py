@@ -104,6 +104,13 @@ class SegmentHeader(msgspec.Struct, frozen=True):
     """The timeline's latest ones."""
     is_sealed: bool = False
     """Set in an empty segment that ends a span."""
+    has_peers: bool | None = None
+    """``Feed.has_peers``; releases before 0.5 do not record it."""
+
+    @property
+    def is_from_cluster(self) -> bool:
+        """True if the store had several members. Each one that started has a store ID."""
+        return len(self.store_ids) > 1 if self.has_peers is None else self.has_peers
 
 
 class SegmentBody(msgspec.Struct, frozen=True):

@@ -156,7 +156,9 @@ class Segments:
         intervals = (time.monotonic() - self._uploaded_at) / self._options.interval_s
         # Elections alone are not worth an upload, if the log will still have them.
         is_forced = is_last_chance and not self._feed.has_local_log
-        is_waiting = backlog.waiting_since_us is not None or is_forced
+        # --restore-if-empty must learn of a second member, even in an idle store.
+        is_resized = self._feed.has_peers() != tenure.tail.header.is_from_cluster
+        is_waiting = backlog.waiting_since_us is not None or is_forced or is_resized
         is_due = intervals >= 1 or is_last_chance or backlog.size_bytes >= SEGMENT_BYTES
         has_uploaded = is_waiting and is_due and self._upload(tenure)
         is_idle = not has_uploaded and (is_last_chance or intervals >= IDLE_INTERVALS)
@@ -237,6 +239,7 @@ class Segments:
             previous.origin,
             elapsed_us,
             steps,
+            has_peers=self._feed.has_peers(),
         )
         return header, body
 

@@ -231,6 +231,7 @@ class Takeover:
             replace(origin, revision=origin.revision or end.revision),
             elapsed_us,
             steps,
+            has_peers=self._feed.has_peers(),
         )
         tail, is_started = Tail(span, 0, header), False
         try:

@@ -102,6 +102,9 @@ class MemberFeed(Feed):
     def store_ids(self) -> frozenset[int]:
         return self._ids
 
+    def has_peers(self) -> bool:
+        return not self._replica.is_only_member
+
     def recent(self, bytes_max: int) -> list[Entry]:
         wal, end = self._replica.wal, self.start.index + 1
         first = wal.first_index() if self.has_local_log else end

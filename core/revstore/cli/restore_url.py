@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import sys
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 
 import click
@@ -73,8 +73,14 @@ def backup_file(
     return result.file
 
 
-def restore_if_empty(settings: MemberSettings) -> None:
-    """Fill an empty data directory from a listener's history, if it offers one."""
+def restore_if_empty(
+    settings: MemberSettings, find_peer: Callable[[], int | None] = lambda: None
+) -> None:
+    """Fill an empty data directory from a listener's history, if it offers one.
+
+    A member of a larger cluster would then serve alone. Its flags may be older than its
+    peers, and so may the history; ``find_peer`` returns a peer that is still running.
+    """
     values, plugins = settings.listener_flags, PluginManager()
     for plugin in enabled_plugins(values):
         restorer = plugin.restorer
@@ -90,7 +96,14 @@ def restore_if_empty(settings: MemberSettings) -> None:
                 "only a single member with a log of its own can be restored at startup; "
                 "in a cluster, an empty member gets its data from the others"
             )
-        if has_data(settings.data_dir) or not (history := restorer.initial(values)):
+        if has_data(settings.data_dir):
+            continue
+        history = restorer.initial(values)
+        if history is not None and history.had_peers:
+            raise _not_alone(f"the {plugin.name} is from a cluster of several members")
+        if peer := find_peer():
+            raise _not_alone(f"member {peer:x} has this member as its peer")
+        if history is None:
             continue
         LOG.warn("the data directory is empty; restoring it", source=plugin.name)
         with replayed(history, settings.data_dir) as result:
@@ -98,3 +111,12 @@ def restore_if_empty(settings: MemberSettings) -> None:
         for warning in history.warnings:
             LOG.warn(warning)
         LOG.warn("restored the data directory", state=result.description)
+
+
+def _not_alone(evidence: str) -> ConfigError:
+    return ConfigError(
+        f"only a single member can be restored at startup, but {evidence}. Remove this "
+        "member with 'member remove', add it again with 'member add', and start it with "
+        "--initial-cluster-state existing instead of --restore-if-empty. If the cluster "
+        "has lost its quorum, stop all members and use 'revstore restore'"
+    )

@@ -95,8 +95,9 @@ def _run_server(loaded: LoadedConfig) -> int:
         loaded = with_discovered_members(loaded)
         if loaded.listener_flags:
             from revstore.cli.restore_url import restore_if_empty
+            from revstore.server.former_peers import find_former_peer
 
-            restore_if_empty(member_settings(loaded))
+            restore_if_empty(member_settings(loaded), lambda: find_former_peer(loaded))
         return run(loaded)
 
 

@@ -96,6 +96,13 @@ class Feed(ABC):
         the same flags. Raises: nothing.
         """
 
+    def has_peers(self) -> bool:
+        """Return whether the cluster has other members, even learners. Raises: nothing.
+
+        The result is at least as new as the entries that were delivered.
+        """
+        return len(self.store_ids()) > 1
+
     @abstractmethod
     def recent(self, bytes_max: int) -> Sequence[Entry]:
         """Return the retained entries up to ``start``; only in ``Listener.start``.
@@ -194,6 +201,8 @@ class History(ABC):
 
     size_bytes = 0
     """An estimate of the sum that ``replay`` reports to ``progress``."""
+    had_peers = False
+    """True if the store was last known to have several members."""
     warnings: Sequence[str] = ()
     """Facts about the result that the user must not miss; set by ``replay``."""
     on_status: Callable[[str], None] | None = None
