@@ -210,14 +210,23 @@ def test_downgrade_rejections(
 
 @pytest.mark.parametrize(
     ("action", "target", "proposed"),
-    [(VALIDATE, "", 0), (ENABLE, "", 1), (CANCEL, "3.5.0", 1), (CANCEL, "", 0)],
+    [(CANCEL, "3.5.0", 1), (CANCEL, "", 0)],
 )
 def test_downgrade(member: FakeMember, action: int, target: str, proposed: int) -> None:
-    """Valid requests return the cluster version; changes are proposed."""
+    """A cancellation returns the cluster version, and is proposed if necessary."""
     member.downgrade_target = target
     response = member.rpc("Maintenance/Downgrade", action=action, version="3.5.1")
     assert response.version == "3.6.0"
     assert len(member.proposals) == proposed
+
+
+@pytest.mark.parametrize("action", [VALIDATE, ENABLE])
+def test_downgrade_is_refused(member: FakeMember, action: int) -> None:
+    """A downgrade that etcd would accept is refused with the way that works."""
+    error = member.rpc_error("Maintenance/Downgrade", action=action, version="3.5.1")
+    assert error.code == errors.Code.FAILED_PRECONDITION
+    assert "replace every revstore member" in error.message
+    assert member.proposals == []
 
 
 def test_downgrade_with_huge_version(member: FakeMember) -> None:

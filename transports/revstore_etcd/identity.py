@@ -5,15 +5,13 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
-from revstore.interfaces.peers import REMOVED, PeerOptions
-from revstore.version import ETCD_API_VERSION
+from revstore.interfaces.peers import OTHER_CLUSTER, REMOVED, PeerOptions
+from revstore.version import CLUSTER_VERSION, ETCD_API_VERSION
 
 CLUSTER, SENDER, RECIPIENT = "X-Etcd-Cluster-ID", "X-Server-From", "X-Raft-To"
 VERSION, MIN_VERSION = "X-Server-Version", "X-Min-Cluster-Version"
 URLS = "X-PeerURLs"
 
-MIN_CLUSTER_VERSION = "3.0.0"
-INCOMPATIBLE = "incompatible version"
 CLUSTER_MISMATCH = "cluster ID mismatch"
 
 
@@ -22,7 +20,8 @@ def request_headers(options: PeerOptions, to: int) -> dict[str, str]:
     return {
         SENDER: f"{options.member_id:x}",
         VERSION: ETCD_API_VERSION,
-        MIN_VERSION: MIN_CLUSTER_VERSION,
+        # An older etcd rejects the request before it reads the message (E-05).
+        MIN_VERSION: CLUSTER_VERSION,
         CLUSTER: f"{options.cluster_id:x}",
         URLS: ",".join(options.advertised_urls),
         RECIPIENT: f"{to:x}",
@@ -43,7 +42,7 @@ def rejection_reason(
         return REMOVED
     if status == 412 and text == CLUSTER_MISMATCH:
         return (
-            f"cluster id mismatch: the peer is in cluster {headers.get(CLUSTER, '')}, "
+            f"{OTHER_CLUSTER}: the peer is in cluster {headers.get(CLUSTER, '')}, "
             f"but this member is in {options.cluster_id:x}"
         )
     return text
@@ -54,7 +53,7 @@ def is_compatible(headers: Mapping[str, str]) -> bool:
     minimum = _major_minor(headers.get(MIN_VERSION, "2.0.0"))
     version = _major_minor(headers.get(VERSION, "2.0.0"))
     return minimum <= _major_minor(ETCD_API_VERSION) and version >= _major_minor(
-        MIN_CLUSTER_VERSION
+        CLUSTER_VERSION
     )
 
 

@@ -15,6 +15,7 @@ from aiohttp import ClientError
 from aiohttp.web import BaseRequest, Response, Server, StreamResponse
 
 from revstore.errors import TransportError
+from revstore.interfaces.etcd_peers import INCOMPATIBLE
 from revstore.interfaces.peers import REMOVED, Lane, PeerHandler
 from revstore.interfaces.transport import HttpBody
 from revstore.version import ETCD_API_VERSION
@@ -108,8 +109,6 @@ class PeerServer:
         """Validate a Raft request's headers."""
         owner = self._owner
         headers = request.headers
-        if not identity.is_compatible(headers):
-            raise _rejection(request, sender, 412, identity.INCOMPATIBLE)
         cluster = identity.parse_id(headers.get(identity.CLUSTER, ""))
         local_id = owner.options.member_id
         # Only stream requests specify a recipient.
@@ -119,6 +118,9 @@ class PeerServer:
             wrong_cluster = cluster != owner.options.cluster_id
             body = identity.CLUSTER_MISMATCH if wrong_cluster else reason
             raise _rejection(request, sender, 412, reason, body)
+        if not identity.is_compatible(headers):
+            owner.report_rejected(sender, INCOMPATIBLE)
+            raise _rejection(request, sender, 412, INCOMPATIBLE)
         reason = owner.rejection_reason(sender)
         if reason:
             status = 410 if request.method == "GET" else 403

@@ -6,6 +6,7 @@ import msgspec
 from aiohttp import ClientError
 
 from revstore.errors import ConfigError, TransportError
+from revstore.interfaces.etcd_peers import VERSION_REQUEST
 from revstore.interfaces.peers import (
     PeerHandler,
     PeerOptions,
@@ -37,13 +38,16 @@ class EtcdTransport(PeerTransport):
     async def ask(
         self, url: str, question: bytes, tls: PeerTls | None, timeout_s: float
     ) -> bytes:
-        """Return the member list, regardless of the query (E-04)."""
+        """Return the versions or the member list (E-04)."""
+        path = "/version" if question == VERSION_REQUEST else "/members"
         try:
             async with (
                 query_dialer(parse_address(url), question, tls, timeout_s) as dialer,
                 client_session(dialer) as session,
-                session.get(f"{url}/members") as response,
+                session.get(url + path) as response,
             ):
+                if question == VERSION_REQUEST:
+                    return await response.read()
                 cluster = response.headers.get(identity.CLUSTER, "")
                 return _member_list(await response.read(), cluster)
         except ClientError as exc:

@@ -137,7 +137,7 @@ def _move_leader(context: RequestContext, request: rpc_pb2.MoveLeaderRequest) ->
 
 
 def _downgrade(context: RequestContext, request: rpc_pb2.DowngradeRequest) -> None:
-    """Validate, start or cancel a downgrade by exactly one minor version."""
+    """Refuse a downgrade, or cancel one that an etcd member has started."""
     replica, info = context.replica, context.require_admin()
     if request.action not in request.DowngradeAction.values():
         # etcd returns UNKNOWN here.
@@ -151,17 +151,22 @@ def _downgrade(context: RequestContext, request: rpc_pb2.DowngradeRequest) -> No
             raise errors.CLUSTER_VERSION_UNAVAILABLE.fresh()
         major, minor = _parse_version(replica.cluster_version)
         in_progress = replica.status().downgrade_target
-        change = membership_pb2.DowngradeInfoSetRequest(enabled=not cancel)
         if not cancel:
             if target != (major, minor - 1):
                 raise errors.INVALID_DOWNGRADE_TARGET_VERSION.fresh()
             if in_progress:
                 raise errors.DOWNGRADE_IN_PROCESS.fresh()
-            change.ver = f"{major}.{minor - 1}.0"
+            raise ApiError(
+                errors.Code.FAILED_PRECONDITION,
+                f"revstore: cannot run as or beside etcd {major}.{minor - 1}; replace "
+                "every revstore member with etcd before the downgrade, or restore a "
+                "snapshot with etcdutl",
+            )
         response = rpc_pb2.DowngradeResponse(version=f"{major}.{minor}.0")
-        if request.action == request.VALIDATE or (cancel and not in_progress):
+        if not in_progress:
             context.reply(response)
             return
+        change = membership_pb2.DowngradeInfoSetRequest(enabled=False)
         payload = change.SerializeToString()
         done = context.then(lambda: context.reply(response))
         replica.propose(Tag.DOWNGRADE_INFO_SET, payload, change, done, info)

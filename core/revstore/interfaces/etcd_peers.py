@@ -8,7 +8,10 @@ E-01  A payload is a raftpb.Message. While no stream is open, each message is se
 E-02  A stream's metadata is the raftpb.Message that announces a snapshot; its chunks
       form a database file. Chunk boundaries are lost, and ``accept`` sends no response.
 E-03  Requests between members go through ``request`` and ``PeerHandler.http``.
-E-04  ``ask`` can only list the members. It returns an etcdserverpb.MemberListResponse.
+E-04  ``ask`` returns the body of ``/version`` for ``VERSION_REQUEST``, and otherwise an
+      etcdserverpb.MemberListResponse.
+E-05  No message or snapshot is exchanged with an etcd older than ``CLUSTER_VERSION``.
+      Whichever side connects, ``on_refused`` gets the reason ``INCOMPATIBLE``.
 """
 
 from __future__ import annotations
@@ -18,6 +21,9 @@ from abc import abstractmethod
 import msgspec
 
 from revstore.interfaces.peers import Peers
+
+VERSION_REQUEST = b"version"
+INCOMPATIBLE = "incompatible version"
 
 
 class HttpReply(msgspec.Struct, frozen=True):

@@ -22,6 +22,7 @@ from revstore.common.histogram import NETWORK_BOUNDS_S, Histogram
 from revstore.errors import (
     INSTALLING,
     ApiError,
+    ConfigError,
     CorruptionError,
     DivergedError,
     RevstoreError,
@@ -211,6 +212,8 @@ class AsyncNode:
             self.request_pump()
             is_rebuilding = self.replica.rebuild.active
             error = INSTALLING if is_rebuilding else await self._try_read()
+            if self.peering is not None and self.peering.obstacle:
+                raise ConfigError(self.peering.obstacle)
             if error is None:
                 return
             if self.replica.stopped:

@@ -8,6 +8,8 @@ Invariants:
    has lost its votes and acknowledged entries. For that reason, members of a new
    cluster also query their peers. If none responds, the log ID check prevents such a
    member from doing any harm (``rebuild``).
+3. Empty members do not form a new cluster beside a peer that was restored, because they
+   would serve an empty store in its place.
 """
 
 from __future__ import annotations
@@ -15,7 +17,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping
 from functools import partial
-from itertools import product
+from itertools import chain, product
 
 from google.protobuf.message import DecodeError
 
@@ -26,7 +28,11 @@ from revstore.common.urls import same_urls, url_host
 from revstore.errors import ConfigError, TransportError
 from revstore.proto import rpc_pb2
 from revstore.replica.ids import cluster_id
-from revstore.replica.peers.peering import MEMBER_LIST_REQUEST, PeerSettings
+from revstore.replica.peers.peering import (
+    MEMBER_LIST_REQUEST,
+    OTHER_ORIGIN_ADVICE,
+    PeerSettings,
+)
 from revstore.replica.settings import MemberSettings
 from revstore.replica.startup.bootstrap import (
     JoinInfo,
@@ -53,22 +59,37 @@ async def request_membership(
         ConfigError: the settings do not match the cluster.
     """
     is_joining = settings.initial_cluster_state == "existing"
-    requests = [
-        _request_members(url, peers, JOIN_TIMEOUT_S if is_joining else TIMEOUT_S)
-        for name, urls in settings.initial_cluster.items()
-        for url in urls
-        if name != settings.name
-    ]
+    timeout_s = JOIN_TIMEOUT_S if is_joining else TIMEOUT_S
+    cluster = settings.initial_cluster
+    others = [urls for name, urls in cluster.items() if name != settings.name]
+    requests = [_request_members(url, peers, timeout_s) for url in chain(*others)]
     responses = [r for r in await asyncio.gather(*requests) if r is not None]
+    if responses and peers.transport.capabilities.etcd_peers:
+        from revstore.server.etcd.old_members import check_versions
+
+        await check_versions(others, peers, TIMEOUT_S)
     if is_joining:
         return _find_self(settings, responses, await _resolve(settings, responses))
-    members = initial_members(settings)
-    local_ids = cluster_id(m.ID for m in members), initial_member_id(settings, members)
     for response in responses:
-        for member in response.members:
-            if local_ids == (response.header.cluster_id, member.ID):
-                _check_never_started(member)
+        _check_cluster_is_new(settings, response)
     return None
+
+
+def _check_cluster_is_new(
+    settings: MemberSettings, response: rpc_pb2.MemberListResponse
+) -> None:
+    """Check invariants 2 and 3 against a peer that lists this member."""
+    members = initial_members(settings)
+    local_id = initial_member_id(settings, members)
+    member = next((m for m in response.members if local_id == m.ID), None)
+    if member is None:
+        return
+    _check_never_started(member)
+    if response.header.cluster_id != cluster_id(m.ID for m in members):
+        raise ConfigError(
+            "this member is empty, but a peer was restored from a backup, or has another "
+            f"--initial-cluster; {OTHER_ORIGIN_ADVICE}"
+        )
 
 
 async def _request_members(

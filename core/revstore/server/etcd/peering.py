@@ -9,14 +9,18 @@ from __future__ import annotations
 
 from math import inf
 
-from revstore.interfaces.etcd_peers import EtcdPeers
+from revstore.common import logs
+from revstore.interfaces.etcd_peers import INCOMPATIBLE, EtcdPeers
 from revstore.interfaces.peers import Peers
 from revstore.replica.peers.peering import Peering
 from revstore.replica.replica import Replica
 from revstore.server.etcd.calls import EtcdCalls
+from revstore.server.etcd.old_members import ADVICE
 from revstore.server.etcd.routes import peer_routes
 from revstore.server.etcd.snapshots import EtcdSnapshotCodec
 from revstore.server.etcd.versions import monitor_version
+
+LOG = logs.get(__name__)
 
 
 class EtcdPeering(Peering):
@@ -26,6 +30,7 @@ class EtcdPeering(Peering):
         super().__init__(replica)
         self.http = peer_routes(replica)
         self._calls: EtcdCalls | None = None
+        self._incompatible: set[int] = set()
 
     def use(self, peers: Peers) -> None:
         assert isinstance(peers, EtcdPeers)
@@ -41,6 +46,16 @@ class EtcdPeering(Peering):
         if self._calls is not None:
             await self._calls.close()
         await super().close()
+
+    def on_refused(self, member: int, reason: str) -> None:
+        super().on_refused(member, reason)
+        if reason == INCOMPATIBLE and member not in self._incompatible:
+            self._incompatible.add(member)
+            # A member that already serves goes on, because the quorum may need it.
+            self.obstacle = (
+                f"member {member:x} runs an older etcd version, but {ADVICE}"
+            )
+            LOG.error(self.obstacle)
 
     def introduce(self, member: int, now: float) -> None:
         """Do nothing: every request already carries the sender's URLs."""

@@ -1,7 +1,7 @@
 """The leader sets the cluster version to the lowest minor version among the members.
 
 etcd servers reject clients until the cluster has a version
-(etcdserver/version/monitor.go).
+(etcdserver/version/monitor.go). During a downgrade, it is the downgrade's target.
 """
 
 from __future__ import annotations
@@ -31,18 +31,17 @@ class Versions(msgspec.Struct):
     """The response to ``/version``."""
 
     etcdserver: str
+    etcdcluster: str = ""
 
 
 async def monitor_version(replica: Replica, calls: EtcdCalls) -> None:
     """Keep the cluster version up to date whenever this member is the leader."""
     while not replica.stopped:
         if replica.is_leader:
-            current, lowest = (
-                replica.cluster.version,
-                await _lowest_version(replica, calls),
-            )
-            if not current or (lowest is not None and lowest > _major_minor(current)):
-                version = "{}.{}.0".format(*(lowest or FALLBACK_VERSION))
+            lowest = await _lowest_version(replica, calls)
+            current = replica.cluster.version
+            target = replica.cluster.downgrade_target()
+            if (version := next_version(current, lowest, target)) != current:
                 LOG.info("updating cluster version", version=version, before=current)
                 request = membership_pb2.ClusterVersionSetRequest(ver=version)
                 replica.proposer.propose_as_leader(
@@ -50,6 +49,19 @@ async def monitor_version(replica: Replica, calls: EtcdCalls) -> None:
                 )
         # Poll faster at first, while etcd members are still rejecting clients.
         await asyncio.sleep(INTERVAL_S if replica.cluster.version else INTERVAL_S / 10)
+
+
+def next_version(current: str, lowest: tuple[int, int] | None, target: str) -> str:
+    """Return the version that the cluster should have; ``target`` is a downgrade's."""
+    if not current:
+        return "{}.{}.0".format(*(lowest or FALLBACK_VERSION))
+    if lowest is None:
+        return current
+    if target:
+        # An etcd member has accepted the request, and its client waits for the result.
+        major, minor = lowest
+        return target if major_minor(target) == (major, minor - 1) else current
+    return "{}.{}.0".format(*lowest) if lowest > major_minor(current) else current
 
 
 async def _lowest_version(replica: Replica, calls: EtcdCalls) -> tuple[int, int] | None:
@@ -61,10 +73,11 @@ async def _lowest_version(replica: Replica, calls: EtcdCalls) -> tuple[int, int]
             versions.append(msgspec.json.decode(reply.body, type=Versions).etcdserver)
     except (ApiError, msgspec.MsgspecError):
         return None
-    return min(map(_major_minor, versions))
+    return min(map(major_minor, versions))
 
 
-def _major_minor(version: str) -> tuple[int, int]:
+def major_minor(version: str) -> tuple[int, int]:
+    """Parse a version; text such as "not_decided" gives (0, 0)."""
     match = re.match(r"(\d+)\.(\d+)", version)
     return (int(match[1]), int(match[2])) if match else (0, 0)
 
