@@ -57,7 +57,7 @@ def state(store: Store) -> tuple[int, int, int]:
         (put(b"c", lease=99), errors.LEASE_NOT_FOUND),
         (put(b"c", ignore_value=True), errors.KEY_NOT_FOUND),
         (put(b"c", ignore_lease=True), errors.KEY_NOT_FOUND),
-        (put(b"c", ignore_value=True, lease=99), errors.KEY_NOT_FOUND),
+        (put(b"c", ignore_value=True, lease=99), errors.LEASE_NOT_FOUND),
         (get(b"a", revision=4), errors.FUTURE_REV),
         (get(b"a", revision=1), errors.COMPACTED),
         (put(b"w"), errors.DUPLICATE_KEY),

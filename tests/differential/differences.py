@@ -29,6 +29,7 @@ DIFFERENCES = (
     "kept tombstone",
     "watch id reuse",
     "nested puts under NOSPACE",
+    "order of errors",
     "alarm header",
     "range stream",
     "range stream sort",
@@ -87,6 +88,20 @@ class Differences:
             response.header.revision = revision
         return response
 
+    def is_earlier_error(self, request: Any, response: Any, actual: Any) -> bool:
+        """Return whether a transaction may fail with ``actual`` before etcd's error.
+
+        tests/agreement checks the exact error, against etcd 3.7.
+        """
+        put_errors = (errors.LEASE_NOT_FOUND, errors.KEY_NOT_FOUND)
+        if not isinstance(request, rpc.TxnRequest) or response not in put_errors:
+            return False
+        possible = list(possible_errors(request))
+        if actual == response or actual not in possible:
+            return False
+        self.use("order of errors")
+        return response in possible[possible.index(actual) :]
+
     def range_stream(self, request: rpc.RangeRequest, response: Any) -> Any:
         """Convert etcd's Range response into the one expected from RangeStream."""
         self.use("range stream")
@@ -129,6 +144,18 @@ def ranges(request: Message) -> Iterable[rpc.RangeRequest]:
         for op in (*request.success, *request.failure):
             yield from ranges(op.request_range)
             yield from ranges(op.request_txn)
+
+
+def possible_errors(txn: rpc.TxnRequest) -> Iterable[ApiError]:
+    """Yield the errors that depend on the store, in the order of their checks."""
+    for op in (*txn.success, *txn.failure):
+        if op.request_range.revision:
+            yield from (errors.FUTURE_REV, errors.COMPACTED)
+        if op.request_put.lease:
+            yield errors.LEASE_NOT_FOUND
+        if op.request_put.ignore_value or op.request_put.ignore_lease:
+            yield errors.KEY_NOT_FOUND
+        yield from possible_errors(op.request_txn)
 
 
 def well_formed(txn: rpc.TxnRequest, ops_max: int) -> bool:

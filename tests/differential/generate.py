@@ -345,8 +345,22 @@ class Generator:
             Unary("Txn", make_txn(make_txn(REJECTED_PUT))),
             Unary("LeaseGrant", rpc.LeaseGrantRequest(ID=7, TTL=5000)),
         ]
+        # Without the alarm, the first of these two errors shows.
+        failing = make_txn(
+            rpc.RangeRequest(key=b"a", revision=2**40),
+            rpc.PutRequest(key=b"c", lease=999),
+        )
         activate, clear = alarm("ACTIVATE"), alarm("DEACTIVATE")
-        return [activate, get, activate, *writes, clear, clear, get]
+        return [
+            activate,
+            get,
+            activate,
+            *writes,
+            clear,
+            clear,
+            get,
+            Unary("Txn", failing),
+        ]
 
     def compacted_deletion(self) -> list[Op]:
         """Delete a key, then compact at that revision and watch from it."""

@@ -157,7 +157,8 @@ class Runner:
         calls = (side.call(op.name, request) for side in self._sides)
         response, actual = await asyncio.gather(*calls)
         expected = self.differences.expected(request, response, self.revision)
-        self._assert_equal(op, request, expected, actual)
+        if not self.differences.is_earlier_error(request, response, actual):
+            self._assert_equal(op, request, expected, actual)
         self._track_state(op, actual)
 
     async def _hash(self, op: Op, request: rpc.HashKVRequest) -> Any:

@@ -66,10 +66,7 @@ def apply_put(store: Store, request: PutPlan) -> ApplyResult:
         StorageError: the backend failed.
     """
     txn = store.begin()
-    if request.lease or request.ignore_value or request.ignore_lease:
-        # As in etcd, a transaction checks these in the opposite order.
-        check_lease(txn, request)
-        check_previous(txn, request)
+    check_put(txn, request)
     prev = put(txn, request)
     revision = txn.commit()
     if prev is not None and request.prev_kv:
@@ -107,14 +104,10 @@ def apply_compaction(store: Store, request: rpc_pb2.CompactionRequest) -> ApplyR
     return ApplyResult(store.revision)
 
 
-def check_lease(txn: WriteTxn, request: PutPlan) -> None:
-    """Raises: ApiError (LEASE_NOT_FOUND), StorageError."""
+def check_put(txn: WriteTxn, request: PutPlan) -> None:
+    """Raises: ApiError (LEASE_NOT_FOUND, KEY_NOT_FOUND), StorageError."""
     if request.lease and not txn.has_lease(request.lease):
         raise errors.LEASE_NOT_FOUND.fresh()
-
-
-def check_previous(txn: WriteTxn, request: PutPlan) -> None:
-    """Raises: ApiError (KEY_NOT_FOUND), StorageError."""
     if (request.ignore_value or request.ignore_lease) and txn.get(request.key) is None:
         raise errors.KEY_NOT_FOUND.fresh()
 

@@ -3,9 +3,8 @@
 Invariants:
 
 1. There are three phases: evaluate all comparisons, including nested ones, against the
-   state before the transaction; check the selected operations, puts before ranges; and
-   run them. An error therefore leaves nothing changed, and all members get the same
-   result.
+   state before the transaction; check the selected operations in order; and run them.
+   An error therefore leaves nothing changed, and all members get the same result.
 2. Ranges see the transaction's earlier writes, unless they request a revision.
 3. Inner headers contain only a revision, which advances with the transaction's first
    change. A nested transaction's header is present but empty.
@@ -43,8 +42,7 @@ from revstore.state.apply.deferred_responses import (
     make_result,
 )
 from revstore.state.apply.kv import (
-    check_lease,
-    check_previous,
+    check_put,
     delete_key,
     delete_range,
     key_body,
@@ -94,8 +92,7 @@ def apply_txn(
         if not holds_for_key(compare, txn.get(compare.key)):
             ops, body = plan.failure, []
             break
-    _check_puts(txn, ops)
-    _check_revisions(txn, ops)
+    _check_ops(txn, ops)
     try:
         for op in ops:
             body.append(_run_on_key(txn, op))
@@ -156,8 +153,7 @@ class _Execution:
         for first in range(0, len(selected), STEP_OPS):
             if first:
                 yield
-            _check_puts(txn, selected[first : first + STEP_OPS])
-        _check_revisions(txn, selected)
+            _check_ops(txn, selected[first : first + STEP_OPS])
         try:
             parts = yield from self._run()
         except ApiError:
@@ -231,14 +227,15 @@ def _range(view: View, head: int, query: RangeQuery) -> Steps[list[bytes]]:
     return field(tags.OP_RANGE, parts)
 
 
-def _check_puts(txn: WriteTxn, ops: Sequence[Op]) -> None:
+def _check_ops(txn: WriteTxn, ops: Sequence[Op]) -> None:
     for op in ops:
-        if type(op) is PutPlan and (op.lease or op.ignore_value or op.ignore_lease):
-            check_previous(txn, op)
-            check_lease(txn, op)
+        if type(op) is PutPlan:
+            check_put(txn, op)
+        elif type(op) is RangeQuery:
+            txn.check_revision(op.revision)
 
 
-def _check_revisions(txn: WriteTxn | ReadTxn, ops: Sequence[Op]) -> None:
+def _check_revisions(txn: ReadTxn, ops: Sequence[Op]) -> None:
     for op in ops:
         if type(op) is RangeQuery and op.revision:
             txn.check_revision(op.revision)
