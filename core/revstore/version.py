@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-__version__ = "0.4.0"
+__version__ = "0.5.0"
 """The build reads the version from here. Package metadata is slow to look up."""
 ETCD_API_VERSION = "3.7.1"
 """The etcd release that revstore is tested against.
@@ -14,8 +14,9 @@ the cluster version negotiated with etcd members, and the valid downgrade target
 CLUSTER_VERSION = ETCD_API_VERSION.rpartition(".")[0] + ".0"
 """Cluster versions must end in .0; even etcd 3.7.1 rejects a version of 3.7.1."""
 
-DATA_FORMAT = 1
-"""Version of the data directory layout."""
+DATA_FORMAT = 2
+"""Version of the data directory. Since 2, its log may hold entries that were applied by
+etcd's rules, which earlier releases would replay to another state."""
 ROW_FORMAT = 3
 """Version of the rows in the backend; ``revstore version`` calls it the data format."""
 

@@ -88,7 +88,9 @@ class FakeMember(Closing):
         self.headers.set_term(TERM)
         self.name = "a"
         self.mode = server_mode(may_poll=False)
-        self.settings = SimpleNamespace(slow_request_s=inf, slow_apply_s=inf)
+        self.settings = SimpleNamespace(
+            slow_request_s=inf, slow_apply_s=inf, election_timeout_s=1.0
+        )
         self.shell = self
         self.wall_now = self.clock.now
         self.member_id = MEMBER

@@ -20,7 +20,8 @@ from revstore.proto import rpc_pb2
 from revstore.requests import Tag
 from revstore.state.apply import entries, kv, size_limits, txn
 from revstore.state.apply.cluster import NO_CHANGE, decode_conf_change
-from revstore.state.apply.requests import PARSERS, TXN_DEPTH_MAX, parse_txn
+from revstore.state.apply.requests import PARSERS, parse_txn
+from revstore.state.apply.wire import TXN_DEPTH_MAX
 from revstore.state.mvcc.records import FIELDS
 from revstore.state.mvcc.store import Store
 from revstore.state.plans import plan_txn

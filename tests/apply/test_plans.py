@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from random import Random
 
 import pytest
@@ -29,7 +30,7 @@ from revstore.proto.rpc_pb2 import (
 from revstore.requests import Tag
 from revstore.state import plans
 from revstore.state.apply import txn
-from revstore.state.apply.requests import PARSERS, parse_txn
+from revstore.state.apply.requests import PARSERS, parse_txn, read_request
 from revstore.state.apply.validate import check_range_request
 from revstore.state.plans import PutPlan, make_query, plan_txn
 
@@ -51,6 +52,15 @@ def outcome(decode, data):
         return type(error), str(error)
 
 
+def read_plan(tag, data):
+    """Decode a client's request, and check that the log gives the same plan."""
+    payload, plan = read_request(tag, data, ops_max=1 << 20)
+    assert PARSERS[tag](payload) == plan, data
+    # A nested transaction is a message, and unknown fields would make it unequal.
+    assert getattr(plan, "is_nested", False) or PARSERS[tag](data) == plan, data
+    return plan
+
+
 def samples(kind, count):
     """Yield valid, unusual and malformed messages, each also with one byte changed."""
     random = Random(31)
@@ -65,7 +75,8 @@ def test_puts():
     """A put's plan has the fields of the message, or both fail in the same way."""
     for data in samples(PutRequest, 500):
         plan, message = (
-            outcome(parse, data) for parse in (PARSERS[Tag.PUT], PutRequest.FromString)
+            outcome(parse, data)
+            for parse in (partial(read_plan, Tag.PUT), PutRequest.FromString)
         )
         if type(message) is PutRequest:
             message.DiscardUnknownFields()
@@ -77,7 +88,8 @@ def test_puts():
 def test_transactions():
     """A transaction can be rebuilt from its plan, whose flags describe it."""
     for data in samples(TxnRequest, 500):
-        plan, message = outcome(PARSERS[Tag.TXN], data), outcome(parse_txn, data)
+        plan = outcome(partial(read_plan, Tag.TXN), data)
+        message = outcome(parse_txn, data)
         if type(message) is not TxnRequest:
             assert plan == message, data
             continue

@@ -11,11 +11,11 @@ from hypothesis import strategies as st
 from revstore.proto.auth_pb2 import Permission
 from revstore.state.auth.permissions import (
     OPEN_END,
+    Access,
     RangeSet,
     UserPermissions,
-    granted_range,
     is_grantable,
-    request_range,
+    named_range,
 )
 
 POINTS = [bytes(key) for n in range(5) for key in itertools.product(range(3), repeat=n)]
@@ -36,9 +36,9 @@ def test_coverage_matches_pointwise_check(
     granted: list[tuple[bytes, bytes]], key: bytes, end: bytes
 ) -> None:
     """A range is covered iff every key in it lies in some granted range."""
-    ranges = [granted_range(Permission(key=lo, range_end=hi)) for lo, hi in granted]
-    spans = [span for span in ranges if span is not None]
-    requested = request_range(key, end)
+    spans = [named_range(lo, hi) for lo, hi in granted]
+    spans = [(lo, hi) for lo, hi in spans if inside(lo, lo, hi)]
+    requested = named_range(key, end if end > key or end == OPEN_END else b"")
     points = [*POINTS, HIGHEST_KEY]
     naive = all(
         any(inside(point, *span) for span in spans)
@@ -53,24 +53,32 @@ def test_open_ended_request() -> None:
     """An open-ended request requires an open-ended grant."""
     finite = RangeSet([(b"a", b"\xff" * 40)])
     open_ended = RangeSet([(b"a", b"c"), (b"b", None)])
-    assert not finite.covers(*request_range(b"a", OPEN_END))
-    assert open_ended.covers(*request_range(b"a", OPEN_END))
-    assert not open_ended.covers(*request_range(b"\0", OPEN_END))
+    assert not finite.covers(*named_range(b"a", OPEN_END))
+    assert open_ended.covers(*named_range(b"a", OPEN_END))
+    assert not open_ended.covers(*named_range(b"\0", OPEN_END))
 
 
 def test_adjacent_ranges_merge() -> None:
     """Adjacent grants cover a request that spans both, unless there is a gap."""
     assert RangeSet([(b"a", b"b"), (b"b", b"c")]).covers(b"a", b"c")
     assert not RangeSet([(b"a", b"b"), (b"b\0", b"c")]).covers(b"a", b"c")
-    point = request_range(b"b", b"")
+    point = named_range(b"b", b"")
     assert RangeSet([(b"a", b"b"), point, (b"b\0", b"c")]).covers(b"a", b"c")
 
 
-def test_empty_range_requires_start_key() -> None:
-    """An empty range is checked as if it were just its start key."""
-    assert request_range(b"c", b"a") == (b"c", b"c\0")
-    assert request_range(b"c", b"c") == (b"c", b"c\0")
-    assert not RangeSet([(b"a", b"c")]).covers(*request_range(b"c", b"a"))
+@pytest.mark.parametrize("is_legacy", [False, True])
+def test_empty_range_requires_start_key(is_legacy) -> None:
+    """An empty range needs a permission for its start key."""
+    access = Access([(b"a", b"c")], is_legacy)
+    assert access.allows(b"b", b"a")
+    assert access.allows(b"b", b"b")
+    assert not access.allows(b"c", b"a")
+
+
+@pytest.mark.parametrize("is_legacy", [False, True])
+def test_permission_from_the_empty_key(is_legacy) -> None:
+    """Old versions of etcd stored such a permission, and etcd grants nothing for it."""
+    assert Access([(b"", None)], is_legacy).allows(b"a", b"") == is_legacy
 
 
 def test_permission_types() -> None:
@@ -83,12 +91,10 @@ def test_permission_types() -> None:
 
 
 def test_permission_validation() -> None:
-    """A permission needs a key, a known type and a non-empty range."""
+    """A permission needs a key and a non-empty range."""
     assert is_grantable(Permission(key=b"a"))
     assert is_grantable(Permission(key=b"b", range_end=OPEN_END))
     assert is_grantable(Permission(key=b"a", range_end=b"b"))
     assert not is_grantable(Permission(key=b"b", range_end=b"b"))
     assert not is_grantable(Permission(key=b"b", range_end=b"a"))
     assert not is_grantable(Permission(range_end=OPEN_END))
-    unknown = Permission.FromString(b"\x08\x07\x12\x01a")
-    assert not is_grantable(unknown)

@@ -85,7 +85,7 @@ def test_rejects_newer_format(tmp_path: Path) -> None:
     """A directory written by a newer version is left untouched."""
     revstore.open(tmp_path / "d").close()
     manifest = tmp_path / "d" / "revstore.json"
-    manifest.write_text(manifest.read_text().replace('"format": 1', '"format": 99'))
+    manifest.write_text(manifest.read_text().replace('"format": ', '"format": 99'))
     with pytest.raises(errors.FormatError, match="upgrade revstore"):
         revstore.open(tmp_path / "d")
 

@@ -3,12 +3,13 @@
 Invariants:
 
 1. Plaintext passwords never appear in log entries, log messages or errors.
-2. Hashing runs on another thread, so users can change in the meantime. A login entry
-   records the auth revision at which the password was verified. If that revision is
-   stale when the entry is applied, the entry is rejected and the login is retried.
-3. Permissions are enforced when an entry is applied. The checks here only avoid wasted
+2. Hashing runs on another thread, so users can change in the meantime. If they have by
+   the time a login entry is applied, its token is withheld and the login is retried.
+3. Permissions are enforced when an entry is applied. Their checks here only avoid wasted
    work, and are repeated after a read barrier before a call is rejected.
 4. Read-only methods use a read barrier, whereas etcd sends them through the log.
+5. etcd stores invalid hashes and unknown permission types, so an entry with one takes
+   effect. They are therefore rejected here, before they are proposed.
 """
 
 from __future__ import annotations
@@ -30,8 +31,10 @@ from revstore.api.messages import (
 from revstore.errors import ApiError
 from revstore.interfaces.transport import Call, Method
 from revstore.proto import raft_internal_pb2, rpc_pb2
+from revstore.proto.auth_pb2 import Permission
 from revstore.replica.replica import Replica
 from revstore.requests import Tag
+from revstore.state.apply import wire
 from revstore.state.auth import passwords
 from revstore.state.auth.checks import AUTH_STATUS
 from revstore.state.auth.hash_queue import HashQueue, RunHash, hashing_error
@@ -76,7 +79,7 @@ def methods(replica: Replica, run_hash: RunHash | None = None) -> list[Method]:
         RoleGet=partial(_read, Tag.AUTH_ROLE_GET),
         RoleList=partial(_read, Tag.AUTH_ROLE_LIST),
         RoleDelete=partial(_write, Tag.AUTH_ROLE_DELETE),
-        RoleGrantPermission=partial(_write, Tag.AUTH_ROLE_GRANT_PERMISSION),
+        RoleGrantPermission=_grant_permission,
         RoleRevokePermission=partial(_write, Tag.AUTH_ROLE_REVOKE_PERMISSION),
     )
 
@@ -85,14 +88,19 @@ def _read(tag: int, context: RequestContext, request: Message) -> None:
     replica = context.replica
 
     def read() -> None:
-        replica.auth.check_apply(context.identify(), tag, request)
+        replica.auth.check_call(context.identify(), tag, request)
         reply_with(replica, context.call, AUTH_APPLY[tag](replica.auth, request))
 
     replica.read(context.then(read))
 
 
 def _write(tag: int, context: RequestContext, request: Message) -> None:
-    propose = partial(_propose, context, tag, request)
+    _when_identified(context, partial(context.propose, tag, request))
+
+
+def _when_identified(
+    context: RequestContext, propose: Callable[[AuthInfo | None], None]
+) -> None:
     try:
         info = context.identify()
     except ApiError as error:
@@ -105,12 +113,35 @@ def _write(tag: int, context: RequestContext, request: Message) -> None:
         propose(info)
 
 
-def _propose(
-    context: RequestContext, tag: int, request: Message, info: AuthInfo | None
+def _grant_permission(
+    context: RequestContext, request: rpc_pb2.AuthRoleGrantPermissionRequest
 ) -> None:
-    # Never propose the original request bytes, which may contain a password.
-    context.payload = request.SerializeToString()
-    context.propose(tag, request, info)
+    """Grant a permission, in place of any wider one for the same range.
+
+    The entry alone may keep that one (``permissions.grant``), and with it the access
+    that the caller is taking away. The range is then revoked, and granted again.
+    """
+    replica, perm = context.replica, request.perm
+    if perm.permType not in Permission.Type.values():
+        raise errors.INVALID_AUTH_MGMT.fresh()
+
+    def grant(info: AuthInfo | None) -> None:
+        done = on_success(context.call, partial(on_granted, info))
+        tag = Tag.AUTH_ROLE_GRANT_PERMISSION
+        replica.propose(tag, wire.encode(request), request, done, info)
+
+    def on_granted(info: AuthInfo | None, result: ApplyResult) -> None:
+        if not replica.auth.has_wider_permission(request.name, perm):
+            reply_with(replica, context.call, result)
+            return
+        revocation = rpc_pb2.AuthRoleRevokePermissionRequest(
+            role=request.name, key=perm.key, range_end=perm.range_end
+        )
+        done = context.then(partial(grant, info))
+        tag = Tag.AUTH_ROLE_REVOKE_PERMISSION
+        replica.propose(tag, wire.encode(revocation), revocation, done, info)
+
+    _when_identified(context, grant)
 
 
 def _set_password(
@@ -129,7 +160,7 @@ def _set_password(
     def proceed(info: AuthInfo | None) -> None:
         def on_hashed(hashed: bytes) -> None:
             request.hashedPassword = passwords.to_wire(hashed)
-            _propose(context, tag, request, info)
+            context.propose(tag, request, info)
 
         if needs_hash:
             cost = context.replica.auth.bcrypt_cost
@@ -139,8 +170,10 @@ def _set_password(
                 lambda: passwords.hash_password(password, cost),
                 on_hashed,
             )
+        elif request.hashedPassword:
+            on_hashed(passwords.require_hash(request.hashedPassword))
         else:
-            _propose(context, tag, request, info)
+            context.propose(tag, request, info)
 
     try:
         info = context.require_admin()
@@ -187,7 +220,10 @@ def _authenticate(
 
     def propose(check: PasswordCheck) -> None:
         def done(result: ApplyResult | ApiError) -> None:
-            if result == errors.AUTH_OLD_REVISION:
+            if (
+                isinstance(result, ApplyResult)
+                and replica.auth.revision != check.revision
+            ):
                 on_success(call, attempt)(check.hashed)
             else:
                 reply_callback(replica, call)(result)
@@ -195,6 +231,7 @@ def _authenticate(
         login = raft_internal_pb2.InternalAuthenticateRequest(
             name=name, simple_token=replica.auth.tokens.make_prefix()
         )
+        # Releases up to 0.4 make the same check from the header, on every member.
         info = AuthInfo(name, check.revision)
         replica.propose(Tag.AUTHENTICATE, login.SerializeToString(), login, done, info)
 

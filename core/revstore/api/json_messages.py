@@ -26,7 +26,7 @@ from google.protobuf.message_factory import GetMessageClass
 
 from revstore.common.steps import Steps
 from revstore.proto.varint import varint
-from revstore.state.apply.requests import TXN_DEPTH_MAX
+from revstore.state.apply.wire import TXN_DEPTH_MAX
 
 ROWS_PER_STEP = 50
 VALUES_PER_STEP = 200

@@ -27,19 +27,18 @@ from revstore.interfaces.transport import Call, CallBatch, Method, MethodKind
 from revstore.proto import rpc_pb2, tags
 from revstore.replica.replica import Replica
 from revstore.requests import Tag
-from revstore.state.apply import validate
+from revstore.state.apply import validate, wire
 from revstore.state.apply.comparisons import compares_ranges
-from revstore.state.apply.requests import parse_txn
 from revstore.state.apply.txn import is_serializable
 from revstore.state.auth.info import AuthInfo
 from revstore.state.mvcc.query import RangeQuery
-from revstore.state.plans import STEP_OPS, TxnPlan, make_query, plan_txn
+from revstore.state.plans import STEP_OPS, TxnPlan, make_query
 from revstore.types import ApplyResult
 
 PHYSICAL_POLL_S = 0.02
 """How often a physical compaction checks for progress."""
 
-_parse_range = rpc_pb2.RangeRequest.FromString
+_parse_range = wire.client_parser(rpc_pb2.RangeRequest)
 _KEY_TAG = tags.RANGE_KEY[0]
 
 
@@ -110,7 +109,6 @@ class Txns(Writes):
             Tag.TXN,
             lambda plan: validate.check_txn_request(plan, replica.max_txn_ops),
         )
-        self.decode = lambda message: plan_txn(parse_txn(message), replica.max_txn_ops)
         self._reader = Reader(replica, txn_response, replica.auth.check_txn)
 
     def submit(
@@ -162,4 +160,4 @@ def _compact(context: RequestContext, request: rpc_pb2.CompactionRequest) -> Non
             replica.schedule(partial(reply, result), PHYSICAL_POLL_S)
 
     done = on_success(call, reply)
-    replica.propose(Tag.COMPACTION, context.payload, request, done, info)
+    replica.propose(Tag.COMPACTION, wire.encode(request), request, done, info)

@@ -10,6 +10,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import islice
+from math import ceil
 from typing import Any
 
 from revstore import errors
@@ -54,22 +55,24 @@ def methods(replica: Replica) -> list[Method]:
 
 
 class _Grants(Writes):
-    checks_permissions = False
-
     def __init__(self, replica: Replica) -> None:
         super().__init__(replica, Tag.LEASE_GRANT, lambda request: None)
+        # With an odd number of ticks, this can be a second above ``lessor.min_ttl_s``.
+        # Releases up to 0.4 raise a TTL to it when they apply the entry.
+        self._min_ttl_s = ceil(1.5 * replica.settings.election_timeout_s)
 
     def payloads(self, messages: Sequence[bytes], plans: Sequence[Any]) -> list[bytes]:
         """Choose the ID and TTL before proposing, so that all members agree on them."""
         lessor = self.replica.lessor
         for request in plans:
             request.ID = request.ID or lessor.make_id()
-            request.TTL = max(request.TTL, lessor.min_ttl_s)
+            request.TTL = max(request.TTL, self._min_ttl_s)
         return [request.SerializeToString() for request in plans]
 
 
 def _revoke(context: RequestContext, request: rpc_pb2.LeaseRevokeRequest) -> None:
-    context.propose(Tag.LEASE_REVOKE, request, context.identify())
+    # The lease's keys are checked when the entry is applied, but it may have none.
+    context.propose(Tag.LEASE_REVOKE, request, context.require_user())
 
 
 def _time_to_live(

@@ -25,6 +25,7 @@ from revstore.interfaces.transport import Call, Method, MethodKind, StreamHandle
 from revstore.proto._pool import POOL
 from revstore.replica.replica import Replica
 from revstore.requests import OnApplied, parse
+from revstore.state.apply import wire
 from revstore.state.auth.info import AuthInfo
 from revstore.types import ApplyResult
 
@@ -62,9 +63,9 @@ class RequestContext(msgspec.Struct):
         self.call.reply(self.replica.header() + response.SerializeToString())
 
     def propose(self, tag: int, request: Message, info: AuthInfo | None) -> None:
-        """Propose ``payload`` and respond once it has been applied."""
+        """Propose a request, and respond once it has been applied."""
         done = reply_callback(self.replica, self.call)
-        self.replica.propose(tag, self.payload, request, done, info)
+        self.replica.propose(tag, wire.encode(request), request, done, info)
 
     def run(self, steps: Steps[T], step: Callable[[T], None]) -> None:
         """Run a long read cooperatively, then pass its result to ``step``."""
@@ -86,7 +87,7 @@ def unary_methods(
 
     def build(name: str, handler: UnaryHandler) -> Method:
         path = f"/{service}/{name}"
-        parser = message_types(path)[0].FromString
+        parser = wire.client_parser(message_types(path)[0])
 
         def serve(call: Call, message: bytes) -> None:
             try:

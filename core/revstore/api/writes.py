@@ -2,8 +2,8 @@
 
 Invariants:
 
-1. The entry holds the client's bytes, and the plan that is decoded here is the one that
-   this member applies.
+1. The entry holds the request in an encoding that every parser reads alike (``wire``),
+   and the plan that is decoded here is the one that this member applies.
 2. Calls that arrive together are proposed as one group if all are small and valid.
    Otherwise each is served alone, with the same result.
 3. The quota check is only an early one; at apply time, the NOSPACE alarm decides.
@@ -25,7 +25,7 @@ from revstore.interfaces.transport import Call, CallBatch, Method, MethodKind
 from revstore.proto import rpc_pb2
 from revstore.replica.replica import Replica
 from revstore.requests import OnApplied, Tag
-from revstore.state.apply.requests import PARSERS, decode_valid, maybe_decode_valid
+from revstore.state.apply.requests import decode_valid, maybe_decode_valid, read_request
 from revstore.state.auth.info import AuthInfo
 from revstore.state.plans import PutPlan, TxnPlan, is_small, plan_txn
 from revstore.types import ApplyResult
@@ -43,26 +43,23 @@ Check = Callable[[Any], Steps[None] | None]
 class Writes:
     """Serves one kind of write."""
 
-    checks_permissions = True
-    """False if permissions are checked only when the entry is applied."""
-
     def __init__(self, replica: Replica, tag: Tag, check: Check) -> None:
         self.replica = replica
-        self.decode = PARSERS[tag]
         self._tag, self._check = int(tag), check
 
     def method(self, path: str) -> Method:
         return Method(path, MethodKind.UNARY, self.serve, batch=self.serve_batch)
 
     def serve(self, call: Call, message: bytes, plan: Any = None) -> None:
-        """Serve one call. Pass ``plan`` if the message has already been decoded."""
+        """Serve one call. Pass ``plan`` if this process has encoded the message from it."""
         replica = self.replica
         try:
             is_valid = False
             if plan is None:
                 plan = maybe_decode_valid(self._tag, message, replica.max_txn_ops)
-                if not (is_valid := plan is not None):
-                    plan = self.decode(message)
+                is_valid = plan is not None
+            if plan is None:
+                message, plan = read_request(self._tag, message, replica.max_txn_ops)
             if not self._has_space(len(message), (plan,)):
                 replica.reject_over_quota(call.fail)
             elif is_valid:
@@ -83,10 +80,14 @@ class Writes:
 
     def serve_batch(self, calls: CallBatch, messages: Sequence[bytes]) -> bool:
         """Serve calls together, unless one would be rejected; see ``Method.batch``."""
+        ops_max = self.replica.max_txn_ops
+        messages = list(messages)
         try:
-            plans, left = decode_valid(self._tag, messages, self.replica.max_txn_ops)
+            plans, left = decode_valid(self._tag, messages, ops_max)
             for position in left:
-                plans[position] = self.decode(messages[position])
+                messages[position], plans[position] = read_request(
+                    self._tag, messages[position], ops_max
+                )
                 if self._check(plans[position]):
                     return False
             if not self._has_space(max(map(len, messages)), plans):
@@ -145,9 +146,9 @@ class Writes:
         if not auth.enabled:
             return None
         info = self.replica.authenticate(caller.metadata())
-        if self.checks_permissions and not auth.may_write_anything(info):
+        if not auth.may_write_anything(info):
             for plan in plans:
-                auth.check_apply(info, self._tag, plan)
+                auth.check_call(info, self._tag, plan)
         return info
 
 

@@ -57,6 +57,8 @@ def is_dump(path: Path) -> bool:
 class DumpFile(Closing):
     """An open dump with the reading methods of ``BoltFile``; a context manager."""
 
+    is_from_etcd = False
+
     def __init__(self, path: Path, size_bytes: int) -> None:
         """Check every frame in the first ``size_bytes`` of the file.
 

@@ -122,6 +122,9 @@ def load_system_rows(database: Database, store: Store) -> None:
 
 def _load_auth(database: Database, store: Store) -> None:
     auth = AuthState(store)
+    has_mark = schema.ETCD_RULES in dict(_rows(database, schema.CLUSTER))
+    if has_mark or database.is_from_etcd:
+        auth.set_legacy(False)
     for _, row in _rows(database, schema.ROLES):
         auth.put_role(Role.FromString(row))
     for _, row in _rows(database, schema.USERS):

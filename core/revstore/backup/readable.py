@@ -53,6 +53,10 @@ class ReadableBackup(Closing):
         if self._database and not {schema.KEY, schema.META} <= set(self.buckets):
             self._report(f"{path} has no etcd v3 data")
 
+    @property
+    def is_from_etcd(self) -> bool:
+        return self._database is not None and self._database.is_from_etcd
+
     def _report(self, problem: object) -> None:
         self.problems.append(str(problem))
 

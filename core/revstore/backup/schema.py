@@ -12,7 +12,7 @@
     authRoles         name -> authpb.Role
     members           ID in hexadecimal -> JSON
     members_removed   ID in hexadecimal -> "removed"
-    cluster           clusterVersion, downgrade (JSON)
+    cluster           clusterVersion, downgrade (JSON); our own revstoreEtcdRules
 """
 
 from __future__ import annotations
@@ -41,6 +41,8 @@ FINISHED, SCHEDULED = b"finishedCompactRev", b"scheduledCompactRev"
 CONF_STATE, STORAGE_VERSION = b"confState", b"storageVersion"
 ENABLED, REVISION = b"authEnabled", b"authRevision"
 VERSION, DOWNGRADE = b"clusterVersion", b"downgrade"
+ETCD_RULES = b"revstoreEtcdRules"
+"""Present if later entries are applied by etcd's rules. etcd ignores this row."""
 
 CONF_STATE_LISTS = ("voters", "learners", "voters_outgoing", "learners_next")
 SCHEMA_VERSION = "3.6.0"
@@ -67,7 +69,7 @@ def export_buckets(view: StoreView) -> dict[bytes, Rows]:
             (b"%x" % member.ID, member_context(member)) for member in cluster.members()
         ),
         REMOVED: ((b"%x" % member, b"removed") for member in cluster.removed()),
-        CLUSTER: _cluster(cluster),
+        CLUSTER: _cluster(cluster, auth),
     }
     buckets = {name: _constant(sorted(pairs)) for name, pairs in small_buckets.items()}
     return {KEY: view.log_rows, **buckets}
@@ -92,15 +94,17 @@ def _meta(state: StoreState, conf: ConfState | None) -> list[Pair]:
         fields = {key: ids for key in CONF_STATE_LISTS if (ids := getattr(conf, key))}
         fields["auto_leave"] = conf.auto_leave
         rows.append((CONF_STATE, json.dumps(fields).encode()))
-    if state.finished > 0:
+    if state.finished >= 0:
         rows.append((FINISHED, log_key(state.finished, 0, False)))
-    if state.compact_revision > 0:
+    if state.compact_revision >= 0:
         rows.append((SCHEDULED, log_key(state.compact_revision, 0, False)))
     return rows
 
 
-def _cluster(cluster: ClusterState) -> list[Pair]:
+def _cluster(cluster: ClusterState, auth: AuthState) -> list[Pair]:
     rows: list[Pair] = []
+    if not auth.is_legacy:
+        rows.append((ETCD_RULES, b"\x01"))
     if version := cluster.version:
         rows.append((VERSION, version.encode()))
     if target := cluster.downgrade_target():

@@ -64,7 +64,6 @@ LOST_LEASE_TTL_S = 300
 BATCH_BYTES = 4 << 20
 
 _OLD_CLUSTER_KEYSPACES = (tables.CLUSTER, tables.ALARM)
-_OLD_CLUSTER_TAGS = (Tag.CLUSTER_MEMBER_ATTR_SET, Tag.DOWNGRADE_INFO_SET)
 
 
 class Salvage(msgspec.Struct, frozen=True):
@@ -202,7 +201,8 @@ def _passes(alarms: Alarms, data: bytes) -> bool:
 def is_request(entry: Entry) -> bool:
     if entry.type is EntryType.NORMAL and entry.data:
         with suppress(DecodeError):
-            return entries.decode(entry.data).tag not in _OLD_CLUSTER_TAGS
+            # The old members' announcements stay, because they switch the apply rules.
+            return entries.decode(entry.data).tag != Tag.DOWNGRADE_INFO_SET
     return False
 
 

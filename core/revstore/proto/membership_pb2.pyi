@@ -1,4 +1,5 @@
 from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from collections.abc import Iterable as _Iterable, Mapping as _Mapping
@@ -41,12 +42,24 @@ class ClusterVersionSetRequest(_message.Message):
     def __init__(self, ver: _Optional[str] = ...) -> None: ...
 
 class ClusterMemberAttrSetRequest(_message.Message):
-    __slots__ = ("member_ID", "member_attributes")
+    __slots__ = ("member_ID", "member_attributes", "rules")
+    class Rules(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+        __slots__ = ()
+        LEGACY: _ClassVar[ClusterMemberAttrSetRequest.Rules]
+        UNCHANGED: _ClassVar[ClusterMemberAttrSetRequest.Rules]
+        ETCD: _ClassVar[ClusterMemberAttrSetRequest.Rules]
+        ETCD_IF_NEW: _ClassVar[ClusterMemberAttrSetRequest.Rules]
+    LEGACY: ClusterMemberAttrSetRequest.Rules
+    UNCHANGED: ClusterMemberAttrSetRequest.Rules
+    ETCD: ClusterMemberAttrSetRequest.Rules
+    ETCD_IF_NEW: ClusterMemberAttrSetRequest.Rules
     MEMBER_ID_FIELD_NUMBER: _ClassVar[int]
     MEMBER_ATTRIBUTES_FIELD_NUMBER: _ClassVar[int]
+    RULES_FIELD_NUMBER: _ClassVar[int]
     member_ID: int
     member_attributes: Attributes
-    def __init__(self, member_ID: _Optional[int] = ..., member_attributes: _Optional[_Union[Attributes, _Mapping]] = ...) -> None: ...
+    rules: ClusterMemberAttrSetRequest.Rules
+    def __init__(self, member_ID: _Optional[int] = ..., member_attributes: _Optional[_Union[Attributes, _Mapping]] = ..., rules: _Optional[_Union[ClusterMemberAttrSetRequest.Rules, str]] = ...) -> None: ...
 
 class DowngradeInfoSetRequest(_message.Message):
     __slots__ = ("enabled", "ver")

@@ -69,7 +69,7 @@ class Proposer:
 
         ``done`` is called once, on the loop, with an error or, once the entry has been
         applied, with the result. ``tag`` is a ``Tag``. ``payload`` is the serialized
-        request, usually the bytes that the client sent. ``request`` is what
+        request, in the canonical encoding (``wire``). ``request`` is what
         ``PARSERS[tag]`` returns for it.
         """
         replica = self._replica

@@ -296,7 +296,9 @@ def _disarming(replica: ReplicaView, member: int) -> rpc_pb2.AlarmRequest | None
 
 def _publication(member: membership_pb2.Member, log_id: int) -> Publication:
     request = Publication(
-        member_ID=member.ID, member_attributes=member.member_attributes
+        member_ID=member.ID,
+        member_attributes=member.member_attributes,
+        rules=Publication.UNCHANGED,
     )
     request.member_attributes.log_id = log_id
     return request

@@ -281,6 +281,10 @@ class Snapshots:
 
         self._open_reader(on_reader)
 
+    def is_sending(self, member: int) -> bool:
+        """Return whether a transfer to a member is running, or pausing after a failure."""
+        return member in self._sending
+
     def is_current(self, outgoing: OutgoingSnapshot) -> bool:
         """Return whether the snapshot is still needed."""
         same_term = self._replica.term == outgoing.message.term

@@ -30,6 +30,7 @@ from revstore.errors import (
     Unavailable,
 )
 from revstore.plugin.manager import PluginManager
+from revstore.proto.membership_pb2 import ClusterMemberAttrSetRequest as Announcement
 from revstore.replica import repair
 from revstore.replica.batching import Pump
 from revstore.replica.mode import Mode, server_mode
@@ -46,6 +47,7 @@ from revstore.replica.startup.bootstrap import (
     open_member,
 )
 from revstore.replica.startup.datadir import has_data
+from revstore.server.apply_rules import RulesMonitor
 from revstore.server.etcd import peering_class
 from revstore.server.join import request_membership
 
@@ -97,6 +99,7 @@ class AsyncNode:
         self.peering: Peering | None = None
         """The links to other members, or None without ``peers``."""
         self._external: ExternalSession | None = None
+        self._rules_task: asyncio.Task[None] | None = None
 
     @classmethod
     async def open(
@@ -174,6 +177,7 @@ class AsyncNode:
             start_listeners(replica)
         if self._files.read_note(repair.SUSPECT) is not None:
             await self._verify()
+        monitor = RulesMonitor(replica)
         if peers is not None:
             joiner = self._external or peering_class(peers.transport)
             self.peering = await joiner.join(replica, peers, random)
@@ -182,7 +186,8 @@ class AsyncNode:
         await self._wait_until_ready()
         if replica.settings.initial_corrupt_check:
             await self._check_corruption()
-        await self._announce()
+        await self._announce(monitor)
+        self._rules_task = asyncio.create_task(monitor.run())
         replica.on_members = self._save_contacts
         self._save_contacts()
         self._has_started = True
@@ -245,14 +250,17 @@ class AsyncNode:
             # Unlike ``replica.fail``, this leaves no marker: the check is optional.
             raise DivergedError(mismatch.result())
 
-    async def _announce(self) -> None:
+    async def _announce(self, monitor: RulesMonitor) -> None:
         """Wait until the member list contains this member's name and client URLs.
 
         Clients use the member list to find other members.
         """
         while not self.replica.stopped:
+            rules = Announcement.UNCHANGED
+            if self.replica.auth.is_legacy:
+                rules = await monitor.find_change()
             announced = asyncio.Event()
-            announce(self.replica, announced.set)
+            announce(self.replica, announced.set, rules)
             await announced.wait()
             if is_announced(self.replica):
                 return
@@ -343,6 +351,8 @@ class AsyncNode:
         if self._ticker is not None:
             self._ticker.cancel()
         replica.stop()
+        if self._rules_task is not None:
+            self._rules_task.cancel()
         if self._external is not None:
             await self._external.close()
         if self.peering is not None:

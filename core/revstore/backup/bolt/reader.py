@@ -78,6 +78,12 @@ class BoltFile(Closing):
         return self._meta.pages * self._meta.page_bytes
 
     @property
+    def is_from_etcd(self) -> bool:
+        """True if bbolt has committed to the file. Our writer numbers its meta pages
+        0 and 1, as in a file that bbolt has only just created."""
+        return self._meta.transaction > 1
+
+    @property
     def buckets(self) -> list[bytes]:
         """The bucket names, sorted."""
         return list(self._buckets)

@@ -35,6 +35,7 @@ from revstore.interfaces.external_log import LostEntriesError
 from revstore.interfaces.wal import Wal
 from revstore.plugin.manager import PluginManager
 from revstore.proto import membership_pb2
+from revstore.proto.membership_pb2 import ClusterMemberAttrSetRequest as Announcement
 from revstore.replica import ids, repair
 from revstore.replica.external import cache
 from revstore.replica.mode import MANUAL, Mode
@@ -365,7 +366,7 @@ def _open_state(
     lessor = Lessor(
         store,
         shell.clock,
-        min_ttl_s=ceil(1.5 * settings.election_timeout_s),  # As in etcd.
+        min_ttl_s=_min_ttl_s(settings),
         random=random,
         checkpoints=settings.lease_checkpoints,
     )
@@ -385,6 +386,13 @@ def _open_state(
         wall_now=wall_now,
     )
     return hub, lessor, auth
+
+
+def _min_ttl_s(settings: MemberSettings) -> int:
+    """Return 1.5 election timeouts, rounded as in etcd: down to ticks, up to seconds."""
+    heartbeat_us = round(settings.heartbeat_s * 1e6)
+    election_ticks = round(settings.election_timeout_s * 1e6) // heartbeat_us
+    return ceil(3 * election_ticks // 2 * heartbeat_us / 1e6)
 
 
 def initial_members(settings: MemberSettings) -> list[membership_pb2.Member]:
@@ -481,8 +489,12 @@ def is_announced(replica: Replica) -> bool:
     return member is not None and member.member_attributes == _attributes(replica)
 
 
-def announce(replica: Replica, done: Callable[[], None]) -> None:
-    """Publish this member's name, client URLs and log ID if they have changed.
+def announce(
+    replica: Replica,
+    done: Callable[[], None],
+    rules: Announcement.Rules = Announcement.UNCHANGED,
+) -> None:
+    """Publish this member's name, client URLs and log ID, if they or the rules change.
 
     ``done`` is called exactly once, even on failure. If the member turns out to have
     lost its data, it is stopped.
@@ -493,11 +505,12 @@ def announce(replica: Replica, done: Callable[[], None]) -> None:
         replica.fail(exc)
         done()
         return
-    if replica.cluster.member(replica.member_id) is None or is_announced(replica):
+    is_current = is_announced(replica) and rules == Announcement.UNCHANGED
+    if replica.cluster.member(replica.member_id) is None or is_current:
         done()
         return
-    request = membership_pb2.ClusterMemberAttrSetRequest(
-        member_ID=replica.member_id, member_attributes=_attributes(replica)
+    request = Announcement(
+        member_ID=replica.member_id, member_attributes=_attributes(replica), rules=rules
     )
 
     def on_result(result: ApplyResult | Exception) -> None:

@@ -202,10 +202,13 @@ class DataDir:
             self._mend()
 
     def _mend(self) -> None:
-        """Rewrite the small files that are damaged or lost."""
+        """Rewrite the small files that are damaged, lost or in an older format."""
         manifest = read_manifest(self.path)
+        is_older = int(manifest["format"]) < DATA_FORMAT
+        if is_older:
+            manifest |= {"format": DATA_FORMAT, "revstore": revstore_version()}
         save_spare(self.path, manifest)
-        if not is_intact(self.path):
+        if is_older or not is_intact(self.path):
             write_file(self.path / MANIFEST, json.dumps(manifest, indent=2))
         for subdir in (self.backend_path, self.wal_path):
             if _read_id(subdir) != manifest.get("id"):

@@ -29,12 +29,14 @@ from revstore.replica.agreement import digests
 from revstore.replica.peers.calls import NOT_SENT
 from revstore.replica.replica import Replica
 from revstore.requests import MemberChange, MemberChangeKind, OnResponse
+from revstore.server import apply_rules
 
 LOG = logs.get(__name__)
 
 LEASES, LEASES_INTERNAL = "/leases", "/leases/internal"
 PROMOTE = "/members/promote/"
 HASH_KV = "/members/hashkv"
+PROGRAM = "/revstore/program"
 DIGEST = "/revstore/digest"
 DOWNGRADE_ENABLED = "/downgrade/enabled"
 FUTURE_REVISION = "mvcc: required revision is a future revision"
@@ -74,6 +76,7 @@ class EtcdCalls:
             forwarding.BATCH: self._batch,
             forwarding.MEMBER_CHANGE: self._change_members,
             corruption.HASH_KV: self._hash,
+            apply_rules.PROGRAM: self._program,
             digests.DIGEST: self._digest,
         }
 
@@ -115,6 +118,15 @@ class EtcdCalls:
         except TransportError as exc:
             LOG.debug("no response", member=f"{member:x}", path=path, error=f"{exc}")
             raise NOT_SENT.fresh() from exc
+
+    async def _program(self, member: int, body: bytes) -> bytes:
+        reply = await self.request(member, "GET", PROGRAM)
+        if reply.status != 404:
+            return reply.body
+        # Legacy releases report etcd's version, but etcd lacks this on its peer port.
+        reply = await self.request(member, "GET", "/debug/vars")
+        programs = {200: apply_rules.Program.LEGACY, 404: apply_rules.Program.ETCD}
+        return programs.get(reply.status, apply_rules.Program.UNKNOWN).value
 
     async def _batch(self, member: int, body: bytes) -> bytes:
         batch = forwarding.decode_batch(body)

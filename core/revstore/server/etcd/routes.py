@@ -21,6 +21,7 @@ from revstore.replica import corruption, forwarding
 from revstore.replica.agreement.digests import DIGEST
 from revstore.replica.replica import Replica
 from revstore.requests import MemberChange, MemberChangeKind, OnResponse
+from revstore.server.apply_rules import Program
 from revstore.server.etcd import calls
 from revstore.state.apply.cluster import member_context
 
@@ -45,6 +46,7 @@ def peer_routes(replica: Replica) -> HttpRoutes:
         calls.HASH_KV: _hash,
         calls.LEASES: _renew,
         calls.LEASES_INTERNAL: _time_to_live,
+        calls.PROGRAM: _program,
         calls.DOWNGRADE_ENABLED: _downgrade,
         calls.DIGEST: _digest,
     }.items():
@@ -60,6 +62,11 @@ def _members(replica: Replica, call: HttpCall) -> None:
     if call.require_get():
         members = b",".join(map(member_context, replica.cluster.members()))
         call.respond(200, {"content-type": "application/json"}, b"[%b]\n" % members)
+
+
+def _program(replica: Replica, call: HttpCall) -> None:
+    if call.require_get():
+        call.respond(200, TEXT, Program.CURRENT.value)
 
 
 def _promote(replica: Replica, call: HttpCall) -> None:

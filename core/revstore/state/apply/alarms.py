@@ -18,7 +18,7 @@ from revstore.state.mvcc.store import Store
 from revstore.state.plans import all_puts
 from revstore.types import ApplyResult
 
-_ROW = Struct(">QI")
+_ROW = Struct(">Qi")
 _ROWS_END = b"\xff" * (_ROW.size + 1)
 
 RANGE = 3

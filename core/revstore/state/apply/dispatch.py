@@ -8,6 +8,8 @@ Invariants:
    breaks this rule, the entry has no effect and returns an error, identically on every
    member. A local fault never changes an entry's outcome; it is raised (``faults``).
 3. Checks run in this order: alarms, permissions, then request-specific checks.
+4. An entry has the effect that it has in etcd 3.7, unless the legacy ``rules`` are in
+   force. If that is beyond revstore's limits, the member stops instead of diverging.
 """
 
 from __future__ import annotations
@@ -25,7 +27,7 @@ from revstore.common.kernels import Kernel
 from revstore.common.steps import Steps, finish
 from revstore.errors import ApiError
 from revstore.requests import Tag
-from revstore.state.apply import entries, kv, txn
+from revstore.state.apply import entries, kv, rules, txn
 from revstore.state.apply.alarms import RANGE, Alarms
 from revstore.state.apply.cluster import ClusterState
 from revstore.state.apply.comparisons import Prescans
@@ -47,6 +49,7 @@ Apply = Callable[[Any], ApplyResult | Steps[Applied]]
 
 NOTHING = ApplyResult(0)
 
+_ANNOUNCEMENT = int(Tag.CLUSTER_MEMBER_ATTR_SET)
 _KERNEL = Kernel("revstore.state.apply", "apply")
 _KERNEL_TAGS = frozenset(
     map(int, (Tag.PUT, Tag.DELETE_RANGE, Tag.TXN, Tag.LEASE_GRANT))
@@ -72,12 +75,21 @@ class LoggedRequest(msgspec.Struct, gc=False):
     request_id: int
     tag: int
     request: Any
-    """A result of ``PARSERS``, or an ``ApiError`` if the entry must be skipped."""
+    """A result of ``PARSERS``. With tag 0, ``Oversized`` or the reason to skip it."""
     info: AuthInfo | None = None
 
 
+class Oversized(msgspec.Struct):
+    """A request that revstore would not propose, but etcd with raised limits would."""
+
+    error: ApiError
+    tag: int
+    request: Any = None
+    """None if it is nested too deeply to be parsed."""
+
+
 def decode_entry(data: bytes) -> LoggedRequest:
-    """Decode an entry; its request is an error if this version would not propose it."""
+    """Decode an entry. If this version would not propose it, its tag is 0."""
     request_id = 0
     try:
         entry = entries.decode(data)
@@ -85,17 +97,18 @@ def decode_entry(data: bytes) -> LoggedRequest:
         request = maybe_decode_valid(tag, entry.request, STEP_OPS)
         if request is None and tag:
             request = PARSERS[tag](entry.request)
-        error = size_error(tag, request, len(data)) if tag else None
     except DecodeError as exc:
         if is_out_of_memory(exc):
             raise
-        error = errors.unreadable_entry(exc)
+        LOG.error("skipped a log entry", reason=f"{exc}", bytes=len(data))
+        return LoggedRequest(request_id, 0, errors.unreadable_entry(exc))
     except ApiError as exc:
-        error = exc
-    if error is not None:
-        LOG.error("skipped a log entry", reason=f"{error}", bytes=len(data))
-        return LoggedRequest(request_id, 0, error)
+        return LoggedRequest(request_id, 0, Oversized(exc, tag))
     info = AuthInfo(entry.username, entry.auth_revision) if entry.username else None
+    if tag and (error := size_error(tag, request, len(data))):
+        return LoggedRequest(request_id, 0, Oversized(error, tag, request), info)
+    if tag == _ANNOUNCEMENT:
+        rules.mark_author(request, data)
     return LoggedRequest(request_id, tag, request, info)
 
 
@@ -139,6 +152,7 @@ class StateMachine:
 
     def _set_attributes(self, request: Any) -> ApplyResult:
         self.cluster.set_attributes(request)
+        rules.apply_rules(self.store, self.auth, request)
         return NOTHING
 
     def _set_downgrade(self, request: Any) -> ApplyResult:
@@ -220,6 +234,8 @@ class StateMachine:
     def _begin(self, tag: int, request: Any, info: AuthInfo | None) -> Outcome:
         function = self._functions.get(tag)
         if function is None:
+            if isinstance(request, Oversized):
+                return self._reject_oversized(request, info)
             return request if isinstance(request, ApiError) else NOTHING
         try:
             if self.alarms.any and (error := self.alarms.check_request(tag, request)):
@@ -232,6 +248,20 @@ class StateMachine:
         if isinstance(result, ApplyResult):
             return result
         return self.resume(InProgress(tag, result))
+
+    def _reject_oversized(self, entry: Oversized, info: AuthInfo | None) -> ApiError:
+        """Return an error if all members skip the entry, or else raise (invariant 4)."""
+        if self.auth.is_legacy:
+            LOG.error("skipped a log entry", reason=f"{entry.error}")
+            return entry.error
+        if entry.request is not None:
+            is_blocked = self.alarms.check_request(entry.tag, entry.request) is not None
+            if is_blocked or not self._is_allowed(info, entry.tag, entry.request):
+                return entry.error
+        raise errors.StorageError(
+            f"etcd has committed a request beyond revstore's limits ({entry.error}); "
+            "remove this member, and see 'Limitations' in the migration guide"
+        )
 
     def resume(self, work: InProgress) -> Outcome:
         """Run the next step of a request.

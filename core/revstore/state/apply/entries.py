@@ -2,7 +2,7 @@
 
 Invariants:
 
-1. The client's bytes are copied into the entry. The request is not serialized again.
+1. The request's bytes are copied into the entry, before the header (see ``rules``).
 2. Every entry has a request ID in its header, which lets a member recognize the
    proposals it forwarded.
 3. The request is parsed separately from its envelope, so it is nested no deeper in the

@@ -2,9 +2,8 @@
 
 Invariants:
 
-1. Each kind of request has one parser. The API uses it on a client's bytes before they
-   are proposed, and every member uses it on the same bytes when the entry is applied,
-   so both accept the same requests.
+1. ``PARSERS`` read the log, and ``read_request`` reads a client's bytes. The bytes that
+   it returns for the log give the same plan on every member (see ``wire``).
 2. protobuf's parser fails at 100 nested messages, and each nested transaction adds two
    levels. ``parse_txn`` parses deeper transactions one level at a time.
 3. The kernel accepts only small requests that are valid, and returns the same plans.
@@ -13,6 +12,7 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, cast
 
 from google.protobuf.message import DecodeError
@@ -20,17 +20,20 @@ from google.protobuf.message_factory import GetMessageClass
 
 from revstore import errors
 from revstore.common.kernels import Kernel
-from revstore.proto import rpc_pb2
+from revstore.proto import rpc_pb2, tags
 from revstore.proto.opaque import make_opaque
 from revstore.proto.raft_internal_pb2 import InternalRaftRequest
+from revstore.proto.varint import varint
 from revstore.requests import Tag
-from revstore.state.plans import PutPlan, plan_put, plan_txn
+from revstore.state.apply import wire
+from revstore.state.apply.wire import TXN_DEPTH_MAX
+from revstore.state.plans import plan_put, plan_txn
 
-TXN_DEPTH_MAX = 128
-"""Maximum depth of nested transactions. etcd counts each level as an operation, so this
-is what the default ``--max-txn-ops`` allows."""
+_DEEP_LEVELS = 25
+"""Half of the nested transactions that protobuf's parser accepts."""
+_TXN_SUCCESS = tags.tag(rpc_pb2.TxnRequest, "success")
+_OP_TXN = tags.tag(rpc_pb2.RequestOp, "request_txn")
 
-_parse_put = rpc_pb2.PutRequest.FromString
 _KERNEL = Kernel("revstore.state.apply", "decode")
 _KERNEL_TAGS = frozenset(map(int, (Tag.PUT, Tag.DELETE_RANGE, Tag.TXN)))
 
@@ -58,9 +61,43 @@ def decode_valid(
     return plans, declined
 
 
-def decode_put(data: bytes) -> PutPlan:
-    """Parse a put. Raises: DecodeError."""
-    return plan_put(_parse_put(data))
+def read_request(tag: int, data: bytes, ops_max: int) -> tuple[bytes, Any]:
+    """Parse a client's request; return the bytes to propose, and their plan.
+
+    Raises:
+        DecodeError: the bytes are not a request of this kind.
+        ApiError: TOO_MANY_OPS.
+    """
+    message = _CLIENT_PARSERS[tag](data)
+    payload = wire.encode(message)
+    if type(message) is rpc_pb2.PutRequest:
+        return payload, plan_put(message)
+    if type(message) is not rpc_pb2.TxnRequest:
+        return payload, message
+    plan = plan_txn(message, ops_max)
+    if plan.is_nested and _is_deep(payload):
+        # The native library overlooks unknown fields below 31 nested transactions.
+        message = _parse_by_level(payload)
+        return message.SerializeToString(), plan_txn(message)
+    return payload, plan
+
+
+def _is_deep(txn: bytes) -> bool:
+    """Return whether a transaction has about ``_DEEP_LEVELS`` levels or more.
+
+    Walking a large tree would hold up the loop. So the parser is asked instead whether
+    the transaction still fits below that many more levels.
+    """
+    if txn.count(_OP_TXN) < _DEEP_LEVELS:
+        return False
+    prefix = b""
+    for tag in (_OP_TXN, _TXN_SUCCESS) * _DEEP_LEVELS:
+        prefix = tag + varint(len(prefix) + len(txn)) + prefix
+    try:
+        rpc_pb2.TxnRequest.FromString(prefix + txn)
+    except DecodeError:
+        return True
+    return False
 
 
 def parse_txn(data: bytes) -> rpc_pb2.TxnRequest:
@@ -73,9 +110,13 @@ def parse_txn(data: bytes) -> rpc_pb2.TxnRequest:
     try:
         return rpc_pb2.TxnRequest.FromString(data)
     except DecodeError:
-        request = rpc_pb2.TxnRequest()
-        _fill(request, data, TXN_DEPTH_MAX)
-        return request
+        return _parse_by_level(data)
+
+
+def _parse_by_level(data: bytes) -> rpc_pb2.TxnRequest:
+    request = rpc_pb2.TxnRequest()
+    _fill(request, data, TXN_DEPTH_MAX)
+    return request
 
 
 def _fill(request: rpc_pb2.TxnRequest, data: bytes, levels: int) -> None:
@@ -83,6 +124,7 @@ def _fill(request: rpc_pb2.TxnRequest, data: bytes, levels: int) -> None:
     if levels < 0:
         raise errors.TOO_MANY_OPS.fresh()
     flat = _FlatTxn.FromString(data)
+    flat.DiscardUnknownFields()
     request.compare.MergeFrom(flat.compare)
     for branch in ("success", "failure"):
         for flat_op in getattr(flat, branch):
@@ -109,11 +151,19 @@ def request_name(tag: int) -> str:
     return str(message_type.name)
 
 
-PARSERS: dict[int, Callable[[bytes], Any]] = {
-    field.number: GetMessageClass(cast(Any, field.message_type)).FromString
+_KINDS: dict[int, Any] = {
+    field.number: GetMessageClass(cast(Any, field.message_type))
     for field in InternalRaftRequest.DESCRIPTOR.fields
     if field.message_type is not None and field.name not in ("header", "v2")
 }
-"""Request parsers, keyed by InternalRaftRequest field number."""
-PARSERS[Tag.PUT] = decode_put
-PARSERS[Tag.TXN] = lambda data: plan_txn(parse_txn(data))
+_CLIENT_PARSERS = {tag: wire.client_parser(kind) for tag, kind in _KINDS.items()}
+_CLIENT_PARSERS[Tag.TXN] = wire.client_parser(rpc_pb2.TxnRequest, parse_txn)
+
+PARSERS: dict[int, Callable[[bytes], Any]] = {
+    tag: partial(wire.parse, kind, kind.FromString) for tag, kind in _KINDS.items()
+}
+"""Parsers for logged requests, keyed by InternalRaftRequest field number."""
+_parse_logged_put = PARSERS[Tag.PUT]
+_parse_logged_txn = partial(wire.parse, rpc_pb2.TxnRequest, parse_txn)
+PARSERS[Tag.PUT] = lambda data: plan_put(_parse_logged_put(data))
+PARSERS[Tag.TXN] = lambda data: plan_txn(_parse_logged_txn(data))

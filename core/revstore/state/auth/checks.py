@@ -5,7 +5,8 @@ AUTH_OLD_REVISION and PERMISSION_DENIED. Admin checks look up the user's current
 so they accept a stale identity. All checks pass while auth is disabled.
 
 Checks depend only on replicated state, so every member reaches the same decision when
-it applies an entry.
+it applies an entry. ``check_apply`` is exactly as strict as etcd is at that point;
+anything stricter belongs in ``check_call``, which runs before a request is proposed.
 """
 
 from __future__ import annotations
@@ -18,11 +19,7 @@ from revstore.proto import rpc_pb2
 from revstore.requests import Tag
 from revstore.state.auth.info import AuthInfo
 from revstore.state.auth.lease_keys import has_lease_key_outside
-from revstore.state.auth.permissions import (
-    RangeSet,
-    UserPermissions,
-    request_range,
-)
+from revstore.state.auth.permissions import RangeSet, UserPermissions
 from revstore.state.auth.state import AuthState
 from revstore.state.mvcc.query import RangeQuery
 from revstore.state.plans import AnyTxn, PutPlan, TxnPlan, levels
@@ -55,8 +52,8 @@ class AuthChecks:
             Tag.TXN: self.check_txn,
             Tag.LEASE_GRANT: lambda info, req: self.check_authenticated(info),
             Tag.LEASE_REVOKE: lambda info, req: self.check_lease_revoke(info, req.ID),
-            Tag.AUTHENTICATE: lambda info, req: self._check_not_stale(info),
-            # Clients send this request before they authenticate.
+            # Clients send these requests before they authenticate.
+            Tag.AUTHENTICATE: lambda info, req: None,
             AUTH_STATUS: lambda info, req: None,
             Tag.AUTH_USER_GET: lambda info, req: self._check_user_get(info, req.name),
             Tag.AUTH_ROLE_GET: lambda info, req: self._check_role_get(info, req.role),
@@ -75,6 +72,11 @@ class AuthChecks:
     def revision(self) -> int:
         """The auth revision, which increases whenever users or roles change."""
         return self._state.revision
+
+    @property
+    def is_legacy(self) -> bool:
+        """See ``AuthState.is_legacy``."""
+        return self._state.is_legacy
 
     def _permissions(self, info: AuthInfo | None) -> UserPermissions:
         if info is None or not info.username or not info.revision:
@@ -99,10 +101,6 @@ class AuthChecks:
         """Require an existing user."""
         if self._state.enabled:
             self._permissions(info)
-
-    def _check_not_stale(self, info: AuthInfo | None) -> None:
-        if info is not None and info.username and info.revision < self._state.revision:
-            raise errors.AUTH_OLD_REVISION.fresh()
 
     def check_admin(self, info: AuthInfo | None) -> None:
         """Require the root role. An unknown user raises USER_NOT_FOUND."""
@@ -183,10 +181,26 @@ class AuthChecks:
         return permissions is not None and permissions.is_root
 
     def check_apply(self, info: AuthInfo | None, tag: int, request: object) -> None:
-        """Check a committed entry before it is applied. Unknown tags require root.
+        """Check a committed entry before it is applied.
 
         ``info`` comes from the entry's header; None or an empty name means anonymous.
         """
+        try:
+            self.check_call(info, tag, request)
+        except errors.ApiError:
+            if self._state.is_legacy or self._is_checked_by_etcd(tag, request):
+                raise
+
+    def _is_checked_by_etcd(self, tag: int, request: Any) -> bool:
+        if tag == Tag.LEASE_REVOKE:
+            # etcd checks the user once for each of the lease's keys, and it may have none.
+            store = self._state.store
+            return has_lease_key_outside(store, request.ID, RangeSet().next_gap)
+        # Only the proposer checks these. An automatic compaction names no user at all.
+        return tag not in (Tag.LEASE_GRANT, Tag.COMPACTION)
+
+    def check_call(self, info: AuthInfo | None, tag: int, request: object) -> None:
+        """Check a client's request. Unknown tags require root."""
         if not self._state.enabled:
             return
         check = self._by_tag.get(tag)
@@ -233,7 +247,7 @@ def _require_put(permissions: UserPermissions, request: PutPlan) -> None:
 def _require_read(permissions: UserPermissions, key: bytes, range_end: bytes) -> None:
     if permissions.is_root:
         return
-    if not permissions.read.covers(*request_range(key, range_end)):
+    if not permissions.read.allows(key, range_end):
         raise errors.PERMISSION_DENIED.fresh()
 
 
@@ -242,8 +256,7 @@ def _require_delete(
 ) -> None:
     if permissions.is_root:
         return
-    start, end = request_range(request.key, request.range_end)
-    if not permissions.write.covers(start, end):
+    if not permissions.write.allows(request.key, request.range_end):
         raise errors.PERMISSION_DENIED.fresh()
-    if request.prev_kv and not permissions.read.covers(start, end):
+    if request.prev_kv and not permissions.read.allows(request.key, request.range_end):
         raise errors.PERMISSION_DENIED.fresh()

@@ -9,8 +9,11 @@ from __future__ import annotations
 
 import base64
 import re
+from hashlib import sha256
 
 import bcrypt
+
+from revstore import errors
 
 COST_MIN = 4
 COST_MAX = 31
@@ -20,6 +23,7 @@ PASSWORD_BYTES_MAX = 72
 """bcrypt ignores anything beyond this, so longer new passwords are rejected."""
 
 _HASH = re.compile(rb"\$2[abxy]\$(\d\d)\$[./A-Za-z0-9]{53}")
+_BASE64 = re.compile(r"[A-Za-z0-9+/]*={0,2}")
 
 
 def hash_password(password: str, cost: int) -> bytes:
@@ -48,9 +52,35 @@ def to_wire(hashed: bytes) -> str:
     return base64.b64encode(hashed).decode()
 
 
-def from_wire(text: str) -> bytes | None:
-    """Decode a ``hashedPassword`` field, or return None if it is not base64."""
+def require_hash(text: str) -> bytes:
+    """Decode a ``hashedPassword`` field. Raises: ApiError unless it holds a hash."""
     try:
-        return base64.b64decode(text, validate=True)
+        hashed = base64.b64decode(text, validate=True)
     except ValueError:
-        return None
+        hashed = b""
+    if not is_hash(hashed):
+        raise errors.INVALID_AUTH_MGMT.fresh()
+    return hashed
+
+
+def from_entry(password: str, text: str, seed: str) -> bytes:
+    """Return what etcd stores for an entry's ``password`` and ``hashedPassword``.
+
+    The result need not be a hash. Raises: ApiError.
+    """
+    if password and not text:
+        return _hash_logged_password(password.encode(), seed)
+    # Go's decoder skips line breaks, and insists on exact padding.
+    text = text.replace("\r", "").replace("\n", "")
+    if len(text) % 4 or not _BASE64.fullmatch(text):
+        raise errors.NO_PASSWORD_USER.fresh()
+    return base64.b64decode(text)
+
+
+def _hash_logged_password(password: bytes, seed: str) -> bytes:
+    """Hash a password from etcd 3.4's log, with the same salt on every member."""
+    if len(password) > PASSWORD_BYTES_MAX:
+        raise errors.NO_PASSWORD_USER.fresh()
+    # A salt has 22 characters, and the last one has only two free bits.
+    salt = sha256(seed.encode()).hexdigest()[:21] + "."
+    return bcrypt.hashpw(password, f"$2a${COST_DEFAULT}${salt}".encode())

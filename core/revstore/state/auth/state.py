@@ -14,6 +14,7 @@ from revstore.state.mvcc.tables import AUTH
 
 ENABLED_KEY = b"enabled"
 REVISION_KEY = b"revision"
+ETCD_RULES_KEY = b"etcd-rules"
 ROLE_PREFIX = b"role/"
 USER_PREFIX = b"user/"
 
@@ -40,6 +41,8 @@ class AuthState:
     def __init__(self, store: Store) -> None:
         self.store = store
         self.revision, self.enabled = FIRST_REVISION, False
+        self.is_legacy = True
+        """True while entries are applied as in release 0.4; see ``apply.rules``."""
         self.users: dict[str, User] = {}
         self.roles: dict[str, Role] = {}
         self._permissions: dict[str, UserPermissions] = {}
@@ -48,6 +51,8 @@ class AuthState:
                 self.revision = int.from_bytes(value, "big")
             elif key == ENABLED_KEY:
                 self.enabled = True
+            elif key == ETCD_RULES_KEY:
+                self.is_legacy = False
             elif key.startswith(USER_PREFIX):
                 user = User.FromString(value)
                 self.users[user.name.decode()] = user
@@ -66,6 +71,14 @@ class AuthState:
             self.store.system_put(AUTH, ENABLED_KEY, b"\x01")
         else:
             self.store.system_delete(AUTH, ENABLED_KEY)
+
+    def set_legacy(self, is_legacy: bool) -> None:
+        self.is_legacy = is_legacy
+        self._permissions.clear()
+        if is_legacy:
+            self.store.system_delete(AUTH, ETCD_RULES_KEY)
+        else:
+            self.store.system_put(AUTH, ETCD_RULES_KEY, b"\x01")
 
     def put_user(self, user: User) -> None:
         """Add or replace a user. Raises ApiError if it is too large."""
@@ -102,6 +115,8 @@ class AuthState:
                 return None
             roles = [self.roles[name] for name in user.roles if name in self.roles]
             granted = [perm for role in roles for perm in role.keyPermission]
-            permissions = UserPermissions(ROOT in user.roles, granted)
+            permissions = UserPermissions(
+                ROOT in user.roles, granted, is_legacy=self.is_legacy
+            )
             self._permissions[username] = permissions
         return permissions

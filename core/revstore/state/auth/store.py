@@ -20,10 +20,10 @@ from revstore.interfaces.ports import Clock
 from revstore.proto import raft_internal_pb2, rpc_pb2
 from revstore.proto.auth_pb2 import Permission, Role, User, UserAddOptions
 from revstore.requests import Tag
-from revstore.state.auth import passwords
+from revstore.state.auth import passwords, permissions
 from revstore.state.auth.checks import AUTH_STATUS, AuthChecks
 from revstore.state.auth.info import AuthInfo
-from revstore.state.auth.permissions import OPEN_END, ROOT, is_grantable
+from revstore.state.auth.permissions import OPEN_END, ROOT
 from revstore.state.auth.state import AuthState
 from revstore.state.auth.token_kinds import make_tokens
 from revstore.state.auth.tokens import TOKEN_TTL_S, get_token
@@ -102,6 +102,10 @@ class AuthStore(AuthChecks):
             if user is None or user.password != old_user.password:
                 self.tokens.invalidate_user(name)
 
+    def set_legacy(self, is_legacy: bool) -> None:
+        """Choose the rules for the following entries; see ``apply.rules``."""
+        self._state.set_legacy(is_legacy)
+
     def authenticate(self, metadata: Mapping[str, str]) -> AuthInfo | None:
         """Return the caller's identity, or None if anonymous or auth is disabled.
 
@@ -135,6 +139,14 @@ class AuthStore(AuthChecks):
         if user.options.no_password:
             raise errors.NO_PASSWORD_USER.fresh()
         return PasswordCheck(user.password, self._state.revision)
+
+    def has_wider_permission(self, role: str, wanted: Permission) -> bool:
+        """Return whether a role has other access to the same range. Raises: ApiError."""
+        return wanted.permType != Permission.READWRITE and any(
+            perm.permType != wanted.permType
+            for perm in self._role(role).keyPermission
+            if (perm.key, perm.range_end) == (wanted.key, wanted.range_end)
+        )
 
     def apply_enable(self, request: rpc_pb2.AuthEnableRequest) -> ApplyResult:
         if self._state.enabled:
@@ -176,7 +188,7 @@ class AuthStore(AuthChecks):
         if request.name in self._state.users:
             raise errors.USER_ALREADY_EXIST.fresh()
         options = UserAddOptions(no_password=request.options.no_password)
-        password = b"" if options.no_password else _replicated_hash(request)
+        password = b"" if options.no_password else self._password(request)
         name = request.name.encode()
         self._state.put_user(User(name=name, password=password, options=options))
         self._state.bump()
@@ -201,7 +213,7 @@ class AuthStore(AuthChecks):
         self, request: rpc_pb2.AuthUserChangePasswordRequest
     ) -> ApplyResult:
         user = copy(self._user(request.name))
-        user.password = b"" if user.options.no_password else _replicated_hash(request)
+        user.password = b"" if user.options.no_password else self._password(request)
         self._state.put_user(user)
         self._state.bump()
         self.tokens.invalidate_user(request.name)
@@ -264,15 +276,16 @@ class AuthStore(AuthChecks):
     def apply_role_grant_permission(
         self, request: rpc_pb2.AuthRoleGrantPermissionRequest
     ) -> ApplyResult:
-        """Grant a permission, replacing any existing one for the same range."""
         if not request.HasField("perm"):
             raise errors.PERMISSION_NOT_GIVEN.fresh()
         new = request.perm
-        if not is_grantable(new):
+        if not permissions.is_grantable(new):
+            raise errors.INVALID_AUTH_MGMT.fresh()
+        if self.is_legacy and new.permType not in Permission.Type.values():
             raise errors.INVALID_AUTH_MGMT.fresh()
         role = self._role(request.name)
-        kept = _other_ranges(role, new.key, new.range_end)
-        perms = sorted([*kept, new], key=lambda perm: (perm.key, perm.range_end))
+        grant = permissions.grant_legacy if self.is_legacy else permissions.grant
+        perms = grant(role.keyPermission, new)
         self._state.put_role(Role(name=role.name, keyPermission=perms))
         self._state.bump()
         return DONE
@@ -281,12 +294,21 @@ class AuthStore(AuthChecks):
         self, request: rpc_pb2.AuthRoleRevokePermissionRequest
     ) -> ApplyResult:
         role = self._role(request.role)
-        kept = _other_ranges(role, request.key, request.range_end)
+        kept = permissions.revoke(role.keyPermission, request.key, request.range_end)
         if len(kept) == len(role.keyPermission):
             raise errors.PERMISSION_NOT_GRANTED.fresh()
         self._state.put_role(Role(name=role.name, keyPermission=kept))
         self._state.bump()
         return DONE
+
+    def _password(
+        self,
+        request: rpc_pb2.AuthUserAddRequest | rpc_pb2.AuthUserChangePasswordRequest,
+    ) -> bytes:
+        if self.is_legacy:
+            return passwords.require_hash(request.hashedPassword)
+        seed = f"{self.revision} {request.name}"
+        return passwords.from_entry(request.password, request.hashedPassword, seed)
 
     def _user(self, name: str) -> User:
         user = self._state.users.get(name)
@@ -308,20 +330,6 @@ class AuthStore(AuthChecks):
 
 def _reply(response: Message) -> ApplyResult:
     return ApplyResult(0, response.SerializeToString())
-
-
-def _other_ranges(role: Role, key: bytes, end: bytes) -> list[Permission]:
-    return [p for p in role.keyPermission if (p.key, p.range_end) != (key, end)]
-
-
-def _replicated_hash(
-    request: rpc_pb2.AuthUserAddRequest | rpc_pb2.AuthUserChangePasswordRequest,
-) -> bytes:
-    # We cannot hash a plaintext password here: each member would pick its own salt.
-    hashed = passwords.from_wire(request.hashedPassword)
-    if hashed is None or not passwords.is_hash(hashed):
-        raise errors.INVALID_AUTH_MGMT.fresh()
-    return hashed
 
 
 AUTH_APPLY: dict[int, Callable[[AuthStore, Any], ApplyResult]] = {

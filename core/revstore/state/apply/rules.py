@@ -1,0 +1,46 @@
+"""Switches between etcd's rules for applying entries and the legacy rules.
+
+Releases up to 0.4 apply a few entries differently from etcd (docs/design/apply-rules.md).
+Their logs must replay as they were acknowledged, and their members must agree with ours
+during an upgrade. So the rules in force are replicated state: ``AuthState.is_legacy``.
+
+Only an *announcement*, the entry in which a member publishes its attributes, changes
+them. etcd and all releases accept that entry, and skip our extra field in it.
+"""
+
+from __future__ import annotations
+
+from revstore.common import logs
+from revstore.proto import tags
+from revstore.proto.membership_pb2 import ClusterMemberAttrSetRequest as Announcement
+from revstore.state.auth.state import FIRST_REVISION
+from revstore.state.auth.store import AuthStore
+from revstore.state.mvcc.store import Store
+
+LOG = logs.get(__name__)
+
+
+def mark_author(announcement: Announcement, entry: bytes) -> None:
+    """Tell etcd's announcements from a legacy release's, since neither has our field.
+
+    etcd writes an entry's fields in the order of their numbers, which puts the header
+    before an announcement. Every release of revstore writes the header last.
+    """
+    if entry.startswith(tags.ENTRY_HEADER):
+        announcement.rules = Announcement.ETCD_IF_NEW
+
+
+def apply_rules(store: Store, auth: AuthStore, announcement: Announcement) -> None:
+    """Put an announcement's rules in force for the entries after it."""
+    if announcement.rules == Announcement.UNCHANGED:
+        return
+    if announcement.rules == Announcement.ETCD_IF_NEW:
+        # In a new store, etcd has founded the cluster. Later, an etcd member may have
+        # restarted beside a legacy one, which went on with its own rules.
+        is_new = store.revision == 1 and auth.revision == FIRST_REVISION
+        if not is_new:
+            return
+    is_legacy = announcement.rules == Announcement.LEGACY
+    if is_legacy != auth.is_legacy:
+        auth.set_legacy(is_legacy)
+        LOG.info("switched the apply rules", rules="legacy" if is_legacy else "etcd")

@@ -1,0 +1,180 @@
+"""Gives a request's bytes one meaning, whichever protobuf parser a member has.
+
+protobuf has a native parser and a pure-Python one, and etcd has a third. They agree on
+the *canonical* encoding, which is what a serializer writes for the known fields. They
+disagree on padded tags, oversized varints and unknown fields. Therefore:
+
+1. A member proposes only canonical requests (``encode``).
+2. Any other encoding in the log, from etcd or an earlier release, is read by this
+   module instead of a library. It gives what etcd's parser gives, and also accepts the
+   oversized varints that earlier releases could propose.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, TypeVar
+
+from google.protobuf.descriptor import FieldDescriptor
+from google.protobuf.internal import api_implementation
+from google.protobuf.message import DecodeError, Message
+
+from revstore import errors
+from revstore.state.apply.faults import is_out_of_memory
+
+M = TypeVar("M", bound=Message)
+
+TXN_DEPTH_MAX = 128
+"""Maximum depth of nested transactions. etcd counts each level as an operation, so this
+is what the default ``--max-txn-ops`` allows."""
+_MESSAGE_DEPTH_MAX = 2 * TXN_DEPTH_MAX
+"""Each nested transaction is inside a RequestOp."""
+
+_VARINT, _FIXED64, _DELIMITED, _GROUP_START, _GROUP_END, _FIXED32 = range(6)
+_FIXED_BYTES = {_FIXED32: 4, _FIXED64: 8}
+_VARINT_BYTES_MAX = 10
+_FIELD_NUMBER_MAX = (1 << 29) - 1
+
+
+def encode(message: Message) -> bytes:
+    """Drop a message's unknown fields, and return its canonical encoding."""
+    message.DiscardUnknownFields()
+    return message.SerializeToString()
+
+
+def parse(kind: type[M], library: Callable[[bytes], M], data: bytes) -> M:
+    """Parse a logged request, with ``library`` if its encoding is canonical.
+
+    Raises:
+        DecodeError: the bytes are not a ``kind``.
+        ApiError: TOO_MANY_OPS if transactions are nested too deeply.
+    """
+    try:
+        message = library(data)
+        if encode(message) == data:
+            return message
+    except (DecodeError, ValueError) as exc:
+        if is_out_of_memory(exc):
+            raise
+    message = kind()
+    _merge(message, memoryview(data), depth=0)
+    return message
+
+
+def client_parser(
+    kind: type[M], library: Callable[[bytes], M] | None = None
+) -> Callable[[bytes], M]:
+    """Return the parser for a client's bytes.
+
+    The native parser reads what it accepts as etcd does. It is preferred here, because
+    a client could keep the loop busy with an unusual encoding.
+    """
+    library = library or kind.FromString
+    if api_implementation.Type() == "python":
+        return partial(parse, kind, library)
+    return library
+
+
+def _merge(message: Any, data: memoryview, depth: int) -> None:
+    """Add the known fields in ``data`` to a message. No request has a packed field."""
+    if depth > _MESSAGE_DEPTH_MAX and message.DESCRIPTOR.name == "TxnRequest":
+        raise errors.TOO_MANY_OPS.fresh()
+    fields = message.DESCRIPTOR.fields_by_number
+    reader = _Reader(data)
+    while not reader.is_at_end():
+        number, wire_type = reader.tag()
+        if not 0 < number <= _FIELD_NUMBER_MAX:
+            raise DecodeError(f"invalid field number {number}")
+        field = fields.get(number)
+        # A known number with another wire type counts as an unknown field.
+        if field is None or wire_type != _wire_type(field):
+            reader.skip(number, wire_type)
+        elif field.message_type is not None:
+            holder = getattr(message, field.name)
+            inner = holder.add() if field.is_repeated else holder
+            inner.SetInParent()
+            _merge(inner, reader.delimited(), depth + 1)
+        elif field.is_repeated:
+            getattr(message, field.name).append(_read_scalar(field, reader))
+        else:
+            setattr(message, field.name, _read_scalar(field, reader))
+
+
+def _wire_type(field: FieldDescriptor) -> int:
+    has_length = field.type in (field.TYPE_MESSAGE, field.TYPE_BYTES, field.TYPE_STRING)
+    return _DELIMITED if has_length else _VARINT
+
+
+def _read_scalar(field: FieldDescriptor, reader: _Reader) -> bytes | str | int:
+    if field.type == field.TYPE_BYTES:
+        return bytes(reader.delimited())
+    if field.type == field.TYPE_STRING:
+        try:
+            return str(reader.delimited(), "utf-8")
+        except UnicodeDecodeError:
+            raise DecodeError(f"{field.full_name} is not UTF-8") from None
+    number = reader.varint()
+    if field.type == field.TYPE_BOOL:
+        return bool(number)
+    if field.type == field.TYPE_UINT64:
+        return number
+    bits = 64 if field.type == field.TYPE_INT64 else 32
+    sign = 1 << (bits - 1)
+    return (number & (sign - 1)) - (number & sign)
+
+
+class _Reader:
+    """Reads the wire format. Every method raises DecodeError for malformed bytes."""
+
+    def __init__(self, data: memoryview) -> None:
+        self._data = data
+        self._position = 0
+
+    def is_at_end(self) -> bool:
+        return self._position == len(self._data)
+
+    def varint(self) -> int:
+        """Return the low 64 bits of the next varint."""
+        start = self._position
+        number = 0
+        for index, byte in enumerate(self._data[start : start + _VARINT_BYTES_MAX]):
+            number |= (byte & 0x7F) << (7 * index)
+            if byte < 0x80:
+                self._position += index + 1
+                return number % (1 << 64)
+        raise DecodeError("a varint is truncated or too long")
+
+    def tag(self) -> tuple[int, int]:
+        """Return the next field's number and wire type."""
+        return divmod(self.varint(), 8)
+
+    def delimited(self) -> memoryview:
+        return self._take(self.varint())
+
+    def skip(self, number: int, wire_type: int) -> None:
+        """Skip a field's value. etcd lets groups nest too deeply for recursion."""
+        open_groups: list[int] = []
+        while True:
+            if wire_type == _VARINT:
+                self.varint()
+            elif wire_type == _DELIMITED:
+                self.delimited()
+            elif wire_type in _FIXED_BYTES:
+                self._take(_FIXED_BYTES[wire_type])
+            elif wire_type == _GROUP_START:
+                open_groups.append(number)
+            elif wire_type == _GROUP_END and open_groups[-1:] == [number]:
+                open_groups.pop()
+            else:
+                raise DecodeError(f"unexpected wire type {wire_type}")
+            if not open_groups:
+                return
+            number, wire_type = self.tag()
+
+    def _take(self, size: int) -> memoryview:
+        start = self._position
+        if size > len(self._data) - start:
+            raise DecodeError("a field is truncated")
+        self._position += size
+        return self._data[start : self._position]
