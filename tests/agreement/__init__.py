@@ -1,0 +1,1 @@
+"""Members apply every entry alike, whatever software each of them runs."""
