@@ -103,6 +103,17 @@ def test_empty_ranges_need_etcds_permissions(pair, long_run):
     assert outcomes == {"", "etcdserver: permission denied"}
 
 
+@pytest.mark.parametrize("kind", [7, -1])
+def test_alarm_of_an_unknown_type(pair, kind):
+    """A member reports and clears an alarm that only etcd lets a client raise."""
+    etcd, member = pair.members
+    pair.call(etcd, "Maintenance/Alarm", action="ACTIVATE", alarm=kind)
+    pair.check_agreement()
+    assert f"alarm:{kind}" in pair.call(member, "Maintenance/Status").errors[0]
+    pair.call(member, "Maintenance/Alarm", action="DEACTIVATE", alarm=kind)
+    assert not pair.call(etcd, "Maintenance/Alarm").alarms
+
+
 def test_member_stops_at_a_key_that_it_cannot_store(tmp_path):
     """It never serves without a write that etcd has acknowledged."""
     flags = (*FLAGS, "--max-request-bytes=8000000")

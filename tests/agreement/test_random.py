@@ -21,6 +21,7 @@ ROUND_REQUESTS = 300
 LONG_ROUNDS = 168
 """With two kinds of token, a long test sends over 100,000 requests."""
 PURE_PYTHON = ["env", "PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION=python"]
+FAULTS = ("data differs", "unhandled exception", "rolled back", "skipped a log entry")
 SWITCHED = '"rules":"etcd"'
 
 
@@ -38,10 +39,14 @@ def flags(tokens, directory):
     )
 
 
-def check_coverage(traffic, long_run):
+def check_run(traffic, long_run):
+    """Enough requests took effect, and no member has reported a fault."""
     print(f"{traffic.sent} requests; succeeded: {dict(traffic.succeeded)}")  # noqa: T201
     assert traffic.succeeded.total() > traffic.sent / 8
     assert not long_run or traffic.succeeded.keys() == WEIGHTS.keys()
+    for member in traffic.members:
+        for line in member.run_log_text.splitlines():
+            assert not any(fault in line for fault in FAULTS), line
 
 
 @pytest.mark.parametrize("tokens", ["simple", "signed"])
@@ -67,7 +72,7 @@ def test_members_agree_with_etcd(tmp_path, tokens, long_run):
                 traffic.make_leader(cluster.members["abac"[number % 4]])
                 traffic.send(ROUND_REQUESTS, [etcd, *traffic.members])
                 traffic.check_agreement()
-            check_coverage(traffic, long_run)
+            check_run(traffic, long_run)
 
 
 @pytest.mark.parametrize(("tokens", "peers"), [("simple", "tcp"), ("signed", "etcd")])
@@ -100,4 +105,4 @@ def test_members_agree_through_an_upgrade(tmp_path, tokens, peers, long_run):
                     traffic.check_agreement()
             for member in members:
                 member.wait_for_log(lambda text: SWITCHED in text or None, 60)
-            check_coverage(traffic, long_run)
+            check_run(traffic, long_run)

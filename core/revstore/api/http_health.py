@@ -11,6 +11,7 @@ from functools import partial
 
 from revstore import errors
 from revstore.api.http import HttpCall, HttpRoutes
+from revstore.common.alarm_names import alarm_name
 from revstore.interfaces.transport_tools import TEXT
 from revstore.proto import rpc_pb2
 from revstore.replica.replica import Replica
@@ -105,7 +106,7 @@ def _health(replica: Replica, call: HttpCall) -> None:
         return
     serializable = _is_serializable(call)
     respond = partial(_report_health, call)
-    alarms = [rpc_pb2.AlarmType.Name(m.alarm) for m in replica.alarms.members()]
+    alarms = [alarm_name(m.alarm) for m in replica.alarms.members()]
     if active := [name for name in alarms if name not in call.query.get("exclude", [])]:
         respond(f"ALARM {active[0]}")
     elif not serializable and not replica.leader:

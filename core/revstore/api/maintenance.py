@@ -63,7 +63,9 @@ def _alarm(context: RequestContext, request: rpc_pb2.AlarmRequest) -> None:
     if request.action not in request.AlarmAction.values():
         choices = "GET (0), ACTIVATE (1) or DEACTIVATE (2)"
         raise _unknown_enum("alarm action", request.action, choices)
-    if request.alarm not in rpc_pb2.AlarmType.values():
+    # An etcd member may have raised an alarm of an unknown type, which must be cleared.
+    is_raised = bool(context.replica.alarms.members(request.alarm))
+    if request.alarm not in rpc_pb2.AlarmType.values() and not is_raised:
         raise _unknown_enum("alarm type", request.alarm, "NOSPACE (1) or CORRUPT (2)")
     context.propose(Tag.ALARM, request, info)
 

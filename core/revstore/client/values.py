@@ -6,6 +6,7 @@ from typing import Any
 
 import msgspec
 
+from revstore.common.alarm_names import alarm_name
 from revstore.proto import auth_pb2, rpc_pb2
 
 
@@ -99,8 +100,7 @@ def decode_status(response: rpc_pb2.StatusResponse) -> Status:
 
 def decode_alarms(response: rpc_pb2.AlarmResponse) -> tuple[Alarm, ...]:
     return tuple(
-        Alarm(alarm.memberID, rpc_pb2.AlarmType.Name(alarm.alarm))
-        for alarm in response.alarms
+        Alarm(alarm.memberID, alarm_name(alarm.alarm)) for alarm in response.alarms
     )
 
 

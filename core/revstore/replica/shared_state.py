@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from revstore import errors
+from revstore.common.alarm_names import alarm_name
 from revstore.errors import ApiError, CorruptionError, OutdatedError
 from revstore.interfaces.backend import Backend
 from revstore.interfaces.consensus import Consensus, Message, Role
@@ -200,7 +201,7 @@ class ReplicaView(ABC):
         problems = [] if self.leader else [errors.NO_LEADER.message]
         problems += [f"revstore: {self.stall}"] if self.stall else []
         problems += [
-            f"memberID:{alarm.memberID} alarm:{rpc_pb2.AlarmType.Name(alarm.alarm)} "
+            f"memberID:{alarm.memberID} alarm:{alarm_name(alarm.alarm)} "
             for alarm in self.alarms.members()
         ]
         return ReplicaStatus(

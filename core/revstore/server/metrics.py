@@ -20,11 +20,11 @@ from revstore.activity.monitor import Activity
 from revstore.api.http import HttpCall
 from revstore.api.service import Services
 from revstore.common import kernels, logs
+from revstore.common.alarm_names import alarm_name
 from revstore.common.histogram import Histogram
 from revstore.errors import ApiError, Code, StorageError
 from revstore.interfaces.peers import PeerStats
 from revstore.interfaces.transport import Call, Method, Traffic, UnaryFunction
-from revstore.proto import rpc_pb2
 from revstore.replica.replica import Replica
 from revstore.replica.stalls import Part
 from revstore.server.asyncio_shell import AsyncNode
@@ -359,7 +359,7 @@ def _identity(replica: Replica) -> Iterator[Metric]:
     )
     alarms = []
     for alarm in replica.alarms.members():
-        kind = rpc_pb2.AlarmType.Name(alarm.alarm)
+        kind = alarm_name(alarm.alarm)
         alarms.append(({"server_id": f"{alarm.memberID:x}", "alarm_type": kind}, 1))
     yield gauge("etcd_debugging_server_alarms", "Active alarms.", alarms)
 
