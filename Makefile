@@ -12,7 +12,7 @@ KERNELS := build_kernels.py $(shell find core plugins backends transports -name 
 # spend most of its startup compiling the editable install.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup tools serve test test-python test-slow test-install test-wheel check fix docs bench targets vs-etcd growth large bench-docs choose soak soak-fuzz soak-tests fuzz mutation proto kubernetes lock build clean
+.PHONY: help setup tools serve test test-python test-slow test-install test-wheel test-lowest check fix docs bench targets vs-etcd growth large bench-docs choose soak soak-fuzz soak-tests fuzz mutation proto kubernetes lock build clean
 
 help: ## list the available targets
 	@grep -E '^[a-z-]+:.*##' Makefile | sed -E 's/:.*## /\t/' | expand -t 14
@@ -59,14 +59,20 @@ test-install: build ## install in fresh environments, and follow the README and 
 	$(BIN)/python -m tests.tools.installs dist/*.whl $(ARGS)
 
 WHEEL_VENV := .wheel-venv
+PRINT_PINS := cat constraints.txt
+PINS := $(WHEEL_VENV)/pins.txt
 
 test-wheel: ## run the quick tests on a wheel, in a fresh environment (PYTHON=python3.14)
 	$(PYTHON) -m venv --clear $(WHEEL_VENV)
+	$(PRINT_PINS) >$(PINS)
 	$(WHEEL_VENV)/bin/python -m pip install -q -U pip
-	$(WHEEL_VENV)/bin/pip install -q --group test --group lint --group build -c constraints.txt
+	$(WHEEL_VENV)/bin/pip install -q --group test --group lint --group build -c $(PINS)
 	REVSTORE_KERNELS=required $(WHEEL_VENV)/bin/python -m build -q --outdir $(WHEEL_VENV)/dist
-	$(WHEEL_VENV)/bin/pip install -q "$$(echo $(WHEEL_VENV)/dist/*.whl)[all]" -c constraints.txt
+	$(WHEEL_VENV)/bin/pip install -q "$$(echo $(WHEEL_VENV)/dist/*.whl)[all]" -c $(PINS)
 	REVSTORE_KERNELS=required $(WHEEL_VENV)/bin/pytest $(PARALLEL) -m "not slow" $(ARGS)
+
+test-lowest: ## run test-wheel with the lowest declared version of each dependency (needs Python 3.11)
+	$(MAKE) test-wheel PRINT_PINS="$(PYTHON) -m tests.tools.lowest"
 
 check: $(STAMP) ## check formatting, lint, types and import contracts without changing files
 	$(BIN)/ruff format --check .

@@ -28,6 +28,20 @@ jobs:
           python-version: ${{ matrix.python }}
       - run: make test-wheel PYTHON=python
 
+  lowest:
+    name: Quick tests, lowest declared versions
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v7.0.1
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v7.1.0
+        with:
+          # The old versions have no wheels for the newest Pythons.
+          python-version: "3.11"
+      - run: make test-lowest PYTHON=python
+
   full:
     name: Checks, site and all tests
     runs-on: ubuntu-24.04

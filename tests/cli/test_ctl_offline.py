@@ -79,9 +79,22 @@ def test_flag_precedence(
     assert user("ctl get k") == "c"
     assert user("ctl --user=b:pw lease list") == "b"
     assert user("ctl --user=b:pw get k --user=a:pw") == "a"
-    monkeypatch.setenv("ETCDCTL_INSECURE_SKIP_TLS_VERIFY", "False")
+
+
+@pytest.mark.parametrize("prefix", ["ETCDCTL", "REVSTORECTL"])
+@pytest.mark.parametrize("text", ["false", "False", "F", "0", "", "true", "T", "1"])
+def test_skip_verify_in_the_environment(cli, connect, monkeypatch, prefix, text):
+    """Only a true value turns verification off; click 8.2 took any text as true."""
+    monkeypatch.setenv(f"{prefix}_INSECURE_SKIP_TLS_VERIFY", text)
     cli.run("ctl get k")
-    assert connect.call_args.kwargs["tls"] is None
+    is_verified = connect.call_args.kwargs["tls"] is None
+    assert is_verified == (text not in ("true", "T", "1"))
+
+
+def test_unclear_skip_verify_is_rejected(cli, connect, monkeypatch):
+    """A typing error does not turn verification off."""
+    monkeypatch.setenv("ETCDCTL_INSECURE_SKIP_TLS_VERIFY", "flase")
+    assert "not a valid boolean" in cli.error("ctl get k", 2)
 
 
 @pytest.mark.parametrize(
