@@ -31,6 +31,7 @@ CAUSES = {
     "B-25": "the quota used as a size limit, or a cutoff that looks like the end of a scan",
     "B-26": "a full page that is split by the number of rows instead of their bytes",
     "B-27": "a run without the row before its key, or without the row that ends it",
+    "B-28": "a conversion that loses rows, or closes the files that a snapshot reads",
     "W-01": "hard state and entries written in two steps, or a deferred vote write",
     "W-02": "callbacks run from several threads, or once for each retry",
     "W-03": "the callback runs after the write, not after the fsync",

@@ -105,6 +105,17 @@ def check_damage_is_detected(harness: BackendHarness) -> None:
             raise ClauseError(found, "CorruptionError")
 
 
+def check_preparing_changes_nothing(backend: Backend) -> None:
+    """B-28: old and new snapshots have every row after ``prepare_writes``."""
+    rows = numbered_rows(50)
+    write(backend, rows)
+    with backend.snapshot() as before:
+        backend.prepare_writes()
+        assert read_all(before, "alpha") == rows
+    with backend.snapshot() as after:
+        assert read_all(after, "alpha") == rows
+
+
 def check_quota_cuts_off_only_willing_readers(backend: Backend) -> None:
     """B-25: a store far over its quota accepts writes and keeps ordinary snapshots."""
     random, rows = Random(0), numbered_rows(50)

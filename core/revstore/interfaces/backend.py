@@ -48,6 +48,7 @@ B-26  Any mix of the sizes in B-03 can be put and deleted, in any order. A backe
       refuses a batch because of the sizes of neighboring rows.
 B-27  ``lend_rows`` either returns None, or lends exactly the rows that ``scan`` and
       ``get_neighbors`` would return.
+B-28  ``prepare_writes`` changes neither the contents nor any open snapshot.
 """
 
 from __future__ import annotations
@@ -364,6 +365,13 @@ class Backend(ABC):
         comes first. Raises: same as ``stats``.
         """
         return 20_000
+
+    def prepare_writes(self) -> None:  # noqa: B027 - optional
+        """Do slow work that would delay the first write, such as converting old files.
+
+        A member calls this as it starts; tools that only read do not. ``write`` must
+        also work without it. See B-28. Raises: same as ``sync``.
+        """
 
     def set_quota(self, size_bytes: int) -> None:  # noqa: B027 - optional
         """Announce the store's quota, which the caller enforces.

@@ -240,6 +240,8 @@ def open_replica(
             start, cluster_id = _recover(settings, wal, store, initial, random)
         else:
             start, cluster_id = cache.recover(settings, wal, store, random, external)
+        # After the checks, so that a refused start converts nothing.
+        backend.prepare_writes()
         name, options = settings.consensus.name, dict(settings.consensus.options)
         consensus = plugins.make_consensus(name, start, options)
         started_at = shell.clock.now()

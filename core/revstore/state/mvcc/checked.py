@@ -241,6 +241,10 @@ class CheckedBackend(Backend):
         """See ``Backend.batch_rows``."""
         return self.engine.batch_rows(keyspace)
 
+    def prepare_writes(self) -> None:
+        """See ``Backend.prepare_writes``."""
+        self.engine.prepare_writes()
+
     def set_quota(self, size_bytes: int) -> None:
         """See ``Backend.set_quota``."""
         self.engine.set_quota(size_bytes)
