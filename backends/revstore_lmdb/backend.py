@@ -10,9 +10,9 @@ Invariants:
 2. A write transaction begins and ends within one call, on one thread.
 3. A failed write is not retried; it poisons the backend (B-11). A full map is not a
    failure: nothing was written, so the map is enlarged and the batch is retried.
-   Neither is a page that LMDB cannot split; see ``commit``.
 4. No other process has the directory open (``DirectoryLock``), so while ``views.lock``
    is held and no write is running, the data cannot change.
+5. Opening and reading never convert a store of layout 1; see ``prepare_writes``.
 """
 
 from __future__ import annotations
@@ -49,9 +49,13 @@ from revstore.interfaces.backend_tools import (
     guard_forks,
     survey,
 )
-from revstore.interfaces.plugin_tools import advance, check_room_for_copy, run_detached
+from revstore.interfaces.plugin_tools import (
+    advance,
+    check_room_for_copy,
+    get_logger,
+    run_detached,
+)
 from revstore_lmdb.batch_size import rows_per_batch
-from revstore_lmdb.commit import commit
 from revstore_lmdb.defragment import MapGrewError, Rewrite
 from revstore_lmdb.directory import (
     DATA_FILE,
@@ -59,6 +63,7 @@ from revstore_lmdb.directory import (
     check_format,
     describe_failure,
     sync_path,
+    update_format,
     write_format,
 )
 from revstore_lmdb.environment import (
@@ -67,15 +72,20 @@ from revstore_lmdb.environment import (
     is_unexplained,
     open_databases,
     open_environment,
+    read_padding,
     storage_error,
 )
 from revstore_lmdb.guard import Guard
 from revstore_lmdb.long_keys import FIRST_LAYER, NEXT_ID_ROW, Keyspace
+from revstore_lmdb.old_layout import FAILED_SPLIT, REWRITE_FILES
 from revstore_lmdb.page_map import PageMap, map_pages
 from revstore_lmdb.pages import IS_SUPPORTED
 from revstore_lmdb.plugin import CAPABILITIES, LmdbOptions
 from revstore_lmdb.snapshot import LmdbSnapshot
 from revstore_lmdb.views import OldFile, Views, unmap
+from revstore_lmdb.writes import commit
+
+LOG = get_logger(__name__)
 
 COPY_PREFIX = "copy-"
 """Directory prefix for the copies that back old read views after the map grows."""
@@ -89,6 +99,10 @@ CLOSED = "the lmdb backend is closed"
 STALLED = (
     "the read took so long that the database file outgrew its quota; read faster, or "
     "raise --quota-backend-bytes"
+)
+UNCONVERTED = (
+    "the database keeps its old layout, in which a rare write can fail or crash LMDB; "
+    "make room for a copy of it, then restart or defragment"
 )
 
 
@@ -106,6 +120,7 @@ class LmdbBackend(Backend):
         self._closed_reason = ""
         self._poison_reason = ""
         self._quota_bytes = 0
+        self._has_conversion_failed = False
         self._copy_numbers = count(1)
         self._rewrite: Rewrite | None = None
         self.views = Views()
@@ -147,6 +162,10 @@ class LmdbBackend(Backend):
     def _open_keyspaces(self) -> None:
         while True:
             try:
+                self._is_padded = bool(read_padding(self._env))
+                if self._is_padded:
+                    # An earlier release may have created the format file and no more.
+                    update_format(self._directory, self._options.engine)
                 self._spaces = open_databases(self._env, self._names)
                 self._pages = self._map_pages(self._env, self._directory)
                 return
@@ -162,11 +181,33 @@ class LmdbBackend(Backend):
 
     # -- writing ---------------------------------------------------------------------
 
+    def prepare_writes(self) -> None:
+        """See ``Backend.prepare_writes``; converts a store of layout 1."""
+        with self._write_lock:
+            self._check_usable()
+            if self._is_padded or self._has_conversion_failed or self._rewrite:
+                return
+            path = f"{self._directory}"
+            LOG.info("converting the database to a new layout", path=path)
+            try:
+                for _ in self.compact():
+                    pass
+            except CorruptionError as exc:
+                raise self._poisoned("a write", exc) from exc
+            except StorageError as exc:
+                self._check_usable()
+                # A store that fills half its disk must still open.
+                self._has_conversion_failed = True
+                LOG.warn(UNCONVERTED, reason=f"{exc}")
+            else:
+                LOG.info("converted the database", path=path)
+
     def write(self, batch: WriteBatch, durability: Durability) -> None:
         """See ``Backend.write``."""
         with self._write_lock:
             self._check_usable()
             check_batch(batch, durability, self._spaces, self.capabilities)
+            self.prepare_writes()
             try:
                 self.guard.check()
                 self.views.collect()
@@ -211,13 +252,10 @@ class LmdbBackend(Backend):
 
     def _try_write(self, batch: WriteBatch) -> bool:
         """Commit a batch; return False if the map is full and nothing was written."""
-        to_rewrite = self.guard.due_rewrites(batch)
         try:
-            commit(self._env, self._spaces, batch.keyspaces, to_rewrite)
+            commit(self._env, self._spaces, batch.keyspaces)
         except lmdb.MapFullError:
             return False
-        for name in to_rewrite:
-            self.guard.on_rewritten(name)
         return True
 
     def _check_replaced_pages(self) -> None:
@@ -257,6 +295,9 @@ class LmdbBackend(Backend):
         )
         if isinstance(exc, CorruptionError):
             return CorruptionError(str(exc))
+        if not self._is_padded and isinstance(exc, FAILED_SPLIT):
+            self._poison_reason += f": {UNCONVERTED}"
+            return self.guard.find_damage() or StorageError(self._poison_reason)
         if is_damage(exc):
             return self.read_error(exc)
         if is_unexplained(exc) and (damage := self.guard.find_damage()):
@@ -311,13 +352,7 @@ class LmdbBackend(Backend):
         copy = open_environment(
             path, path.joinpath(DATA_FILE).stat().st_size, self._options, self._names
         )
-        spaces = {
-            name: Keyspace(
-                copy.open_db(b"r:" + name.encode(), create=False),
-                copy.open_db(b"l:" + name.encode(), create=False),
-            )
-            for name in self._names
-        }
+        spaces = open_databases(copy, self._names)
         pages = self._map_pages(copy, path)
         self.views.retain(views, OldFile(copy, pages, path))
         for view in views:
@@ -475,6 +510,9 @@ class LmdbBackend(Backend):
     def _switch_to(self, rewrite: Rewrite) -> None:
         """Swap in the new data file; open read views keep using the old one."""
         with self._write_lock, self.views.lock:
+            update_format(self._directory, self._options.engine)
+            for stale in self._directory.glob(REWRITE_FILES):
+                stale.unlink()
             handle = (self._directory / DATA_FILE).open("rb")
             try:
                 rewrite.replace(self._directory)
@@ -484,6 +522,7 @@ class LmdbBackend(Backend):
             # The old file is now unlinked, so nothing more may be written to it.
             old = OldFile(self._env, self._pages, self._copy_path(), handle)
             self._env, self._spaces = rewrite.detach()
+            self._is_padded = True
             self._pages = None
             self.guard.close()
             self.views.retain(self.views.current(), old)

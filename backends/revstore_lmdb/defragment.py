@@ -4,6 +4,8 @@ LMDB never returns pages to the file system, and keys inserted in random order l
 pages one-third empty. We therefore copy the rows incrementally, in key order, from a
 single read transaction. Batches written in the meantime are spooled to a file and then
 replayed on the copy in the same order.
+
+The copy always has the current layout, so this also converts a store of layout 1.
 """
 
 from __future__ import annotations
@@ -19,9 +21,10 @@ import msgspec
 from revstore.errors import StorageError
 from revstore.interfaces.backend import Pair, WriteBatch
 from revstore.interfaces.plugin_tools import CHUNK_ITEMS, pause_if_due
-from revstore_lmdb.commit import commit
 from revstore_lmdb.directory import DATA_FILE
 from revstore_lmdb.long_keys import Keyspace
+from revstore_lmdb.old_layout import read_whole
+from revstore_lmdb.writes import commit
 
 STEP_BYTES = 4 << 20
 """Approximate bytes copied per step."""
@@ -106,8 +109,11 @@ class Rewrite:
         """
         for name, space in self._spaces.items():
             target = self._copy_spaces[name]
-            yield from self._copy_rows(space.rows, target.rows)
-            yield from self._copy_rows(space.layers, target.layers)
+            if space.padding == target.padding:
+                yield from self._copy_rows(space.rows, target.rows)
+                yield from self._copy_rows(space.layers, target.layers)
+            else:
+                yield from self._convert(name)
         self._txn.abort()
         while not self._apply_recorded():
             yield
@@ -133,6 +139,15 @@ class Rewrite:
             if txn.stat(target)["entries"] != self._txn.stat(source)["entries"]:
                 raise lmdb.CorruptedError("rows are missing or out of order")
 
+    def _convert(self, keyspace: str) -> Iterator[None]:
+        pairs = read_whole(self._txn, self._spaces[keyspace])
+        while puts := list(_step_rows(pairs)):
+            batch = WriteBatch()
+            batch.keyspace(keyspace).puts = puts
+            self._commit(batch)
+            yield
+            self._check()
+
     def _apply_recorded(self) -> bool:
         """Replay up to ``APPLY_BYTES`` of batches; return True once caught up.
 
@@ -156,11 +171,14 @@ class Rewrite:
             changes.delete_ranges = part.delete_ranges
             changes.deletes = part.deletes
             changes.puts = part.puts
+        self._commit(decoded)
+
+    def _commit(self, batch: WriteBatch) -> None:
         while True:
             try:
-                return commit(self._copy, self._copy_spaces, decoded.keyspaces)
+                return commit(self._copy, self._copy_spaces, batch.keyspaces)
             except lmdb.MapFullError:
-                # The copy's pages are full, so more of them split than in the store.
+                # The copy can outgrow the store: by padding, or as its full pages split.
                 self._copy.set_mapsize(2 * self._copy.info()["map_size"])
 
     def replace(self, directory: Path) -> None:

@@ -4,7 +4,8 @@ LMDB allows access from multiple processes, but a store has a single owner (B-10
 holds a lock on ``LOCK_FILE``.
 
 The format file holds one line of text. It is needed because the two LMDB versions
-cannot read each other's files and would report them as corrupt.
+cannot read each other's files and would report them as corrupt. Its layout keeps earlier
+releases out, so it is raised before a data file of that layout is put in place.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ import os
 import re
 import tempfile
 from pathlib import Path
+from typing import NamedTuple
 
 import lmdb
 
@@ -23,7 +25,7 @@ from revstore.interfaces.plugin_tools import damaged, sync_directory, sync_file
 LOCK_FILE = "owner.lock"
 FORMAT_FILE = "format"
 DATA_FILE = "data.mdb"
-LAYOUT = 1
+LAYOUT = 2
 """Version of the layout described in docs/design/backends.md."""
 PROBE_BYTES = 1 << 20
 SHORT_WRITE = -30772
@@ -32,25 +34,33 @@ SHORT_WRITE = -30772
 _FORMAT = re.compile(r"revstore-lmdb layout (\d+)(?: engine (\S+))?.*")
 
 
+class StoredFormat(NamedTuple):
+    """The contents of the format file."""
+
+    layout: int
+    engine: str
+
+
 def check_format(directory: Path, engine: str) -> None:
     """Validate the format file, or create it if the directory is new.
 
     Raises:
-        FormatError: the layout or the LMDB version differs.
+        FormatError: the layout is newer, or the LMDB version differs.
         CorruptionError: the format file is damaged or lost.
         OSError: an I/O error.
     """
     stored = read_format(directory)
     if stored is None:
         write_format(directory, engine)
-    elif stored != engine:
+    elif stored.engine != engine:
         raise FormatError(
-            f"{directory} was written by LMDB {stored}; set the engine option to match"
+            f"{directory} was written by LMDB {stored.engine}; set the engine option "
+            "to match"
         )
 
 
-def read_format(directory: Path) -> str | None:
-    """Return the LMDB version, or None for a new store. Raises: see ``check_format``."""
+def read_format(directory: Path) -> StoredFormat | None:
+    """Return the format, or None for a new store. Raises: see ``check_format``."""
     path = directory / FORMAT_FILE
     if not path.exists():
         if (directory / DATA_FILE).exists():
@@ -63,9 +73,15 @@ def read_format(directory: Path) -> str | None:
             f"{directory} has format {text!r}, but this version reads layout {LAYOUT}; "
             "use a newer revstore"
         )
-    if match is None or int(match[1]) < LAYOUT or match[2] not in ("0.9", "1.0"):
+    if match is None or int(match[1]) < 1 or match[2] not in ("0.9", "1.0"):
         raise damaged(path, f"is damaged: it contains {text[:60]!r}")
-    return match[2]
+    return StoredFormat(int(match[1]), match[2])
+
+
+def update_format(directory: Path, engine: str) -> None:
+    """Record the current layout if necessary. Raises: see ``check_format``."""
+    if read_format(directory) != (LAYOUT, engine):
+        write_format(directory, engine)
 
 
 def write_format(directory: Path, engine: str) -> None:

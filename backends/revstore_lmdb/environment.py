@@ -12,6 +12,7 @@ from revstore.errors import StorageError
 from revstore.interfaces.plugin_tools import damaged, reserve
 from revstore_lmdb.directory import DATA_FILE, SHORT_WRITE
 from revstore_lmdb.long_keys import Keyspace
+from revstore_lmdb.padding import database_names, padding_of
 from revstore_lmdb.plugin import LmdbOptions
 
 ENGINES = {"0.9": 0, "1.0": 1}
@@ -36,16 +37,22 @@ _DAMAGE = (
 _LIMITS = (lmdb.DbsFullError, lmdb.MapFullError, lmdb.PanicError, lmdb.ReadersFullError)
 
 
+def read_padding(env: lmdb.Environment) -> bytes:
+    """Return the padding of the environment's keys."""
+    with env.begin() as txn:
+        return padding_of(txn.cursor().iternext(True, False))
+
+
 def open_databases(env: lmdb.Environment, names: Sequence[str]) -> dict[str, Keyspace]:
     """Open each keyspace's databases, creating them if necessary."""
+    padding = read_padding(env)
+    spaces = {}
     with env.begin(write=True) as txn:
-        spaces = {
-            name: Keyspace(
-                env.open_db(b"r:" + name.encode(), txn),
-                env.open_db(b"l:" + name.encode(), txn),
+        for name in names:
+            rows, layers = (
+                env.open_db(db, txn) for db in database_names(padding, name)
             )
-            for name in names
-        }
+            spaces[name] = Keyspace(rows, layers, padding)
     env.sync(True)
     return spaces
 

@@ -16,10 +16,9 @@ from types import FrameType
 from lmdb import CorruptedError
 
 from revstore.errors import CorruptionError
-from revstore.interfaces.backend import WriteBatch
 from revstore.interfaces.plugin_tools import ADVICE, Fault, catch_faults, damaged
-from revstore_lmdb.commit import keyspace_written_by
 from revstore_lmdb.directory import DATA_FILE
+from revstore_lmdb.padding import padding_of
 from revstore_lmdb.page_map import PageMap
 from revstore_lmdb.pages import (
     IS_SUPPORTED,
@@ -35,8 +34,6 @@ from revstore_lmdb.pages import (
 
 SUSPECT_FILE = "suspect"
 """Exists if LMDB crashed or copied a damaged page; the next open verifies every page."""
-REWRITE_PREFIX = "rewrite-"
-"""With a keyspace's name in hex, names a file that exists after a crash in a write."""
 
 _SOURCES = os.path.dirname(__file__)
 
@@ -57,7 +54,6 @@ class Guard:
         if IS_SUPPORTED and self.path.exists() and self.path.stat().st_size:
             self._validate(engine)
         self._marker.unlink(missing_ok=True)
-        self._rewrites = set(directory.glob(REWRITE_PREFIX + "*"))
 
     def _validate(self, engine: str) -> None:
         try:
@@ -127,37 +123,10 @@ class Guard:
             return True
         return False
 
-    def due_rewrites(self, batch: WriteBatch) -> list[str]:
-        """Return the keyspaces of a batch whose last write crashed; see ``commit``."""
-        if not self._rewrites:
-            return []
-        return [
-            name
-            for name, part in batch.keyspaces.items()
-            if (part.puts or part.deletes or part.delete_ranges)
-            and self._rewrite_file(name) in self._rewrites
-        ]
-
-    def on_rewritten(self, keyspace: str) -> None:
-        """Record that a due rewrite was committed. Raises: OSError."""
-        self._rewrites.discard(path := self._rewrite_file(keyspace))
-        path.unlink(missing_ok=True)
-        self._was_suspect = False
-
-    def _rewrite_file(self, keyspace: str) -> Path:
-        return self.path.with_name(REWRITE_PREFIX + keyspace.encode().hex())
-
-    def on_fault(self, signal_name: str, written_keyspace: str) -> Fault:
+    def on_fault(self, signal_name: str) -> Fault:
         """Mark the store as suspect, and describe the crash."""
         restart_helps = self.mark_suspect() and not self._was_suspect
         problem = f"is probably damaged: LMDB stopped with {signal_name}"
-        if written_keyspace:
-            with suppress(OSError):
-                self._rewrite_file(written_keyspace).touch(0o600)
-            problem = (
-                f"could not be written: LMDB stopped with {signal_name}, because of "
-                "damage or a failed page split"
-            )
         message = (
             f"{self.path} {problem}. The next start verifies the file; if it is "
             f"damaged, {ADVICE}"
@@ -181,12 +150,10 @@ def _replaced_damaged_page(path: Path, engine: str, file: PageFile) -> bool:
 
 def _explain(frame: FrameType | None, signal_name: str) -> Fault | None:
     """Find the store that the interrupted call into LMDB was working on."""
-    keyspace = ""
     while frame is not None and frame.f_code.co_filename.startswith(_SOURCES):
-        keyspace = keyspace or keyspace_written_by(frame)
         guard = getattr(frame.f_locals.get("self"), "guard", None)
         if isinstance(guard, Guard):
-            return guard.on_fault(signal_name, keyspace)
+            return guard.on_fault(signal_name)
         frame = frame.f_back
     return None
 
@@ -204,8 +171,10 @@ def check_metas(file: PageFile) -> None:
 def check_commit(file: PageFile, meta: Meta) -> None:
     """Raise PageError unless a commit's roots are valid and its pages add up."""
     named = {name: decode_tree(record) for name, record in file.all_rows(meta.main)}
-    keyspaces = {name[2:] for name in named}
-    if list(named) != [kind + k for kind in (b"l:", b"r:") for k in sorted(keyspaces)]:
+    padding = padding_of(named)
+    kinds = (padding + b"l:", padding + b"r:")
+    keyspaces = sorted({name[len(kinds[0]) :] for name in named})
+    if list(named) != [kind + keyspace for kind in kinds for keyspace in keyspaces]:
         raise PageError("a database has lost its name")
     free = _free_pages(file, meta)
     trees = [meta.free, meta.main, *named.values()]

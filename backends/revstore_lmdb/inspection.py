@@ -17,6 +17,7 @@ from revstore_lmdb.long_keys import (
     ID_BYTES,
     MARKER_BYTES,
 )
+from revstore_lmdb.padding import database_names, pad, padding_of, unpad_rows
 from revstore_lmdb.pages import (
     IS_SUPPORTED,
     Meta,
@@ -38,10 +39,12 @@ class LmdbInspection(BackendInspection):
         self._path = directory / DATA_FILE
         self._problems: list[str] = []
         self._trees: dict[bytes, Tree] = {}
+        self._padding = b""
         self._file: PageFile | None = None
         engine: str = options.engine
         try:
-            engine = read_format(directory) or engine
+            if stored := read_format(directory):
+                engine = stored.engine
         except CorruptionError as exc:
             self._problems.append(str(exc))
         try:
@@ -68,6 +71,7 @@ class LmdbInspection(BackendInspection):
                     trees[name.removesuffix(b"\0")] = decode_tree(record)
         if len(trees) >= len(self._trees):
             self._trees = trees
+            self._padding = padding_of(trees)
 
     def problems(self) -> list[str]:
         """See ``BackendInspection.problems``."""
@@ -81,8 +85,11 @@ class LmdbInspection(BackendInspection):
 
     def rows(self, keyspace: str, lo: bytes = b"") -> Iterator[list[Pair] | Gap]:
         """See ``BackendInspection.rows``."""
-        tree = self._trees.get(b"r:" + keyspace.encode())
-        layers = self._trees.get(b"l:" + keyspace.encode())
+        for part in self._stored_rows(keyspace, pad(self._padding, lo)):
+            yield part if isinstance(part, Gap) else unpad_rows(self._padding, part)
+
+    def _stored_rows(self, keyspace: str, lo: bytes) -> Iterator[list[Pair] | Gap]:
+        tree, layers = map(self._trees.get, database_names(self._padding, keyspace))
         if self._file is None or tree is None:
             return
         if not lo:

@@ -5,7 +5,7 @@ unchanged. A longer key is split: its first 510 bytes plus a zero byte form the 
 *marker* row. Its value is the 8-byte ID of a *layer*, which contains the remainder of
 the key. Layers are stored in the second database, ``layers``, prefixed with their ID. A
 remainder of up to 502 bytes is stored under ``id + remainder``; a longer one is split
-again.
+again. All keys in this module are stored keys; see ``padding``.
 
 Invariants:
 
@@ -32,6 +32,7 @@ from typing import TYPE_CHECKING
 from lmdb import CorruptedError
 
 from revstore.interfaces.backend import Pair
+from revstore_lmdb.padding import PADDING
 
 if TYPE_CHECKING:
     from lmdb import Cursor, Transaction, _Database
@@ -42,6 +43,8 @@ if TYPE_CHECKING:
 
 DIRECT_BYTES_MAX = 510
 """Longest key that is stored directly. Markers are one byte longer."""
+SHORT_BYTES_MAX = DIRECT_BYTES_MAX - len(PADDING)
+"""The same limit for a key without its padding."""
 
 MARKER_BYTES = DIRECT_BYTES_MAX + 1
 ID_BYTES = 8
@@ -60,13 +63,14 @@ FIRST_LAYER = (1).to_bytes(ID_BYTES, "big")
 
 
 class Keyspace:
-    """A keyspace's pair of LMDB databases."""
+    """A keyspace's pair of LMDB databases, and the padding of its keys."""
 
-    __slots__ = ("layers", "rows")
+    __slots__ = ("layers", "padding", "rows")
 
-    def __init__(self, rows: _Database, layers: _Database) -> None:
+    def __init__(self, rows: _Database, layers: _Database, padding: bytes) -> None:
         self.rows = rows
         self.layers = layers
+        self.padding = padding
 
 
 def has_layers(txn: Transaction[bytes], space: Keyspace) -> bool:
@@ -208,7 +212,7 @@ def count(
     total = int(not lo and txn.get(EMPTY_KEY_ROW, None, space.layers) is not None)
     layered = has_layers(txn, space)
     # No key sorts between the empty key and a single zero byte.
-    if lo <= b"\0" and hi is None and not layered:
+    if lo <= space.padding + b"\0" and hi is None and not layered:
         return total + txn.stat(space.rows)["entries"], None
     keys: Iterator[bytes]
     if layered:

@@ -11,6 +11,7 @@ Invariants:
 4. A scan returns rows only after ``TreeCheck`` has confirmed that it skipped none.
 5. py-lmdb frees a reader slot only with the transaction object, so neither a closed
    view nor a suspended scan refers to it.
+6. Public methods add and remove the ``padding``; private ones take stored keys.
 """
 
 from __future__ import annotations
@@ -34,7 +35,16 @@ from revstore_lmdb.long_keys import (
     DIRECT_BYTES_MAX,
     EMPTY_KEY_ROW,
     FIRST_LAYER,
+    SHORT_BYTES_MAX,
     Keyspace,
+)
+from revstore_lmdb.padding import (
+    database_names,
+    pad,
+    pad_range,
+    unpad,
+    unpad_keys,
+    unpad_rows,
 )
 from revstore_lmdb.page_map import WALK, PageMap
 from revstore_lmdb.pages import PageError, decode_tree
@@ -121,21 +131,22 @@ class LmdbSnapshot(Snapshot):
             self._space(keyspace)
         try:
             with self.lock:
-                if 0 < len(key) <= DIRECT_BYTES_MAX:
-                    return self.txn.get(key, None, self._rows[keyspace])
-                return long_keys.get(self.txn, self._spaces[keyspace], key)
+                space = self._spaces[keyspace]
+                if 0 < len(key) <= SHORT_BYTES_MAX:
+                    return self.txn.get(space.padding + key, None, space.rows)
+                return long_keys.get(self.txn, space, pad(space.padding, key))
         except lmdb.Error as exc:
             self._fail(exc)
 
     def get_many(self, keyspace: str, keys: Sequence[bytes]) -> list[bytes | None]:
         """See ``Snapshot.get_many``."""
-        self._space(keyspace)
-        if not (keys and all(keys) and max(map(len, keys)) <= DIRECT_BYTES_MAX):
+        padding = self._space(keyspace).padding
+        if not (keys and all(keys) and max(map(len, keys)) <= SHORT_BYTES_MAX):
             return [self.get(keyspace, key) for key in keys]
         try:
             with self.lock:
                 get, rows = self.txn.get, self._rows[keyspace]
-                return [get(key, None, rows) for key in keys]
+                return [get(padding + key, None, rows) for key in keys]
         except lmdb.Error as exc:
             self._fail(exc)
 
@@ -150,7 +161,8 @@ class LmdbSnapshot(Snapshot):
         chunk: int = 1000,
     ) -> Iterator[list[Pair]]:
         """See ``Snapshot.scan``."""
-        self._space(keyspace)
+        padding = self._space(keyspace).padding
+        lo, hi = pad_range(padding, lo, hi)
         if hi is not None and lo >= hi:
             return iter(())
         if reverse:
@@ -161,12 +173,15 @@ class LmdbSnapshot(Snapshot):
         self, keyspace: str, lo: bytes, hi: bytes | None, limit: int
     ) -> tuple[int, bytes | None]:
         """See ``Snapshot.count_some``; reads no values."""
-        self._space(keyspace)
+        padding = self._space(keyspace).padding
+        lo, hi = pad_range(padding, lo, hi)
         if hi is not None and lo >= hi:
             return 0, None
         try:
             with self.lock:
-                return long_keys.count(self.txn, self._spaces[keyspace], lo, hi, limit)
+                space = self._spaces[keyspace]
+                total, resume = long_keys.count(self.txn, space, lo, hi, limit)
+            return total, None if resume is None else unpad(padding, resume)
         except lmdb.Error as exc:
             self._fail(exc)
 
@@ -179,6 +194,7 @@ class LmdbSnapshot(Snapshot):
             with self.lock:
                 space = self._spaces[keyspace]
                 if lo and not self._is_layered(self.txn, keyspace, space):
+                    lo, hi = pad_range(space.padding, lo, hi)
                     keys: list[bytes] = []
                     cursor = self.txn.cursor(space.rows)
                     if cursor.set_range(long_keys.row_bound(b"", lo)):
@@ -188,7 +204,7 @@ class LmdbSnapshot(Snapshot):
                             keys.append(key)
                     end = keys[-1] + b"\0" if keys and len(keys) == limit else hi
                     self._confirm(keyspace, lo, end, len(keys))
-                    return keys
+                    return unpad_keys(space.padding, keys)
         except _FAILURES as exc:
             self._fail(exc)
         return super().scan_keys(keyspace, lo, hi, limit)
@@ -199,17 +215,17 @@ class LmdbSnapshot(Snapshot):
         """See ``Snapshot.get_neighbors``; one seek, unless a neighbor's key is long."""
         if self.closed_reason or keyspace not in self._rows:
             self._space(keyspace)
-        if not 0 < len(key) <= DIRECT_BYTES_MAX:
+        if not 0 < len(key) <= SHORT_BYTES_MAX:
             return super().get_neighbors(keyspace, key)
         try:
             with self.lock:
-                cursor = self.txn.cursor(self._rows[keyspace])
-                after = cursor.item() if cursor.set_range(key) else None
+                space = self._spaces[keyspace]
+                padding = space.padding
+                cursor = self.txn.cursor(space.rows)
+                after = cursor.item() if cursor.set_range(padding + key) else None
                 if cursor.prev() if after else cursor.last():
                     before = cursor.item()
-                elif (
-                    empty := long_keys.get(self.txn, self._spaces[keyspace], b"")
-                ) is None:
+                elif (empty := long_keys.get(self.txn, space, b"")) is None:
                     before = None
                 else:
                     before = b"", empty
@@ -218,7 +234,11 @@ class LmdbSnapshot(Snapshot):
         if (not before or len(before[0]) <= DIRECT_BYTES_MAX) and (
             not after or len(after[0]) <= DIRECT_BYTES_MAX
         ):
-            return before, after
+            # As in ``unpad_rows``, whose call would slow down every miss.
+            return (
+                before and (before[0].removeprefix(padding), before[1]),
+                after and (after[0].removeprefix(padding), after[1]),
+            )
         return super().get_neighbors(keyspace, key)
 
     def lend_rows(
@@ -254,7 +274,8 @@ class LmdbSnapshot(Snapshot):
         assert check is not None
         # Reading beyond the end of the file would fault.
         root, depth = check.tree.root, check.tree.depth
-        tree = WALK.code.Tree(mapped.layout, self.file_bytes, root, depth)
+        padding = self._spaces[keyspace].padding
+        tree = WALK.code.Tree(mapped.layout, self.file_bytes, root, depth, padding)
         self._trees[keyspace] = tree
         return tree
 
@@ -267,7 +288,7 @@ class LmdbSnapshot(Snapshot):
         rows: Iterator[Pair] = iter(())
         binding = None
         while remaining:
-            self._space(keyspace)
+            padding = self._space(keyspace).padding
             try:
                 with self.lock:
                     if binding is not self._checks:
@@ -289,7 +310,7 @@ class LmdbSnapshot(Snapshot):
             if not is_last:
                 size = _next_size(block, size, chunk)
                 self._resume = lo, size
-            yield block
+            yield unpad_rows(padding, block)
 
     def _scan_reverse(
         self, keyspace: str, lo: bytes, hi: bytes | None, limit: int, chunk: int
@@ -299,7 +320,7 @@ class LmdbSnapshot(Snapshot):
         rows: Iterator[Pair] = iter(())
         binding = None
         while remaining:
-            self._space(keyspace)
+            padding = self._space(keyspace).padding
             try:
                 with self.lock:
                     if binding is not self._checks:
@@ -320,7 +341,7 @@ class LmdbSnapshot(Snapshot):
             hi = block[-1][0]
             if remaining:
                 size = _next_size(block, size, chunk)
-            yield block
+            yield unpad_rows(padding, block)
             if not hi:
                 return
 
@@ -379,8 +400,9 @@ class LmdbSnapshot(Snapshot):
         """Return the check of one of a keyspace's databases, if pages can be read."""
         check = self._checks.get(database)
         if check is None and self._mapped is not None:
-            kind = b"r:" if database is self._rows[keyspace] else b"l:"
-            name = kind + keyspace.encode()
+            space = self._spaces[keyspace]
+            rows_name, layers_name = database_names(space.padding, keyspace)
+            name = rows_name if database is space.rows else layers_name
             # LMDB 1.0 stores a name with its terminator.
             record = self.txn.get(name) or self.txn.get(name + b"\0") or b""
             try:

@@ -53,15 +53,19 @@ cdef class Tree:
     cdef Layout layout
     cdef uint64_t root, file_bytes
     cdef int depth
+    cdef bytes padding
     cdef Span file
     cdef bint is_lookup
     cdef Page path[DEPTH_MAX]
     cdef uint64_t checked[REMEMBERED_BRANCHES]  # The fingerprints of checked branches.
 
-    def __cinit__(self, Layout layout, uint64_t file_bytes, uint64_t root, int depth):
+    def __cinit__(
+        self, Layout layout, uint64_t file_bytes, uint64_t root, int depth, bytes padding not None
+    ):
         if not 0 <= depth <= DEPTH_MAX or not 0 < layout.page_bytes <= PAGE_BYTES_MAX:
             raise ValueError("invalid depth or page size")
         self.layout, self.file_bytes, self.root, self.depth = layout, file_bytes, root, depth
+        self.padding = padding
 
     def locate(self, data, list starts, bytes hi, size_t limit):
         """Return the runs of ``Snapshot.lend_rows``, or the reason to decline."""
@@ -90,8 +94,15 @@ cdef class Tree:
 
     cdef Outcome write_run(self, Writer* writer, Span start, Span hi, size_t limit) noexcept:
         """Write the places of the row before ``start`` and of the rows from there on."""
-        if not 0 < start.size <= DIRECT_BYTES_MAX:
+        cdef uint8_t buffer[DIRECT_BYTES_MAX]
+        cdef Writer empty = Writer(&buffer[0], DIRECT_BYTES_MAX, False)
+        cdef Writer stored = empty
+        cdef Span padding = span_of(self.padding)
+        put_span(&stored, padding)
+        put_span(&stored, start)
+        if not start.size or stored.has_overflowed:
             return LONG_KEY
+        start = written_since(&stored, empty)
         if not self.depth:
             return AT_END
         if not self.descend(start):
@@ -105,16 +116,16 @@ cdef class Tree:
             # After a damaged separator, this row would pass for the first of the range.
             if compare(key_at(leaf, leaf.index), start) >= 0:
                 return DOUBT
-            outcome = self.write_place(writer)
+            outcome = self.write_place(writer, padding)
             if outcome == FOUND:
                 outcome = self.step(1)
         elif outcome == AT_END:
             outcome = FOUND
         while outcome == FOUND:
-            outcome, limit = self.write_place(writer), limit - 1
+            outcome, limit = self.write_place(writer, padding), limit - 1
             if outcome != FOUND or not limit:
                 break
-            if not is_missing(hi) and compare(key_at(leaf, leaf.index), hi) >= 0:
+            if not is_missing(hi) and compare(rest(key_at(leaf, leaf.index), padding.size), hi) >= 0:
                 break
             outcome = self.step(1)
         return outcome
@@ -209,7 +220,7 @@ cdef class Tree:
                 return False
         return True
 
-    cdef Outcome write_place(self, Writer* writer) noexcept:
+    cdef Outcome write_place(self, Writer* writer, Span padding) noexcept:
         """Write where the current row's key and value are, if that is within the file."""
         cdef Layout* layout = &self.layout
         cdef Page* leaf = &self.path[self.depth - 1]
@@ -228,10 +239,13 @@ cdef class Tree:
             value = value * layout.page_bytes + layout.header_bytes
         else:
             value += origin
-        if not key.size or flags > BIG_VALUE or is_missing(part(self.file, value, size)):
+        # The row's checksum does not cover the padding.
+        if key.size <= padding.size or not equals(part(key, 0, padding.size), padding):
             return DOUBT
-        put_little_endian(writer, origin + node + NODE_BYTES, 8)
-        put_little_endian(writer, key.size, 8)
+        if flags > BIG_VALUE or is_missing(part(self.file, value, size)):
+            return DOUBT
+        put_little_endian(writer, origin + node + NODE_BYTES + padding.size, 8)
+        put_little_endian(writer, key.size - padding.size, 8)
         put_little_endian(writer, value, 8)
         put_little_endian(writer, size, 8)
         return FOUND

@@ -1,4 +1,4 @@
-"""Applies a keyspace's changes to a write transaction.
+"""Commits the changes of a batch.
 
 The order is defined by B-02.
 """
@@ -6,8 +6,8 @@ The order is defined by B-02.
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Sequence
-from operator import itemgetter, length_hint
+from collections.abc import Mapping, Sequence
+from operator import itemgetter
 
 import lmdb
 
@@ -15,76 +15,54 @@ from revstore.interfaces.backend import KeyspaceBatch, Pair
 from revstore.interfaces.backend_tools import paced, survey
 from revstore.interfaces.plugin_tools import chunks
 from revstore_lmdb import long_keys
-from revstore_lmdb.long_keys import DIRECT_BYTES_MAX, Keyspace
+from revstore_lmdb.long_keys import SHORT_BYTES_MAX, Keyspace
+from revstore_lmdb.padding import pad, pad_range, pad_rows
 
 DELETE_ROWS_MAX = 1000
 DELETE_BYTES_MAX = 4 * 1024 * 1024
 """Limits on the keys that a range delete collects in one pass."""
 
-_NO_ROOM = (lmdb.PageFullError, lmdb.TxnFullError)
-_NO_ROOM_FOR_PUT = (*_NO_ROOM, lmdb.CorruptedError)
-"""If half of a leaf fills its new page exactly before it overflows, LMDB overwrites its
-own list of nodes and reports corruption. Real damage fails the next attempts too."""
-
 _get_key = itemgetter(0)
 
 
-class NoRoomError(Exception):
-    """LMDB failed to rearrange the pages around a key."""
-
-    def __init__(self, key: bytes, error: lmdb.Error) -> None:
-        self.key = key
-        self.error = error
-
-
-def apply_changes(
-    txn: lmdb.Transaction[bytes], space: Keyspace, changes: KeyspaceBatch
+def commit(
+    env: lmdb.Environment,
+    spaces: Mapping[str, Keyspace],
+    keyspaces: Mapping[str, KeyspaceBatch],
 ) -> None:
-    """Apply range deletes, then deletes, then puts (B-02).
-
-    After an error, abort the transaction.
+    """Apply range deletes, then deletes, then puts (B-02), in one transaction.
 
     Raises:
-        NoRoomError: the changes may succeed in a tree of another shape.
-        lmdb.Error: LMDB failed or the map is full.
+        lmdb.Error: LMDB failed or the map is full; nothing was written.
     """
-    for lo, hi in changes.delete_ranges:
-        if hi is None or lo < hi:
-            delete_range(txn, space, lo, hi)
-    delete_keys(txn, space, changes.deletes)
-    if changes.puts:
-        _put_all(txn, space, changes)
+    with env.begin(write=True) as txn:
+        for name, changes in keyspaces.items():
+            space = spaces[name]
+            for lo, hi in changes.delete_ranges:
+                if hi is None or lo < hi:
+                    _delete_range(txn, space, *pad_range(space.padding, lo, hi))
+            _delete_keys(txn, space, changes.deletes)
+            if changes.puts:
+                _put_all(txn, space, changes)
 
 
-def delete_keys(
+def _delete_keys(
     txn: lmdb.Transaction[bytes], space: Keyspace, keys: Sequence[bytes]
 ) -> None:
-    """Delete keys of any length. Raises: see ``apply_changes``."""
-    rows, key = space.rows, b""
-    try:
-        for key in paced(keys):
-            if 0 < len(key) <= DIRECT_BYTES_MAX:
-                txn.delete(key, db=rows)
-            else:
-                long_keys.delete(txn, space, key)
-    except _NO_ROOM as exc:
-        raise NoRoomError(key, exc) from exc
-
-
-def put_pair(
-    txn: lmdb.Transaction[bytes], space: Keyspace, key: bytes, value: bytes
-) -> None:
-    """Put a key of any length. Raises: see ``apply_changes``."""
-    try:
-        long_keys.put(txn, space, key, value)
-    except _NO_ROOM_FOR_PUT as exc:
-        raise NoRoomError(key, exc) from exc
+    rows = space.rows
+    padding = space.padding
+    for key in paced(keys):
+        if 0 < len(key) <= SHORT_BYTES_MAX:
+            txn.delete(padding + key, b"", rows)
+        else:
+            long_keys.delete(txn, space, pad(padding, key))
 
 
 def _put_all(
     txn: lmdb.Transaction[bytes], space: Keyspace, changes: KeyspaceBatch
 ) -> None:
     puts = changes.puts
+    padding = space.padding
     if not is_appendable(puts):
         puts = _put_special_keys(txn, space, puts)
     with txn.cursor(space.rows) as cursor:
@@ -92,15 +70,12 @@ def _put_all(
         # append mode LMDB silently drops a key that is out of order, so use it only for
         # keys after the last row.
         last = cursor.key() if cursor.last() else b""
-        split = bisect_right(puts, last, key=_get_key)
+        split = bisect_right(puts, last, key=lambda pair: padding + pair[0])
         consumed = 0
         for start, stop, append in ((0, split, False), (split, len(puts), True)):
             for part in chunks(puts, start, stop):
-                rest = iter(part)
-                try:
-                    consumed += cursor.putmulti(rest, append=append)[0]
-                except _NO_ROOM_FOR_PUT as exc:
-                    raise NoRoomError(part[-1 - length_hint(rest)][0], exc) from exc
+                rows = pad_rows(padding, part)
+                consumed += cursor.putmulti(rows, append=append)[0]
     if consumed != len(puts):
         raise lmdb.Error(f"only {consumed} of {len(puts)} rows were written")
 
@@ -115,23 +90,23 @@ def _put_special_keys(
     """
     direct: list[Pair] = []
     for pair in dict(puts).items():
-        if 0 < len(pair[0]) <= DIRECT_BYTES_MAX:
+        if 0 < len(pair[0]) <= SHORT_BYTES_MAX:
             direct.append(pair)
         else:
-            put_pair(txn, space, *pair)
+            long_keys.put(txn, space, pad(space.padding, pair[0]), pair[1])
     return sorted(direct, key=_get_key)
 
 
 def is_appendable(puts: Sequence[Pair]) -> bool:
     """Return True if the keys are sorted, unique, and supported by LMDB directly."""
     found = survey(puts)
-    return found.is_ascending and found.key_bytes_max <= DIRECT_BYTES_MAX
+    return found.is_ascending and found.key_bytes_max <= SHORT_BYTES_MAX
 
 
-def delete_range(
+def _delete_range(
     txn: lmdb.Transaction[bytes], space: Keyspace, lo: bytes, hi: bytes | None
 ) -> None:
-    """Delete the keys with lo <= key < hi. Raises: see ``apply_changes``."""
+    """Delete the stored keys with lo <= key < hi."""
     if not lo and hi is None:
         long_keys.clear(txn, space)
         return
@@ -143,13 +118,10 @@ def delete_range(
     with txn.cursor(space.rows) as cursor:
         cursor.set_range(long_keys.row_bound(b"", lo))
         key = cursor.key()
-        try:
-            while key and (hi is None or key < hi):
-                if not cursor.delete():
-                    raise lmdb.CorruptedError("a row cannot be deleted")
-                key = cursor.key()
-        except _NO_ROOM as exc:
-            raise NoRoomError(key, exc) from exc
+        while key and (hi is None or key < hi):
+            if not cursor.delete():
+                raise lmdb.CorruptedError("a row cannot be deleted")
+            key = cursor.key()
 
 
 def _delete_range_layered(
@@ -170,5 +142,6 @@ def _delete_range_layered(
             return
         if to_delete[-1] < lo:
             raise lmdb.CorruptedError("keys are out of order")
-        delete_keys(txn, space, to_delete)
+        for key in paced(to_delete):
+            long_keys.delete(txn, space, key)
         lo = to_delete[-1] + b"\0"

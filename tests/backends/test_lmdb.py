@@ -27,6 +27,7 @@ from revstore.interfaces.backend import Durability, WriteBatch
 from revstore_conformance.backend.harness import read_all, write_pairs
 from revstore_lmdb import batch_size, long_keys
 from revstore_lmdb.backend import LmdbBackend
+from revstore_lmdb.padding import PADDING
 from revstore_lmdb.plugin import LmdbOptions
 from revstore_lmdb.writes import is_appendable
 
@@ -93,7 +94,7 @@ def test_append_mode_drops_unsorted_keys(tmp_path: Path) -> None:
         cursor = txn.cursor()
         cursor.putmulti([(b"b", b""), (b"a", b"")], append=True)
         assert [key for key, _ in txn.cursor()] == [b"b"]
-    for keys in ([b"c", b"c"], [b"d", b"c"], [b"", b"c"], [b"c" * 511]):
+    for keys in ([b"c", b"c"], [b"d", b"c"], [b"", b"c"], [b"c" * 505]):
         assert not is_appendable([(key, b"") for key in keys])
     assert is_appendable([(b"c", b""), (b"d", b"")])
 
@@ -338,9 +339,9 @@ def test_keyspace_without_long_keys_has_no_layers(store: LmdbBackend) -> None:
             assert long_keys.has_layers(txn, space) == (count > 1)
             return count
 
-    write_pairs(store, "rows", [(b"k" * 510, b"direct")])
+    write_pairs(store, "rows", [(b"k" * 504, b"direct")])
     assert entries() == 0
-    write_pairs(store, "rows", [(b"k" * 511, b"1"), (b"k" * 2000, b"2")])
+    write_pairs(store, "rows", [(b"k" * 505, b"1"), (b"k" * 2000, b"2")])
     assert entries() == 1 + 1 + 3
     batch = WriteBatch()
     batch.delete("rows", b"k" * 2000)
@@ -348,12 +349,12 @@ def test_keyspace_without_long_keys_has_no_layers(store: LmdbBackend) -> None:
     store.write(batch, Durability.ORDERED)
     assert entries() == 1 + 1
     batch = WriteBatch()
-    batch.delete_range("rows", b"k" * 510 + b"\x00", None)
+    batch.delete_range("rows", b"k" * 504 + b"\x00", None)
     store.write(batch, Durability.ORDERED)
     assert entries() == 1
-    write_pairs(store, "rows", [(b"k" * 511, b"1")])
+    write_pairs(store, "rows", [(b"k" * 505, b"1")])
     with store._env.begin() as txn:
-        marker = txn.get(b"k" * 510 + b"\x00", None, space.rows)
+        marker = txn.get(PADDING + b"k" * 504 + b"\x00", None, space.rows)
     assert marker is not None
     assert int.from_bytes(marker, "big") > 3
 
@@ -363,13 +364,13 @@ def test_verify_finds_a_broken_layer(store: LmdbBackend) -> None:
     write_pairs(store, "rows", [(b"k" * 600, b"1"), (b"m" * 600, b"2")])
     space = store._spaces["rows"]
     with store._env.begin(write=True) as txn:
-        marker = b"k" * 510 + b"\x00"
+        marker = PADDING + b"k" * 504 + b"\x00"
         layer = txn.get(marker, b"", space.rows)
         txn.delete(marker, db=space.rows)
     assert [f"keyspace rows: layer {layer.hex()} has no marker"] == store.verify()
     with store._env.begin(write=True) as txn:
         txn.put(marker, layer, db=space.rows)
-        txn.delete(layer + b"k" * 90, db=space.layers)
+        txn.delete(layer + b"k" * 96, db=space.layers)
     assert [f"keyspace rows: layer {layer.hex()} is empty"] == store.verify()
 
 

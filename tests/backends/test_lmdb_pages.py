@@ -10,9 +10,9 @@ from random import Random
 from struct import pack, unpack_from
 from unittest import mock
 
-import lmdb
 import pytest
 from tests.support.damage import overwrite
+from tests.support.old_lmdb import create_unpadded, without_room
 
 from revstore.errors import CorruptionError
 from revstore.interfaces.backend import Durability, WriteBatch
@@ -20,7 +20,7 @@ from revstore.plugin.manager import PluginManager
 from revstore.state.mvcc.checked import checked
 from revstore.state.mvcc.checked_view import AUDIT_ROWS_MAX
 from revstore.state.mvcc.tables import CURRENT, KEYSPACES
-from revstore_lmdb import commit, writes
+from revstore_lmdb.padding import PADDING, database_names
 from revstore_lmdb.page_map import PageMap
 from revstore_lmdb.pages import HEADER_BYTES, PageFile, decode_tree
 from revstore_lmdb.tree_check import TreeCheck
@@ -48,7 +48,7 @@ def write(backend, rows):
 class Sample:
     """A closed store of three levels, too large to be counted before its first read."""
 
-    def __init__(self, path, engine, has_long_keys):
+    def __init__(self, path, engine, has_long_keys, padding=PADDING):
         self.path, self.engine, self.file = path, engine, path / "data.mdb"
         random, rows = Random(0), {}
         keys = [b"key/%05d" % n + b"-" * (n % 70) for n in range(AUDIT_ROWS_MAX + 900)]
@@ -67,14 +67,16 @@ class Sample:
         assert len(self.rows) > AUDIT_ROWS_MAX
         self.pages = []
         """For each page: the offset of its pointers, the page, and the keys below it."""
+        rows_name, layers_name = database_names(padding, CURRENT)
+        start = LONG[: 510 - len(padding)]
         with PageFile(self.file, engine) as file:
             for name, record in file.all_rows(file.metas[0].main):
                 tree = decode_tree(record)
-                if name.rstrip(b"\0") == b"r:current":
+                if name.rstrip(b"\0") == rows_name:
                     assert tree.depth == 3
-                    self._collect(file, tree.root, lambda key: key)
-                elif name.rstrip(b"\0") == b"l:current" and has_long_keys:
-                    self._collect(file, tree.root, lambda key: LONG[:510] + key[8:])
+                    self._collect(file, tree.root, lambda key: key[len(padding) :])
+                elif name.rstrip(b"\0") == layers_name and has_long_keys:
+                    self._collect(file, tree.root, lambda key: start + key[8:])
 
     def _collect(self, file, number, full_key):
         page = file.page(number)
@@ -208,26 +210,49 @@ def test_write_does_not_cover_up_a_damaged_page(sample, tmp_path, is_leaf, crash
         open_backend(path, sample.engine)
 
 
+def test_damaged_padding_hides_no_row(sample):
+    """The padding has no checksum, but it decides where LMDB looks for a key."""
+    random = Random(5)
+    leaves = [p for p in sample.pages if p[1].nodes[0].key.startswith(PADDING)]
+    places = [(leaves[0], 0), (leaves[-1], -1)]
+    places += [(random.choice(leaves), random.randint(-3, 2)) for _ in range(20)]
+    with closing(open_backend(sample.path, sample.engine)) as backend:
+        for ((offset, page, below), index), word in product(places, (0, 0xFFFF)):
+            node = page.nodes[index]
+            at = offset - HEADER_BYTES[sample.engine]
+            at += page.data.rindex(node.key, 0, node.value_at) + random.randrange(5)
+            with sample.changed(at, word), backend.snapshot() as view:
+                assert sample.read_around(view, below[index][0])
+                sample.read_around(view, random.choice(below)[0])
+
+
+@pytest.fixture(scope="module")
+def old_sample(tmp_path_factory):
+    create_unpadded(path := tmp_path_factory.mktemp("old"), KEYSPACES)
+    with without_room():
+        return Sample(path, "0.9", has_long_keys=True, padding=b"")
+
+
+@pytest.mark.parametrize("first", [0, 20], ids=["layers", "rows"])
 @pytest.mark.parametrize("harm", ["leaf count", "branch count", "wrong child"])
-def test_rewrite_does_not_cover_up_damage(sample, tmp_path, monkeypatch, harm):
-    """A keyspace that was rewritten without its hidden rows would look intact."""
+def test_conversion_does_not_cover_up_damage(old_sample, tmp_path, harm, first):
+    """A keyspace that was converted without its hidden rows would look intact."""
+    sample = old_sample
     shutil.copytree(sample.path, path := tmp_path / "copy")
     is_leaf = harm == "leaf count"
-    offset, page, _ = next(p for p in sample.pages[20:] if p[1].is_leaf == is_leaf)
+    offset, page, _ = next(p for p in sample.pages[first:] if p[1].is_leaf == is_leaf)
     at, word = offset - 4, sample.word(offset - 4) - 2
     if harm == "wrong child":
         origin = offset - (sample.engine == "0.9") * HEADER_BYTES["0.9"]
         at, word = origin + sample.word(offset + 2), page.nodes[2].size
     overwrite(path / "data.mdb", at, pack("=H", word))
     before = (path / "data.mdb").read_bytes()
-    failure = writes.NoRoomError(b"key", lmdb.PageFullError())
-    monkeypatch.setattr(commit, "apply_changes", mock.Mock(side_effect=failure))
-    monkeypatch.setattr(commit, "WINDOW_ROWS", len(sample.rows))
     with closing(open_backend(path, sample.engine)) as backend:  # noqa: SIM117
         with pytest.raises(CorruptionError):
             write(backend, {b"key": b"value"})
     assert page_problems(path)
     assert (path / "data.mdb").read_bytes() == before
+    assert "layout 1" in (path / "format").read_text()
 
 
 @pytest.mark.parametrize("engine", ["0.9", "1.0"])
@@ -275,7 +300,7 @@ def test_keys_that_branch_off_a_chain_of_layers(tmp_path):
     random, rows = Random(4), {}
 
     def make_key():
-        size = 510 + 502 * random.randrange(9) + random.choice((-1, 0, 1, 250))
+        size = 504 + 502 * random.randrange(9) + random.choice((-1, 0, 1, 250))
         tail = random.choice((b"", b"\0", b"a", b"z")) * random.choice((1, 1600))
         return b"m" * size + tail
 
@@ -303,7 +328,7 @@ def test_a_key_hidden_beside_a_chain_of_layers(tmp_path):
             write(backend, {(key := b"m" * (600 + 502 * layer) + b"z"): b""})
             with PageFile(path, "0.9") as file:
                 trees = dict(file.all_rows(file.metas[0].main))
-                numbers = [decode_tree(trees[b"l:current"]).root]
+                numbers = [decode_tree(trees[PADDING + b"l:current"]).root]
                 while not file.page(numbers[0]).is_leaf:
                     numbers = [x.size for n in numbers for x in file.page(n).nodes]
                 leaves = {number: file.page(number).nodes for number in numbers}

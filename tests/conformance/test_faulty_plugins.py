@@ -57,6 +57,7 @@ BACKENDS = {
     "CutsOffEveryReader": ("quota_cuts_off_only_willing_readers", "B-25"),
     "SplitsByCount": ("skewed_sizes", "B-26"),
     "LendsOnlyTheRange": ("lent_rows_agree_with_scan", "B-27"),
+    "PreparesByClearing": ("preparing_changes_nothing", "B-28"),
     "RowCacheIgnoresRanges": ("rereads_after_each_write", "B-02"),
     "StepSwallowsError": ("read_errors_are_reported", "B-23"),
     "ReaderSlotPerThread": ("many_threads_take_turns", "B-17"),

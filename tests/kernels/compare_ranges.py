@@ -135,7 +135,7 @@ def compare_malformed_rows(rng):
 def compare(seed):
     rng, (name, options) = random.Random(seed), ENGINES[seed % len(ENGINES)]
     has_long_keys = seed % 5 == 4
-    sizes = (1, 3, 6, 6, 40, 200) * 9 + (509, 510, 511, 1200) * has_long_keys
+    sizes = (1, 3, 6, 6, 40, 200) * 9 + (503, 504, 505, 1200) * has_long_keys
     lengths = rng.choices(sizes, k=rng.choice((3, 60, 900)) if seed else 60)
     keys = sorted({bytes(rng.choices(b"\0ab\xff", k=size)) for size in lengths})
     declines, job = kernels.declines.copy(), None

@@ -18,6 +18,7 @@ from revstore.state.mvcc.checked import checked
 from revstore.state.mvcc.checked_view import CHECKS
 from revstore.state.mvcc.records import RANGES
 from revstore.state.mvcc.tables import CURRENT, KEYSPACES
+from revstore_lmdb.padding import PADDING, pad_range, unpad
 from revstore_lmdb.page_map import WALK
 from revstore_lmdb.pages import PageFile
 from revstore_lmdb.tree_check import TreeCheck
@@ -31,7 +32,7 @@ def list_pages(file, number):
     """Return each branch and leaf below a page, with the keys that it leads to."""
     page = file.page(number)
     if page.is_leaf:
-        return [(number, page, [node.key for node in page.nodes])]
+        return [(number, page, [unpad(PADDING, node.key) for node in page.nodes])]
     below = [list_pages(file, node.size) for node in page.nodes]
     keys = [key for pages in below for key in pages[0][2]]
     return [(number, page, keys), *(entry for pages in below for entry in pages)]
@@ -55,7 +56,7 @@ def choose_damage(rng, page, layout):
             header - 4,
             pointer + rng.randrange(2),
             start + rng.randrange(8),
-            start + 8 + rng.randrange(6),
+            start + 8 + rng.randrange(len(PADDING) + 6),
             node.value_at + rng.randrange(3),
             rng.randrange(len(page.data)),
         )
@@ -83,7 +84,8 @@ def read_near(view, rng, rows, keys, key, is_new_view=False):
         engine = view.engine
         known = engine._check(CURRENT, engine._rows[CURRENT])
         end = expected[-1] + b"\0" if len(expected) == limit else hi
-        TreeCheck(engine._mapped, known.tree).confirm(lo, end, len(expected))
+        bounds = pad_range(PADDING, lo, end)
+        TreeCheck(engine._mapped, known.tree).confirm(*bounds, len(expected))
     if counted := lend(CHECKS.code.count):
         assert counted[0] == len(expected)
         assert counted[1] in (None, expected and expected[-1] + b"\0")

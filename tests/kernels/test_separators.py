@@ -11,6 +11,7 @@ from revstore.plugin.manager import PluginManager
 from revstore.state.mvcc.checked import checked
 from revstore.state.mvcc.checked_view import CHECKS
 from revstore.state.mvcc.tables import CURRENT, KEYSPACES
+from revstore_lmdb.padding import PADDING
 from revstore_lmdb.pages import PageFile
 from revstore_lmdb.tree_check import TreeCheck
 from tests.kernels.comparisons import needs_kernels
@@ -35,7 +36,7 @@ def test_no_separator_hides_rows(tmp_path, version, length):
         with PageFile(path, version) as file:
             page, start = file.page(tree.root), tree.root * file.page_bytes
         for node in page.nodes[1:]:
-            for separator in [*KEYS, node.key]:
+            for separator in [*KEYS, node.key[-4:]]:
                 os.pwrite(handle.fileno(), separator, start + node.value_at - 4)
                 view.engine._trees.clear()
                 for at, lo in enumerate(KEYS):
@@ -45,7 +46,7 @@ def test_no_separator_hides_rows(tmp_path, version, length):
                     if scanned := lend(partial(CHECKS.code.scan, 1 << 20)):
                         assert scanned[0] == expected, (node.key, separator, lo)
                         check = TreeCheck(view.engine._mapped, tree)
-                        check.confirm(lo, hi, len(expected))
+                        check.confirm(PADDING + lo, PADDING + hi, len(expected))
                         answers += 1
                     if counted := lend(CHECKS.code.count):
                         assert counted[0] == len(expected)

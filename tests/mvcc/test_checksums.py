@@ -256,8 +256,8 @@ def test_engine_with_its_own_checksums():
 
 def test_fast_seeks_match_the_defaults(backend):
     """An engine's ``get_neighbors`` and ``scan_keys`` agree with plain scans."""
-    probes = [b"", b"\0", b"a", b"b", b"b" * 510, b"b" * 511, b"b" * 900, b"c", b"\xff"]
-    for key in (None, b"b", b"", b"c", b"b" * 600, b"b" * 511):
+    probes = [b"", b"\0", b"a", b"b", b"b" * 504, b"b" * 505, b"b" * 900, b"c", b"\xff"]
+    for key in (None, b"b", b"", b"c", b"b" * 600, b"b" * 505):
         if key is not None:
             write_pairs(backend, CURRENT, [(key, b"value of " + key)])
         with backend.snapshot() as view:

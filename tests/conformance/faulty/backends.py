@@ -15,13 +15,13 @@ from typing import Any
 from msgspec.structs import replace
 from revstore_sqlite.backend import SqliteBackend, SqliteSnapshot
 from tests.conformance.faulty.plugin import make_hook
+from tests.support.old_lmdb import create_unpadded
 
 from revstore.errors import StorageError, UsageError
 from revstore.hookspecs import BackendPlugin
 from revstore.interfaces.backend import PLACE, Backend, Durability, Pair, WriteBatch
 from revstore_lmdb.backend import LmdbBackend
 from revstore_lmdb.plugin import LmdbOptions
-from revstore_lmdb.writes import NoRoomError, apply_changes
 from revstore_rocksdb.backend import RocksdbBackend
 from revstore_rocksdb.plugin import RocksdbOptions
 
@@ -368,20 +368,24 @@ class CutsOffEveryReader(SqliteBackend):
         super().write(batch, durability)
 
 
+class PreparesByClearing(SqliteBackend):
+    """Loses a keyspace when a member starts."""
+
+    def prepare_writes(self) -> None:
+        batch = WriteBatch()
+        batch.delete_range("alpha", b"", None)
+        self.write(batch, Durability.VOLATILE)
+
+
 class SplitsByCount(LmdbBackend):
     """Gives up when LMDB splits a page so that one half does not fit."""
 
     def __init__(self, directory: Path, keyspaces: Sequence[str]) -> None:
+        create_unpadded(directory, keyspaces)
         super().__init__(directory, keyspaces, LmdbOptions())
 
-    def _try_write(self, batch: WriteBatch) -> bool:
-        try:
-            with self._env.begin(write=True) as txn:
-                for name, changes in batch.keyspaces.items():
-                    apply_changes(txn, self._spaces[name], changes)
-        except NoRoomError as exc:
-            raise exc.error from None
-        return True
+    def prepare_writes(self) -> None:
+        """Keep the layout in which splits fail."""
 
 
 class _CachingSnapshot(SqliteSnapshot):
