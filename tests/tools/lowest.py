@@ -34,6 +34,7 @@ def main():
     entries = chain(*document["dependency-groups"].values())
     tools = {_name(entry) for entry in entries if isinstance(entry, str)}
     tools -= {_name(pin) for pin in pins}
+    tools.remove("import-linter")  # Its locked version needs a newer rich.
     locked = (REPOSITORY / "constraints.txt").read_text().splitlines()
     pins += [line for line in locked if _name(line) in tools]
     sys.stdout.writelines(f"{pin}\n" for pin in pins)
