@@ -126,7 +126,7 @@ def test_difference_is_reported(tmp_path, caplog, kind, odd, busy):
     """All members name the odd one, also if it leads, and raise no alarm."""
     with Trial(tmp_path) as trial:
         trial.plant(kind, odd)
-        trial.run(20, busy)
+        trial.run(30, busy)
         assert trial.reports() == [odd] * 3
         assert trial.alarms() == []
         assert bool(trial["a"].replica.digests.marker_index) == busy
@@ -152,7 +152,7 @@ def test_hashing_has_a_budget(tmp_path):
     """After a hash that took two seconds, the next one waits fifty times as long."""
     with Trial(tmp_path) as trial:
         trial.make_old("a", "b")
-        store, times = trial["a"].replica.store, []
+        store, times = trial["c"].replica.store, []
         make_job = store.hash_kv_job
 
         def slow_job(revision):
@@ -233,6 +233,7 @@ def test_idle_cluster_writes_nothing(tmp_path):
     """Comparisons go on without a log entry or a flush, also after a busy time."""
     with Trial(tmp_path) as trial:
         trial.run(25, busy=True)
+        trial.run(6)
         leader = trial["a"].replica
         before = leader.wal.last_index(), leader.flusher.started
         leader.digest_check.differences.compared_at = compared_at = {}

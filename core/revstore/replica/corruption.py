@@ -16,6 +16,7 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
+from contextlib import closing
 from functools import partial
 
 import msgspec
@@ -87,8 +88,6 @@ class ComparisonResult(msgspec.Struct, frozen=True):
     cluster_size: int
     unreadable: frozenset[int] = frozenset()
     """Peers that failed to read their data (invariant 5)."""
-    hashing_s: float = 0.0
-    """The time until the last report arrived."""
 
     def groups(self) -> list[set[int]]:
         """Group the members by hash, with this member's group first."""
@@ -163,6 +162,8 @@ class Corruption:
         self._active_requests = 0
         self._checking = False
         self._checked_compaction = 0
+        self.hashing_s = 0.0
+        """The loop's time that hashes have taken so far."""
         now, settings = replica.clock.now(), replica.settings
         self._check_at = now + settings.corrupt_check_s
         self._compaction_check_at = now + settings.compact_hash_check_s
@@ -283,16 +284,12 @@ class Corruption:
         replica = self._replica
         started_at, local_id = replica.clock.now(), replica.member_id
         cluster_size = len(replica.members())
-        hashing_s = 0.0
         waiting = {local_id, *members}
         reports: dict[int, HashReport] = {}
         unreadable: set[int] = set()
 
         def on_finished(member: int) -> None:
-            nonlocal hashing_s
             waiting.remove(member)
-            if member in reports:
-                hashing_s = replica.clock.now() - started_at
             if not waiting and not replica.stopped:
                 result = ComparisonResult(
                     request.revision,
@@ -301,7 +298,6 @@ class Corruption:
                     reports,
                     cluster_size,
                     frozenset(unreadable),
-                    hashing_s,
                 )
                 done(result)
 
@@ -386,8 +382,22 @@ class Corruption:
             hashes = {item.hash_revision: item for item in store.compaction_hashes()}
             on_hash(hashes.get(request.revision, NO_COMPACTION_HASH))
         else:
-            steps = self._hash_or_stop(request.revision)
+            steps = self._timed(self._hash_or_stop(request.revision))
             replica.read_scheduler.run(steps, on_hash, lambda: replica.stopped)
+
+    def _timed(self, steps: Steps[HashResult]) -> Steps[HashResult]:
+        now = self._replica.clock.now
+        with closing(steps):
+            while True:
+                started_at = now()
+                try:
+                    next(steps)
+                except StopIteration as end:
+                    result: HashResult = end.value
+                    return result
+                finally:
+                    self.hashing_s += now() - started_at
+                yield
 
     def _hash_or_stop(self, revision: int) -> Steps[HashResult]:
         """Hash the data, or stop the member (invariant 5). Raises: ApiError."""

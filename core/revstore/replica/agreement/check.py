@@ -2,7 +2,7 @@
 
 Every member runs its own rounds, so it does not matter which one leads, or whether the
 leader is etcd. A round uses a marker that has been applied since the last one, or else
-the applied index. Only if a peer has already passed that index is a marker proposed, so
+the applied index. Only if a member has moved past that index is a marker proposed, so
 an idle cluster writes nothing.
 """
 
@@ -44,7 +44,7 @@ class _DigestRound:
     index: int
     is_marked: bool
     waiting: set[int]
-    """The members that have yet to respond, including this one."""
+    """The peers that have yet to respond."""
     digests: dict[int, Digest] = field(default_factory=dict)
     hash_peers: list[int] = field(default_factory=list)
     """The peers that do not know the call."""
@@ -74,7 +74,7 @@ class DigestCheck:
         self._due_at = replica.clock.now() + replica.settings.digest_check_s
 
     def tick(self, now: float) -> None:
-        """Start a round if one is due. Raises: StorageError."""
+        """Start a round if one is due."""
         replica, interval_s = self._replica, self._replica.settings.digest_check_s
         if not interval_s or now < self._due_at:
             return
@@ -94,14 +94,8 @@ class DigestCheck:
         replica, marker = self._replica, self._digests.marker_index
         is_marked = marker > self._last_index
         index = self._last_index = marker if is_marked else replica.applied
-        current = _DigestRound(index, is_marked, {replica.member_id, *peers})
+        current = _DigestRound(index, is_marked, set(peers))
         self._is_running = True
-
-        def on_digest(digest: Digest) -> None:
-            current.digests[replica.member_id] = digest
-            self._on_finished(current, replica.member_id)
-
-        self._digests.get(index, on_digest)
         for peer in peers:
             done = partial(self._on_response, current, peer)
             self._calls.call(peer, DIGEST, encode_index(index), DIGEST_TIMEOUT_S, done)
@@ -116,24 +110,28 @@ class DigestCheck:
                 LOG.warn("malformed digest", member=f"{peer:x}", error=f"{exc}")
         elif response.code == Code.UNIMPLEMENTED:
             current.hash_peers.append(peer)
-        self._on_finished(current, peer)
+        current.waiting.remove(peer)
+        if not current.waiting:
+            # A storage error must stop the member, whichever transport has called.
+            self._replica.shell.schedule(partial(self._on_responses, current))
 
-    def _on_finished(self, current: _DigestRound, member: int) -> None:
+    def _on_responses(self, current: _DigestRound) -> None:
         replica = self._replica
-        current.waiting.remove(member)
-        if current.waiting or replica.stopped:
+        if replica.stopped:
             return
-        self._is_running = False
         if replica.has_external_log and not replica.is_leader:
             # Such a follower reaches only the leader, which can tell who is odd.
             self.differences.retain(current.hash_peers)
+            current.digests.clear()
+        if any(current.digests.values()):
+            self._digests.get(current.index, partial(self._compare, current))
         else:
-            self._compare(current)
+            self._compare(current, {})
         if current.hash_peers:
             self._hashes.start_if_due(current.hash_peers)
 
-    def _compare(self, current: _DigestRound) -> None:
-        local = current.digests.pop(self._replica.member_id)
+    def _compare(self, current: _DigestRound, local: Digest) -> None:
+        self._is_running = False
         results = {
             peer: {name: local[name] == other[name] for name in local if name in other}
             for peer, other in current.digests.items()

@@ -29,6 +29,8 @@ from revstore.state.mvcc.key_sums import KeySums
 DIGEST = "Digest"
 """The peer call. Its request is a log index, and its response a ``Digest``."""
 DIGEST_TIMEOUT_S = 10.0
+FLUSH_WAIT_S = 3.0
+"""How long a digest waits for a regular flush, which is cheaper than an extra one."""
 MARKER = rpc_pb2.AlarmRequest(action="GET", memberID=int.from_bytes(b"digest", "big"))
 MARKED_MAX = 64
 """Number of markers whose digests are kept for lagging peers."""
@@ -181,5 +183,12 @@ class Digests:
             return
         store.layers.active.key_sums.append(sums)
         store.layers.active.dirty = True
-        # If a snapshot replaces the overlay first, the sums stay unknown.
-        schedule(partial(self._flusher.when_flushed, lambda error: done(sums)))
+
+        def collect() -> None:
+            if sums.is_read:
+                done(sums)
+            else:
+                # If a snapshot replaces the overlay first, the sums stay unknown.
+                self._flusher.when_flushed(lambda error: done(sums))
+
+        schedule(collect, min(FLUSH_WAIT_S, self._replica.settings.digest_check_s))

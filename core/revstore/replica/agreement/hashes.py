@@ -3,7 +3,7 @@
 Invariants:
 
 1. A hash reads the whole store, so the pause after it is ``PAUSE_FACTOR`` times as long
-   as the slowest member took. Only a new mismatch is checked again sooner.
+   as this member has worked on it. Only a new mismatch is checked again sooner.
 2. A peer responds after it has applied what this member had at the start, and this
    member then does a linearizable read. The peer's revisions must therefore lie between
    this member's at the start and at the end.
@@ -75,6 +75,7 @@ class HashCheck:
         is_idle = store.revision in (self._last_revision, store.compact_revision)
         revision = HEAD if is_idle or self._was_refused else store.revision
         self._last_revision = store.revision
+        earlier_s = self._corruption.hashing_s
 
         def on_compared(result: ComparisonResult | None) -> None:
             if result is None:
@@ -82,7 +83,9 @@ class HashCheck:
                 return
             is_complete = len(result.other_reports) == len(peers)
             self._was_refused = revision != HEAD and not is_complete
-            self._due_at = replica.clock.now() + PAUSE_FACTOR * result.hashing_s
+            # Waits do not count, or an election would put off the next check for long.
+            hashing_s = self._corruption.hashing_s - earlier_s
+            self._due_at = replica.clock.now() + PAUSE_FACTOR * hashing_s
             self._reads.read(partial(self._finish, start, result))
 
         request = HashRequest(revision, start.applied, must_catch_up=True)

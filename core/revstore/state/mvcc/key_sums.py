@@ -28,6 +28,7 @@ class KeySums:
         """The sum of the live rows' checksums."""
         self.history: int | None = None
         """The same for the rows that were replaced after the compact revision."""
+        self.is_read = False
 
     def read(self, view: CheckedView, later: Sequence[Event] = ()) -> None:
         """Read the sums from a view that also contains the ``later`` changes.
@@ -35,8 +36,11 @@ class KeySums:
         Raises:
             StorageError: the backend failed.
         """
-        if view.ledger.unconverted:
-            return
+        if not view.ledger.unconverted:
+            self._read_tallies(view, later)
+        self.is_read = True
+
+    def _read_tallies(self, view: CheckedView, later: Sequence[Event]) -> None:
         live = view.ledger.tally(CURRENT).checksum_sum
         history = view.ledger.tally(REPLACED).checksum_sum
         for events in chunks(later, size=_CHUNK_EVENTS):
