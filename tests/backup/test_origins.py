@@ -19,8 +19,9 @@ from revstore.proto.rpc_pb2 import AlarmMember
 from revstore.state.mvcc.tables import log_key
 from tests.backup.test_bolt import write
 from tests.support.cluster import Cluster
-from tests.support.process import wait_for
-from tests.support.refusals import peer_transports, refusal
+from tests.support.etcd import needs_tools, tool
+from tests.support.process import run_command, wait_for
+from tests.support.refusals import await_refusal, peer_transports, refusal
 
 pytestmark = pytest.mark.slow
 
@@ -111,6 +112,29 @@ def test_members_of_other_origins_are_refused(tmp_path, long_run):
     for name in peer_transports(long_run):
         with Cluster(tmp_path / name, flags=[f"--peer-transport={name}"]) as cluster:
             check_refusals(cluster, right, wrong)
+
+
+@needs_tools
+def test_migrated_member_with_other_data_is_refused(tmp_path, long_run):
+    """etcdutl gives different states one cluster ID, which ``migrate`` keeps."""
+    right = backup_of(tmp_path / "right", "right")
+    wrong = backup_of(tmp_path / "wrong", "wrong")
+    for name in peer_transports(long_run):
+        with Cluster(tmp_path / name, flags=[f"--peer-transport={name}"]) as cluster:
+            a, b, c = cluster.members.values()
+            for member, file in (a, right), (b, right), (c, wrong):
+                source = member.data_dir.with_suffix(".etcd")
+                flags = [
+                    f for f in member.command if f.startswith(("--name", "--init"))
+                ]
+                restore = tool("etcdutl"), "snapshot", "restore", file
+                run_command(*restore, f"--data-dir={source}", *flags)
+                assert main(["migrate", str(source), *member.command[2:]]) == 0
+                member.spawn()
+            assert "migrated from etcd differs" in await_refusal(c)
+            cluster.await_ready(a)
+            assert not (a.data_dir / "migrated").exists()
+            assert (c.data_dir / "migrated").exists()
 
 
 def check_refusals(cluster, right, wrong):

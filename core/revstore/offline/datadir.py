@@ -64,11 +64,12 @@ def check_is_new(target: Path, source: Path | None = None) -> None:
 
 @contextmanager
 def new_directory(
-    settings: MemberSettings, source: Path | None = None
+    settings: MemberSettings, source: Path | None = None, marks: Iterable[str] = ()
 ) -> Iterator[DataDir]:
     """Create a data directory, and mark it complete if the block succeeds.
 
-    ``source`` is the directory of the same member that the new one replaces.
+    ``source`` is the directory of the same member that the new one replaces. The new one
+    gets its notes, and an empty note for each of ``marks``.
     """
     path = settings.data_dir
     check_is_new(path, source and source / "member")
@@ -80,6 +81,8 @@ def new_directory(
             check_is_new(path)
         yield directory
         files.replace_notes(path, source)
+        for name in marks:
+            files.RepairFiles(path).write_note(name, b"")
         directory.complete()
 
 

@@ -43,7 +43,7 @@ from revstore.interfaces.wal import Wal
 from revstore.offline import datadir
 from revstore.offline.source import NO_OPTIONS, SourceOptions, open_stopped_member
 from revstore.proto.raft_internal_pb2 import InternalRaftRequest
-from revstore.replica import ids
+from revstore.replica import ids, repair
 from revstore.replica.external.cache import is_cache
 from revstore.replica.repair_files import check_in_place
 from revstore.replica.settings import MemberSettings
@@ -89,7 +89,11 @@ def migrate(
     is_etcd = manifest_backend(source) is None
     if is_etcd and not (source / "member" / "snap").is_dir():
         raise ConfigError(wrong_kind(source, "a data directory"))
-    with datadir.new_directory(settings, source) as directory, ExitStack() as stack:
+    marks = [repair.MIGRATED] if is_etcd else []
+    with (
+        datadir.new_directory(settings, source, marks) as directory,
+        ExitStack() as stack,
+    ):
         if is_etcd:
             scratch = stack.enter_context(
                 TemporaryDirectory(dir=directory.path / "member")

@@ -45,7 +45,9 @@ LOG = logs.get(__name__)
 
 CONTACTS, HISTORY = "cluster.json", "repairs.json"
 SUSPECT, OUTDATED, DIVERGED = "suspect", "outdated", "diverged"
-NOTES = (CONTACTS, HISTORY, SUSPECT, OUTDATED, DIVERGED)
+MIGRATED = "migrated"
+"""The data comes from etcd, and has not been compared with the peers' yet."""
+NOTES = (CONTACTS, HISTORY, SUSPECT, OUTDATED, DIVERGED, MIGRATED)
 
 WAIT_TIMEOUTS, WAIT_MIN_S = 15, 10.0
 """How long to wait for peers: this many election timeouts, but at least this time."""

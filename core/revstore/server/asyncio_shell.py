@@ -50,6 +50,7 @@ from revstore.replica.startup.datadir import has_data
 from revstore.server.apply_rules import RulesMonitor
 from revstore.server.etcd import peering_class
 from revstore.server.join import request_membership
+from revstore.server.migration_check import wait_for_equal_majority
 
 if TYPE_CHECKING:
     from revstore.server.external.session import ExternalSession
@@ -122,7 +123,7 @@ class AsyncNode:
             ConfigError, PluginError, StorageError: see ``open_member``.
             CorruptionError, OutdatedError: the data is damaged or stale.
             DivergedError: the data differs from other members'
-                (``initial_corrupt_check``).
+                (``initial_corrupt_check``, or after a migration).
             Unavailable: the member stopped during startup.
         """
         mode = mode or server_mode(may_block=False, may_poll=False)
@@ -186,6 +187,10 @@ class AsyncNode:
         await self._wait_until_ready()
         if replica.settings.initial_corrupt_check:
             await self._check_corruption()
+        is_migrated = self._files.read_note(repair.MIGRATED) is not None
+        if is_migrated and replica.settings.digest_check_s:
+            await wait_for_equal_majority(replica)
+            repair.try_note(self._files, repair.MIGRATED, None)
         await self._announce(monitor)
         self._rules_task = asyncio.create_task(monitor.run())
         replica.on_members = self._save_contacts

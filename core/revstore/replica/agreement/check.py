@@ -8,7 +8,7 @@ an idle cluster writes nothing.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -69,6 +69,7 @@ class DigestCheck:
         self._corruption = corruption
         self._hashes = HashCheck(replica, corruption, reads, self._record)
         self.differences = Differences(replica)
+        self.on_results: Callable[[Mapping[int, Matches]], None] | None = None
         self._is_running = False
         self._last_index = 0
         self._due_at = replica.clock.now() + replica.settings.digest_check_s
@@ -85,6 +86,10 @@ class DigestCheck:
         self.differences.retain(peers)
         if peers:
             self._start(peers)
+
+    def hurry(self) -> None:
+        """Make the next round due now."""
+        self._due_at = self._replica.clock.now()
 
     def _peers(self) -> list[int]:
         members = [member.ID for member in self._replica.members()]
@@ -150,6 +155,8 @@ class DigestCheck:
         settings, differences = self._replica.settings, self.differences
         results = {peer: results[peer] for peer in self._peers() if results.get(peer)}
         differences.record(index, results)
+        if self.on_results is not None:
+            self.on_results(results)
         may_alarm = settings.corrupt_check_s or settings.compact_hash_check_s
         is_corrupt = any(map(_is_corrupt, results.values()))
         if may_alarm and is_corrupt and self._replica.is_leader:

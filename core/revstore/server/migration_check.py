@@ -1,0 +1,71 @@
+"""Keeps a member that was migrated from etcd from serving data that its peers lack.
+
+It keeps etcd's cluster ID, which says nothing about the state that the member started
+from. So it serves only once a majority of the voters is known to have the same data.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+
+from revstore.common import logs
+from revstore.errors import DivergedError, Unavailable
+from revstore.replica.agreement.differences import Matches
+from revstore.replica.agreement.digests import Aspect
+from revstore.replica.replica import Replica
+
+LOG = logs.get(__name__)
+
+POLL_S = 0.25
+ASPECTS = (
+    Aspect.REVISION,
+    Aspect.KEYS,
+    Aspect.LEASES,
+    Aspect.AUTH_ENABLED,
+    Aspect.USERS,
+    Aspect.ROLES,
+)
+"""The current data. Other differences, such as etcd 3.4's salts, are only reported."""
+
+
+async def wait_for_equal_majority(replica: Replica) -> None:
+    """Wait until a majority of the voters has this member's data.
+
+    Raises:
+        DivergedError: too many of them have other data.
+        Unavailable: the member has stopped.
+    """
+    is_equal = {replica.member_id: True}
+
+    def record(results: Mapping[int, Matches]) -> None:
+        for peer, matches in results.items():
+            if not all(matches.get(aspect, True) for aspect in ASPECTS):
+                is_equal[peer] = False
+            elif Aspect.KEYS in matches:
+                is_equal[peer] = True
+
+    LOG.info("comparing the migrated data with the other members'")
+    replica.digest_check.on_results = record
+    try:
+        while not _has_majority(replica, is_equal):
+            replica.digest_check.hurry()
+            await asyncio.sleep(POLL_S)
+    finally:
+        replica.digest_check.on_results = None
+
+
+def _has_majority(replica: Replica, is_equal: Mapping[int, bool]) -> bool:
+    if replica.stopped:
+        raise Unavailable("the member stopped while starting")
+    voters = [member.ID for member in replica.members() if not member.isLearner]
+    equal = [voter for voter in voters if is_equal.get(voter)]
+    different = [f"{voter:x}" for voter in voters if is_equal.get(voter) is False]
+    if different and 2 * len(different) >= len(voters):
+        raise DivergedError(
+            f"the data that was migrated from etcd differs from that of members "
+            f"{', '.join(different)}. If they serve the right data, remove this member, "
+            "delete its data directory and add it again; otherwise restore every member "
+            "from the same snapshot"
+        )
+    return 2 * len(equal) > len(voters)
