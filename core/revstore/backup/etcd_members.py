@@ -22,13 +22,13 @@ from revstore.interfaces.wal import Wal
 from revstore.proto import raft_pb2
 from revstore.state.apply.cluster import ClusterState, decode_conf_change
 from revstore.state.mvcc.records import read_varint
-from revstore.types import ConfState, EntryType
+from revstore.types import EntryType
 
 READ_BYTES = 4 << 20
 
 
 def load_v2_members(cluster: ClusterState, snap: Path, wal: Wal, applied: int) -> None:
-    """Fill an empty ``cluster`` with the membership as of entry ``applied``.
+    """Fill an empty ``cluster`` with the members as of entry ``applied``.
 
     Raises:
         CorruptionError: no snapshot connects to the log.
@@ -50,10 +50,6 @@ def load_v2_members(cluster: ClusterState, snap: Path, wal: Wal, applied: int) -
                 change = decode_conf_change(entry)
                 if cluster.check_change(change) is None:
                     cluster.apply_change(change)
-    members = cluster.members()
-    learners = tuple(m.ID for m in members if m.raft_attributes.is_learner)
-    voters = tuple(m.ID for m in members if m.ID not in learners)
-    cluster.set_conf_state(ConfState(voters, learners))
 
 
 def _newest_snapshot(snap: Path, oldest: int, newest: int) -> tuple[int, Any]:

@@ -164,13 +164,17 @@ def load_member(
         conf = _decode_conf_state(stored)
     else:
         # etcd 3.4 does not store the ConfState.
-        learners = {m.ID: m.raft_attributes.is_learner for m in cluster.members()}
-        conf = ConfState(
-            tuple(member for member, is_learner in learners.items() if not is_learner),
-            tuple(member for member, is_learner in learners.items() if is_learner),
-        )
+        conf = conf_of_members(cluster)
     cluster.set_conf_state(conf)
     return store
+
+
+def conf_of_members(cluster: ClusterState) -> ConfState:
+    """Return the ConfState that the member list implies; etcd's is never joint."""
+    members = cluster.members()
+    learners = tuple(m.ID for m in members if m.raft_attributes.is_learner)
+    voters = tuple(m.ID for m in members if m.ID not in learners)
+    return ConfState(voters, learners)
 
 
 def load_cluster_version(database: Database, cluster: ClusterState) -> None:

@@ -30,6 +30,7 @@ from revstore.backup.bolt.reader import BoltFile
 from revstore.backup.etcd_members import load_v2_members
 from revstore.backup.file import Progress, no_progress
 from revstore.backup.load import (
+    conf_of_members,
     load_cluster_version,
     load_history,
     load_member,
@@ -171,6 +172,9 @@ def open_etcd(
             store = load_store(database, backend, progress)
             load_cluster_version(database, ClusterState(store))
             load_v2_members(ClusterState(store), snap, wal, store.applied_index)
+        # After etcdutl's restore, the stored ConfState is still the old cluster's.
+        cluster = ClusterState(store)
+        cluster.set_conf_state(conf_of_members(cluster))
         if not store.applied_term:  # etcd 3.4 does not store it in the database.
             store.set_applied(store.applied_index, wal.term(store.applied_index) or 0)
         return store
