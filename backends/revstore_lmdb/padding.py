@@ -24,7 +24,7 @@ from revstore.interfaces.plugin_tools import Kernel
 PADDING = b"......"
 """Has no zero byte, because the name of a database is a C string."""
 
-_KERNEL = Kernel("revstore_lmdb", "padding")
+_KERNEL = Kernel("revstore_lmdb", "walk")
 
 
 def database_names(padding: bytes, keyspace: str) -> tuple[bytes, bytes]:

@@ -1,5 +1,7 @@
 """Walks and checks mapped pages without an object per row; see ``page_map``.
 
+It also adds and removes the ``padding`` of rows that pass through LMDB.
+
 Invariants:
 
 1. The nodes of a *checked* page fill it exactly, and each has one pointer.
@@ -384,3 +386,33 @@ cdef int search(Page* page, Span key, int first, bint is_after) noexcept nogil:
         else:
             end = middle
     return first
+
+
+# ----- padding; a kernel of its own would slow down every start
+
+def pad_rows(bytes padding not None, rows):
+    """See ``padding.pad_rows``."""
+    return [(padded(padding, key), value) for key, value in rows]
+
+
+def unpad_rows(bytes padding not None, list rows not None):
+    """See ``padding.unpad_rows``."""
+    return [(unpadded(span_of(padding), stored), value) for stored, value in rows]
+
+
+cdef inline object padded(bytes padding, key):
+    cdef Writer writer
+    if type(key) is not bytes:
+        return padding + key
+    stored = blank(len(padding) + len(<bytes>key), &writer)
+    put_span(&writer, span_of(padding))
+    put_span(&writer, span_of(key))
+    finish(&writer)
+    return stored
+
+
+cdef inline bytes unpadded(Span padding, bytes stored):
+    cdef Span key = span_of(stored)
+    if equals(part(key, 0, padding.size), padding):
+        return bytes_of(rest(key, padding.size))
+    return stored
