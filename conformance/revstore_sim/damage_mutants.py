@@ -61,7 +61,7 @@ def damaged_member_carries_on() -> Sequence[Patch]:
     return [(Replica, "fail", fail)]
 
 
-@mutant("damage", seeds=(4,))
+@mutant("damage")
 def reads_skip_checksums() -> Sequence[Patch]:
     """Reads do not verify rows; only the scrub does."""
     return [(checked_view, "extend", lambda seed, data: seed)]

@@ -232,7 +232,7 @@ def purges_too_much() -> Sequence[Patch]:
 # ----- reads
 
 
-@mutant(seeds=(21,))
+@mutant(seeds=(19,))
 def reads_before_first_commit() -> Sequence[Patch]:
     """A leader serves reads before it has committed in its term."""
     return [(reads, "committed_in_term", lambda raft: True)]
@@ -248,7 +248,7 @@ def stale_leader_reads() -> Sequence[Patch]:
     return [(reads, "index_now", index_now)]
 
 
-@mutant("elections", seeds=(4,))
+@mutant("elections", seeds=(2,))
 def one_response_confirms() -> Sequence[Patch]:
     """A single heartbeat response, however old, confirms all reads."""
 
@@ -292,7 +292,7 @@ def reads_before_applied() -> Sequence[Patch]:
 # ----- applying, snapshots, flushes
 
 
-@mutant(seeds=(6,))
+@mutant()
 def proposals_by_index() -> Sequence[Patch]:
     """A proposal completes with any entry at its index, regardless of the term."""
 
