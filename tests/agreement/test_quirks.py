@@ -6,6 +6,7 @@ from random import Random
 import grpc
 import pytest
 
+import revstore
 from tests.agreement.requests import PASSWORD
 from tests.agreement.traffic import Traffic
 from tests.differential.harness import get_seed
@@ -110,7 +111,9 @@ def test_alarm_of_an_unknown_type(pair, kind):
     pair.call(etcd, "Maintenance/Alarm", action="ACTIVATE", alarm=kind)
     pair.check_agreement()
     assert f"alarm:{kind}" in pair.call(member, "Maintenance/Status").errors[0]
-    pair.call(member, "Maintenance/Alarm", action="DEACTIVATE", alarm=kind)
+    login = {"user": "root", "password": PASSWORD}
+    with revstore.connect(member.client_url, timeout_s=60, **login) as client:
+        client.maintenance.disarm()
     assert not pair.call(etcd, "Maintenance/Alarm").alarms
 
 

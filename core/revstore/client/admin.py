@@ -25,6 +25,7 @@ from revstore.client.values import (
     decode_permission,
     decode_status,
 )
+from revstore.common.alarm_names import alarm_type
 from revstore.common.paths import AnyPath
 from revstore.deprecated.stores import old_permissions
 from revstore.errors import ApiError, Code, CorruptionError, Unavailable, UsageError
@@ -121,7 +122,9 @@ class Maintenance(_AdminService):
         disarmed: list[Alarm] = []
         for active in await self.alarms() if alarm is None else (alarm,):
             request = rpc_pb2.AlarmRequest(
-                action="DEACTIVATE", memberID=active.member_id, alarm=active.kind
+                action="DEACTIVATE",
+                memberID=active.member_id,
+                alarm=alarm_type(active.kind),
             )
             disarmed += decode_alarms(await self._call(methods.ALARM, request))
         return tuple(disarmed)
