@@ -123,8 +123,8 @@ def test_start_does_not_lift_a_new_restriction(
     """The leader's message may arrive just as the member has become ready."""
     announce = AsyncNode._announce
 
-    async def announce_and_fail(node: AsyncNode) -> None:
-        await announce(node)
+    async def announce_and_fail(node: AsyncNode, monitor) -> None:
+        await announce(node, monitor)
         node.replica.fail(OutdatedError("the log ends early"))
 
     async def run() -> bool:
