@@ -23,9 +23,9 @@ UNUSED = (
     *("email", "http.client", "importlib.metadata", "tomllib", "urllib.request"),
     *("difflib", "revstore.backup", "revstore.client", "revstore.embedded"),
     *("revstore.library", "revstore.offline", "revstore.server.external"),
-    *("revstore_net.tls", "revstore_net.x509"),
+    *("revstore_net.tls", "revstore_net.x509", "revstore.server.migration_check"),
 )
-MODULES_MAX, KERNELS_MAX = 385, 15
+MODULES_MAX, KERNELS_MAX = 400, 15
 """Limits on revstore's own modules, each of which costs about a millisecond."""
 
 

@@ -50,7 +50,6 @@ from revstore.replica.startup.datadir import has_data
 from revstore.server.apply_rules import RulesMonitor
 from revstore.server.etcd import peering_class
 from revstore.server.join import request_membership
-from revstore.server.migration_check import wait_for_equal_majority
 
 if TYPE_CHECKING:
     from revstore.server.external.session import ExternalSession
@@ -189,6 +188,8 @@ class AsyncNode:
             await self._check_corruption()
         is_migrated = self._files.read_note(repair.MIGRATED) is not None
         if is_migrated and replica.settings.digest_check_s:
+            from revstore.server.migration_check import wait_for_equal_majority
+
             await wait_for_equal_majority(replica)
             repair.try_note(self._files, repair.MIGRATED, None)
         await self._announce(monitor)
