@@ -44,7 +44,12 @@ async def join(path: Path, first: str, own: str) -> Any:
         f"--initial-advertise-peer-urls=http://{own}:1",
         f"--initial-cluster=a=http://{first}:1,b=http://{own}:1,c=http://dead.test:1",
     )
-    peers: Any = SimpleNamespace(transport=SimpleNamespace(ask=ask), tls=None)
+    peers: Any = SimpleNamespace(
+        transport=SimpleNamespace(
+            ask=ask, capabilities=SimpleNamespace(etcd_peers=False)
+        ),
+        tls=None,
+    )
     return await request_membership(member_settings(loaded), peers)
 
 
