@@ -29,6 +29,7 @@ from revstore.proto import rpc_pb2
 from revstore.replica.leases import DEPOSED
 from revstore.replica.replica import Replica
 from revstore.requests import OnResponse, Tag, parse
+from revstore.state.apply import wire
 from revstore.state.auth.info import AuthInfo
 
 SERVICE = "etcdserverpb.Lease"
@@ -40,6 +41,8 @@ LEASES_PER_STEP = 128
 
 PENDING_RENEWALS_MAX = 65_536
 """Per-stream limit on pending or unread renewals."""
+
+_parse_grant = wire.client_parser(rpc_pb2.LeaseGrantRequest)
 
 
 def methods(replica: Replica) -> list[Method]:
@@ -61,13 +64,18 @@ class _Grants(Writes):
         # Releases up to 0.4 raise a TTL to it when they apply the entry.
         self._min_ttl_s = ceil(1.5 * replica.settings.election_timeout_s)
 
+    def read(self, message: bytes) -> tuple[bytes, Any]:
+        """Only parse the request, since ``payloads`` encodes it anyway."""
+        return message, _parse_grant(message)
+
     def payloads(self, messages: Sequence[bytes], plans: Sequence[Any]) -> list[bytes]:
         """Choose the ID and TTL before proposing, so that all members agree on them."""
         lessor = self.replica.lessor
         for request in plans:
             request.ID = request.ID or lessor.make_id()
-            request.TTL = max(request.TTL, self._min_ttl_s)
-        return [request.SerializeToString() for request in plans]
+            if self._min_ttl_s > request.TTL:
+                request.TTL = self._min_ttl_s
+        return [wire.encode(request) for request in plans]
 
 
 def _revoke(context: RequestContext, request: rpc_pb2.LeaseRevokeRequest) -> None:

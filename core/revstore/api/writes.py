@@ -59,7 +59,7 @@ class Writes:
                 plan = maybe_decode_valid(self._tag, message, replica.max_txn_ops)
                 is_valid = plan is not None
             if plan is None:
-                message, plan = read_request(self._tag, message, replica.max_txn_ops)
+                message, plan = self.read(message)
             if not self._has_space(len(message), (plan,)):
                 replica.reject_over_quota(call.fail)
             elif is_valid:
@@ -80,14 +80,11 @@ class Writes:
 
     def serve_batch(self, calls: CallBatch, messages: Sequence[bytes]) -> bool:
         """Serve calls together, unless one would be rejected; see ``Method.batch``."""
-        ops_max = self.replica.max_txn_ops
         messages = list(messages)
         try:
-            plans, left = decode_valid(self._tag, messages, ops_max)
+            plans, left = decode_valid(self._tag, messages, self.replica.max_txn_ops)
             for position in left:
-                messages[position], plans[position] = read_request(
-                    self._tag, messages[position], ops_max
-                )
+                messages[position], plans[position] = self.read(messages[position])
                 if self._check(plans[position]):
                     return False
             if not self._has_space(max(map(len, messages)), plans):
@@ -100,6 +97,10 @@ class Writes:
             for call, payload, plan in zip(calls.split(), payloads, plans, strict=True):
                 self.submit(call, payload, plan, info)
         return True
+
+    def read(self, message: bytes) -> tuple[bytes, Any]:
+        """Return the message for ``payloads``, and its plan; see ``read_request``."""
+        return read_request(self._tag, message, self.replica.max_txn_ops)
 
     def payloads(
         self, messages: Sequence[bytes], plans: Sequence[Any]
