@@ -128,7 +128,7 @@ def _grant_permission(
     def grant(info: AuthInfo | None) -> None:
         done = on_success(context.call, partial(on_granted, info))
         tag = Tag.AUTH_ROLE_GRANT_PERMISSION
-        replica.propose(tag, wire.encode(request), request, done, info)
+        replica.propose(tag, context.encode(request), request, done, info)
 
     def on_granted(info: AuthInfo | None, result: ApplyResult) -> None:
         if not replica.auth.has_wider_permission(request.name, perm):

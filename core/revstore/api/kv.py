@@ -160,4 +160,4 @@ def _compact(context: RequestContext, request: rpc_pb2.CompactionRequest) -> Non
             replica.schedule(partial(reply, result), PHYSICAL_POLL_S)
 
     done = on_success(call, reply)
-    replica.propose(Tag.COMPACTION, wire.encode(request), request, done, info)
+    replica.propose(Tag.COMPACTION, context.encode(request), request, done, info)

@@ -16,6 +16,7 @@ from typing import Any
 from revstore import errors
 from revstore.api.messages import (
     RequestContext,
+    check_sent_size,
     on_success,
     reply_parts,
     stream_method,
@@ -66,6 +67,7 @@ class _Grants(Writes):
 
     def read(self, message: bytes) -> tuple[bytes, Any]:
         """Only parse the request, since ``payloads`` encodes it anyway."""
+        check_sent_size(self.replica, message)
         return message, _parse_grant(message)
 
     def payloads(self, messages: Sequence[bytes], plans: Sequence[Any]) -> list[bytes]:

@@ -62,10 +62,15 @@ class RequestContext(msgspec.Struct):
     def reply(self, response: Message) -> None:
         self.call.reply(self.replica.header() + response.SerializeToString())
 
+    def encode(self, request: Message) -> bytes:
+        """Return the bytes to propose for the call's request. Raises: ApiError."""
+        check_sent_size(self.replica, self.payload)
+        return wire.encode(request)
+
     def propose(self, tag: int, request: Message, info: AuthInfo | None) -> None:
         """Propose a request, and respond once it has been applied."""
         done = reply_callback(self.replica, self.call)
-        self.replica.propose(tag, wire.encode(request), request, done, info)
+        self.replica.propose(tag, self.encode(request), request, done, info)
 
     def run(self, steps: Steps[T], step: Callable[[T], None]) -> None:
         """Run a long read cooperatively, then pass its result to ``step``."""
@@ -100,6 +105,12 @@ def unary_methods(
         return Method(path, MethodKind.UNARY, serve)
 
     return [build(name, handler) for name, handler in handlers.items()]
+
+
+def check_sent_size(replica: Replica, message: bytes) -> None:
+    """Reject a write that is too large. As in etcd, its unknown fields count."""
+    if len(message) > replica.max_request_bytes:
+        raise errors.REQUEST_TOO_LARGE.fresh()
 
 
 def stream_method(

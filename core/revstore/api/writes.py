@@ -18,7 +18,7 @@ import msgspec
 from google.protobuf.message import DecodeError
 
 from revstore import errors
-from revstore.api.messages import on_success, reply_callback
+from revstore.api.messages import check_sent_size, on_success, reply_callback
 from revstore.common.steps import Steps, finish
 from revstore.errors import ApiError, StorageError
 from revstore.interfaces.transport import Call, CallBatch, Method, MethodKind
@@ -100,7 +100,11 @@ class Writes:
 
     def read(self, message: bytes) -> tuple[bytes, Any]:
         """Return the message for ``payloads``, and its plan; see ``read_request``."""
-        return read_request(self._tag, message, self.replica.max_txn_ops)
+        payload, plan = read_request(self._tag, message, self.replica.max_txn_ops)
+        # The proposer checks the size too, but sees only the payload.
+        if len(payload) < len(message) and not getattr(plan, "is_read_only", False):
+            check_sent_size(self.replica, message)
+        return payload, plan
 
     def payloads(
         self, messages: Sequence[bytes], plans: Sequence[Any]
