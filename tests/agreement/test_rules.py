@@ -1,6 +1,7 @@
 """The switch between the legacy rules and etcd's, and the checks before a proposal."""
 
 import json
+from itertools import permutations
 
 import pytest
 
@@ -8,6 +9,7 @@ import revstore
 from revstore import errors
 from revstore.offline.replay import ScratchStore
 from revstore.proto import rpc_pb2 as rpc
+from revstore.proto.auth_pb2 import Permission, Role
 from revstore.proto.membership_pb2 import ClusterMemberAttrSetRequest as Announcement
 from revstore.proto.raft_internal_pb2 import InternalRaftRequest
 from revstore.requests import Tag
@@ -65,8 +67,8 @@ def test_log_decides_the_rules(member, log, is_legacy):
 @pytest.mark.parametrize(
     ("others", "rules"),
     [
-        ("", "ETCD"),
-        ("CURRENT CURRENT", "ETCD"),
+        ("", "ETCD_SORTED"),
+        ("CURRENT CURRENT", "ETCD_SORTED"),
         ("CURRENT LEGACY", "LEGACY"),
         ("CURRENT UNKNOWN", "UNCHANGED"),
         ("LEGACY UNKNOWN", "UNCHANGED"),
@@ -77,6 +79,26 @@ def test_members_decide_the_rules(others, rules):
     """An unreachable member blocks every change, unless another one is etcd."""
     chosen = choose_rules([Program[name] for name in others.split()])
     assert Announcement.Rules.Name(chosen) == rules
+
+
+def test_external_log_keeps_its_rules():
+    """Its member list leaves out a stopped member, which may run a legacy release."""
+    chosen = choose_rules([Program.CURRENT], has_external_log=True)
+    assert chosen == Announcement.UNCHANGED
+
+
+@pytest.mark.parametrize(("rules", "orders"), [("ETCD_SORTED", 1), ("ETCD", 12)])
+def test_switch_gives_permissions_one_order(member, rules, orders):
+    """Legacy members may each have another order; beside etcd, its order must stay."""
+    point, prefix = Permission(key=b"k"), Permission(key=b"k", range_end=b"l")
+    granted = [point, prefix, prefix, Permission(key=b"k", permType="WRITE")]
+    results = set()
+    for order in permutations(granted):
+        member.machine.apply_entry(ENTRIES["old"])
+        member.auth.state.put_role(Role(name=b"r", keyPermission=order))
+        member.machine.apply_entry(announcement(rules=rules))
+        results.add(member.auth.state.roles["r"].SerializeToString())
+    assert len(results) == orders
 
 
 @pytest.mark.slow

@@ -49,10 +49,12 @@ class ClusterMemberAttrSetRequest(_message.Message):
         UNCHANGED: _ClassVar[ClusterMemberAttrSetRequest.Rules]
         ETCD: _ClassVar[ClusterMemberAttrSetRequest.Rules]
         ETCD_IF_NEW: _ClassVar[ClusterMemberAttrSetRequest.Rules]
+        ETCD_SORTED: _ClassVar[ClusterMemberAttrSetRequest.Rules]
     LEGACY: ClusterMemberAttrSetRequest.Rules
     UNCHANGED: ClusterMemberAttrSetRequest.Rules
     ETCD: ClusterMemberAttrSetRequest.Rules
     ETCD_IF_NEW: ClusterMemberAttrSetRequest.Rules
+    ETCD_SORTED: ClusterMemberAttrSetRequest.Rules
     MEMBER_ID_FIELD_NUMBER: _ClassVar[int]
     MEMBER_ATTRIBUTES_FIELD_NUMBER: _ClassVar[int]
     RULES_FIELD_NUMBER: _ClassVar[int]

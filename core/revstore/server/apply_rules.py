@@ -35,14 +35,22 @@ class Program(Enum):
     UNKNOWN = b"unknown"
 
 
-def choose_rules(programs: Collection[Program]) -> Announcement.Rules:
+def choose_rules(
+    programs: Collection[Program], *, has_external_log: bool = False
+) -> Announcement.Rules:
     """Return the rules for a cluster whose other members run these programs."""
     # No choice suits both etcd and a legacy release, and etcd's answers are the truth.
     if Program.ETCD in programs:
         return Announcement.ETCD
     if Program.UNKNOWN in programs:
         return Announcement.UNCHANGED
-    return Announcement.LEGACY if Program.LEGACY in programs else Announcement.ETCD
+    if Program.LEGACY in programs:
+        return Announcement.LEGACY
+    # There, a stopped legacy member is not listed, and may return at any time. etcd
+    # cannot share such a log, so nothing needs the switch.
+    if has_external_log:
+        return Announcement.UNCHANGED
+    return Announcement.ETCD_SORTED
 
 
 class RulesMonitor:
@@ -62,9 +70,9 @@ class RulesMonitor:
         programs = await asyncio.gather(*map(self._ask, others))
         answers = zip(others, programs, strict=True)
         self._report([f"{m.ID:x}" for m, runs in answers if runs is Program.LEGACY])
-        rules = choose_rules(programs)
-        in_force = Announcement.LEGACY if replica.auth.is_legacy else Announcement.ETCD
-        return Announcement.UNCHANGED if rules == in_force else rules
+        rules = choose_rules(programs, has_external_log=replica.has_external_log)
+        is_in_force = (rules == Announcement.LEGACY) == replica.auth.is_legacy
+        return Announcement.UNCHANGED if is_in_force else rules
 
     async def run(self) -> None:
         """Announce each change while this member leads, until canceled."""

@@ -263,7 +263,7 @@ class AsyncNode:
         """
         while not self.replica.stopped:
             rules = Announcement.UNCHANGED
-            if self.replica.auth.is_legacy:
+            if self.replica.auth.is_legacy and not self.replica.has_external_log:
                 rules = await monitor.find_change()
             announced = asyncio.Event()
             announce(self.replica, announced.set, rules)

@@ -42,5 +42,9 @@ def apply_rules(store: Store, auth: AuthStore, announcement: Announcement) -> No
             return
     is_legacy = announcement.rules == Announcement.LEGACY
     if is_legacy != auth.is_legacy:
+        if announcement.rules == Announcement.ETCD_SORTED:
+            # Under etcd's rules, the order decides what a grant replaces. A legacy member
+            # has etcd's order or its own, depending on how it joined.
+            auth.sort_permissions()
         auth.set_legacy(is_legacy)
         LOG.info("switched the apply rules", rules="legacy" if is_legacy else "etcd")

@@ -106,6 +106,13 @@ class AuthStore(AuthChecks):
         """Choose the rules for the following entries; see ``apply.rules``."""
         self._state.set_legacy(is_legacy)
 
+    def sort_permissions(self) -> None:
+        """Sort each role's permissions, and drop repeated ones. No access changes."""
+        for role in list(self._state.roles.values()):
+            unique = {(p.key, p.range_end, p.permType): p for p in role.keyPermission}
+            ordered = [unique[fields] for fields in sorted(unique)]
+            self._state.put_role(Role(name=role.name, keyPermission=ordered))
+
     def authenticate(self, metadata: Mapping[str, str]) -> AuthInfo | None:
         """Return the caller's identity, or None if anonymous or auth is disabled.
 
