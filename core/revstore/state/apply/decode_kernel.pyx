@@ -1,7 +1,8 @@
 """Decodes and validates small writes; see ``requests``, ``validate`` and ``plans``.
 
-Only the usual encoding is accepted: known fields, in order, once each, with the shortest
-varints. Every function returns a plan that equals Python's, or the reason for declining.
+Only the canonical encoding is accepted (see ``wire``): known fields, in order, once each,
+without default values, and with the shortest varints. Every function returns a plan that
+equals Python's, or the reason for declining.
 Deletions are checked here, and then parsed by protobuf.
 """
 
@@ -84,11 +85,12 @@ cdef object decode_put(Span data):
     cdef Span key, value
     cdef uint64_t lease, prev_kv, ignore_value, ignore_lease
     take_field(&data, PUT_KEY, &key)
-    take_field(&data, PUT_VALUE, &value)
-    take_number(&data, PUT_LEASE, &lease)
-    take_number(&data, PUT_PREV_KV, &prev_kv)
-    take_number(&data, PUT_IGNORE_VALUE, &ignore_value)
-    take_number(&data, PUT_IGNORE_LEASE, &ignore_lease)
+    if take_field(&data, PUT_VALUE, &value) and not value.size:
+        return UNUSUAL
+    take_nonzero(&data, PUT_LEASE, &lease)
+    take_nonzero(&data, PUT_PREV_KV, &prev_kv)
+    take_nonzero(&data, PUT_IGNORE_VALUE, &ignore_value)
+    take_nonzero(&data, PUT_IGNORE_LEASE, &ignore_lease)
     if data.size or not key.size or (prev_kv | ignore_value | ignore_lease) > 1:
         return UNUSUAL
     if (ignore_value and value.size) or (ignore_lease and lease):
@@ -105,10 +107,10 @@ cdef object decode_put(Span data):
 
 cdef object decode_delete(Span message, Span* key):
     cdef Span data = message
-    cdef uint64_t ignored
+    cdef uint64_t prev_kv
     take_field(&data, RANGE_KEY, key)
-    take_number(&data, DELETE_PREV_KV, &ignored)
-    if data.size or not key.size:
+    take_nonzero(&data, DELETE_PREV_KV, &prev_kv)
+    if data.size or not key.size or prev_kv > 1:
         return RANGE if byte_at(data, 0) == RANGE_END else UNUSUAL
     return parse_delete(bytes_of(message))
 
@@ -117,11 +119,11 @@ cdef object decode_get(Span data):
     cdef Span key
     cdef uint64_t limit, revision, serializable, keys_only, count_only
     take_field(&data, RANGE_KEY, &key)
-    take_number(&data, RANGE_LIMIT, &limit)
-    take_number(&data, RANGE_REVISION, &revision)
-    take_number(&data, RANGE_SERIALIZABLE, &serializable)
-    take_number(&data, RANGE_KEYS_ONLY, &keys_only)
-    take_number(&data, RANGE_COUNT_ONLY, &count_only)
+    take_nonzero(&data, RANGE_LIMIT, &limit)
+    take_nonzero(&data, RANGE_REVISION, &revision)
+    take_nonzero(&data, RANGE_SERIALIZABLE, &serializable)
+    take_nonzero(&data, RANGE_KEYS_ONLY, &keys_only)
+    take_nonzero(&data, RANGE_COUNT_ONLY, &count_only)
     if data.size or not key.size or (serializable | keys_only | count_only) > 1:
         return RANGE if byte_at(data, 0) == RANGE_END else UNUSUAL
     if not (limit | revision | serializable | keys_only | count_only):
@@ -139,8 +141,8 @@ cdef object decode_get(Span data):
 cdef object decode_compare(Span data):
     cdef Span key, value
     cdef uint64_t result, target, number
-    take_number(&data, COMPARE_RESULT, &result)
-    take_number(&data, COMPARE_TARGET, &target)
+    take_nonzero(&data, COMPARE_RESULT, &result)
+    take_nonzero(&data, COMPARE_TARGET, &target)
     take_field(&data, COMPARE_KEY, &key)
     if result > RESULT_MAX or target > TARGET_MAX:
         return UNUSUAL
@@ -208,3 +210,10 @@ cdef object decode_txn(Span data, Py_ssize_t width_max):
         return UNUSUAL
     width = max(len(compares), len(success), len(failure))
     return TxnPlan(compares or (), success, failure, width, not has_writes)
+
+
+cdef inline void take_nonzero(Span* data, uint8_t tag, uint64_t* number) noexcept:
+    """Like ``take_number``, but leave a zero unread, so that the request is declined."""
+    cdef Span after = data[0]
+    if take_number(&after, tag, number) and number[0]:
+        data[0] = after
