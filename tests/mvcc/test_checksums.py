@@ -26,6 +26,7 @@ from revstore.state.mvcc.scrub import check_view
 from revstore.state.mvcc.store import Store
 from revstore.state.mvcc.tables import CURRENT, META, REPLACED
 from revstore_conformance.backend.harness import contents, write_pairs
+from revstore_lmdb.padding import PADDING
 
 KEYS = 24
 LMDB_KEYS = 150
@@ -275,8 +276,9 @@ def lmdb_key_offsets(data, page_flags):
         flags, lower = struct.unpack_from("<HH", data, start + 10)
         if flags == page_flags:
             for (node,) in struct.iter_unpack("<H", data[start + 16 : start + lower]):
-                if data[start + node + 8 : start + node + 11] == b"/k/":
-                    yield start + node + 8 + len(key_of(0)) - 1
+                key_at = start + node + 8 + len(PADDING)
+                if data.startswith(b"/k/", key_at):
+                    yield key_at + len(key_of(0)) - 1
 
 
 @pytest.mark.slow
