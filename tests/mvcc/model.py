@@ -119,14 +119,12 @@ class Model:
                 response.kvs[-1].value = b""
         return response
 
-    def check_put(self, request: rpc_pb2.PutRequest, in_txn: bool = False) -> None:
-        needs_key = request.ignore_value or request.ignore_lease
-        no_key = needs_key and request.key not in self.now()
-        no_lease = request.lease and request.lease not in self.leases
-        if no_key and (in_txn or not no_lease):
-            raise errors.KEY_NOT_FOUND.fresh()
-        if no_lease:
+    def check_put(self, request: rpc_pb2.PutRequest) -> None:
+        if request.lease and request.lease not in self.leases:
             raise errors.LEASE_NOT_FOUND.fresh()
+        needs_key = request.ignore_value or request.ignore_lease
+        if needs_key and request.key not in self.now():
+            raise errors.KEY_NOT_FOUND.fresh()
 
     def put(self, request: rpc_pb2.PutRequest) -> rpc_pb2.PutResponse:
         main = self.revision + 1
@@ -159,8 +157,7 @@ class Model:
         plan = list(self.operations(request))
         for op in plan:
             if op.HasField("request_put"):
-                self.check_put(op.request_put, in_txn=True)
-        for op in plan:
+                self.check_put(op.request_put)
             if revision := op.request_range.revision:
                 if revision > self.revision:
                     raise errors.FUTURE_REV.fresh()
