@@ -24,16 +24,18 @@ from tests.postgres.support import (
 )
 from tests.support.cluster import MemberProcess
 from tests.support.process import REVSTORE, wait_for
-from tests.support.releases import last_release
+from tests.support.releases import RELEASE, release
 
 pytestmark = pytest.mark.slow
 
 PATIENT = ("--election-timeout=2000",)
+BEFORE_ORIGINS = "bc133227"
+"""The last release whose directories do not record their store's origin."""
 
 
 @pytest.fixture(scope="session")
 def old_program(tmp_path_factory):
-    return last_release(tmp_path_factory.mktemp("release"))
+    return release(BEFORE_ORIGINS, tmp_path_factory.mktemp("release"))
 
 
 def run_as(program, cluster, member, *flags):
@@ -109,13 +111,15 @@ def test_copy_is_independent(kind, older, tmp_path, request, long_run):
         assert {leader, follower, newcomer} <= set(cluster.running())
 
 
-def test_rolling_upgrade(cluster: PostgresCluster, old_program):
+@pytest.mark.parametrize("commit", [BEFORE_ORIGINS, RELEASE])
+def test_rolling_upgrade(cluster: PostgresCluster, commit, tmp_path):
     """Both releases serve side by side, with a leader from either, and lose nothing."""
+    old_program = release(commit, tmp_path / "release")
     cluster.flags += PATIENT
     members = list(cluster.members.values())
     for member in members:
         run_as(old_program, cluster, member)
-    assert not (members[0].data_dir / origin.FILE).exists()
+    assert (members[0].data_dir / origin.FILE).exists() == (commit != BEFORE_ORIGINS)
     acknowledged, stop = [], Event()
 
     def write(member: MemberProcess, client) -> None:

@@ -26,10 +26,15 @@ def last_release(source: Path) -> list[str]:
     """Return ``REVSTORE_PREVIOUS``, or a command for the release unpacked in ``source``."""
     if program := os.environ.get("REVSTORE_PREVIOUS"):
         return [program]
-    command = ["git", "archive", RELEASE, *ROOTS]
+    return release(RELEASE, source)
+
+
+def release(commit: str, source: Path) -> list[str]:
+    """Unpack a release into ``source``, and return a command that runs it."""
+    command = ["git", "archive", commit, *ROOTS]
     result = subprocess.run(command, cwd=REPOSITORY, capture_output=True, check=False)
     if result.returncode:
-        pytest.skip(f"the repository does not have {RELEASE}; set REVSTORE_PREVIOUS")
+        pytest.skip(f"the repository does not have {commit}; fetch its history")
     with tarfile.open(fileobj=BytesIO(result.stdout)) as tar:
         tar.extraction_filter = getattr(tarfile, "data_filter", None)  # Since 3.11.4.
         tar.extractall(source)
