@@ -65,6 +65,7 @@ class Run:
                 self._fault_phase()
                 self._recovery_phase()
                 self._final_checks()
+                self._wait_for_digests()
             except Exception as exc:
                 if world.violation is None:
                     for line in "".join(format_exception(exc)).splitlines():
@@ -117,6 +118,16 @@ class Run:
         lines = [f"{self._recovery_problem()} at {deadline:.0f}"]
         lines += [f"  {node.name}: {node.summary()}" for node in self.cluster.nodes]
         world.fail("recovery after faults", "\n".join(lines))
+
+    def _wait_for_digests(self) -> None:
+        """Let the members compare digests, if the faults have cut every round short."""
+        world = self.world
+
+        def have_compared() -> bool:
+            return world.counters["checked: digests compared"] > 0
+
+        if not have_compared() and len(self.cluster.members() or ()) > 1:
+            world.run_for(world.profile.recovery_timeout_s, until=have_compared)
 
     def _blocked_clients(self) -> list[str]:
         return [client.name for client in self.clients if not client.final_write_done]
