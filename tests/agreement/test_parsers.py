@@ -53,6 +53,15 @@ def test_unknown_fields_are_never_proposed(depth):
 
 
 @pytest.mark.slow
+def test_repeated_nested_transaction_keeps_its_released_meaning():
+    """Release 0.4 parsed this level by level, where the last occurrence wins."""
+    too_deep = b"\x7b" * 150 + b"\x7c" * 150
+    first = wrap(SUCCESS, wrap(PUT, b"\x0a\x01k")) + too_deep
+    logged = wrap(SUCCESS, wrap(TXN, first) + wrap(TXN, b""))
+    assert list(PARSERS[Tag.TXN](logged).success) == [rpc_pb2.TxnRequest()]
+
+
+@pytest.mark.slow
 def test_pure_python_parser():
     """The tests above also pass with the parser that pip installs on musl."""
     variable = "PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION=python"

@@ -5,9 +5,9 @@ the *canonical* encoding, which is what a serializer writes for the known fields
 disagree on padded tags, oversized varints and unknown fields. Therefore:
 
 1. A member proposes only canonical requests (``encode``).
-2. Any other encoding in the log, from etcd or an earlier release, is read by this
-   module instead of a library. It gives what etcd's parser gives, and also accepts the
-   oversized varints that earlier releases could propose.
+2. Any other encoding in the log is from etcd or an earlier release. If the native parser
+   rejects it, or the member lacks that parser, this module reads it. It gives what etcd's
+   parser gives, and also accepts the oversized varints that those releases could propose.
 """
 
 from __future__ import annotations
@@ -31,6 +31,8 @@ is what the default ``--max-txn-ops`` allows."""
 _MESSAGE_DEPTH_MAX = 2 * TXN_DEPTH_MAX
 """Each nested transaction is inside a RequestOp."""
 
+_IS_NATIVE = api_implementation.Type() != "python"
+
 _VARINT, _FIXED64, _DELIMITED, _GROUP_START, _GROUP_END, _FIXED32 = range(6)
 _FIXED_BYTES = {_FIXED32: 4, _FIXED64: 8}
 _VARINT_BYTES_MAX = 10
@@ -44,7 +46,7 @@ def encode(message: Message) -> bytes:
 
 
 def parse(kind: type[M], library: Callable[[bytes], M], data: bytes) -> M:
-    """Parse a logged request, with ``library`` if its encoding is canonical.
+    """Parse a logged request, with ``library`` if that is known to read it right.
 
     Raises:
         DecodeError: the bytes are not a ``kind``.
@@ -52,7 +54,9 @@ def parse(kind: type[M], library: Callable[[bytes], M], data: bytes) -> M:
     """
     try:
         message = library(data)
-        if encode(message) == data:
+        message.DiscardUnknownFields()
+        # What the native library reads is what earlier releases have applied.
+        if _IS_NATIVE or message.SerializeToString() == data:
             return message
     except (DecodeError, ValueError) as exc:
         if is_out_of_memory(exc):
@@ -71,7 +75,7 @@ def client_parser(
     a client could keep the loop busy with an unusual encoding.
     """
     library = library or kind.FromString
-    if api_implementation.Type() == "python":
+    if not _IS_NATIVE:
         return partial(parse, kind, library)
     return library
 
