@@ -1,25 +1,65 @@
 """Long operations that run in short steps, so that the thread can do other work.
 
 An operation is a generator that does a bounded amount of work between yields.
+Work that may wait for the disk is yielded as a ``Job``, for another thread.
 """
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from contextlib import AbstractContextManager
-from typing import Any, TypeVar
+from typing import Any, Generic, TypeVar
 
 T = TypeVar("T")
 
 CLEAR_ITEMS = 4096
 
-Steps = Generator[None, None, T]
+
+class Job(Generic[T]):
+    """Work that a step offers to another thread.
+
+    A driver that accepts calls ``run`` there, and leaves the steps alone until it has
+    returned. If the driver ignores the job, the next step does the work.
+    """
+
+    def __init__(self, work: Callable[[], T]) -> None:
+        self._work: Callable[[], T] | None = work
+        self._error: Exception | None = None
+        self.seconds = 0.0
+        """The duration of ``run``, if the driver has measured it."""
+
+    def run(self) -> None:
+        """Do the work, unless it is done. An error is kept for ``result``."""
+        work = self._work
+        self._work = None
+        if work is not None:
+            try:
+                self._result = work()
+            except Exception as exc:
+                self._error = exc
+
+    def result(self) -> T:
+        """Return the work's result, or raise its error."""
+        self.run()
+        if self._error is not None:
+            raise self._error
+        return self._result
+
+
+Steps = Generator[Job[Any] | None, None, T]
 """An operation with a result of type ``T``. Each ``next`` runs one step."""
 
 
 def advance(steps: Steps[None]) -> bool:
     """Run one step; return False if it was the last."""
-    return next(steps, False) is None
+    return next(steps, False) is not False
+
+
+def off_loop(work: Callable[[], T]) -> Steps[T]:
+    """Offer work to another thread, and return its result."""
+    job = Job(work)
+    yield job
+    return job.result()
 
 
 def within(context: AbstractContextManager[object], steps: Steps[T]) -> Steps[T]:
