@@ -5,12 +5,14 @@ from contextlib import suppress
 from random import Random
 
 import pytest
+from google.protobuf.internal import api_implementation
 from google.protobuf.message import DecodeError
 
 from revstore.proto import rpc_pb2
 from revstore.proto.tags import tag, wrap
 from revstore.requests import Tag
-from revstore.state.apply.requests import PARSERS, read_request
+from revstore.state.apply import wire
+from revstore.state.apply.requests import PARSERS, parse_txn, read_request
 from revstore.state.apply.wire import TXN_DEPTH_MAX
 from tests.agreement.encodings import odd_encoding
 from tests.agreement.requests import TAGS, Requests
@@ -52,13 +54,44 @@ def test_unknown_fields_are_never_proposed(depth):
     assert read_request(Tag.TXN, nest(put + FATAL_TO_ETCD), 128)[0] == nest(put)
 
 
-@pytest.mark.slow
-def test_repeated_nested_transaction_keeps_its_released_meaning():
-    """Release 0.4 parsed this level by level, where the last occurrence wins."""
-    too_deep = b"\x7b" * 150 + b"\x7c" * 150
-    first = wrap(SUCCESS, wrap(PUT, b"\x0a\x01k")) + too_deep
+@pytest.mark.parametrize(
+    ("oddity", "is_merged"),
+    [
+        (b"", True),
+        (b"\x7b" * 98 + b"\x7c" * 98, True),
+        (b"\x7b" * 99 + b"\x7c" * 99, False),
+        (b"\x7a" + b"\x80" * 4 + b"\0", True),
+        (b"\x7a" + b"\x80" * 5 + b"\0", False),
+        (b"\xff", False),
+    ],
+    ids=["none", "deep", "too-deep", "padded", "overpadded", "malformed"],
+)
+def test_repeated_nested_transaction_keeps_its_released_meaning(oddity, is_merged):
+    """If the native parser rejects the whole, release 0.4 takes the last occurrence."""
+    first = wrap(SUCCESS, wrap(PUT, b"\x0a\x01k")) + oddity
     logged = wrap(SUCCESS, wrap(TXN, first) + wrap(TXN, b""))
-    assert list(PARSERS[Tag.TXN](logged).success) == [rpc_pb2.TxnRequest()]
+    (nested,) = PARSERS[Tag.TXN](logged).success
+    assert bool(nested.success) == is_merged
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(api_implementation.Type() == "python", reason="no native parser")
+def test_own_reader_equals_the_native_parser(long_run):
+    """It gives the same transaction for all that release 0.4 could have proposed."""
+    random = Random(2)
+    requests = Requests(random)
+    compared = 0
+    while compared < (30_000 if long_run else 300):
+        request = requests.next()[1]
+        if type(request) is not rpc_pb2.TxnRequest:
+            continue
+        odd = bytearray(odd_encoding(request, random))
+        if odd and random.random() < 0.3:
+            odd[random.randrange(len(odd))] = random.randrange(256)
+        logged = wrap(SUCCESS, wrap(TXN, bytes(odd)) + wrap(TXN, b""))
+        native = wire.encode(parse_txn(logged))
+        assert wire.encode(wire.read(rpc_pb2.TxnRequest, logged)) == native, logged
+        compared += 1
 
 
 @pytest.mark.slow

@@ -8,13 +8,17 @@ disagree on padded tags, oversized varints and unknown fields. Therefore:
 2. Any other encoding in the log is from etcd or an earlier release. If the native parser
    rejects it, or the member lacks that parser, this module reads it. It gives what etcd's
    parser gives, and also accepts the oversized varints that those releases could propose.
+3. Those releases parsed a transaction that the native parser rejects one level at a time.
+   Then the last occurrence of a nested transaction replaces the earlier ones, instead of
+   being merged with them. etcd never logs a second occurrence.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, TypeVar
+from math import inf
+from typing import Any, NamedTuple, TypeVar
 
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.internal import api_implementation
@@ -39,6 +43,18 @@ _VARINT_BYTES_MAX = 10
 _FIELD_NUMBER_MAX = (1 << 29) - 1
 
 
+class _Dialect(NamedTuple):
+    prefix_bytes_max: int
+    """The longest tag or length."""
+    depth_max: float
+    """The deepest nesting of messages and groups."""
+    merges_txns: bool
+
+
+_NATIVE = _Dialect(prefix_bytes_max=5, depth_max=100, merges_txns=True)
+_LENIENT = _Dialect(_VARINT_BYTES_MAX, depth_max=inf, merges_txns=False)
+
+
 def encode(message: Message) -> bytes:
     """Drop a message's unknown fields, and return its canonical encoding."""
     message.DiscardUnknownFields()
@@ -61,8 +77,17 @@ def parse(kind: type[M], library: Callable[[bytes], M], data: bytes) -> M:
     except (DecodeError, ValueError) as exc:
         if is_out_of_memory(exc):
             raise
+    return read(kind, data)
+
+
+def read(kind: type[M], data: bytes) -> M:
+    """Like ``parse``, without a library."""
     message = kind()
-    _merge(message, memoryview(data), depth=0)
+    try:
+        _merge(message, _Reader(memoryview(data), _NATIVE, depth=0))
+    except DecodeError:
+        message = kind()
+        _merge(message, _Reader(memoryview(data), _LENIENT, depth=0))
     return message
 
 
@@ -80,12 +105,12 @@ def client_parser(
     return library
 
 
-def _merge(message: Any, data: memoryview, depth: int) -> None:
-    """Add the known fields in ``data`` to a message. No request has a packed field."""
-    if depth > _MESSAGE_DEPTH_MAX and message.DESCRIPTOR.name == "TxnRequest":
+def _merge(message: Any, reader: _Reader) -> None:
+    """Add the known fields to a message. No request has a packed field."""
+    if reader.depth > _MESSAGE_DEPTH_MAX and message.DESCRIPTOR.name == "TxnRequest":
         raise errors.TOO_MANY_OPS.fresh()
     fields = message.DESCRIPTOR.fields_by_number
-    reader = _Reader(data)
+    last_txn = None
     while not reader.is_at_end():
         number, wire_type = reader.tag()
         if not 0 < number <= _FIELD_NUMBER_MAX:
@@ -94,15 +119,20 @@ def _merge(message: Any, data: memoryview, depth: int) -> None:
         # A known number with another wire type counts as an unknown field.
         if field is None or wire_type != _wire_type(field):
             reader.skip(number, wire_type)
+        elif field.name == "request_txn" and not reader.dialect.merges_txns:
+            message.request_txn.SetInParent()
+            last_txn = reader.nested()
         elif field.message_type is not None:
             holder = getattr(message, field.name)
             inner = holder.add() if field.is_repeated else holder
             inner.SetInParent()
-            _merge(inner, reader.delimited(), depth + 1)
+            _merge(inner, reader.nested())
         elif field.is_repeated:
             getattr(message, field.name).append(_read_scalar(field, reader))
         else:
             setattr(message, field.name, _read_scalar(field, reader))
+    if last_txn is not None and message.HasField("request_txn"):
+        _merge(message.request_txn, last_txn)
 
 
 def _wire_type(field: FieldDescriptor) -> int:
@@ -131,18 +161,20 @@ def _read_scalar(field: FieldDescriptor, reader: _Reader) -> bytes | str | int:
 class _Reader:
     """Reads the wire format. Every method raises DecodeError for malformed bytes."""
 
-    def __init__(self, data: memoryview) -> None:
+    def __init__(self, data: memoryview, dialect: _Dialect, depth: int) -> None:
+        self.dialect = dialect
+        self.depth = depth
         self._data = data
         self._position = 0
 
     def is_at_end(self) -> bool:
         return self._position == len(self._data)
 
-    def varint(self) -> int:
+    def varint(self, bytes_max: int = _VARINT_BYTES_MAX) -> int:
         """Return the low 64 bits of the next varint."""
         start = self._position
         number = 0
-        for index, byte in enumerate(self._data[start : start + _VARINT_BYTES_MAX]):
+        for index, byte in enumerate(self._data[start : start + bytes_max]):
             number |= (byte & 0x7F) << (7 * index)
             if byte < 0x80:
                 self._position += index + 1
@@ -151,10 +183,15 @@ class _Reader:
 
     def tag(self) -> tuple[int, int]:
         """Return the next field's number and wire type."""
-        return divmod(self.varint(), 8)
+        return divmod(self.varint(self.dialect.prefix_bytes_max), 8)
 
     def delimited(self) -> memoryview:
-        return self._take(self.varint())
+        return self._take(self.varint(self.dialect.prefix_bytes_max))
+
+    def nested(self) -> _Reader:
+        """Return a reader for the next field's message."""
+        self._check_depth(1)
+        return _Reader(self.delimited(), self.dialect, self.depth + 1)
 
     def skip(self, number: int, wire_type: int) -> None:
         """Skip a field's value. etcd lets groups nest too deeply for recursion."""
@@ -168,6 +205,7 @@ class _Reader:
                 self._take(_FIXED_BYTES[wire_type])
             elif wire_type == _GROUP_START:
                 open_groups.append(number)
+                self._check_depth(len(open_groups))
             elif wire_type == _GROUP_END and open_groups[-1:] == [number]:
                 open_groups.pop()
             else:
@@ -175,6 +213,10 @@ class _Reader:
             if not open_groups:
                 return
             number, wire_type = self.tag()
+
+    def _check_depth(self, more_levels: int) -> None:
+        if self.depth + more_levels > self.dialect.depth_max:
+            raise DecodeError("nested too deeply")
 
     def _take(self, size: int) -> memoryview:
         start = self._position
