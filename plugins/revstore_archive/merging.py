@@ -72,7 +72,7 @@ class Merger:
         merged = Piece(group[0].first, group[-1].last)
         header, body = self._join(segments)
         name, data = f"{chain.span}/{merged.path}", msgspec.msgpack.encode(body)
-        chain.archive.write(name, header, data, format=2)
+        chain.archive.write(name, header, data, format=max(header.lowest_format, 2))
         chain.merged = {*chain.merged.difference(group), merged}
         chain.sizes[merged.path] = total
         self._replaced[merged] = group
@@ -117,7 +117,12 @@ class Merger:
             joined.times_us.extend(body.times_us[skip:])
             joined.requests.extend(without_tokens(body.requests[skip:]))
             joined.late.extend(done + n - skip for n in body.late if n >= skip)
-        return replace(segments[-1][0], first_index=first_index), joined
+        last = replace(
+            segments[-1][0],
+            first_index=first_index,
+            has_etcd_rules=any(header.has_etcd_rules for header, _ in segments),
+        )
+        return last, joined
 
     def delete_replaced(self) -> None:
         """Delete what has been merged (invariant 1)."""

@@ -12,9 +12,10 @@ An object is a format line, a line of JSON, a body, and the SHA-256 of its name 
 of that. The body is gzip, inside age if there is a key. Every later format must keep
 the first line and the checksum. Only ``head`` is ever overwritten.
 
-Format 2 is for merged segments, and for segments whose logins are left out. The other
-objects are still written in format 1, with fields that its readers ignore, so members of
-both releases can take turns as leader.
+An object has the lowest format that is safe, with fields that older readers ignore, so
+that members of two releases can take turns as leader. Format 2 is for merged segments,
+and for segments whose logins are left out. Format 3 is for segments whose entries are
+applied by etcd's rules, which a cluster adopts once all its members know them.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ from revstore_archive.buckets import Bucket, TransientError
 from revstore_archive.downloads import Downloads
 from revstore_archive.keys import AGE_MAGIC, KeyFile
 
-FORMAT = 2
+FORMAT = 3
 """Raise it if an older release would misread the objects, or replay them differently."""
 AUTHENTICATE_TAG = b"\xa2\x3f"
 DIGEST_BYTES = 32
@@ -106,6 +107,13 @@ class SegmentHeader(msgspec.Struct, frozen=True):
     """Set in an empty segment that ends a span."""
     has_peers: bool | None = None
     """``Feed.has_peers``; releases before 0.5 do not record it."""
+    has_etcd_rules: bool = False
+    """``Feed.has_etcd_rules``."""
+
+    @property
+    def lowest_format(self) -> int:
+        """Readers of an earlier format would replay the entries to another state."""
+        return 3 if self.has_etcd_rules else 1
 
     @property
     def is_from_cluster(self) -> bool:

@@ -211,7 +211,9 @@ class Segments:
         pairs = zip(changes.entries, data, strict=True)
         has_login = b"" in data and any(is_request(e) and not d for e, d in pairs)
         new_tail = Tail(tail.span, tail.number + 1, header)
-        if self._write(new_tail, body, 2 if has_login else 1):
+        if self._write(
+            new_tail, body, max(header.lowest_format, 2 if has_login else 1)
+        ):
             tenure.sizes.append((new_tail.number, len(body)))
             self._confirm(tenure, new_tail)
         else:
@@ -240,6 +242,7 @@ class Segments:
             elapsed_us,
             steps,
             has_peers=self._feed.has_peers(),
+            has_etcd_rules=self._feed.has_etcd_rules(),
         )
         return header, body
 

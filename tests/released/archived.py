@@ -52,6 +52,9 @@ def changes(client):
         yield auth.add_role(name)
         yield auth.grant_role(name, name)
         yield auth.grant_permission(name, "read", prefix="a")
+    # The two apply rules give this role different permissions.
+    yield auth.grant_permission("kept", "read", "a")
+    yield auth.grant_permission("kept", "readwrite", "a")
     yield auth.change_password("kept", "another")
     yield auth.delete_role("deleted")
     yield auth.delete_user("deleted")

@@ -2,6 +2,7 @@
 
 import gzip
 import json
+import subprocess
 
 import pytest
 
@@ -19,12 +20,19 @@ from tests.archive.support import (
 )
 from tests.released.archived import ARCHIVES
 from tests.released.stored import unpack
+from tests.support.releases import last_release
 
 FILES = sorted(ARCHIVES.glob("*.json.gz"))
 
 
 def load(path):
     return json.loads(gzip.decompress(path.read_bytes()))
+
+
+def write_objects(stored, root):
+    for name, data in stored["objects"].items():
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_bytes(bytes.fromhex(data))
 
 
 def test_every_format_has_a_plain_and_an_encrypted_archive():
@@ -40,9 +48,7 @@ def test_stored_archive_replays_identically(path, tmp_path, monkeypatch):
     pytest.importorskip("pyrage")
     stored = load(path)
     key = {"archive-key-file": tmp_path / "key"} if stored["made_up_key"] else {}
-    for name, data in stored["objects"].items():
-        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
-        (tmp_path / name).write_bytes(bytes.fromhex(data))
+    write_objects(stored, tmp_path)
     (tmp_path / "key").write_text(stored["made_up_key"])
     end_us = parse_time(stored["moments"][-1][0])
     monkeypatch.setattr("revstore_archive.options.now_us", lambda: end_us)
@@ -53,6 +59,17 @@ def test_stored_archive_replays_identically(path, tmp_path, monkeypatch):
             history.replay(store, tmp_path, lambda size: None)
             found = store.hashes()
         assert [found.revision, found.kv, found.system] == expected, time
+
+
+@pytest.mark.slow
+def test_last_release_refuses_entries_under_etcds_rules(tmp_path):
+    """It would replay them to other users and leases."""
+    write_objects(load(ARCHIVES / "format-3-plain.json.gz"), tmp_path / "archive")
+    restore = ("restore", f"file://{tmp_path}/archive", f"--data-dir={tmp_path}/data")
+    command = [*last_release(tmp_path / "release"), *restore]
+    result = subprocess.run(command, capture_output=True, text=True)
+    assert result.returncode != 0
+    assert "upgrade revstore" in result.stderr
 
 
 @pytest.mark.slow

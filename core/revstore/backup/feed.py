@@ -105,6 +105,9 @@ class MemberFeed(Feed):
     def has_peers(self) -> bool:
         return not self._replica.is_only_member
 
+    def has_etcd_rules(self) -> bool:
+        return not self._replica.auth.is_legacy
+
     def recent(self, bytes_max: int) -> list[Entry]:
         wal, end = self._replica.wal, self.start.index + 1
         first = wal.first_index() if self.has_local_log else end

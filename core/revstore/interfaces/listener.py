@@ -103,6 +103,13 @@ class Feed(ABC):
         """
         return len(self.store_ids()) > 1
 
+    def has_etcd_rules(self) -> bool:
+        """Return whether releases before 0.5 would misapply entries. Raises: nothing.
+
+        The result is at least as new as the entries that were delivered.
+        """
+        return False
+
     @abstractmethod
     def recent(self, bytes_max: int) -> Sequence[Entry]:
         """Return the retained entries up to ``start``; only in ``Listener.start``.
