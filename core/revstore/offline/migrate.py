@@ -42,6 +42,7 @@ from revstore.errors import ConfigError, CorruptionError
 from revstore.interfaces.backend import Backend
 from revstore.interfaces.wal import Wal
 from revstore.offline import datadir
+from revstore.offline.etcd_tail import check_tail
 from revstore.offline.source import NO_OPTIONS, SourceOptions, open_stopped_member
 from revstore.proto.raft_internal_pb2 import InternalRaftRequest
 from revstore.replica import ids, repair
@@ -79,7 +80,8 @@ def migrate(
     are those of a revstore member's plugins.
 
     Raises:
-        ConfigError: ``source`` is not a data directory, or the target already has data.
+        ConfigError: ``source`` is not a data directory or must be stopped cleanly first,
+            or the target already has data.
         CorruptionError: the source is corrupt or is an incomplete copy.
         LockedError: another process has the source open.
         StorageError: the source cannot be read, or the target cannot be written.
@@ -116,8 +118,10 @@ def migrate(
                 f"is at entry {meta.index}, but its log has entries {first} to {last}. "
                 "Copy it while the server is stopped, or restore a snapshot"
             )
-        batches = read_entries(wal, meta.index + 1, is_etcd)
-        builder.write_log(meta, recovery.hard_state, batches)
+        read_tail = partial(read_entries, wal, meta.index + 1, is_etcd)
+        if is_etcd:
+            check_tail(read_tail, partial(load, no_progress), Path(scratch))
+        builder.write_log(meta, recovery.hard_state, read_tail())
     return datadir.BuildResult(identity, revision, last - meta.index)
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 import shutil
 import tempfile
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from random import Random
@@ -89,6 +89,11 @@ class ScratchStore(Replayer, Closing):
         backend = self._new_backend()
         with open_snapshot(backup) as database:
             self._use(load_store(database, backend, no_progress))
+
+    def load_with(self, load: Callable[[Backend], Store]) -> StateMachine:
+        """Let ``load`` fill an empty backend; return the machine for its store."""
+        self._use(load(self._new_backend()))
+        return self._machine
 
     def clear(self) -> None:
         self._use(Store(self._new_backend()))
