@@ -182,15 +182,19 @@ class AsyncNode:
             joiner = self._external or peering_class(peers.transport)
             self.peering = await joiner.join(replica, peers, random)
             repair.connect_to_contacts(self._files, replica, self.peering)
+        migration_check = None
+        is_migrated = self._files.read_note(repair.MIGRATED) is not None
+        if is_migrated and replica.settings.digest_check_s:
+            from revstore.server.migration_check import MigrationCheck
+
+            migration_check = MigrationCheck(replica, self.peering)
         self._tick()
         await self._wait_until_ready()
         if replica.settings.initial_corrupt_check:
             await self._check_corruption()
-        is_migrated = self._files.read_note(repair.MIGRATED) is not None
-        if is_migrated and replica.settings.digest_check_s:
-            from revstore.server.migration_check import wait_for_equal_majority
-
-            await wait_for_equal_majority(replica)
+        if migration_check is not None:
+            await migration_check.run()
+        if is_migrated:
             repair.try_note(self._files, repair.MIGRATED, None)
         await self._announce(monitor)
         self._rules_task = asyncio.create_task(monitor.run())

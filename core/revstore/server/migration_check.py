@@ -2,17 +2,22 @@
 
 It keeps etcd's cluster ID, which says nothing about the state that the member started
 from. So it serves only once a majority of the voters is known to have the same data.
+
+Until then it sends no snapshot, which would overwrite the data that is to be compared.
+A majority needs none, because it has every entry that any member has applied.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping
+from functools import partial
 
 from revstore.common import logs
 from revstore.errors import DivergedError, Unavailable
 from revstore.replica.agreement.differences import Matches
 from revstore.replica.agreement.digests import Aspect
+from revstore.replica.peers.peering import Peering
 from revstore.replica.replica import Replica
 
 LOG = logs.get(__name__)
@@ -29,7 +34,43 @@ ASPECTS = (
 """The current data. Other differences, such as etcd 3.4's salts, are only reported."""
 
 
-async def wait_for_equal_majority(replica: Replica) -> None:
+class MigrationCheck:
+    """Create it before the member can lead."""
+
+    def __init__(self, replica: Replica, peering: Peering | None) -> None:
+        self._replica = replica
+        self._has_passed = False
+        self._lagging: set[int] = set()
+        if peering is not None:
+            peering.maybe_withhold_snapshot = self._maybe_withhold_snapshot
+
+    async def run(self) -> None:
+        """See ``_wait_for_equal_majority``."""
+        await _wait_for_equal_majority(self._replica)
+        self._has_passed = True
+
+    def _maybe_withhold_snapshot(self, member: int) -> bool:
+        if self._has_passed:
+            return False
+        if member not in self._lagging:
+            self._lagging.add(member)
+            LOG.warn(
+                "a lagging member waits until a majority has confirmed the migrated "
+                "data; start all members. If that is not possible or they differ, start "
+                "the one with the right data and the lagging one once with "
+                "--digest-check-time 0",
+                member=f"{member:x}",
+            )
+        self._replica.schedule(partial(self._report_failure, member), POLL_S)
+        return True
+
+    def _report_failure(self, member: int) -> None:
+        """Let consensus ask for the snapshot again."""
+        if not self._replica.stopped:
+            self._replica.consensus.report_snapshot(member, False)
+
+
+async def _wait_for_equal_majority(replica: Replica) -> None:
     """Wait until a majority of the voters has this member's data.
 
     Raises:

@@ -12,7 +12,7 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from math import inf
 from random import Random
 from typing import Protocol
@@ -41,6 +41,7 @@ from revstore.replica.peers.calls import FIRST_BYTE
 from revstore.replica.peers.codec import MessageEncoder, decode_message, message_lane
 from revstore.replica.peers.snapshot_streams import SnapshotStreams
 from revstore.replica.replica import Replica
+from revstore.state.apply.rules import is_from_etcd
 from revstore.state.snapshot.format import require_arrow
 
 LOG = logs.get(__name__)
@@ -95,6 +96,8 @@ class Peering(PeerHandler):
         self._peers: Peers | None = None
         self._streams: SnapshotStreams | None = None
         self.snapshot_sender: SnapshotSender | None = None
+        self.maybe_withhold_snapshot: Callable[[int], bool] = lambda member: False
+        """If it returns True, it must report the snapshot to consensus as failed."""
         self._advise_at = -inf
         self.obstacle = ""
         """A reason not to finish the startup, found in a peer's response."""
@@ -206,10 +209,30 @@ class Peering(PeerHandler):
         for message in messages:
             if now >= self._introduce_at.get(message.to, now):
                 self.introduce(message.to, now)
-            if message.type is not MessageType.SNAP:
+            if message.type is MessageType.SNAP:
+                self._send_snapshot(message)
+            elif message.index or not self.is_unsafe_log_start(message):
                 peers.send(message.to, message_lane(message), encode(message))
-            elif self.snapshot_sender is not None:
-                self.snapshot_sender.send(message)
+            elif not self._replica.snapshots.is_sending(message.to):
+                self._send_snapshot(
+                    Message(MessageType.SNAP, message.to, message.sender, message.term)
+                )
+
+    def is_unsafe_log_start(self, message: Message) -> bool:
+        """Return whether a snapshot must replace a message with the index 0.
+
+        A new member would replay a log that etcd has started by etcd's rules. Our state
+        may come from a release that replayed it by the legacy rules (``apply.rules``).
+        """
+        return message.type is MessageType.APP and any(
+            is_from_etcd(entry.data) for entry in message.entries
+        )
+
+    def _send_snapshot(self, message: Message) -> None:
+        if self.maybe_withhold_snapshot(message.to):
+            return
+        if self.snapshot_sender is not None:
+            self.snapshot_sender.send(message)
 
     def introduce(self, member: int, now: float) -> None:
         """Send this member's peer URLs to another member (invariant 3)."""

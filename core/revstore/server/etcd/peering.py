@@ -7,7 +7,6 @@ mix of revstore and etcd members works.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from math import inf
 
 from revstore.common import logs
@@ -49,20 +48,9 @@ class EtcdPeering(Peering):
             await self._calls.close()
         await super().close()
 
-    def send(self, messages: Sequence[Message]) -> None:
-        """See ``Peering``. A member with an empty log gets a snapshot instead of entries.
-
-        It may be etcd, which would apply the entries from the time of the legacy rules
-        by its own (``apply.rules``).
-        """
-        for message in messages:
-            if message.type is not MessageType.APP or message.index > 0:
-                super().send((message,))
-            elif not self._replica.snapshots.is_sending(message.to):
-                offer = Message(
-                    MessageType.SNAP, message.to, message.sender, message.term
-                )
-                super().send((offer,))
+    def is_unsafe_log_start(self, message: Message) -> bool:
+        """See ``Peering``. The member may be etcd, which lacks the legacy rules."""
+        return message.type is MessageType.APP
 
     def on_refused(self, member: int, reason: str) -> None:
         super().on_refused(member, reason)

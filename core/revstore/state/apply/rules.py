@@ -20,13 +20,18 @@ from revstore.state.mvcc.store import Store
 LOG = logs.get(__name__)
 
 
-def mark_author(announcement: Announcement, entry: bytes) -> None:
-    """Tell etcd's announcements from a legacy release's, since neither has our field.
+def is_from_etcd(entry: bytes) -> bool:
+    """Return whether etcd has written an announcement, or an entry about users or roles.
 
     etcd writes an entry's fields in the order of their numbers, which puts the header
-    before an announcement. Every release of revstore writes the header last.
+    before these requests. Every release of revstore writes the header last.
     """
-    if entry.startswith(tags.ENTRY_HEADER):
+    return entry.startswith(tags.ENTRY_HEADER)
+
+
+def mark_author(announcement: Announcement, entry: bytes) -> None:
+    """Tell etcd's announcements from a legacy release's, since neither has our field."""
+    if is_from_etcd(entry):
         announcement.rules = Announcement.ETCD_IF_NEW
 
 
