@@ -23,7 +23,6 @@ from revstore.state.apply.dispatch import InProgress
 from revstore.state.mvcc import layers, system, write
 from revstore.state.mvcc import store as store_module
 from revstore.state.mvcc.flush import FlushJob
-from revstore.state.mvcc.hash_steps import hash_kv
 from revstore.state.plans import plan_compare
 from revstore.state.watch.delivery_and_catchup import WatchHub, WatchOptions
 
@@ -117,8 +116,8 @@ class MemberPair:
     def observe(self) -> None:
         """Start a hash and a watch."""
         revision = self.revision()
-        job = self.lazy.store.hash_kv_job(revision)
-        self.expect(hash_kv(job), self.eager.store.hash_kv(revision))
+        steps = self.lazy.store.hash_kv_steps(revision)
+        self.expect(steps, self.eager.store.hash_kv(revision))
         create = rpc_pb2.WatchCreateRequest(
             key=self.requests.key(),
             range_end=b"\0",

@@ -153,14 +153,14 @@ def test_hashing_has_a_budget(tmp_path):
     with Trial(tmp_path) as trial:
         trial.make_old("a", "b")
         store, times = trial["c"].replica.store, []
-        make_job = store.hash_kv_job
+        make_job = store.hash_kv_steps
 
         def slow_job(revision):
             times.append(trial.clock.time)
             trial.clock.time += 2
             return make_job(revision)
 
-        store.hash_kv_job = slow_job
+        store.hash_kv_steps = slow_job
         trial.run(130)
         first, second = times
         assert second - first >= 2 * hashes.PAUSE_FACTOR

@@ -14,7 +14,7 @@ from revstore.interfaces.backend import Durability, WriteBatch
 from revstore.state.apply.cluster import ClusterState
 from revstore.state.mvcc import tables
 from revstore.state.mvcc.checked import checked
-from revstore.state.mvcc.hash_steps import hash_rows
+from revstore.state.mvcc.hashing import hash_rows
 from revstore.state.mvcc.meta_row import plain_state
 from revstore.state.mvcc.query import RangeQuery
 from revstore.state.mvcc.scrub import Scrub, check_view

@@ -188,13 +188,11 @@ class Harness:
     def hash_reader(self) -> Steps[None]:
         revision = self.readable_revision()
         expected = self.model.hash_kv(revision, self.model.compact_revision)
-        job = self.store.hash_kv_job(revision)
-        if job.step(3):
-            return  # Possibly a cached hash; see check_hashes.
-        yield
-        while not job.step(3):
-            yield
-        assert job.result.hash == expected
+        compact_revision = self.model.compact_revision
+        result = yield from self.store.hash_kv_steps(revision, 3)
+        # Otherwise it is a cached hash; see check_hashes.
+        if result.compact_revision == compact_revision:
+            assert result.hash == expected
 
     def start_reader(self, reader: Steps[None]) -> None:
         if advance(reader):

@@ -12,9 +12,15 @@ from tests.support.store import compact, delete, put
 from revstore.state.auth.lease_keys import has_lease_key_outside
 from revstore.state.auth.permissions import RangeSet
 from revstore.state.mvcc import changes, layers
+from revstore.state.mvcc.log_pages import LogReader
 from revstore.state.mvcc.store import Store
 
 KEYS = [b"%03d" % number for number in range(200)]
+
+
+@pytest.fixture(autouse=True)
+def small_revisions(monkeypatch):
+    monkeypatch.setattr(changes, "REVISION_ROWS_MAX", 5)
 
 
 def put_together(store: Store, keys: list[bytes], lease: int = 0) -> None:
@@ -38,13 +44,13 @@ def test_large_revisions_are_paged_in_order(store: Store, rows: int) -> None:
         txn.commit()
     expected = [(e.revision, e.sub, e.key, e.deleted) for e in store.drain_events()]
     store.flush()
-    reader, actual = changes.ChangeReader(), []
-    position: changes.Position | None = (0, 0)
-    while position is not None:
-        with patch.object(changes, "decode_change", wraps=changes.decode_change) as spy:
+    reader, actual, position = LogReader(), [], (0, 0)
+    while position[0] <= 99:
+        with patch.object(changes, "read_batch", wraps=changes.read_batch) as spy:
             page, position = reader.read(store.layers.snapshot, position, 99, rows)
-        assert spy.call_count <= 4 * rows
-        actual += [(c.main, c.sub, c.key, c.deleted) for c in page]
+        assert sum(call.args[-1] for call in spy.mock_calls) <= 4 * rows + 5
+        assert len(page.rows) <= rows
+        actual += [(e.revision, e.sub, e.key, e.deleted) for e in page.events()]
     assert actual == expected
 
 
@@ -53,12 +59,12 @@ def test_paging_skips_puts_that_were_compacted_meanwhile(store: Store) -> None:
     put_together(store, KEYS)
     put_together(store, KEYS[110:])
     store.flush()
-    reader = changes.ChangeReader()
-    _, position = reader.read(store.layers.snapshot, (2, 0), 3, 101)
+    reader = LogReader()
+    _, position = reader.read(store.layers.snapshot, (2, 0), 2, 101)
     assert position == (2, 101)
     compact(store)
-    page, _ = reader.read(store.layers.snapshot, position, 3, 101)
-    assert [change.key for change in page] == KEYS[101:110]
+    page, _ = reader.read(store.layers.snapshot, position, 2, 101)
+    assert [event.key for event in page.events()] == KEYS[101:110]
 
 
 @pytest.mark.parametrize("seed", range(10))

@@ -12,7 +12,6 @@ from tests.support.store import (
     finish_compaction,
     hash_all,
     memory_backend,
-    memory_store,
     outcome,
     put,
     put_keys,
@@ -21,7 +20,7 @@ from tests.support.store import (
 from revstore import errors
 from revstore.interfaces.backend import Backend
 from revstore.proto import rpc_pb2
-from revstore.state.mvcc.layers import Layers
+from revstore.state.mvcc.checked_view import CheckedView
 from revstore.state.mvcc.options import StoreOptions
 from revstore.state.mvcc.store import Store
 
@@ -111,13 +110,16 @@ def test_compaction_hash_can_be_disabled(backend: Backend) -> None:
 def test_hash_job_is_isolated(store: Store) -> None:
     """A hash computed in steps ignores changes made after it started."""
     write_history(store)
-    job = store.hash_kv_job(7)
-    while not job.step(1):
+
+    def check():
+        result = yield from store.hash_kv_steps(7, rows=1)
+        assert result.hash == UNCOMPACTED[7]
+
+    for _ in check():
         put(store, b"b", b"later")
         store.compact(store.revision)
         store.flush()
         store.compaction_step()
-    assert job.result.hash == UNCOMPACTED[7]
 
 
 def test_compaction_hash_accounts_for_tombstones() -> None:
@@ -163,17 +165,20 @@ def test_full_hash_covers_every_keyspace(store: Store) -> None:
     assert len(seen) == 3
 
 
-def test_deleted_keys_are_skipped_in_steps() -> None:
-    """Each step reads at most one page while searching for the first live key."""
-    store = memory_store()
-    compact(store, put_keys(store, b"z", *(b"k%d" % n for n in range(2000))))
-    revision = delete(store, b"k", b"l")
-    put(store, b"z")
+def test_rows_are_read_only_in_jobs(store: Store) -> None:
+    """The steps themselves read no rows, so a cold disk cannot stall the loop."""
+    compact(store, put_keys(store, b"z", *(b"k%d" % n for n in range(200))))
+    delete(store, b"k", b"l")
     store.flush()
-    job = store.hash_kv_job(revision)
-    with patch.object(Layers, "page", autospec=True, side_effect=Layers.page) as page:
-        steps = 1
-        while not job.step(100):
-            assert page.call_count <= steps
-            steps += 1
-    assert job.result == store.hash_kv(revision)
+    put(store, b"z")
+    steps = store.hash_kv_steps(0)
+    reads = dict.fromkeys(("get", "get_many", "scan", "_scan", "_seed"))
+    while True:
+        try:
+            with patch.multiple(CheckedView, **reads):
+                job = next(steps)
+        except StopIteration as end:
+            result = end.value
+            break
+        job.run()
+    assert result == store.hash_kv()

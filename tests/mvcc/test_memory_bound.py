@@ -9,7 +9,6 @@ import pytest
 from tests.support.store import memory_store, put
 
 from revstore.state.mvcc import changes_reader
-from revstore.state.mvcc.export_import import StoreView
 from revstore.state.mvcc.options import StoreOptions
 
 FLUSH_BYTES = 128 << 10
@@ -59,14 +58,15 @@ def test_a_high_batch_limit_raises_the_byte_limits():
 
 
 @pytest.mark.parametrize("value_bytes", [0, 30, 300, 3000])
-def test_history_is_read_in_pages_of_bounded_size(value_bytes, monkeypatch):
+def test_history_is_read_in_pages_of_bounded_size(value_bytes):
     """Backups and hashes get every change once, in pages near the size limit."""
-    monkeypatch.setattr(changes_reader, "_PAGE_BYTES_MAX", 4000)
     store = memory_store()
     revisions = [put(store, b"%d" % (n % 70), bytes(value_bytes)) for n in range(300)]
     store.flush()
     with store.backend.snapshot() as snapshot:
-        pages = list(StoreView(snapshot).log_rows())
+        pages = [
+            b.pairs() for b in changes_reader.log_batches(snapshot, bytes_max=4000)
+        ]
     assert [int.from_bytes(key[:8]) for page in pages for key, _ in page] == revisions
     largest = max(sum(len(row) for _, row in page) for page in pages)
-    assert largest <= max(3 * 4000, 4 * (value_bytes + 30))
+    assert largest <= 4000 + value_bytes + 30

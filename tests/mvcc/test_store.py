@@ -29,8 +29,6 @@ from revstore.common.steps import finish
 from revstore.errors import CorruptionError, FormatError, StorageError
 from revstore.interfaces.backend import Backend
 from revstore.state.mvcc import counts, history, undo
-from revstore.state.mvcc.changes import ChangeReader
-from revstore.state.mvcc.changes_reader import read_page
 from revstore.state.mvcc.flush import FlushJob
 from revstore.state.mvcc.history import PAGE_BYTES
 from revstore.state.mvcc.options import StoreOptions
@@ -284,8 +282,8 @@ def test_last_change_wins(store: Store, exists: bool, puts_last: bool) -> None:
     for _ in range(2):
         row = store.get(b"a")
         assert (row is not None and decode_kv(row).version) == puts_last
-        page = read_page(store._layers, ChangeReader(), (3, 0), 3, 100)
-        assert [event.sub for event in page.events] == list(range(changes))
+        events, _ = store.events(3, 1, 1)
+        assert [event.sub for event in events] == list(range(changes))
         store.flush()
     compact(store)
     assert store.system_scan(SUPERSEDED, b"", None) == []

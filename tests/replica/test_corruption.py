@@ -124,7 +124,7 @@ def test_member_that_cannot_hash_stops(
     """It stops as damaged, and the others go on without an alarm."""
     put(cluster)
     replica = cluster[name].replica
-    replica.store.hash_kv_job = Mock(side_effect=error)
+    replica.store.hash_kv_steps = Mock(side_effect=error)
     cluster.advance(PERIOD_S + 1)
     assert isinstance(replica.damage, errors.CorruptionError)
     assert cluster["c"].replica.alarms.members() == []
@@ -133,7 +133,7 @@ def test_member_that_cannot_hash_stops(
 def test_lack_of_memory_is_not_damage(cluster: VirtualCluster) -> None:
     """A member that runs out of memory while hashing stops, but keeps its files."""
     replica = cluster["b"].replica
-    replica.store.hash_kv_job = Mock(side_effect=MemoryError())
+    replica.store.hash_kv_steps = Mock(side_effect=MemoryError())
     cluster.advance(PERIOD_S + 1)
     assert isinstance(replica.failure, MemoryError)
     assert replica.damage is None

@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 from revstore.common.steps import finish
 from revstore.errors import ApiError
 from revstore.proto.kv_pb2 import KeyValue
-from revstore.state.mvcc.hash_steps import hash_rows
+from revstore.state.mvcc.hashing import hash_rows
 from revstore.state.mvcc.options import StoreOptions
 from revstore.state.mvcc.query import RangeQuery
 from revstore.state.mvcc.store import Store

@@ -27,8 +27,7 @@ from revstore.interfaces.transport import Method
 from revstore.proto import membership_pb2, rpc_pb2
 from revstore.replica.replica import Replica
 from revstore.requests import Tag
-from revstore.state.mvcc.hash_steps import hash_kv, hash_rows
-from revstore.state.mvcc.hashing import HashResult
+from revstore.state.mvcc.hashing import HashResult, hash_rows
 
 SERVICE = "etcdserverpb.Maintenance"
 
@@ -122,7 +121,7 @@ def _hash_kv(context: RequestContext, request: rpc_pb2.HashKVRequest) -> None:
         context.reply(response)
 
     context.require_admin()
-    context.run(hash_kv(context.replica.store.hash_kv_job(request.revision)), reply)
+    context.run(context.replica.store.hash_kv_steps(request.revision), reply)
 
 
 def _move_leader(context: RequestContext, request: rpc_pb2.MoveLeaderRequest) -> None:

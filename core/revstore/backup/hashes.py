@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
+
 import google_crc32c
 
 from revstore.backup import schema
-from revstore.common.steps import Steps
+from revstore.common.steps import Steps, on_this_thread
 from revstore.interfaces.backend import Snapshot
 from revstore.interfaces.listener import StateHashes
 from revstore.state.mvcc.checked_view import checked_view
 from revstore.state.mvcc.export_import import StoreView
-from revstore.state.mvcc.hash_steps import hash_kv
-from revstore.state.mvcc.hashing import HashJob
+from revstore.state.mvcc.hashing import hash_kv
 from revstore.state.mvcc.layers import Layers
 
 SYSTEM_BUCKETS = (schema.LEASES, schema.USERS, schema.ROLES)
@@ -22,8 +23,9 @@ def hash_state(snapshot: Snapshot) -> Steps[StateHashes]:
     rows = checked_view(snapshot)
     view = StoreView(rows)
     revision, compacted = view.state.revision, view.state.compact_revision
-    job = HashJob(Layers(rows, revision), compacted, revision, lambda: None)
-    result = yield from hash_kv(job)
+    layers = Layers(rows, revision)
+    steps = hash_kv(layers, lambda: nullcontext(rows), compacted, revision)
+    result = yield from on_this_thread(steps)
     buckets, crc = schema.export_buckets(view), 0
     for name in SYSTEM_BUCKETS:
         for batch in buckets[name]():

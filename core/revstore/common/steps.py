@@ -7,7 +7,7 @@ Work that may wait for the disk is yielded as a ``Job``, for another thread.
 from __future__ import annotations
 
 from collections.abc import Callable, Generator
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, closing
 from typing import Any, Generic, TypeVar
 
 T = TypeVar("T")
@@ -46,8 +46,9 @@ class Job(Generic[T]):
         return self._result
 
 
-Steps = Generator[Job[Any] | None, None, T]
-"""An operation with a result of type ``T``. Each ``next`` runs one step."""
+Steps = Generator[Any, None, T]
+"""An operation with a result of type ``T``. Each ``next`` runs one step, and returns
+None or a ``Job``."""
 
 
 def advance(steps: Steps[None]) -> bool:
@@ -60,6 +61,18 @@ def off_loop(work: Callable[[], T]) -> Steps[T]:
     job = Job(work)
     yield job
     return job.result()
+
+
+def on_this_thread(steps: Steps[T]) -> Generator[None, None, T]:
+    """Run the same steps without offering their jobs."""
+    with closing(steps):
+        while True:
+            try:
+                next(steps)
+            except StopIteration as stop:
+                result: T = stop.value
+                return result
+            yield
 
 
 def within(context: AbstractContextManager[object], steps: Steps[T]) -> Steps[T]:
@@ -83,6 +96,12 @@ def finish(steps: Steps[T]) -> T:
         except StopIteration as stop:
             result: T = stop.value
             return result
+
+
+def finished(result: T) -> Steps[T]:
+    """Return an operation whose result is already known."""
+    yield from ()
+    return result
 
 
 def clear(*containers: list[Any] | dict[Any, Any]) -> Steps[None]:

@@ -31,7 +31,6 @@ from revstore.replica.proposals import Proposer
 from revstore.replica.reads import Reads
 from revstore.replica.shared_state import ReplicaView
 from revstore.requests import OnResponse, Tag
-from revstore.state.mvcc.hash_steps import hash_kv
 from revstore.state.mvcc.hashing import HashResult
 from revstore.types import ApplyResult
 
@@ -163,7 +162,7 @@ class Corruption:
         self._checking = False
         self._checked_compaction = 0
         self.hashing_s = 0.0
-        """The loop's time that hashes have taken so far."""
+        """The time that hashes have taken so far."""
         now, settings = replica.clock.now(), replica.settings
         self._check_at = now + settings.corrupt_check_s
         self._compaction_check_at = now + settings.compact_hash_check_s
@@ -391,19 +390,21 @@ class Corruption:
             while True:
                 started_at = now()
                 try:
-                    next(steps)
+                    job = next(steps)
                 except StopIteration as end:
                     result: HashResult = end.value
                     return result
                 finally:
                     self.hashing_s += now() - started_at
-                yield
+                yield job
+                if job is not None:
+                    self.hashing_s += job.seconds
 
     def _hash_or_stop(self, revision: int) -> Steps[HashResult]:
         """Hash the data, or stop the member (invariant 5). Raises: ApiError."""
         replica = self._replica
         try:
-            return (yield from hash_kv(replica.store.hash_kv_job(revision)))
+            return (yield from replica.store.hash_kv_steps(revision))
         except ApiError:
             raise
         except (StorageError, MemoryError) as exc:

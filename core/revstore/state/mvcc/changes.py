@@ -13,14 +13,18 @@ from __future__ import annotations
 
 import msgspec
 
-from revstore.interfaces.backend import Snapshot
 from revstore.proto.varint import varint
+from revstore.state.mvcc.batches import RowBatch, read_batch
+from revstore.state.mvcc.checked_view import CheckedView
 from revstore.state.mvcc.records import read_varint
-from revstore.state.mvcc.tables import CHANGES, deletion_key, put_key, revision_prefix
+from revstore.state.mvcc.tables import CHANGES, deletion_key, revision_prefix
 
 INDEX_EVERY = 16
 """VERSIONS indexes every deletion, and every put whose version is a multiple of this
 number, which bounds the steps needed to find an old row."""
+
+REVISION_ROWS_MAX = 512
+"""A revision with fewer changes is read at once, even for a smaller page."""
 
 Position = tuple[int, int]
 """The (main, sub) revision of the next change."""
@@ -75,85 +79,77 @@ class ChangeReader:
         self._main = -1
         """The large revision that is being read."""
         self._put_keys: dict[int, bytes] = {}
-        """The keys of its puts, by sub revision."""
+        """The row keys of its puts, by sub revision."""
         self._puts_end = 0
         """The sub revision after its last put."""
         self._index_from: bytes | None = None
         """The row key at which indexing continues, or None once it is complete."""
-        self.fetch_rows = 4
-        """Number of changes whose rows to fetch at once; it adapts to their size."""
 
     def read(
-        self, snapshot: Snapshot, start: Position, end: int, rows: int
-    ) -> tuple[list[Change], Position | None]:
-        """Return up to ``rows`` changes in order, from ``start`` to revision ``end``.
+        self, view: CheckedView, start: Position, end: int, rows: int
+    ) -> tuple[RowBatch, Position]:
+        """Return about ``rows`` rows of CHANGES, and the position to resume from.
 
-        ``end`` is exclusive. Also returns the position to resume from, or None at the
-        end.
+        They include all changes from ``start`` to that position, in any order, and may
+        include others. The last position is the start of revision ``end``.
 
         Raises:
             StorageError: the backend failed.
         """
         main, sub = start
-        if main >= end:
-            return [], None
-        if not sub and main != self._main:
-            lo, hi = revision_prefix(main, False), revision_prefix(end, False)
-            changes = scan_changes(snapshot, lo, hi, rows)
-            if len(changes) < rows:
-                return sorted(changes), None
-            # The last revision may be incomplete.
-            main = changes[-1].main
-            if complete := [change for change in changes if change.main != main]:
-                return sorted(complete), (main, 0)
-        if not self._index_puts(snapshot, main, rows):
-            return [], (main, sub)
-        changes, resume = self._read_revision(snapshot, sub, rows)
-        return changes, resume if resume[0] < end else None
+        if main != self._main:
+            changes, incomplete = _read_revisions(view, main, end, rows)
+            if incomplete == main and rows < REVISION_ROWS_MAX:
+                changes, incomplete = _read_revisions(
+                    view, main, main + 1, REVISION_ROWS_MAX
+                )
+            if incomplete > main:
+                return changes, (incomplete, 0)
+        if not self._index_puts(view, main, rows):
+            return RowBatch.of([]), start
+        return self._read_indexed(view, sub, rows)
 
-    def _index_puts(self, snapshot: Snapshot, main: int, rows: int) -> bool:
+    def _index_puts(self, view: CheckedView, main: int, rows: int) -> bool:
         """Index another page of a revision's puts; return True if none remain."""
         if main != self._main:
-            self._main, self._put_keys, self._puts_end = main, {}, 0
+            self._main = main
+            self._put_keys = {}
+            self._puts_end = 0
             self._index_from = revision_prefix(main, False)
         if self._index_from is not None:
-            hi, limit = revision_prefix(main, True), 2 * rows
-            puts = scan_changes(snapshot, self._index_from, hi, limit)
-            keys = {put.sub: put.key for put in puts}
+            bounds = self._index_from, revision_prefix(main, True)
+            puts, self._index_from = read_batch(view, CHANGES, *bounds, 2 * rows)
+            keys = {decode_change(*pair).sub: pair[0] for pair in puts.pairs()}
             self._put_keys |= keys
             self._puts_end = max(self._puts_end, max(keys, default=-1) + 1)
-            self._index_from = None
-            if len(puts) == limit:
-                self._index_from = put_key(main, puts[-1].key + b"\x00")
         return self._index_from is None
 
-    def _read_revision(
-        self, snapshot: Snapshot, sub: int, rows: int
-    ) -> tuple[list[Change], Position]:
+    def _read_indexed(
+        self, view: CheckedView, sub: int, rows: int
+    ) -> tuple[RowBatch, Position]:
         """Return the next page of the indexed revision."""
-        main, stop = self._main, sub + rows
-        lo = deletion_key(main, sub)
+        main = self._main
+        bounds = deletion_key(main, sub), revision_prefix(main + 1, False)
+        deletions, resume = read_batch(view, CHANGES, *bounds, rows)
+        stop = (main, _last_change(deletions).sub + 1) if resume else (main + 1, 0)
         if sub >= self._puts_end:
-            changes = scan_changes(snapshot, lo, revision_prefix(main + 1, False), rows)
-            is_last = len(changes) < rows
-            return changes, (main + 1, 0) if is_last else (main, changes[-1].sub + 1)
-        changes = scan_changes(snapshot, lo, deletion_key(main, stop), rows)
-        prefix, keys = put_key(main, b""), self._put_keys
-        row_keys = [prefix + keys[n] for n in range(sub, stop) if n in keys]
+            return deletions, stop
+        stop = min(stop, (main, sub + rows))
+        keys = [self._put_keys[n] for n in range(sub, stop[1]) if n in self._put_keys]
         # Read the rows again, because compaction may have deleted some of them.
-        for key, value in zip(
-            row_keys, snapshot.get_many(CHANGES, row_keys), strict=True
-        ):
-            if value is not None:
-                changes.append(decode_change(key, value))
-        return sorted(changes), (main, stop)
+        stored = zip(keys, view.get_many(CHANGES, keys), strict=True)
+        puts = [(key, value) for key, value in stored if value is not None]
+        return RowBatch.of(puts + deletions.pairs()), stop
 
 
-def scan_changes(snapshot: Snapshot, lo: bytes, hi: bytes, limit: int) -> list[Change]:
-    """Return the first ``limit`` changes in a range of row keys."""
-    chunk = min(limit, 1000)
-    return [
-        decode_change(row_key, value)
-        for pairs in snapshot.scan(CHANGES, lo, hi, limit=limit, chunk=chunk)
-        for row_key, value in pairs
-    ]
+def _read_revisions(
+    view: CheckedView, main: int, end: int, rows: int
+) -> tuple[RowBatch, int]:
+    """Return the first changes of some revisions, and the first that may have more."""
+    bounds = revision_prefix(main, False), revision_prefix(end, False)
+    changes, resume = read_batch(view, CHANGES, *bounds, rows)
+    return changes, _last_change(changes).main if resume else end
+
+
+def _last_change(changes: RowBatch) -> Change:
+    return decode_change(changes.keys[-1], changes.values[-1])

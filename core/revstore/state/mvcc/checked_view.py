@@ -217,6 +217,12 @@ class CheckedView(Snapshot):
         for keys, values in self._scan(keyspace, lo, hi, False, limit, chunk):
             yield keys[-1], values
 
+    def scan_range(
+        self, keyspace: str, lo: bytes, hi: bytes | None, limit: int, chunk: int
+    ) -> Iterator[Columns]:
+        """Like a forward ``scan``, without a tuple for each row."""
+        return self._scan(keyspace, lo, hi, False, limit, chunk)
+
     def count_some(
         self, keyspace: str, lo: bytes, hi: bytes | None, limit: int
     ) -> tuple[int, bytes | None]:

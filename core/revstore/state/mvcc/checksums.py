@@ -87,6 +87,12 @@ class Ledger(msgspec.Struct, frozen=True, kw_only=True):
         is_sealed = self.sealed and self.covers(keyspace, key)
         return stored[:-CHECKSUM_BYTES] if is_sealed else stored
 
+    def unsealed(self, keyspace: str, stored: list[Pair]) -> list[Pair]:
+        """Return stored rows without their checksums, and without verifying them."""
+        if not self.sealed:
+            return stored
+        return [(key, self.value(keyspace, key, value)) for key, value in stored]
+
     def stored_checksums(self, keyspace: str, stored: list[Pair]) -> Sequence[int]:
         """Return the checksums with which stored rows were tallied."""
         stored = self.covered(keyspace, stored)

@@ -23,9 +23,12 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import Any
 
-from revstore.state.mvcc.changes import Change, ChangeReader, Position
-from revstore.state.mvcc.hashing import HashJob, HashResult
+from revstore.common.steps import Job, Steps
+from revstore.state.mvcc.batches import RowBatch, read_batch
+from revstore.state.mvcc.changes import decode_change
+from revstore.state.mvcc.hashing import HashResult, OpenView, hash_kv
 from revstore.state.mvcc.layers import Layers
 from revstore.state.mvcc.meta_row import StoreState
 from revstore.state.mvcc.system import system_scan
@@ -34,9 +37,9 @@ from revstore.state.mvcc.tables import (
     REPLACED,
     SUPERSEDED,
     VERSIONS,
-    deletion_key,
     log_key,
     put_key,
+    revision_prefix,
     version_key,
 )
 
@@ -50,9 +53,15 @@ class Compactor:
     """Runs compactions incrementally."""
 
     def __init__(
-        self, layers: Layers, state: StoreState, batch_limit: int, with_hashes: bool
+        self,
+        layers: Layers,
+        open_view: OpenView,
+        state: StoreState,
+        batch_limit: int,
+        with_hashes: bool,
     ) -> None:
         self._layers = layers
+        self._open_view = open_view
         self._batch_limit = batch_limit
         self._with_hashes = with_hashes
         self.compact_revision = state.compact_revision
@@ -60,9 +69,11 @@ class Compactor:
         self._pending = list(state.pending)
         self._started = state.deleting
         self._goal: int | None = None
-        self._position: Position | None = None
-        self._reader = ChangeReader()
-        self._job: HashJob | None = None
+        self._position = b""
+        """The row of CHANGES at which the pass continues."""
+        self._hashing: Steps[HashResult] | None = None
+        self.job: Job[Any] | None = None
+        """Work that the last step has offered to another thread."""
         self._pins: Counter[int] = Counter()
         self.hashes: dict[int, HashResult] = {}
         """HashKV results for the most recent compactions, keyed by revision."""
@@ -108,22 +119,15 @@ class Compactor:
         try:
             yield
         finally:
-            self._unpin(revision)
+            self._pins[revision] -= 1
+            if not self._pins[revision]:
+                del self._pins[revision]
 
-    def _unpin(self, revision: int) -> None:
-        self._pins[revision] -= 1
-        if not self._pins[revision]:
-            del self._pins[revision]
-
-    def hash_job(self, compact_revision: int, revision: int) -> HashJob:
-        """Create a HashKV job, which pins the rows that it reads until it is closed."""
-        self._pins[compact_revision] += 1
-        return HashJob(
-            self._layers,
-            compact_revision,
-            revision,
-            lambda: self._unpin(compact_revision),
-        )
+    def close(self) -> None:
+        """Abandon a hash that is in progress."""
+        if self._hashing is not None:
+            self._hashing.close()
+        self._hashing = self.job = None
 
     def step(self) -> bool:
         """See ``Store.compaction_step``."""
@@ -138,30 +142,20 @@ class Compactor:
             return True
         if self._goal is None and not self._begin_pass(target):
             return False
-        goal, position = self._goal, self._position
-        assert goal is not None
-        assert position is not None
-        changes, self._position = self._reader.read(
-            self._layers.snapshot, position, goal + 1, self._batch_limit
-        )
-        self._delete(changes, goal)
-        self._layers.active.dirty = True
-        if self._position is None:
-            self._end_pass(goal)
+        assert self._goal is not None
+        self._delete_step(self._goal)
         return bool(self._pending)
 
     def _hash_step(self, previous: int, target: int) -> None:
-        if self._job is None:
-            self._job = HashJob(
-                self._layers,
-                previous,
-                target,
-                lambda: None,
-                compacting=True,
-            )
-        if self._job.step(self._batch_limit):
-            self.hashes[target] = self._job.result
-            self._job = None
+        steps = self._hashing or hash_kv(
+            self._layers, self._open_view, previous, target, compacting=True
+        )
+        self._hashing = self.job = None
+        try:
+            self.job = next(steps)
+            self._hashing = steps
+        except StopIteration as end:
+            self.hashes[target] = end.value
             while len(self.hashes) > _HASHES_MAX:
                 del self.hashes[next(iter(self.hashes))]
 
@@ -173,7 +167,7 @@ class Compactor:
         self._goal = goal
         # Deletions at the previous pass's last revision were kept for watchers; remove
         # them now.
-        self._position = (max(self.finished, 0), 0)
+        self._position = revision_prefix(max(self.finished, 0), True)
         self._started = True
         self._delete_superseded(goal)
         return True
@@ -188,27 +182,45 @@ class Compactor:
 
     def _end_pass(self, goal: int) -> None:
         self.finished = goal
-        self._reader = ChangeReader()  # Free its index.
         self._goal = None
         if goal >= self._pending[0][1]:
             del self._pending[0]
             self._started = False
 
-    def _delete(self, changes: list[Change], goal: int) -> None:
-        """Queue the deletes for ``changes`` in the overlay."""
-        compacted = self._layers.active.compacted
-        change_deletes = compacted.setdefault(CHANGES, [])
-        replaced_deletes = compacted.setdefault(REPLACED, [])
-        version_deletes = compacted.setdefault(VERSIONS, [])
-        for change in changes:
-            main, key, replaced = change.main, change.key, change.replaced
-            if change.deleted and main < goal:
-                change_deletes.append(deletion_key(main, change.sub))
-            # An earlier pass kept only this deletion, not the row that it replaced.
-            if main <= self.finished:
-                continue
-            if replaced:
-                change_deletes.append(put_key(replaced, key))
-                replaced_deletes.append(put_key(main, key))
-            if change.indexed:
-                version_deletes.append(version_key(key, main))
+    def _delete_step(self, goal: int) -> None:
+        """Queue the deletes for the next changes in the overlay."""
+        view = self._layers.checked_view()
+        bounds = self._position, revision_prefix(goal + 1, False)
+        changes, resume = read_batch(view, CHANGES, *bounds, self._batch_limit)
+        overlay = self._layers.active
+        obsolete = obsolete_keys(changes, self.finished, goal)
+        for keyspace, keys in zip((CHANGES, REPLACED, VERSIONS), obsolete, strict=True):
+            overlay.compacted.setdefault(keyspace, []).extend(keys)
+        overlay.dirty = True
+        if resume is None:
+            self._end_pass(goal)
+        else:
+            self._position = resume
+
+
+def obsolete_keys(changes: RowBatch, finished: int, goal: int) -> list[list[bytes]]:
+    """Return the keys to delete from CHANGES, REPLACED and VERSIONS for these changes.
+
+    The kernel is ``history_kernel.obsolete_keys``; see tests/kernels/compare_history.py.
+    """
+    in_changes: list[bytes] = []
+    in_replaced: list[bytes] = []
+    in_versions: list[bytes] = []
+    for row_key, value in changes.pairs():
+        change = decode_change(row_key, value)
+        if change.deleted and change.main < goal:
+            in_changes.append(row_key)
+        # An earlier pass kept only this deletion, not the row that it replaced.
+        if change.main <= finished:
+            continue
+        if change.replaced:
+            in_changes.append(put_key(change.replaced, change.key))
+            in_replaced.append(put_key(change.main, change.key))
+        if change.indexed:
+            in_versions.append(version_key(change.key, change.main))
+    return [in_changes, in_replaced, in_versions]

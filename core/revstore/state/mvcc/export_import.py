@@ -15,10 +15,9 @@ from revstore.errors import CorruptionError
 from revstore.interfaces.backend import Backend, Durability, Pair, Snapshot
 from revstore.proto.varint import varint
 from revstore.state.mvcc.changes import INDEX_EVERY
-from revstore.state.mvcc.changes_reader import log_rows
+from revstore.state.mvcc.changes_reader import log_batches
 from revstore.state.mvcc.checked import checked
-from revstore.state.mvcc.checked_view import checked_view, damaged
-from revstore.state.mvcc.findings import Finding
+from revstore.state.mvcc.checked_view import checked_view
 from revstore.state.mvcc.flush import FlushJob
 from revstore.state.mvcc.layers import MISSING, Layers
 from revstore.state.mvcc.meta_row import StoreState, read_state
@@ -32,7 +31,6 @@ from revstore.state.mvcc.records import (
 )
 from revstore.state.mvcc.system import system_get, system_scan
 from revstore.state.mvcc.tables import (
-    CHANGES,
     LEASE_KEY,
     SUPERSEDED,
     lease_key_bounds,
@@ -73,15 +71,7 @@ class StoreView:
             CorruptionError: a row is damaged or, after the last list, missing.
             StorageError: the backend failed.
         """
-        count = 0
-        for rows in log_rows(self._layers, _READ_ROWS):
-            count += len(rows)
-            yield rows
-        ledger = self._snapshot.ledger
-        written = ledger.tally(CHANGES).rows + ledger.tally(SUPERSEDED).rows
-        if count != written and not ledger.unconverted:
-            problem = f"found {count} changes, but {written} were written"
-            raise damaged(self._snapshot, Finding(CHANGES, problem))
+        return (batch.pairs() for batch in log_batches(self._snapshot, _READ_ROWS))
 
     def system_get(self, keyspace: str, key: bytes) -> bytes | None:
         """See ``Store.system_get``."""

@@ -1,6 +1,6 @@
-"""An etcd-compatible HashKV.
+"""Hashes of the whole store: etcd's HashKV, and one of all stored rows.
 
-The checksum is a CRC-32C of ``key`` (the name of etcd's bucket), followed by the row
+HashKV is a CRC-32C of ``key`` (the name of etcd's bucket), followed by the row
 key and row of every change that meets these conditions, in log order:
 
 - revision <= R (the requested revision), and
@@ -12,25 +12,40 @@ Invariants:
 1. Memory is bounded, because the log records the revision at which each row was
    replaced.
 2. If no key is live at R, etcd does not apply the "newest change" rule: all changes
-   that survived compaction are included. This module does the same (``_bound``).
-3. A job reads the log in pages, and the store may change between them. The rows that it
-   needs are protected by a pin at C.
+   that survived compaction are included. This module does the same, in a second pass.
+3. Rows are read in jobs, off the loop. Each has a read view of its own, so the store may
+   change meanwhile. The caller protects the rows with a pin at C.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+import sys
+from array import array
+from collections.abc import Callable, Mapping
+from contextlib import AbstractContextManager
+from functools import partial
+from itertools import chain
+from typing import NamedTuple
 
 import google_crc32c
 import msgspec
 
-from revstore.state.mvcc.changes import ChangeReader, Position
-from revstore.state.mvcc.changes_reader import LogPage, read_page
+from revstore.common.gil import chunks, paced
+from revstore.common.steps import Steps, off_loop
+from revstore.errors import StorageError
+from revstore.interfaces.backend import Snapshot
+from revstore.state.mvcc.batches import BATCH_ROWS, BatchJobs, KeyspaceReader
+from revstore.state.mvcc.changes import Position
+from revstore.state.mvcc.changes_reader import unflushed_events
+from revstore.state.mvcc.checked_view import CheckedView, checked_view
 from revstore.state.mvcc.layers import Layers
-from revstore.state.mvcc.tables import log_key
-from revstore.types import Event
+from revstore.state.mvcc.log_pages import LogPage, LogReader
+from revstore.state.mvcc.records import decode_key
+from revstore.state.mvcc.tables import ROW_KEYSPACES, split_log_key
 
 _BUCKET = b"key"
+
+OpenView = Callable[[], AbstractContextManager[CheckedView]]
 
 
 class HashResult(msgspec.Struct, frozen=True):
@@ -39,110 +54,131 @@ class HashResult(msgspec.Struct, frozen=True):
     hash_revision: int
 
 
-class HashJob:
-    """Computes HashKV incrementally."""
+class HashRule(NamedTuple):
+    """Changes up to ``compact_revision`` count only if their row is live at ``bound``."""
+
+    compact_revision: int
+    bound: int
+    unflushed: Mapping[bytes, int]
+    """By key, the revision of its first change that a page may not know of."""
+
+
+class RunningHash(NamedTuple):
+    crc: int = google_crc32c.extend(0, _BUCKET)
+    has_live_row: bool = False
+
+
+def hash_kv(
+    layers: Layers,
+    open_view: OpenView,
+    compact_revision: int,
+    revision: int,
+    *,
+    compacting: bool = False,
+    rows: int = BATCH_ROWS,
+) -> Steps[HashResult]:
+    """Compute HashKV, in jobs of up to ``rows`` changes.
+
+    Raises:
+        ApiError: INSTALLING.
+        StorageError: the backend failed.
+    """
+    while layers.has_tombstones(revision):
+        yield  # Wait until the history is complete.
+    start_pass = partial(_HashPass, layers, compact_revision, revision)
+    running = yield from start_pass(revision).run(open_view, rows)
+    # Invariant 2. While compacting, etcd also counts the deletions at R as live.
+    if compact_revision > 0 and not running.has_live_row and not compacting:
+        running = yield from start_pass(compact_revision).run(open_view, rows)
+    return HashResult(running.crc, compact_revision, revision)
+
+
+class _HashPass:
+    """One pass over the log. Only ``__init__`` and ``run`` use the layers."""
 
     def __init__(
-        self,
-        layers: Layers,
-        compact_revision: int,
-        revision: int,
-        release: Callable[[], None],
-        *,
-        compacting: bool = False,
+        self, layers: Layers, compact_revision: int, revision: int, bound: int
     ) -> None:
         self._layers = layers
-        self._compact = compact_revision
-        self._revision = revision
-        self._release: Callable[[], None] | None = release
-        self._compacting = compacting
-        self._search_from = b""
-        self._reader = ChangeReader()
-        self._crc = google_crc32c.extend(0, _BUCKET)
-        self._position: Position | None = (0, 0)
-        self._bound: int | None = None if compact_revision > 0 else revision
-        """Rows at or below the compact revision are hashed only if they are still live
-        at this revision."""
-        self._result: HashResult | None = None
+        self._flushed = min(layers.base, revision)
+        start = (layers.base + 1, 0)
+        self._events, _ = unflushed_events(layers, start, revision, sys.maxsize)
+        self._ends: list[int] = []
+        """The revision that replaced the row of each of ``_events``, or 0."""
+        self._rule = HashRule(compact_revision, bound, {})
+        self._reader = LogReader()
+        self._position: Position = (0, 0)
+        self._running = RunningHash()
 
-    @classmethod
-    def ready(cls, layers: Layers, result: HashResult) -> HashJob:
-        """Create a completed job."""
-        job = cls(layers, 0, 0, lambda: None)
-        job._result = result
-        return job
+    def run(self, open_view: OpenView, rows: int) -> Steps[RunningHash]:
+        if self._events:
+            yield from off_loop(self._index_unflushed)
+        jobs = BatchJobs(rows)
+        while self._position[0] <= self._flushed:
+            # Once a snapshot replaces the contents, its error takes precedence.
+            self._layers.checked_view()
+            try:
+                with open_view() as view:
+                    yield from jobs.run(partial(self._add_flushed, view))
+            except StorageError:
+                self._layers.checked_view()
+                raise
+        if self._events:
+            yield from off_loop(self._add_unflushed)
+        return self._running
 
-    @property
-    def result(self) -> HashResult:
-        """The result; only valid after ``step`` has returned True."""
-        assert self._result is not None
-        return self._result
+    def _index_unflushed(self) -> None:
+        next_changes: dict[bytes, int] = {}
+        for event in paced(self._events[::-1]):
+            self._ends.append(next_changes.get(event.key, 0))
+            next_changes[event.key] = event.revision
+        self._ends.reverse()
+        self._rule = self._rule._replace(unflushed=next_changes)
 
-    def step(self, rows: int) -> bool:
-        """Process up to ``rows`` changes; return True once the result is ready.
+    def _add_flushed(self, view: CheckedView, rows: int) -> None:
+        read = self._reader.read
+        page, self._position = read(view, self._position, self._flushed, rows)
+        self._running = hash_page(self._running, page, self._rule)
 
-        Raises:
-            StorageError: the backend failed.
-        """
-        if self._result is not None:
-            return True
-        if self._layers.has_tombstones(self._revision):
-            return False  # Wait until the history is complete.
-        if self._bound is None:
-            if (any_kept := self._any_kept(rows)) is None:
-                return False
-            self._bound = self._revision if any_kept else self._compact
-        if self._position is not None:
-            self._position = self._feed(self._position, rows)
-        if self._position is not None:
-            return False
-        self._result = HashResult(self._crc, self._compact, self._revision)
-        self.close()
-        return True
+    def _add_unflushed(self) -> None:
+        rule = self._rule._replace(unflushed={})
+        for events, ends in zip(chunks(self._events), chunks(self._ends), strict=True):
+            page = LogPage.of(list(zip(events, ends, strict=True)))
+            self._running = hash_page(self._running, page, rule)
 
-    def close(self) -> None:
-        """Release the pin."""
-        if self._release is not None:
-            self._release()
-            self._release = None
 
-    def _any_kept(self, rows: int) -> bool | None:
-        """Return whether etcd would keep any revision, or None to continue later.
+def hash_page(running: RunningHash, page: LogPage, rule: HashRule) -> RunningHash:
+    """Add a page's changes to a hash.
 
-        Finding the first live key may mean skipping many deleted ones.
-        """
-        live, resume = self._layers.page(self._search_from, None, self._revision, rows)
-        if live:
-            return True
-        if resume is not None:
-            self._search_from = resume
-            return None
-        if not self._compacting:
-            return False
-        # While compacting, etcd also keeps deletions at the compacted revision.
-        page = read_page(
-            self._layers, ChangeReader(), (self._revision, 0), self._revision, 1000
-        )
-        return any(event.deleted for event in page.events)
+    The kernel is ``history_kernel.hash_page``; see tests/kernels/compare_history.py.
+    """
+    crc, has_live_row = running
+    hashed: list[bytes] = []
+    for pair, end in zip(page.rows.pairs(), array("Q", page.ends), strict=True):
+        main, _, deleted = split_log_key(pair[0])
+        end = end or rule.unflushed.get(decode_key(pair[1]), 0)
+        is_live = not deleted and (not end or end > rule.bound)
+        has_live_row |= is_live
+        if is_live or main > rule.compact_revision:
+            hashed += pair
+    return RunningHash(google_crc32c.extend(crc, b"".join(hashed)), has_live_row)
 
-    def _feed(self, start: Position, rows: int) -> Position | None:
-        page = read_page(self._layers, self._reader, start, self._revision, rows)
-        self._crc = google_crc32c.extend(self._crc, b"".join(self._hash_inputs(page)))
-        return page.resume
 
-    def _hash_inputs(self, page: LogPage) -> Iterator[bytes]:
-        """Yield the row key and row for each change included in the hash."""
-        compact = self._compact
-        for event, end in zip(page.events, page.ends, strict=True):
-            if event.revision > compact or self._keeps(event, end):
-                yield log_key(event.revision, event.sub, event.deleted)
-                yield event.kv
+def hash_rows(snapshot: Snapshot) -> Steps[int]:
+    """Compute a CRC-32C of all rows, and close the view. Raises: StorageError."""
+    crc = 0
+    jobs = BatchJobs()
+    with snapshot:
+        view = checked_view(snapshot)
+        # META holds the applied index, which can differ for identical data.
+        for keyspace in ROW_KEYSPACES:
+            crc = google_crc32c.extend(crc, keyspace.encode())
+            reader = KeyspaceReader(view, keyspace)
+            while not reader.is_done:
+                crc = yield from jobs.run(partial(_hash_batch, reader, crc))
+    return crc
 
-    def _keeps(self, event: Event, end: int) -> bool:
-        """Return whether to hash a change at or below the compact revision."""
-        if event.deleted:
-            return False
-        assert self._bound is not None
-        if end:
-            return end > self._bound
-        return not self._layers.changed_between(event.key, event.revision, self._bound)
+
+def _hash_batch(reader: KeyspaceReader, crc: int, rows: int) -> int:
+    batch = reader.read(rows)
+    return int(google_crc32c.extend(crc, b"".join(chain.from_iterable(batch.pairs()))))

@@ -172,6 +172,26 @@ def find_written_rows(snapshot: Snapshot, changes: Sequence[Change]) -> list[Ver
     return results
 
 
+def find_replaced_rows(
+    snapshot: Snapshot, changes: Sequence[Change], after: int
+) -> list[bytes | None]:
+    """Return the row that each change replaced, or None up to revision ``after``.
+
+    Raises:
+        CorruptionError: a row is missing.
+        StorageError: the backend failed.
+    """
+    results: list[bytes | None] = [None] * len(changes)
+    wanted = {i: c for i, c in enumerate(changes) if c.replaced and c.main > after}
+    row_keys = [put_key(change.main, change.key) for change in wanted.values()]
+    rows = snapshot.get_many(REPLACED, row_keys) if wanted else []
+    for (index, change), row in zip(wanted.items(), rows, strict=True):
+        if row is None:
+            raise _damaged(snapshot, change.key, change.replaced, "the row is missing")
+        results[index] = row
+    return results
+
+
 def live_page(
     snapshot: Snapshot, lo: bytes, hi: bytes | None, revision: int, rows: int
 ) -> tuple[list[Pair], bytes | None]:

@@ -18,6 +18,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 
+from revstore import errors
 from revstore.interfaces.backend import Snapshot
 from revstore.state.mvcc import history
 from revstore.state.mvcc.checked_view import CheckedView
@@ -133,10 +134,11 @@ class Layers:
             for later in self.tombstones:
                 later.position += inserted
 
-    def changed_between(self, key: bytes, after: int, upto: int) -> bool:
-        """Return whether the key changed with after < revision <= upto."""
-        event = self._last_change(key, upto)
-        return event is not None and event.revision > after
+    def checked_view(self) -> CheckedView:
+        """Return the read view. Raises: ApiError, once the store was suspended."""
+        if not isinstance(self.snapshot, CheckedView):
+            raise errors.INSTALLING.fresh()
+        return self.snapshot
 
     def page(
         self,

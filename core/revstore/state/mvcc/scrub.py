@@ -1,8 +1,9 @@
 """Verifies all rows, and compares them with the ledger (docs/design/checksums.md).
 
 Each row must match its checksum, follow the one before it, and be found by a lookup.
-Each keyspace's rows must add up to its tally. ``Scrub`` checks a store that is in use;
-``check_view`` checks one read view, and continues past damage.
+Each keyspace's rows must add up to its tally. ``Scrub`` checks a store that is in use.
+``verify_view`` checks one read view, and so does ``check_view``, which continues past
+damage.
 """
 
 from __future__ import annotations
@@ -10,16 +11,17 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
-from itertools import compress
+from itertools import chain, compress
 
 import msgspec
 
 from revstore.errors import CorruptionError, StorageError
 from revstore.interfaces.backend import Pair, Snapshot
 from revstore.state.mvcc import findings
+from revstore.state.mvcc.batches import BATCH_ROWS, RowBatch
 from revstore.state.mvcc.changes import decode_change
 from revstore.state.mvcc.checked import CheckedBackend, Delta
-from revstore.state.mvcc.checked_view import CheckedView
+from revstore.state.mvcc.checked_view import CheckedView, damaged
 from revstore.state.mvcc.checksums import EMPTY, Ledger
 from revstore.state.mvcc.findings import Finding, row_finding, tally_finding
 from revstore.state.mvcc.history import find_written_rows
@@ -54,6 +56,33 @@ class _Walk:
         self.tally = EMPTY
         self.disorder = 0
         self.is_clean = True
+
+    def read(
+        self, view: CheckedView, rows: int
+    ) -> tuple[RowBatch, list[Finding] | None]:
+        """Check up to ``rows`` rows or about ``STEP_BYTES``, and return them.
+
+        Also returns the keyspace's findings, or None if it has more rows.
+        """
+        try:
+            return self._scan(view, rows)
+        except CorruptionError as exc:
+            return RowBatch.of([]), [self.unreadable(exc)]
+
+    def _scan(
+        self, view: CheckedView, rows: int
+    ) -> tuple[RowBatch, list[Finding] | None]:
+        checked: list[Pair] = []
+        size = 0
+        for pairs in view.engine.scan(
+            self.keyspace, self.position, None, limit=rows, chunk=min(rows, _CHUNK)
+        ):
+            intact, found = self.check(view.engine, view.ledger, pairs)
+            checked += view.ledger.unsealed(self.keyspace, intact)
+            size += sum(map(len, chain.from_iterable(pairs)))
+            if found or len(checked) >= rows or size >= STEP_BYTES:
+                return RowBatch.of(checked), found or None
+        return RowBatch.of(checked), self.finish(view.ledger)
 
     def check(
         self, engine: Snapshot, ledger: Ledger, pairs: list[Pair]
@@ -147,28 +176,14 @@ class Scrub:
         try:
             with self._backend.snapshot() as view:
                 self.rows_total = _rows_total(view.ledger)
-                found = self._read(walk, view, rows)
+                batch, found = walk.read(view, rows)
+            self.rows += len(batch)
+            self.bytes += batch.size_bytes
         except CorruptionError as exc:
             found = [walk.unreadable(exc)]
         if found is not None:
             del self._walks[0]
         return found or []
-
-    def _read(self, walk: _Walk, view: CheckedView, rows: int) -> list[Finding] | None:
-        """Return a keyspace's findings, or None if it has more rows."""
-        count = size = 0
-        for pairs in view.engine.scan(
-            walk.keyspace, walk.position, None, limit=rows, chunk=min(rows, _CHUNK)
-        ):
-            chunk_bytes = sum(len(key) + len(value) for key, value in pairs)
-            count, size = count + len(pairs), size + chunk_bytes
-            self.rows += len(pairs)
-            self.bytes += chunk_bytes
-            if found := walk.check(view.engine, view.ledger, pairs)[1]:
-                return found
-            if count >= rows or size >= STEP_BYTES:
-                return None
-        return walk.finish(view.ledger)
 
     def on_write(self, keyspace: str, delta: Delta) -> None:
         """See ``Follower``."""
@@ -184,6 +199,23 @@ class Scrub:
         backend = self._backend
         backend.followers = [other for other in backend.followers if other is not self]
         self._walks = []
+
+
+def verify_view(view: CheckedView) -> Iterator[tuple[str, RowBatch]]:
+    """Check all rows of a read view; yield them in batches, each with its keyspace.
+
+    Raises:
+        CorruptionError: the first damage, which is also reported.
+        StorageError: the backend failed.
+    """
+    for name in ROW_KEYSPACES:
+        walk = _Walk(name)
+        found = None
+        while found is None:
+            batch, found = walk.read(view, BATCH_ROWS)
+            if found:
+                raise damaged(view, found[0])
+            yield name, batch
 
 
 def check_view(snapshot: Snapshot) -> Iterator[Part]:
@@ -203,8 +235,7 @@ def check_view(snapshot: Snapshot) -> Iterator[Part]:
     walks = {name: _Walk(name) for name in ROW_KEYSPACES}
     for name, walk in walks.items():
         for intact, found in _check_keyspace(engine, ledger, walk):
-            rows = [(key, ledger.value(name, key, stored)) for key, stored in intact]
-            yield Part(name, rows, found, total)
+            yield Part(name, ledger.unsealed(name, intact), found, total)
         if has_tallies and (found := walk.finish(ledger)):
             yield Part(name, [], found, total)
     if has_tallies and not walks[CURRENT].is_clean:

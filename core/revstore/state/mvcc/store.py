@@ -16,19 +16,20 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from revstore import errors
-from revstore.common.steps import Steps, finish, within
+from revstore.common.steps import Job, Steps, finish, finished, within
 from revstore.errors import PoisonedError, UsageError
 from revstore.interfaces.backend import Backend, Durability, Pair
+from revstore.state.mvcc.batches import BATCH_ROWS
 from revstore.state.mvcc.changes_reader import read_events
 from revstore.state.mvcc.checked import checked
 from revstore.state.mvcc.compaction import Compactor
 from revstore.state.mvcc.flush import FlushJob
-from revstore.state.mvcc.hash_steps import hash_kv
-from revstore.state.mvcc.hashing import HashJob, HashResult
+from revstore.state.mvcc.hashing import HashResult, hash_kv
 from revstore.state.mvcc.layers import PAGE_ROWS, Layers
+from revstore.state.mvcc.log_pages import ALL_KEYS, NO_PREVIOUS, KeyRange, Selection
 from revstore.state.mvcc.meta_row import read_state
 from revstore.state.mvcc.options import StoreOptions
 from revstore.state.mvcc.overlay import Overlay
@@ -114,6 +115,7 @@ class Store:
         self._failure: BaseException | None = None
         self._compactor = Compactor(
             self._layers,
+            backend.snapshot,
             state,
             options.compaction_batch_limit,
             options.compaction_hashes,
@@ -136,6 +138,7 @@ class Store:
         # Reads in progress now reach the suspended view, and fail.
         layers.active, layers.flushing, layers.tombstones = Overlay(), None, []
         self._suspended = True
+        self._compactor.close()
         old.close()
 
     def reload(self) -> None:
@@ -375,12 +378,19 @@ class Store:
         return finish(self.read_events(first_revision, limit_revisions, limit_bytes))
 
     def read_events(
-        self, first_revision: int, limit_revisions: int, limit_bytes: int
+        self,
+        first_revision: int,
+        limit_revisions: int,
+        limit_bytes: int,
+        *,
+        previous: bool = False,
+        span: KeyRange = ALL_KEYS,
     ) -> Steps[tuple[list[Event], int]]:
         """Return events from ``first_revision`` onward, never splitting a revision.
 
-        At least one revision is returned if any exists up to ``history_revision``. Also
-        returns the revision to resume from.
+        At least one revision is read if any exists up to ``history_revision``. Also
+        returns the revision to resume from. Only keys in ``span`` are returned. With
+        ``previous``, flushed events after the compact revision have their ``prev``.
 
         Raises:
             ApiError: COMPACTED.
@@ -389,7 +399,8 @@ class Store:
         if first_revision < self._compactor.compact_revision:
             raise errors.COMPACTED.fresh()
         limits = self.history_revision, limit_revisions, limit_bytes
-        steps = read_events(self._layers, first_revision, *limits)
+        selection = Selection(span, self.compact_revision if previous else NO_PREVIOUS)
+        steps = read_events(self._layers, first_revision, *limits, selection)
         return self._pinned(first_revision - 1, steps)
 
     def drain_events(self) -> list[Event]:
@@ -412,34 +423,23 @@ class Store:
     # ----- hashes
 
     def hash_kv(self, revision: int = 0) -> HashResult:
-        """Compute etcd's HashKV in a single call.
-
-        Raises:
-            ApiError: COMPACTED or FUTURE_REV.
-            StorageError: the backend failed.
-        """
+        """Like ``hash_kv_steps``, in a single call."""
         self._expand_all()
-        return finish(hash_kv(self.hash_kv_job(revision)))
+        return finish(self.hash_kv_steps(revision))
 
-    def hash_kv_job(self, revision: int = 0) -> HashJob:
+    def hash_kv_steps(self, revision: int, rows: int = BATCH_ROWS) -> Steps[HashResult]:
         """Compute etcd's HashKV in steps; other calls are allowed between them.
 
-        Call ``step`` until it returns True, then read ``result``. To cancel the job,
-        call ``close``.
-
         Raises:
-            ApiError: COMPACTED or FUTURE_REV.
+            ApiError: COMPACTED or FUTURE_REV at once; INSTALLING from a step.
+            StorageError: the backend failed.
         """
-        cached = self._compactor.hashes.get(revision) if revision > 0 else None
-        if cached is not None:
-            return HashJob.ready(self._layers, cached)
-        head = self.revision
-        compact = self._compactor.compact_revision
-        if revision > head:
-            raise errors.FUTURE_REV.fresh()
-        if 0 < revision < compact:
-            raise errors.COMPACTED.fresh()
-        return self._compactor.hash_job(compact, revision if revision > 0 else head)
+        if revision > 0 and revision in self._compactor.hashes:
+            return finished(self._compactor.hashes[revision])
+        upto = self._resolve_revision(revision) or self.revision
+        open_view = self.backend.snapshot
+        steps = hash_kv(self._layers, open_view, self.compact_revision, upto, rows=rows)
+        return self._pinned(self.compact_revision, steps)
 
     def compaction_hashes(self) -> list[HashResult]:
         """Return recent compaction hashes, newest first. Each covers the revisions
@@ -483,6 +483,11 @@ class Store:
             StorageError: the backend failed.
         """
         return not self._suspended and self._compactor.step()
+
+    @property
+    def compaction_job(self) -> Job[Any] | None:
+        """Work that the last ``compaction_step`` has offered to another thread."""
+        return self._compactor.job
 
     # ----- flushing
 
@@ -624,11 +629,7 @@ class Store:
     def system_scan(
         self, keyspace: str, lo: bytes = b"", hi: bytes | None = None
     ) -> list[Pair]:
-        """Return the pairs with lo <= key < hi in a system keyspace, sorted.
-
-        Raises:
-            StorageError: the backend failed.
-        """
+        """Return the pairs with lo <= key < hi in key order. Raises: StorageError."""
         return system_scan(self._layers, keyspace, lo, hi)
 
     def system_put(self, keyspace: str, key: bytes, value: bytes) -> None:
@@ -692,5 +693,6 @@ class Store:
         """
         if not self._closed:
             self._closed = True
+            self._compactor.close()
             self._layers.tombstones.clear()
             self._layers.snapshot.close()

@@ -1,0 +1,201 @@
+"""Reads a keyspace in batches, which need no Python object per row.
+
+Invariants:
+
+1. A batch owns its bytes, and its rows have passed the checks of ``checked_view``.
+2. A batch ends with the row that reaches a limit, with or without the kernels.
+
+The kernel is ``checks_kernel``; tests/kernels/compare_history.py compares the two.
+"""
+
+from __future__ import annotations
+
+from array import array
+from bisect import bisect_left
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from itertools import accumulate, pairwise
+from operator import add
+from typing import TypeVar
+
+import msgspec
+
+from revstore.common.steps import Job, Steps
+from revstore.interfaces.backend import Pair
+from revstore.state.mvcc.checked_view import CheckedView, damaged
+from revstore.state.mvcc.checksums import EMPTY, Ledger, Tally, checksums
+from revstore.state.mvcc.findings import tally_finding
+from revstore.state.mvcc.tables import META
+
+T = TypeVar("T")
+
+BATCH_ROWS = 4096
+BATCH_BYTES = 1 << 20
+"""The default limits of a batch."""
+JOB_S = 0.02
+"""The longest that a job should take, since other jobs and a shutdown wait for it."""
+_FIRST_JOB_ROWS = 64
+_CHUNK_ROWS = 64
+"""Rows that an engine returns at a time; about 100 MB with maximum-size values."""
+
+
+class Column(msgspec.Struct, frozen=True, gc=False):
+    """Byte strings in the layout of Arrow's binary arrays; see ``columns.pxd``."""
+
+    offsets: bytes
+    """Native 32-bit integers: 0, then the end of each item in ``data``."""
+    data: bytes
+
+    @classmethod
+    def of(cls, items: Sequence[bytes]) -> Column:
+        offsets = array("i", accumulate(map(len, items), initial=0))
+        return cls(offsets.tobytes(), b"".join(items))
+
+    def __len__(self) -> int:
+        return len(self._bounds()) - 1
+
+    def __getitem__(self, index: int) -> bytes:
+        bounds = self._bounds()
+        return self.data[bounds[:-1][index] : bounds[1:][index]]
+
+    def items(self) -> list[bytes]:
+        data = self.data
+        return [data[start:end] for start, end in pairwise(self._bounds())]
+
+    def _bounds(self) -> memoryview:
+        return memoryview(self.offsets).cast("i")
+
+
+class RowBatch(msgspec.Struct, frozen=True, gc=False):
+    """Consecutive rows, without their checksums."""
+
+    keys: Column
+    values: Column
+
+    @classmethod
+    def of(cls, pairs: Sequence[Pair]) -> RowBatch:
+        keys = Column.of([key for key, _ in pairs])
+        return cls(keys, Column.of([value for _, value in pairs]))
+
+    def __len__(self) -> int:
+        return len(self.keys)
+
+    @property
+    def size_bytes(self) -> int:
+        return len(self.keys.data) + len(self.values.data)
+
+    def pairs(self) -> list[Pair]:
+        return list(zip(self.keys.items(), self.values.items(), strict=True))
+
+
+Scanned = tuple[RowBatch, bytes | None]
+"""A batch, and the key to resume from if it has reached a limit."""
+
+
+def read_batch(
+    view: CheckedView,
+    keyspace: str,
+    lo: bytes,
+    hi: bytes | None,
+    rows: int,
+    bytes_max: int = BATCH_BYTES,
+) -> Scanned:
+    """Return the first rows with lo <= key < hi. Raises: StorageError."""
+    keys: list[bytes] = []
+    values: list[bytes] = []
+    size = 0
+    chunks = view.scan_range(keyspace, lo, hi, rows, min(rows, _CHUNK_ROWS))
+    for more_keys, more_values in chunks:
+        keys += more_keys
+        values += more_values
+        size += sum(map(len, more_keys)) + sum(map(len, more_values))
+        if size >= bytes_max:
+            sizes = list(accumulate(map(add, map(len, keys), map(len, values))))
+            count = bisect_left(sizes, bytes_max) + 1
+            del keys[count:], values[count:]
+            break
+    return _with_resume(RowBatch(Column.of(keys), Column.of(values)), rows, bytes_max)
+
+
+def _with_resume(batch: RowBatch, rows: int, bytes_max: int) -> Scanned:
+    is_full = len(batch) == rows or batch.size_bytes >= bytes_max
+    return batch, batch.keys[-1] + b"\0" if is_full else None
+
+
+def add_to_tally(tally: Tally, ledger: Ledger, keyspace: str, batch: RowBatch) -> Tally:
+    """Return a tally with those of a batch's rows that the ledger covers."""
+    return tally.plus(checksums(keyspace, ledger.covered(keyspace, batch.pairs())))
+
+
+class KeyspaceReader:
+    """Reads a whole keyspace, and compares it with its tally at the end."""
+
+    def __init__(self, view: CheckedView, keyspace: str) -> None:
+        self._view = view
+        self._keyspace = keyspace
+        self._position: bytes | None = b""
+        self._tally = EMPTY
+        self._fitting_rows = BATCH_ROWS
+
+    @property
+    def is_done(self) -> bool:
+        return self._position is None
+
+    def read(self, rows: int, bytes_max: int = BATCH_BYTES) -> RowBatch:
+        """Return the next batch, of which the last may be empty. Raises: StorageError."""
+        view = self._view
+        name = self._keyspace
+        assert self._position is not None
+        rows = min(rows, self._fitting_rows)
+        batch, resume = read_batch(view, name, self._position, None, rows, bytes_max)
+        self._position = resume
+        self._fitting_rows = fitting_rows(len(batch), batch.size_bytes, bytes_max)
+        self._tally = add_to_tally(self._tally, view.ledger, name, batch)
+        expected = view.ledger.tally(name)
+        if resume is None and name != META and self._tally != expected:
+            raise damaged(view, tally_finding(name, self._tally, expected))
+        return batch
+
+
+def scan_batches(
+    view: CheckedView,
+    keyspace: str,
+    rows: int = BATCH_ROWS,
+    bytes_max: int = BATCH_BYTES,
+) -> Iterator[RowBatch]:
+    """Yield a whole keyspace in non-empty batches.
+
+    Raises:
+        CorruptionError: a row is damaged or, at the end, missing.
+        StorageError: the backend failed.
+    """
+    reader = KeyspaceReader(view, keyspace)
+    while not reader.is_done:
+        if batch := reader.read(rows, bytes_max):
+            yield batch
+
+
+def fitting_rows(rows: int, size: int, bytes_max: int) -> int:
+    """Estimate how many rows reach ``bytes_max``; any more would be read in vain."""
+    return bytes_max * rows // size + 1 if size else BATCH_ROWS
+
+
+class BatchJobs:
+    """Reads batches off the loop, with as many rows as fit into ``JOB_S``.
+
+    A row takes a microsecond from the page cache, and milliseconds from a disk.
+    """
+
+    def __init__(self, rows_max: int = BATCH_ROWS) -> None:
+        self._rows_max = rows_max
+        self._rows = min(_FIRST_JOB_ROWS, rows_max)
+
+    def run(self, work: Callable[[int], T]) -> Steps[T]:
+        """Return the result of ``work(rows)``."""
+        job = Job(partial(work, self._rows))
+        yield job
+        rows = 2 * self._rows
+        if 2 * job.seconds > JOB_S:
+            rows = max(int(self._rows * JOB_S / job.seconds), _FIRST_JOB_ROWS)
+        self._rows = min(rows, self._rows_max)
+        return job.result()
