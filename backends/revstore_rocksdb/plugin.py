@@ -22,6 +22,7 @@ CAPABILITIES = BackendCapabilities(
     compact=True,
     reuses_space=True,
     checksums=True,
+    defers_deletes=True,
 )
 
 

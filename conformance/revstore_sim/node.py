@@ -237,7 +237,7 @@ class Node:
                 pass
             self.files.write_note(repair.SUSPECT, None)
         if self._batching is not None:
-            self._batching.replica = self.replica
+            self._batching.attach(self.replica)
         assert isinstance(self.replica.wal, SimulatedWal)
         self.wal = self.replica.wal
         self.peers = SimulatedPeers(self)

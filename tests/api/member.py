@@ -25,11 +25,12 @@ from revstore.proto import rpc_pb2
 from revstore.proto.auth_pb2 import Permission
 from revstore.replica.headers import Headers
 from revstore.replica.leases import Leases
+from revstore.replica.long_reads import LongReads
 from revstore.replica.mode import server_mode
 from revstore.replica.proposals import Proposer
-from revstore.replica.read_scheduler import ReadScheduler
 from revstore.replica.reads import Reads
 from revstore.replica.replica import Replica
+from revstore.replica.scheduler import Scheduler
 from revstore.requests import (
     GroupReplies,
     MemberChange,
@@ -129,10 +130,10 @@ class FakeMember(Closing):
         self.changes: list[MemberChange] = []
         self.transfers: list[int] = []
         self.index = 0
-        self.read_scheduler = ReadScheduler(self)
+        self.long_reads = LongReads(Scheduler(self))
         self.replica = cast(Replica, self)
         self.leases = Leases(
-            self.replica, cast(Proposer, self), cast(Reads, self), self.read_scheduler
+            self.replica, cast(Proposer, self), cast(Reads, self), self.long_reads
         )
         self.services: Services = build_table(self.replica)
 
@@ -234,6 +235,10 @@ class FakeMember(Closing):
 
     def defragment(self, done: OnFinished) -> None:
         self.schedule(lambda: done(None))
+
+    def reclaim_space(self, done: OnFinished) -> None:
+        self.store.flush()
+        done(None)
 
     def open_snapshot(self, done: OnSnapshot) -> None:
         self.store.flush()

@@ -331,11 +331,11 @@ def test_canceled_stream_releases_resources(member: FakeMember) -> None:
     """A client disconnect frees the stream's resources."""
     fill(member, 2000)
     stream = member.stream("KV/RangeStream", r.RangeRequest(**EVERYTHING), capacity=2)
-    member.run()
     handler = stream.handler  # Its destructor must not be what frees them.
     assert member.store._compactor._pins
     stream.cancel()
-    assert member.run() == 0
+    member.run()
+    assert not stream.queue
     assert not member.store._compactor._pins
     del handler
 

@@ -273,6 +273,7 @@ def test_lease_access_requires_key_permissions(member: FakeMember) -> None:
     for lease_id, allowed in ((1, False), (2, True)):
         request = r.LeaseTimeToLiveRequest(ID=lease_id, keys=True)
         call = member.begin("Lease/LeaseTimeToLive", request, user)
+        member.run()
         rejected = call.outcome == errors.PERMISSION_DENIED
         assert rejected is not allowed
         stream = open_keep_alive(member, user)

@@ -147,7 +147,6 @@ def test_defaults_match_etcd(name: str) -> None:
         "advertise-client-urls",
         "backend-batch-interval",
         "compaction-batch-limit",
-        "compaction-sleep-interval",
         "initial-cluster",
         "log-rotation-config-json",
         "watch-progress-notify-interval",

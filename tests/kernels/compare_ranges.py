@@ -17,12 +17,15 @@ from revstore.common.steps import finish
 from revstore.errors import ApiError
 from revstore.plugin.manager import PluginManager
 from revstore.proto import rpc_pb2
+from revstore.replica.long_reads import LongReads
+from revstore.replica.scheduler import Scheduler
 from revstore.state.apply.txn import read_txn
 from revstore.state.mvcc import records
 from revstore.state.mvcc.counts import CountCache
 from revstore.state.mvcc.store import Store
 from revstore.state.mvcc.tables import CURRENT, KEYSPACES
 from revstore.state.plans import make_query
+from tests.support.clock import ManualClock
 
 LONG_CASES = 1_000_000
 ENGINES = [("lmdb", {"engine": "0.9"}), ("lmdb", {"engine": "1.0"}), ("memory", {})]
@@ -63,6 +66,7 @@ def make_request(store, rng, keys):
 def stream(store, request):
     """Return the messages of a RangeStream, or its error."""
     sent, steps = [], []
+    loop = SimpleNamespace(clock=ManualClock(), schedule=steps.append)
     replica = SimpleNamespace(
         store=store,
         auth=SimpleNamespace(revision=0, check_range=lambda *_: None),
@@ -70,7 +74,7 @@ def stream(store, request):
         header=lambda _: b"header",
         max_request_bytes=300 * len(request.key) ** 2,
         read=lambda begin: begin(None),
-        schedule=steps.append,
+        long_reads=LongReads(Scheduler(loop)),
     )
     call = SimpleNamespace(
         metadata=dict,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from typing import Any
-from unittest.mock import Mock, patch
+from unittest.mock import Mock
 
 import pytest
 
@@ -74,9 +74,8 @@ on_lmdb = pytest.mark.parametrize("shell", ["lmdb"], indirect=True)
 def begin_nested(shell: VirtualShell) -> list[Any]:
     """Apply only some of the puts in ``NESTED``."""
     results = begin(shell, Tag.TXN, NESTED)
-    with patch("revstore.replica.applier.STEPS_PER_ITERATION", 1):
-        while shell.replica.store.layers.get(b"new0.0") is None:
-            shell.run_next()
+    while shell.replica.store.layers.get(b"new0.0") is None:
+        shell.run_next()
     return results
 
 

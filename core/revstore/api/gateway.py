@@ -189,8 +189,7 @@ class Exchange:
         if len(requests) <= MESSAGES_PER_STEP:
             finish(steps)
         else:
-            scheduler = self._gateway.replica.read_scheduler
-            scheduler.run(steps, lambda _: None, self.is_closed)
+            self._gateway.replica.long_reads.run(steps, lambda _: None, self.is_closed)
 
     def _push(self, stream: DirectStream, requests: list[bytes]) -> Steps[None]:
         for number, request in enumerate(requests, 1):
@@ -239,7 +238,7 @@ class Exchange:
         if len(outcome) <= INLINE_BYTES_MAX:
             self._send(finish(steps))
         else:
-            self._gateway.replica.read_scheduler.run(steps, self._send, self.is_closed)
+            self._gateway.replica.long_reads.run(steps, self._send, self.is_closed)
 
     def _send(self, body: bytes | ApiError) -> None:
         if isinstance(body, ApiError):
@@ -291,7 +290,7 @@ class StreamBody(HttpBody):
         if message is not None:
             self._converting = True
             # A watch response can hold many events, so convert it in steps.
-            self._gateway.replica.read_scheduler.run(
+            self._gateway.replica.long_reads.run(
                 _result_steps(self._response_type, message),
                 self._on_converted,
                 lambda: self._wake is None,

@@ -93,7 +93,7 @@ class RequestReader:
             return [] if body.is_cancelled() else (yield from self._convert(body))
 
         # The scheduler must not drop the work, because ``done`` advances the queue.
-        self.replica.read_scheduler.run(steps(), done, lambda: False)
+        self.replica.long_reads.run(steps(), done, lambda: False)
 
     def _on_costly_done(self, result: list[bytes] | ApiError) -> None:
         body = self._costly.popleft()

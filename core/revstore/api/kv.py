@@ -120,7 +120,7 @@ class Txns(Writes):
         elif (plan.is_nested or plan.has_ranges) and self._may_prescan(payload, plan):
             # The scan is only an optimization, so its errors are ignored.
             scan = replica.store.read(partial(replica.machine.prescans.scan, plan))
-            replica.read_scheduler.run(
+            replica.long_reads.run(
                 scan, lambda _: propose(call, payload, plan, info), call.cancelled
             )
         else:
@@ -152,10 +152,14 @@ def _compact(context: RequestContext, request: rpc_pb2.CompactionRequest) -> Non
     replica, call, info = context.replica, context.call, context.require_admin()
 
     def reply(result: ApplyResult) -> None:
-        if not request.physical or replica.store.removed_revision >= request.revision:
+        if not request.physical:
             reply_with(replica, call, result)
         elif replica.stopped:
             call.fail(errors.STOPPED)
+        elif replica.store.removed_revision >= request.revision:
+            replica.reclaim_space(
+                context.then(partial(reply_with, replica, call, result))
+            )
         elif not call.cancelled():
             replica.schedule(partial(reply, result), PHYSICAL_POLL_S)
 

@@ -75,7 +75,7 @@ class RequestContext(msgspec.Struct):
     def run(self, steps: Steps[T], step: Callable[[T], None]) -> None:
         """Run a long read cooperatively, then pass its result to ``step``."""
         done = on_success(self.call, step)
-        self.replica.read_scheduler.run(steps, done, self.call.cancelled)
+        self.replica.long_reads.run(steps, done, self.call.cancelled)
 
     def then(self, step: Callable[[], None]) -> Callable[[object], None]:
         """Like ``on_success``, for a step that does not need the result."""

@@ -2,9 +2,9 @@
 
 Invariants:
 
-1. All chunks are read at one revision, which the first chunk pins.
-2. Each step reads from the store at most ``READS_PER_STEP`` times, and sends at most
-   one message.
+1. All messages are read at one revision. If that is compacted before the last row was
+   read, the call fails with COMPACTED, as in etcd.
+2. Each message is a long read of its own. Nothing is pinned while we wait for the client.
 3. Permissions are checked before the first chunk. If users or roles change mid-stream,
    the call fails with AUTH_OLD_REVISION.
 4. The rows alone decide where a message ends, however the store divides them into pages.
@@ -30,13 +30,13 @@ from revstore.state.auth.info import AuthInfo
 from revstore.state.mvcc.query import RangeQuery, totals_body
 from revstore.state.mvcc.ranges import read_range
 from revstore.state.mvcc.records import messages_field
+from revstore.state.mvcc.view import View
 from revstore.state.plans import make_query
 
 INITIAL_BATCH_ROWS = 10
 """Row count for the first message. Later batches adapt to the target size."""
 
 BATCH_ROWS_MAX = 10_000
-READS_PER_STEP = 8
 STREAM_READ_ROWS = 32
 """Rows to fetch from the store at a time. This bounds memory use for large values."""
 
@@ -82,7 +82,8 @@ class RangeStreamer(StreamHandler):
         self._batch_rows = INITIAL_BATCH_ROWS
         self._revision = 0
         self._totals = b""
-        self._scheduled = False
+        self._read_revision = 0
+        self._waits_for_client = False
         self._closed = False
 
     def on_message(self, message: bytes) -> None:
@@ -100,7 +101,8 @@ class RangeStreamer(StreamHandler):
         self._close()
 
     def on_writable(self) -> None:
-        self._schedule_step()
+        if self._waits_for_client:
+            self._read_next()
 
     def _begin(
         self,
@@ -116,25 +118,31 @@ class RangeStreamer(StreamHandler):
                 raise error.fresh()
             auth.check_range(info, request.key, request.range_end)
             self._auth_revision, self._revision = auth.revision, store.revision
-            self._steps = self._read(make_query(request))
-            self._send_next()
+            query = make_query(request)
+            self._read_revision = (
+                query.revision if query.revision > 0 else store.revision
+            )
+            self._steps = self._read(
+                store.view(query.revision, STREAM_READ_ROWS), query
+            )
+            self._read_next()
 
-    def _schedule_step(self) -> None:
-        if not self._scheduled and not self._closed:
-            self._scheduled = True
-            self._replica.schedule(self._resume)
+    def _read_next(self) -> None:
+        """Start reading the next message, if the client is ready for it."""
+        self._waits_for_client = not self._stream.writable()
+        if not self._waits_for_client and not self._closed:
+            self._replica.long_reads.run(
+                self._fill_batch(), self._on_batch, lambda: self._closed
+            )
 
-    def _resume(self) -> None:
-        self._scheduled = False
-        if not self._closed and self._stream.writable():
-            with self._fail_on_error():
-                self._send_next()
+    def _on_batch(self, error: ApiError | None) -> None:
+        with self._fail_on_error():
+            if error is not None:
+                raise error.fresh()
+            self._send_batch()
 
-    def _send_next(self) -> None:
+    def _send_batch(self) -> None:
         target = self._replica.max_request_bytes
-        if not self._fill_batch(target):
-            self._schedule_step()
-            return
         rows, size = self._batch, self._batch_bytes
         self._batch, self._batch_bytes = [], 0
         if not self._rows:
@@ -145,35 +153,33 @@ class RangeStreamer(StreamHandler):
             self._batch_rows = min(self._batch_rows * 2, BATCH_ROWS_MAX)
         elif size > target * 2:
             self._batch_rows = max(self._batch_rows // 2, 1)
-        self._schedule_step()
+        self._read_next()
 
-    def _fill_batch(self, target: int) -> bool:
-        """Add one step's rows to the next message; return True if it is complete."""
-        rows, buffered = self._batch, self._rows
-        # Count reads, not rows: at an old revision, many reads may find no row.
-        for _ in range(READS_PER_STEP):
-            if not buffered:
-                self._fetch()
-            while buffered:
-                # A row is left over, so this message is not the last.
-                if len(rows) >= self._batch_rows or self._batch_bytes >= target:
-                    return True
-                rows.append(buffered.popleft())
-                self._batch_bytes += len(rows[-1])
-            if self._steps is None:
+    def _fill_batch(self) -> Steps[None]:
+        """Collect the next message's rows. Raises: ApiError, StorageError."""
+        store = self._replica.store
+        if self._steps is not None and self._read_revision < store.compact_revision:
+            raise errors.COMPACTED.fresh()
+        with store.pin(self._read_revision):
+            while not self._take_rows() and self._steps is not None:
+                if advance(self._steps):
+                    yield
+                else:
+                    self._steps = None
+
+    def _take_rows(self) -> bool:
+        """Move rows to the next message; return True if some do not fit."""
+        target = self._replica.max_request_bytes
+        while self._rows:
+            if len(self._batch) >= self._batch_rows or self._batch_bytes >= target:
                 return True
+            self._batch.append(self._rows.popleft())
+            self._batch_bytes += len(self._batch[-1])
         return False
 
-    def _read(self, query: RangeQuery) -> Steps[None]:
-        store = self._replica.store
-        view = store.view(query.revision, STREAM_READ_ROWS)
-        with store.pin(query.revision if query.revision > 0 else store.revision):
-            totals = yield from read_range(view, query, self._rows.extend)
+    def _read(self, view: View, query: RangeQuery) -> Steps[None]:
+        totals = yield from read_range(view, query, self._rows.extend)
         self._totals = totals_body(totals.more, totals.keys)
-
-    def _fetch(self) -> None:
-        if self._steps is not None and not advance(self._steps):
-            self._steps = None
 
     def _finish(self, rows: list[bytes]) -> None:
         if self._replica.auth.revision != self._auth_revision:

@@ -6,7 +6,7 @@ Invariants:
    users or roles change in between, it fails with AUTH_OLD_REVISION.
 2. Calls that arrive together share a barrier, and are answered together while their
    responses are short.
-3. Long reads are spread over several loop iterations (``replica.read_scheduler``).
+3. Long reads are spread over several loop iterations (``replica.long_reads``).
 """
 
 from __future__ import annotations
@@ -134,7 +134,7 @@ class Reader:
             call.fail(response)
         else:
             done = on_success(call, call.reply)
-            self.replica.read_scheduler.run(response, done, call.cancelled)
+            self.replica.long_reads.run(response, done, call.cancelled)
 
 
 def range_response(replica: Replica, header: bytes, query: RangeQuery) -> Response:

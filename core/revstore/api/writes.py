@@ -66,7 +66,7 @@ class Writes:
                 self._admit(call, message, plan)
             elif (steps := self._check(plan)) and len(message) > LARGE_TXN_BYTES:
                 done = on_success(call, lambda _: self._admit(call, message, plan))
-                replica.read_scheduler.run(steps, done, call.cancelled)
+                replica.long_reads.run(steps, done, call.cancelled)
             else:
                 if steps:
                     finish(steps)

@@ -336,10 +336,9 @@ class ServerConfig:
         250, "Maximum revisions deleted per compaction step.", low=1, zero=True
     )
     compaction_sleep_interval: float = _store(
-        0.003,
-        "Pause between compaction steps.",
+        0.0,
+        "Pause between compaction steps; requests go first even without one.",
         low=0,
-        zero=True,
         usual=(1e-5, math.inf),
     )
     scrub_interval: float = _store(

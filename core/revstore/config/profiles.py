@@ -24,11 +24,7 @@ PROFILES: dict[str, Profile] = {
     ),
     "write-heavy": Profile(
         "Mostly writes, or data larger than memory.",
-        {
-            "backend": "rocksdb",
-            "compaction-batch-limit": 5000,
-            "compaction-sleep-interval": 0.005,
-        },
+        {"backend": "rocksdb"},
         {
             ("wal", "segment"): {
                 "segment_bytes": 128 * 1024**2,

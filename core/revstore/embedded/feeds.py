@@ -1,4 +1,4 @@
-"""Streaming operations: watches, range reads and lease renewals.
+"""Streaming operations: watches and lease renewals.
 
 Feed state is owned by the store's thread; callers post feed methods as jobs. An
 abandoned feed is closed on that thread, so an interrupted caller leaks nothing.
@@ -7,9 +7,9 @@ abandoned feed is closed on that thread, so an interrupted caller leaks nothing.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Generator, Sequence
+from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING
 from weakref import ref
 
 from revstore.embedded.promises import Promise
@@ -22,18 +22,16 @@ from revstore.library.values import (
 from revstore.library.watch_cursor import WatchItem
 from revstore.proto import rpc_pb2
 from revstore.replica.replica import Replica
-from revstore.state.mvcc.query import RangeQuery, RangeResult
 from revstore.state.watch.stream import WatchStream
 
 if TYPE_CHECKING:
-    from revstore.embedded.store_thread import EmbeddedShell
+    pass
 
 QUEUE_MAX = 1_000
 """Responses to buffer for a slow reader. Beyond this, it catches up from history."""
 QUEUE_BYTES_MAX = 4 << 20
 """The buffer's size limit, since a single catch-up response can be up to 1 MB."""
 
-ROWS_PER_CHUNK = 1_000
 
 Response = tuple[int, bytes]
 """A response's header revision and serialized body."""
@@ -167,44 +165,3 @@ class RenewalFeed:
         self._stopped = True
         for promise in self._waiting:
             promise.resolve(self.loss)
-
-
-class RangeFeed:
-    """Reads a range in chunks, all at the same revision."""
-
-    def __init__(self, shell: EmbeddedShell, query: RangeQuery) -> None:
-        self._shell = shell
-        self._query = query
-        self._chunks: _Chunks | None = None
-        self._rows = 0
-
-    def read(self, replica: Replica, promise: Promise) -> None:
-        """Resolve ``promise`` with the next chunk."""
-        if self._chunks is None:
-            chunks = replica.store.range_chunks(
-                self._query, ROWS_PER_CHUNK, count=False
-            )
-            self._chunks = _Chunks(cast(Generator[RangeResult], chunks))
-            self._chunks.owner = self._shell.when_dropped(self, self._chunks.close)
-        chunk = next(self._chunks.generator)
-        self._rows += len(chunk.kvs)
-        more = chunk.more and self._rows != self._query.limit
-        if not more:
-            self._chunks.close()
-        promise.resolve((chunk.kvs, more))
-
-
-class _Chunks:
-    """A partially read range.
-
-    The generator pins its revision until it is closed, which must happen on the store's
-    thread. The feed's cleanup callback therefore holds a reference to it.
-    """
-
-    def __init__(self, generator: Generator[RangeResult]) -> None:
-        self.generator = generator
-        self.owner: ref[object] | None = None
-
-    def close(self) -> None:
-        self.owner = None
-        self.generator.close()

@@ -262,6 +262,8 @@ class EmbeddedShell:
     def _on_worker_done(self, done: Callable[[Any], None], result: Any) -> None:
         self._worker_tasks -= 1
         done(result)
+        if self._head is not None:
+            self._head.refresh()  # Old views would keep compacted rows in the backend.
 
     # ----- the store's thread
 

@@ -18,10 +18,11 @@ from revstore.common.closing import warn_unclosed
 from revstore.common.paths import AnyPath
 from revstore.deprecated.stores import drop_old_settings, old_embedded_store
 from revstore.embedded import jobs
-from revstore.embedded.feeds import RangeFeed, RenewalFeed, WatchFeed, decode_responses
+from revstore.embedded.feeds import RenewalFeed, WatchFeed, decode_responses
 from revstore.embedded.jobs import Job, JobFactory
 from revstore.embedded.lock_free_reads import FALLBACK, HeadReader
 from revstore.embedded.promises import ThreadPromise
+from revstore.embedded.range_feed import RangeFeed
 from revstore.embedded.rows import decode_pair, decode_pairs
 from revstore.embedded.settings import make_shell
 from revstore.embedded.store_thread import EmbeddedShell

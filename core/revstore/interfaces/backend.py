@@ -120,6 +120,9 @@ class BackendCapabilities(msgspec.Struct, frozen=True, metaclass=OldFields):
     checksums: bool = False
     """True if the engine verifies all that it reads, including its own index, and raises
     CorruptionError for damage. Otherwise the store adds a checksum to each row."""
+    defers_deletes: bool = False
+    """True if deleted rows count as used bytes until the engine merges its files. A
+    physical compaction then calls ``compact`` if the space matters."""
 
 
 class BackendStats(msgspec.Struct, frozen=True):

@@ -18,7 +18,7 @@ REPR_ROWS = 3
 class Rows(Closing, Iterator[T]):
     """Iterator over pairs or events; a context manager.
 
-    Close it if you stop early; its revision cannot be compacted while it is open.
+    Close it if you stop early, so that the store need not keep its rows.
     """
 
     def __init__(self, blocks: Iterator[Sequence[T]]) -> None:
@@ -52,7 +52,7 @@ class Rows(Closing, Iterator[T]):
 class AsyncRows(AsyncClosing, AsyncIterator[T]):
     """Iterator over pairs or events; a context manager.
 
-    Close it if you stop early; its revision cannot be compacted while it is open.
+    Close it if you stop early, so that the store need not keep its rows.
     """
 
     def __init__(self, blocks: AsyncIterator[Sequence[T]]) -> None:

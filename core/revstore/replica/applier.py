@@ -23,9 +23,9 @@ from revstore import errors
 from revstore.common import logs
 from revstore.errors import ApiError
 from revstore.proto.rpc_pb2 import AlarmRequest
+from revstore.replica.long_reads import LongReads
 from revstore.replica.membership import Membership
 from revstore.replica.pending import Proposal, ProposalGroup, Proposals
-from revstore.replica.read_scheduler import ReadScheduler
 from revstore.replica.shared_state import ReplicaView
 from revstore.replica.slow_requests import log_slow_apply
 from revstore.requests import Tag
@@ -51,7 +51,6 @@ AHEAD_ENTRIES, AHEAD_BYTES = 64, 1 << 20
 """Number and size of the entries whose keys are fetched together."""
 AHEAD_KEYS = 64
 """No entry is added after this many keys: even a short entry can replace large rows."""
-STEPS_PER_ITERATION = 4
 DEFERRED_MAX = 64
 CALLBACK_FAILED = "unhandled exception in a completion callback"
 _COMPACTION = FIELD_TAGS[Tag.COMPACTION]
@@ -84,7 +83,7 @@ class Applier:
         machine: StateMachine,
         pending: Proposals,
         membership: Membership,
-        read_scheduler: ReadScheduler,
+        long_reads: LongReads,
     ) -> None:
         self._replica = replica
         self._machine = machine
@@ -93,13 +92,15 @@ class Applier:
         self.entries: deque[Entry] = deque()
         self._decoded: dict[int, LoggedRequest] = {}
         """Upcoming entries that were not proposed here, by index."""
-        self._read_scheduler = read_scheduler
+        self._long_reads = long_reads
         self.deferred: dict[Proposal, None] = {}
         """Applied proposals whose result is still being read."""
         self._incremental = replica.mode.uses_steps
         self._expansion_overdue = False
         """True if a slow entry has held up range tombstone expansion."""
-        self._expansion_scheduled = False
+        self._expansion = replica.make_chore(self._expand)
+        self._continuation = replica.make_chore(self._resume)
+        self._retry = replica.make_chore(replica.shell.request_pump)
         self._partial: _PartialEntry | None = None
         self.slow = 0
         """Number of entries that took longer than ``slow_apply_s`` to apply."""
@@ -158,7 +159,11 @@ class Applier:
         if entries and self._partial is None and not store.overloaded():
             if entries[0].data.startswith(_COMPACTION):
                 replica.hub.end_pause()  # Or all later writes would wait for its timer.
-            replica.shell.request_pump()
+            if self._incremental and self._must_wait(entries[0]):
+                # Pumping at once would take the loop from the work that we wait for.
+                self._retry.start()
+            else:
+                replica.shell.request_pump()
 
     def _must_wait(self, entry: Entry) -> bool:
         """Return whether deferred work from earlier entries must finish first."""
@@ -283,7 +288,6 @@ class Applier:
 
     def _apply(self, entry: Entry, started_at: float) -> bool:
         """Apply an entry; return False if later entries have to wait."""
-        replica = self._replica
         proposal = self._pending.pop(entry.index, entry.term)
         outcome: Outcome = NOTHING
         request: object = None
@@ -310,7 +314,7 @@ class Applier:
                 outcome = self._machine.finish(outcome)
             elif isinstance(outcome, InProgress):
                 self._partial = _PartialEntry(outcome, entry, proposal, started_at)
-                replica.shell.schedule(self._resume)
+                self._continuation.start()
                 return False
         except Exception as exc:
             self._fail(exc, proposal)
@@ -326,27 +330,23 @@ class Applier:
         if replica.is_leader and entry.term == replica.term:
             replica.lessor.promote(replica.settings.election_timeout_s)
 
-    def _resume(self) -> None:
-        """Continue the partially applied entry."""
-        partial, replica = self._partial, self._replica
+    def _resume(self) -> bool:
+        """Run one step of the partially applied entry; return whether more follow."""
+        partial = self._partial
         if partial is None:
-            return
-        outcome: Outcome = partial.work
+            return False
         try:
-            for _ in range(STEPS_PER_ITERATION):
-                outcome = self._machine.resume(partial.work)
-                if not isinstance(outcome, InProgress):
-                    break
+            outcome = self._machine.resume(partial.work)
         except Exception as exc:
             self._partial = None
             self._fail(exc, partial.proposal)
-            return
+            return False
         if isinstance(outcome, InProgress):
-            replica.shell.schedule(self._resume)
-            return
+            return True
         self._partial = None
         self._finish(partial.entry, partial.proposal, outcome, partial.started_at)
         self._publish()
+        return False
 
     def _publish(self) -> None:
         """Notify watchers and resume any work that a long request held up."""
@@ -369,7 +369,8 @@ class Applier:
         elif proposal is not None:
             _complete(proposal, outcome)
         self._log_if_slow(proposal, entry.index, started_at)
-        self._schedule_expansion()
+        if self._replica.store.expanding:
+            self._expansion.start()
 
     def _read_result(self, proposal: Proposal | None, result: DeferredResult) -> None:
         if proposal is None:
@@ -383,38 +384,29 @@ class Applier:
             _complete(proposal, errors.TIMEOUT if failed else outcome)
 
         self.deferred[proposal] = None
-        self._read_scheduler.run(
-            result.steps, done, lambda: proposal not in self.deferred
-        )
+        self._long_reads.run(result.steps, done, lambda: proposal not in self.deferred)
 
-    def _schedule_expansion(self) -> None:
-        if self._replica.store.expanding and not self._expansion_scheduled:
-            self._expansion_scheduled = True
-            self._replica.shell.schedule(self._expand)
-
-    def _expand(self) -> None:
-        """Run one step of range tombstone expansion."""
-        self._expansion_scheduled = False
-        replica, store = self._replica, self._replica.store
-        # ``_finish`` reschedules us once the partial entry completes.
-        if replica.stopped or self._partial is not None:
+    def _expand(self) -> bool:
+        """Run one step of range tombstone expansion; return whether more follow."""
+        store = self._replica.store
+        # ``_finish`` restarts us once the partial entry completes.
+        if self._partial is not None:
             self._expansion_overdue = True
-            return
-        try:
-            previous_revision = store.history_revision
-            store.expand_step()
-            if store.history_revision != previous_revision:
-                self._publish()
-        except Exception as exc:
-            replica.fail(exc)
-            return
-        self._schedule_expansion()
+            return False
+        previous_revision = store.history_revision
+        store.expand_step()
+        if store.history_revision != previous_revision:
+            self._publish()
+        return store.expanding
 
     def fail_deferred(self, error: ApiError) -> None:
         """Abandon deferred results; ``error`` must indicate an unknown outcome."""
         deferred, self.deferred = self.deferred, {}
         for proposal in deferred:
             _complete(proposal, error)
+        # After a failure, a partly applied entry is neither continued nor undone.
+        if self._partial is not None and self._partial.proposal is not None:
+            _complete(self._partial.proposal, error)
 
     def _log_if_slow(
         self, proposal: Proposal | ProposalGroup | None, index: int, started_at: float

@@ -11,6 +11,8 @@ proposals share syncs:
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from revstore.replica.busy_wait import BusyWait
 from revstore.replica.mode import Mode
 from revstore.replica.proposals import FULL_BATCH
@@ -123,7 +125,7 @@ class Pump:
 
     def __init__(self, shell: Shell, mode: Mode) -> None:
         self.replica: Replica
-        """Set by the shell before the first request."""
+        self._give_way: Callable[[], None] = lambda: None
         self.delay = BatchDelay(mode)
         self._shell = shell
         self._clock = shell.clock
@@ -132,11 +134,17 @@ class Pump:
         """True while sleeping to fill a batch. All other work continues."""
         self._busy_wait = BusyWait(shell)
 
+    def attach(self, replica: Replica) -> None:
+        """Set the replica, before the loop serves the first request."""
+        self.replica = replica
+        self._give_way = replica.scheduler.give_way
+
     def request(self) -> None:
         """Pump on the next loop iteration; see ``Shell.request_pump``."""
         if self._scheduled:
             return
         self._scheduled = True
+        self._give_way()
         self._shell.schedule(self._on_request)
         self._busy_wait.on_request()
 
@@ -176,6 +184,7 @@ class Pump:
             return
         if delay_s and not self._sleeping:
             self._sleeping, self._scheduled = True, False
+        self._give_way()
         self._shell.schedule(self._check_queue, delay_s)
 
     def _run(self) -> None:
@@ -184,6 +193,7 @@ class Pump:
         self._scheduled = False
         # Send the responses before the background work.
         replica.pump(background=False, propose=not self._sleeping)
+        self._give_way()  # The transport writes the responses in the next iteration.
         if replica.has_background_work:
             self._shell.schedule(replica.run_background_work)
             if replica.log_appender.synced_on_loop:

@@ -16,7 +16,6 @@ from revstore.common.histogram import Histogram
 from revstore.common.quantities import format_decimal_size
 from revstore.errors import ApiError
 from revstore.proto import rpc_pb2
-from revstore.replica.background import BackgroundTask
 from revstore.replica.flusher import Flusher
 from revstore.replica.proposals import Proposer
 from revstore.replica.shared_state import ReplicaView
@@ -43,7 +42,8 @@ class Compaction:
         self._proposer = proposer
         self._flusher = flusher
         settings, now = replica.settings, replica.clock.now()
-        self._task = BackgroundTask(replica, self._step, settings.compaction_sleep_s)
+        self._task = replica.make_chore(self._step)
+        self._sleep_s = settings.compaction_sleep_s
         self._by_revision = settings.auto_compaction_mode == "revision"
         self._retention = settings.auto_compaction_retention
         self._period_s = min(self._retention, PERIOD_MAX_S)
@@ -65,11 +65,12 @@ class Compaction:
     def start_if_pending(self) -> None:
         """Start deleting old history if a compaction has been applied."""
         if self._replica.store.compaction_pending():
-            self._task.schedule()
+            self._task.start()
 
     def _step(self) -> bool:
         store, now = self._replica.store, self._replica.clock.now
-        self._flusher.start_if_due()
+        if not store.compaction_pending():
+            return False
         began, deletes = now(), store.layers.active.compacted
         if self._started_at is None:
             self._started_at = began
@@ -79,6 +80,11 @@ class Compaction:
         self.pauses_ms.observe((now() - began) * 1000)
         if not store.compaction_pending():
             self._finish(now() - self._started_at)
+            self._flusher.flush_soon()  # Until then, the quota counts the rows.
+        self._flusher.start_if_due()
+        if has_more and self._sleep_s:
+            self._task.start_after(self._sleep_s)
+            return False
         return has_more
 
     def _finish(self, seconds: float) -> None:

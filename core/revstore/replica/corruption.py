@@ -382,7 +382,7 @@ class Corruption:
             on_hash(hashes.get(request.revision, NO_COMPACTION_HASH))
         else:
             steps = self._timed(self._hash_or_stop(request.revision))
-            replica.read_scheduler.run(steps, on_hash, lambda: replica.stopped)
+            replica.long_reads.run(steps, on_hash, lambda: replica.stopped)
 
     def _timed(self, steps: Steps[HashResult]) -> Steps[HashResult]:
         now = self._replica.clock.now

@@ -12,9 +12,10 @@ from functools import partial
 from revstore import errors
 from revstore.common import gil, logs
 from revstore.common.histogram import DISK_BOUNDS_S, Histogram
-from revstore.common.steps import Steps, advance
+from revstore.common.steps import advance
 from revstore.errors import ApiError, StorageError
 from revstore.replica.log_appender import LogAppender
+from revstore.replica.scheduler import Task
 from revstore.replica.shared_state import ReplicaView
 from revstore.requests import OnFinished, OnSnapshot
 from revstore.state.mvcc.flush import FREE_INLINE_MAX, FlushJob
@@ -108,12 +109,8 @@ class Flusher:
         for done in covered:
             done(None)
         if len(job.overlay.events) > FREE_INLINE_MAX:
-            self._free(job.overlay.free())
+            Task(self._replica.scheduler, partial(advance, job.overlay.free())).start()
         self._after_flush()
-
-    def _free(self, steps: Steps[None]) -> None:
-        if advance(steps):
-            self._replica.shell.schedule(lambda: self._free(steps))
 
     def _complete_waiting(self, error: ApiError | None = None) -> None:
         waiting, self._waiting = self._waiting, []
@@ -124,6 +121,10 @@ class Flusher:
         """Call ``done(None)`` after everything applied so far has been flushed."""
         self._waiting.append(done)
         self._start()
+
+    def flush_soon(self) -> None:
+        """Request a flush of everything applied so far."""
+        self.when_flushed(lambda error: None)
 
     def sync_soon(self) -> None:
         """Request a synced flush that includes the entry being applied."""

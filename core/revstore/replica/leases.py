@@ -20,8 +20,8 @@ from revstore import errors
 from revstore.common import logs
 from revstore.errors import ApiError
 from revstore.proto import rpc_pb2
+from revstore.replica.long_reads import LongReads
 from revstore.replica.proposals import Proposer
-from revstore.replica.read_scheduler import ReadScheduler
 from revstore.replica.reads import Reads
 from revstore.replica.settings import MemberSettings
 from revstore.replica.shared_state import ReplicaView
@@ -59,12 +59,12 @@ class Leases:
         replica: ReplicaView,
         proposer: Proposer,
         reads: Reads,
-        read_scheduler: ReadScheduler,
+        long_reads: LongReads,
     ) -> None:
         self._replica = replica
         self._proposer = proposer
         self._reads = reads
-        self._read_scheduler = read_scheduler
+        self._long_reads = long_reads
         self._confirming = False
         self._waiting: dict[OnFinished, None] = {}
         """Callbacks that wait for a confirmation."""
@@ -205,7 +205,7 @@ class Leases:
             steps = replica.store.read_lease_keys(
                 request.ID, lambda keys: parts.append(messages_field(_KEYS_FIELD, keys))
             )
-            self._read_scheduler.run(steps, on_keys_read, lambda: False)
+            self._long_reads.run(steps, on_keys_read, lambda: False)
 
         self._confirm(on_confirmed)
 

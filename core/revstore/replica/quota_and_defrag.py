@@ -18,6 +18,7 @@ from revstore.replica.flusher import Flusher
 from revstore.replica.proposals import Proposer
 from revstore.replica.shared_state import ReplicaView
 from revstore.requests import OnFinished, Tag
+from revstore.state.mvcc.tables import CHANGES
 from revstore.types import ApplyResult
 
 LOG = logs.get(__name__)
@@ -35,6 +36,8 @@ class Space:
         self._proposer = proposer
         self._flusher = flusher
         self.flushed_bytes = 0
+        self._reclaimed = 0
+        """The number of versions that had been compacted at the last merge."""
         self._waiting_for_alarm: list[OnRejected] = []
         self._waiting_for_defrag: list[OnFinished] = []
         self.measure()
@@ -85,6 +88,47 @@ class Space:
         waiting, self._waiting_for_alarm = self._waiting_for_alarm, []
         for fail in waiting:
             fail(errors.NO_SPACE.fresh())
+
+    def reclaim(self, removed: int, done: OnFinished) -> None:
+        """Call ``done`` once the size reflects the ``removed`` versions so far."""
+
+        def on_flushed(error: ApiError | None) -> None:
+            if error is not None:
+                done(error)
+                return
+            self.measure()
+            if self._should_merge(removed - self._reclaimed):
+                self._replica.shell.schedule(merge)
+            else:
+                done(None)
+
+        def merge(_: ApiError | None = None) -> None:
+            if self.is_defragmenting:
+                self.defragment(merge)  # That one may have passed our rows already.
+            else:
+                self.defragment(on_merged)
+
+        def on_merged(error: ApiError | None) -> None:
+            if error is None:
+                self._reclaimed = removed
+            else:
+                LOG.warn("compacted rows still take up space", error=error.message)
+            done(None)  # The compaction itself has succeeded.
+
+        self._flusher.when_flushed(on_flushed)
+
+    def _should_merge(self, versions: int) -> bool:
+        """Return whether to defragment, so that deleted versions stop counting.
+
+        That rewrites all data, so the space must be needed, or be a third of it.
+        """
+        backend = self._replica.backend
+        if not backend.capabilities.defers_deletes:
+            return False
+        if 0 < self._replica.settings.quota_bytes < 2 * self.flushed_bytes:
+            return True
+        with backend.snapshot() as view:
+            return 2 * versions > view.ledger.tally(CHANGES).rows
 
     @property
     def is_defragmenting(self) -> bool:

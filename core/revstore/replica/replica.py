@@ -36,7 +36,6 @@ from revstore.interfaces.consensus import (
 from revstore.replica.agreement.check import DigestCheck
 from revstore.replica.agreement.digests import Digests
 from revstore.replica.applier import Applier
-from revstore.replica.background import BackgroundTask
 from revstore.replica.compaction import Compaction
 from revstore.replica.corruption import Corruption
 from revstore.replica.external.roster import MEMBERSHIP_IS_AUTOMATIC
@@ -102,12 +101,12 @@ class Replica(ReplicaView):
         self.flusher = Flusher(self, self.log_appender, purgeable, self._on_flushed)
         self.space = Space(self, self.proposer, self.flusher)
         self.compaction = Compaction(self, self.proposer, self.flusher)
-        self.leases = Leases(self, self.proposer, self.reads, self.read_scheduler)
+        self.leases = Leases(self, self.proposer, self.reads, self.long_reads)
         self.lessor.clock.gap_max_s = outage_min_s(settings)
-        self.watches = BackgroundTask(self, self.hub.step)
-        self.hub.on_work = self.watches.schedule
+        self.watches = self.make_chore(self.hub.step)
+        self.hub.on_work = self.watches.start
         if self.mode.uses_steps:
-            self.hub.on_pause = BackgroundTask(self, self.hub.end_pause).schedule
+            self.hub.on_pause = self.make_chore(self.hub.end_pause).start_after
         self.membership = Membership(
             self, self.flusher.sync_soon, self.update_membership
         )
@@ -125,7 +124,7 @@ class Replica(ReplicaView):
             self.machine,
             self.proposer.pending,
             self.membership,
-            self.read_scheduler,
+            self.long_reads,
         )
         self.stalls = Stalls(
             self, self.log_appender, self.flusher, self.applier, self.leadership
@@ -203,6 +202,10 @@ class Replica(ReplicaView):
     def open_snapshot(self, done: OnSnapshot) -> None:
         """Open a read view of everything applied so far; ``done`` must close it."""
         self.flusher.open_snapshot(done)
+
+    def reclaim_space(self, done: OnFinished) -> None:
+        """Call ``done`` once the quota reflects all finished compactions."""
+        self.space.reclaim(self.compaction.removed, done)
 
     # ----- consensus
 
@@ -359,7 +362,7 @@ class Replica(ReplicaView):
                 for batch in deferred:
                     self._persist(batch)
                 self.flusher.on_installed()
-                self.watches.schedule()
+                self.watches.start()
                 self._start_due_work()
             except Exception as exc:
                 self.fail(exc)

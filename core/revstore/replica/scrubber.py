@@ -36,6 +36,7 @@ class Scrubber:
         self._replica = replica
         self._steps: Generator[int, None, None] | None = None
         self._due_at = replica.clock.now()
+        self._task = replica.make_chore(self._step_if_due)
         self.passes = 0
         self.bytes = 0
         """Completed passes and verified bytes since the member started."""
@@ -45,22 +46,30 @@ class Scrubber:
         """The Unix time at which the last pass ended, or 0."""
 
     def tick(self, now: float) -> None:
-        """Run the steps that are due. Raises: StorageError."""
+        """Start the steps that are due."""
         replica, settings = self._replica, self._replica.settings
         if not settings.scrub_interval_s or replica.installing:
             return
         # Unused time is not saved up.
         self._due_at = max(self._due_at, now - settings.heartbeat_s)
-        while self._due_at <= now:
-            started_at, verified = replica.clock.now(), self.bytes
-            if not self.step():
-                self._due_at = now + settings.scrub_interval_s
-                return
-            self._due_at += max(
-                (self.bytes - verified) / settings.scrub_rate_bytes,
-                (replica.clock.now() - started_at) / LOOP_SHARE_MAX,
-                settings.heartbeat_s / STEPS_PER_HEARTBEAT_MAX,
-            )
+        if self._due_at <= now:
+            self._task.start()
+
+    def _step_if_due(self) -> bool:
+        settings, now = self._replica.settings, self._replica.clock.now
+        started_at = now()
+        if started_at < self._due_at:
+            return False
+        verified = self.bytes
+        if not self.step():
+            self._due_at = started_at + settings.scrub_interval_s
+            return False
+        self._due_at += max(
+            (self.bytes - verified) / settings.scrub_rate_bytes,
+            (now() - started_at) / LOOP_SHARE_MAX,
+            settings.heartbeat_s / STEPS_PER_HEARTBEAT_MAX,
+        )
+        return True
 
     def step(self) -> bool:
         """Verify some data; return False at the end of a pass. Raises: StorageError."""

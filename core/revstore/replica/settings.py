@@ -67,7 +67,7 @@ class MemberSettings(msgspec.Struct, frozen=True, kw_only=True):
     catchup_entries: Count = 5_000
     """Number of entries kept before a snapshot marker for lagging peers."""
     compaction_batch_limit: Positive = 250
-    compaction_sleep_s: Seconds = 0.003
+    compaction_sleep_s: Seconds = 0.0
     compaction_hashes: bool = True
     """Keep each compaction's hash, which takes a read of the whole store."""
     flush_events: Count = 0

@@ -14,8 +14,9 @@ from revstore.interfaces.consensus import Consensus, Message, Role
 from revstore.interfaces.wal import Wal
 from revstore.proto import rpc_pb2
 from revstore.replica.headers import Headers
+from revstore.replica.long_reads import LongReads
 from revstore.replica.mode import Mode
-from revstore.replica.read_scheduler import ReadScheduler
+from revstore.replica.scheduler import Scheduler, Task
 from revstore.replica.settings import MemberSettings
 from revstore.replica.shell_interface import GuardedShell, Shell
 from revstore.replica.snapshot_inbox import Inbox
@@ -86,7 +87,8 @@ class ReplicaView(ABC):
         self.cluster = ClusterState(parts.store)
         self.shell: Shell = GuardedShell(shell, self.fail)
         self.clock = shell.clock
-        self.read_scheduler = ReadScheduler(self.shell)
+        self.scheduler = Scheduler(self.shell)
+        self.long_reads = LongReads(self.scheduler)
         self.wall_now = wall_now
         """Returns the Unix time, for new member IDs and for reports."""
         self.member_id = member_id
@@ -123,6 +125,24 @@ class ReplicaView(ABC):
         self._headers.set_term(self.term)
 
     # ----- methods that components call
+
+    def make_chore(self, step: Callable[[], bool | None]) -> Task:
+        """Return a task that works on the store.
+
+        It ends if the member stops or installs a snapshot. An exception stops the member.
+        """
+
+        def run() -> bool | None:
+            if self.stopped or self.installing:
+                return False
+            try:
+                return step()
+            except Exception as exc:
+                # Otherwise the task would end in silence, with its work undone.
+                self.fail(exc)
+                return False
+
+        return Task(self.scheduler, run)
 
     @abstractmethod
     def fail(self, error: Exception) -> None:

@@ -152,7 +152,8 @@ class AsyncNode:
                 external=None if node._external is None else node._external.start,
             )
             node._member = await _open_in_thread(opening)
-            node.replica = node.pump.replica = node._member.replica
+            node.replica = node._member.replica
+            node.pump.attach(node.replica)
             # Closing takes a while, and a kill must not lift a restriction on voting.
             node.replica.on_failure = node._note_damage
         except BaseException:

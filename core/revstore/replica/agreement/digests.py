@@ -161,7 +161,7 @@ class Digests:
                 digest[Aspect.KEYS] = sums.live
             if sums.history is not None:
                 digest[Aspect.HISTORY] = sums.history
-            replica.read_scheduler.run(auth_steps, on_auth, lambda: replica.stopped)
+            replica.long_reads.run(auth_steps, on_auth, lambda: replica.stopped)
 
         def on_auth(sums: AuthSums | ApiError) -> None:
             if isinstance(sums, AuthSums):

@@ -11,14 +11,11 @@ from revstore import errors
 from revstore.common.steps import Steps
 from revstore.errors import StorageError
 from revstore.interfaces.transport_tools import INTERNAL_ERROR
-from revstore.replica.read_scheduler import (
-    COMPLETED_MAX,
-    QUANTUM_STEPS,
-    SLOW_STEP_S,
-    STARTED_MAX,
-    ReadScheduler,
-)
+from revstore.replica.long_reads import STARTED_MAX, TURN_S, LongReads
+from revstore.replica.scheduler import SLICE_S, Scheduler
 from tests.support.clock import ManualClock
+
+TURN_STEPS = round(TURN_S / SLICE_S)
 
 
 class FakeLoop:
@@ -27,7 +24,7 @@ class FakeLoop:
     def __init__(self) -> None:
         self.scheduled: deque[Callable[[], None]] = deque()
         self.clock = ManualClock()
-        self.scheduler = ReadScheduler(self)
+        self.scheduler = LongReads(Scheduler(self))
         self.steps: list[str] = []
         self.closed: list[str] = []
         self.results: list[object] = []
@@ -67,56 +64,33 @@ def loop() -> FakeLoop:
     return FakeLoop()
 
 
-def test_pause_after_a_slow_step(loop: FakeLoop) -> None:
-    """The iteration after a slow step is reserved for other requests."""
-
-    def slow() -> Steps[None]:
-        loop.clock.time += 2 * SLOW_STEP_S
-        yield
-
-    loop.scheduler.run(slow(), loop.results.append, lambda: False)
-    loop.iterate()
-    assert not loop.results
-    loop.iterate()
-    assert loop.results == [None]
-
-
 def test_steps_per_iteration(loop: FakeLoop) -> None:
-    """The first step runs inline, and an iteration stops at an unfinished read."""
+    """The first step runs inline, and each later slice in its own iteration."""
     for name in "abc":
         loop.read(name, 3)
     assert loop.steps == ["a"]
     while loop.scheduled:
         loop.steps.clear()
         loop.iterate()
-        assert len(loop.steps) <= 2  # One read's last step and the next one's first.
+        assert len(loop.steps) <= 1
     assert loop.results == ["a", "b", "c"]
 
 
-def test_fifo_within_quantum(loop: FakeLoop) -> None:
-    """Reads that fit in one quantum run in arrival order."""
+def test_fifo_within_turn(loop: FakeLoop) -> None:
+    """Reads that fit in one turn run in arrival order."""
     for name in "ab":
-        loop.read(name, QUANTUM_STEPS)
+        loop.read(name, TURN_STEPS)
     loop.drain()
-    assert loop.steps == ["a"] * QUANTUM_STEPS + ["b"] * QUANTUM_STEPS
+    assert loop.steps == ["a"] * TURN_STEPS + ["b"] * TURN_STEPS
 
 
 def test_long_read_is_preempted(loop: FakeLoop) -> None:
-    """A long read yields to others after its quantum."""
-    loop.read("long", 100 * QUANTUM_STEPS)
+    """A long read yields to others after its turn."""
+    loop.read("long", 100 * TURN_STEPS)
     loop.read("short", 2)
-    for _ in range(QUANTUM_STEPS + 1):
+    for _ in range(TURN_STEPS + 2):
         loop.iterate()
     assert loop.results == ["short"]
-
-
-def test_short_reads_share_an_iteration(loop: FakeLoop) -> None:
-    """Several single-step reads complete in one iteration."""
-    for number in range(1 + COMPLETED_MAX):
-        loop.read(f"{number}", 1)
-    assert loop.results == ["0"]
-    loop.iterate()
-    assert len(loop.results) == 1 + COMPLETED_MAX
 
 
 def test_cancellation(loop: FakeLoop) -> None:
@@ -147,7 +121,7 @@ def test_failing_read(loop: FakeLoop, raised: Exception, error: Exception) -> No
 def test_concurrency_limit(loop: FakeLoop) -> None:
     """Reads beyond the limit start only as earlier ones finish."""
     for number in range(2 * STARTED_MAX):
-        loop.read(f"{number}", 2 * QUANTUM_STEPS)
+        loop.read(f"{number}", 2 * TURN_STEPS)
     while not loop.results:
         loop.iterate()
     assert len(set(loop.steps)) == STARTED_MAX

@@ -1,0 +1,128 @@
+"""Shares the loop between requests and background work, by time.
+
+All long work on the loop is a ``Task``, which does one short step per call.
+
+Invariants:
+
+1. A loop iteration runs at most one slice: the steps of one task, for about ``SLICE_S``.
+   Tasks take turns.
+2. Requests go first. A write needs several iterations, and no slice runs between them
+   (``give_way``). Slices do run while a request waits for the disk or for a peer.
+3. No task starves. If requests keep the loop for ``WAIT_MAX_S``, the next slice runs
+   anyway, and grows with the time that it has waited.
+4. All decisions depend only on the shell's clock, so a simulation is repeatable.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Callable
+from typing import Protocol
+
+from revstore.interfaces.ports import Clock
+
+SLICE_S = 0.0002
+"""A slice starts no step after this long. A new request waits for the current slice."""
+WAIT_MAX_S = 0.003
+SATURATED_RATIO = 0.5
+"""On a saturated loop, the time for tasks per second that requests have taken."""
+SLICE_MAX_S = 0.01
+
+
+class Loop(Protocol):
+    """An event loop."""
+
+    @property
+    def clock(self) -> Clock:
+        """Monotonic time."""
+
+    def schedule(self, work: Callable[[], None], delay_s: float = 0.0) -> None:
+        """Run a function in the next iteration, or after a delay."""
+
+
+class Task:
+    """Work that calls ``step`` until it returns False, and can be started again."""
+
+    def __init__(self, scheduler: Scheduler, step: Callable[[], bool | None]) -> None:
+        self._scheduler = scheduler
+        self.step = step
+        self._is_delayed = False
+
+    def start(self) -> None:
+        """Queue the task, unless it is queued or delayed already."""
+        if not self._is_delayed:
+            self._scheduler.add(self)
+
+    def start_now(self) -> None:
+        """Like ``start``, but run the first slice at once if the scheduler is idle."""
+        self._scheduler.add(self, may_run=True)
+
+    def start_after(self, delay_s: float) -> None:
+        """Queue the task after a delay, during which ``start`` has no effect."""
+        if not self._is_delayed:
+            self._is_delayed = True
+            self._scheduler.loop.schedule(self._end_delay, delay_s)
+
+    def _end_delay(self) -> None:
+        self._is_delayed = False
+        self.start()
+
+
+class Scheduler:
+    """Runs a member's tasks; see the invariants above."""
+
+    def __init__(self, loop: Loop) -> None:
+        self.loop = loop
+        self.busy_s = 0.0
+        """The total duration of all steps."""
+        self._now = loop.clock.now
+        self._ready: OrderedDict[Task, None] = OrderedDict()
+        self._is_idle = True
+        self._gives_way = False
+        self._waiting_since = 0.0
+
+    def give_way(self) -> None:
+        """Leave the next iteration to a request that is on its way through the loop."""
+        self._gives_way = True
+
+    def add(self, task: Task, *, may_run: bool = False) -> None:
+        """Queue a task; see ``Task.start``."""
+        self._ready[task] = None
+        if not self._is_idle:
+            return
+        self._is_idle = False
+        self._gives_way = False
+        self._waiting_since = self._now()
+        if may_run:
+            self._run_slice(SLICE_S)
+        else:
+            self.loop.schedule(self._on_iteration)
+
+    def _on_iteration(self) -> None:
+        waited_s = self._now() - self._waiting_since
+        if not self._ready:
+            self._is_idle = True
+        elif waited_s >= WAIT_MAX_S:
+            self._run_slice(min(waited_s * SATURATED_RATIO, SLICE_MAX_S))
+        elif self._gives_way:
+            self._gives_way = False
+            self.loop.schedule(self._on_iteration)
+        else:
+            self._run_slice(SLICE_S)
+
+    def _run_slice(self, duration_s: float) -> None:
+        task, _ = self._ready.popitem(last=False)
+        end_s = self.busy_s + duration_s
+        has_more: bool | None = True
+        try:
+            while has_more and self.busy_s < end_s:
+                started_at = self._now()
+                has_more = task.step()
+                # A virtual clock stands still during a step, but the slice must end.
+                self.busy_s += (self._now() - started_at) or SLICE_S
+        finally:
+            # An exception in one read's callback must not strand all other work.
+            if has_more:
+                self.add(task)
+            self._waiting_since = self._now()
+            self.loop.schedule(self._on_iteration)
