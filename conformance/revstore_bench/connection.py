@@ -73,7 +73,7 @@ class Connection:
         self._buffer = b""
         self._received_bytes = 0
         """Body bytes received since the last window update."""
-        self._partial_messages: dict[int, bytes] = {}
+        self._partial_messages: dict[int, bytearray] = {}
         self._header_blocks: list[tuple[int, bytes]] = []
         """All received header blocks, decoded only if a call fails."""
         self._calls: dict[int, bool] = {}
@@ -203,16 +203,18 @@ class Connection:
         self.receive(bodies)
         messages = []
         for stream, pieces in bodies.items():
-            data = b"".join([self._partial_messages.pop(stream, b""), *pieces])
+            data = self._partial_messages.pop(stream, bytearray())
+            data += b"".join(pieces)
             offset = 0
             while len(data) - offset >= 5:
                 message_end = offset + 5 + _WORD.unpack_from(data, offset + 1)[0]
                 if message_end > len(data):
                     break
-                messages.append((stream, data[offset + 5 : message_end]))
+                messages.append((stream, bytes(data[offset + 5 : message_end])))
                 offset = message_end
             if offset < len(data):
-                self._partial_messages[stream] = data[offset:]
+                del data[:offset]
+                self._partial_messages[stream] = data
         return messages
 
     def _handle_control(self, kind: int, flags: int, stream: int, data: bytes) -> None:

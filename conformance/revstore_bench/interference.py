@@ -16,13 +16,13 @@ from google.protobuf.message import Message
 
 from revstore.proto import rpc_pb2
 from revstore_bench import remote
+from revstore_bench.chores import MAINTENANCE
 from revstore_bench.comparisons import Benchmark
 from revstore_bench.connection import TIMEOUT_S, Connection, LoadError
 from revstore_bench.measure import Sample
 from revstore_bench.results import Comparison
 from revstore_bench.subjects import SERVER, Subject
 
-MAINTENANCE = "/etcdserverpb.Maintenance/"
 ALL_KEYS: dict[str, Any] = {"key": b"\0", "range_end": b"\0"}
 LEASES = "/etcdserverpb.Lease/"
 LEASE = 1

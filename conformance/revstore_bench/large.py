@@ -6,6 +6,7 @@ import shutil
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
+from itertools import islice
 from pathlib import Path
 from random import Random
 
@@ -17,7 +18,7 @@ from revstore_bench.comparisons import Benchmark
 from revstore_bench.connection import LoadError
 from revstore_bench.measure import Sample
 from revstore_bench.processes import MeasurementError, repeating, timed_step
-from revstore_bench.remote import COMPACT, PUT, RANGE, Clients
+from revstore_bench.remote import COMPACT, RANGE, TXN, Clients, put_op
 from revstore_bench.results import Comparison
 from revstore_bench.runner import Entry
 from revstore_bench.subjects import SERVER, Subject
@@ -27,7 +28,12 @@ from revstore_bench.tables import Target
 MEMBER_PROMOTE = "/etcdserverpb.Cluster/MemberPromote"
 BACKENDS = ("lmdb", "rocksdb")
 STEPS = ("load", "open", "catch-up", "backup", "compaction", "restore")
-PREFIX, PREFIX_END, VALUE_BYTES = b"large/", b"large0", 100_000
+PREFIX, PREFIX_END = b"large/", b"large0"
+VALUE_BYTES = 100_000
+SMALL_VALUE_BYTES = 256
+SMALL_VALUES = "-small-values"
+"""The end of the name of a benchmark with small values."""
+PUTS_PER_CALL_MAX = 100
 LIVE_FRACTION = 0.8
 """The other puts overwrite a key, and leave history for the compaction."""
 CLIENTS, CALLS_PER_RUN = 16, 200
@@ -41,22 +47,28 @@ ELECTION_WORDS = ("stall", "leader", "role")
 TARGETS = tuple(
     target
     for backend in BACKENDS
+    for name, largest in ((backend, "10 GB"), (backend + SMALL_VALUES, "1 GB"))
     for target in (
         # The stores differ by a factor of ten.
-        *(Target(backend, f"cpu_s during {step}", at_most=15) for step in STEPS),
-        *(Target(backend, f"memory_mb during {step}", at_most=1.5) for step in STEPS),
-        Target(backend, "elections", at_most=0, subject="10 GB"),
+        *(Target(name, f"cpu_s during {step}", at_most=15) for step in STEPS),
+        *(Target(name, f"memory_mb during {step}", at_most=1.5) for step in STEPS),
+        Target(name, "elections", at_most=0, subject=largest),
     )
 )
 
 
 def suite(flags: tuple[str, ...], small: bool) -> list[Entry]:
-    """Operate stores of 1 GB and 10 GB. The ratio is larger store to smaller."""
-    sizes = {f"{gb:g} GB": int(gb * 1e9) for gb in ((1, 0.1) if small else (10, 1))}
-    return [
-        (LargeBenchmark(b, sizes), [Subject(n, b, extra_flags=flags) for n in sizes])
-        for b in BACKENDS
-    ]
+    """Operate stores of up to 10 GB. The ratio is larger store to smaller."""
+    entries: list[Entry] = []
+    kinds = ("", VALUE_BYTES, 10), (SMALL_VALUES, SMALL_VALUE_BYTES, 1)
+    for suffix, value_bytes, full_gb in kinds:
+        larger_gb = full_gb / 10 if small else full_gb
+        sizes = {f"{gb:g} GB": int(gb * 1e9) for gb in (larger_gb, larger_gb / 10)}
+        for backend in BACKENDS:
+            subjects = [Subject(name, backend, extra_flags=flags) for name in sizes]
+            bench = LargeBenchmark(backend + suffix, sizes, value_bytes)
+            entries.append((bench, subjects))
+    return entries
 
 
 class LargeBenchmark(Benchmark):
@@ -65,8 +77,11 @@ class LargeBenchmark(Benchmark):
     rounds_max = 1
     flags = ("--quota-backend-bytes=-1",)
 
-    def __init__(self, backend: str, sizes: dict[str, int]) -> None:
-        super().__init__(Comparison(backend, backend, SERVER, "disk_mb"))
+    def __init__(
+        self, name: str, sizes: dict[str, int], value_bytes: int = VALUE_BYTES
+    ) -> None:
+        super().__init__(Comparison(name, name, SERVER, "disk_mb"))
+        self._value_bytes = value_bytes
         self._sizes = sizes
         self._directories: dict[str, Path] = {}
 
@@ -80,8 +95,9 @@ class LargeBenchmark(Benchmark):
         try:
             cluster = self.start_cluster(subject, directory / "cluster", 1)
             with closing(cluster):
-                store = _Store(subject, cluster, self._sizes[subject.name])
-                store.load()
+                puts = self._sizes[subject.name] // self._value_bytes
+                store = _Store(subject, cluster, puts)
+                store.load(self._value_bytes)
                 store.reopen()
                 store.add_member()
                 store.back_up(directory / "backup.db")
@@ -97,29 +113,31 @@ class _Store:
     """A store under test; each step adds its metrics to ``sample``."""
 
     def __init__(
-        self, subject: Subject, cluster: servers.BenchCluster, size: int
+        self, subject: Subject, cluster: servers.BenchCluster, puts: int
     ) -> None:
         self._subject, self._cluster = subject, cluster
         self._leader = cluster.leader()
-        self._puts = size // VALUE_BYTES
+        self._puts = puts
         self._keys = int(self._puts * LIVE_FRACTION)
         self.sample: Sample = {"elections": 0}
 
-    def load(self) -> None:
+    def load(self, value_bytes: int) -> None:
         random = Random(self._puts)
-        values = [random.randbytes(VALUE_BYTES) for _ in range(CLIENTS)]
         numbers = random.sample(range(self._keys), self._keys)
+        puts_per_call = min(VALUE_BYTES // value_bytes, PUTS_PER_CALL_MAX)
 
-        def request(call: int) -> tuple[str, bytes]:
-            key = PREFIX + b"%010d" % numbers[call % self._keys]
-            put = rpc_pb2.PutRequest(key=key, value=random.choice(values))
-            return PUT, put.SerializeToString()
+        def request(first: int) -> tuple[str, bytes]:
+            txn = rpc_pb2.TxnRequest()
+            for put in range(first, min(first + puts_per_call, self._puts)):
+                key = PREFIX + b"%010d" % numbers[put % self._keys]
+                txn.success.append(put_op(key, random.randbytes(value_bytes)))
+            return TXN, txn.SerializeToString()
 
+        requests = map(request, range(0, self._puts, puts_per_call))
         clients = Clients(self._leader.port, CLIENTS)
         with closing(clients), self._step("load"), self._probing("load"):
-            for first in range(0, self._puts, CALLS_PER_RUN):
-                calls = range(first, min(first + CALLS_PER_RUN, self._puts))
-                clients.run([request(call) for call in calls])
+            while run := list(islice(requests, CALLS_PER_RUN)):
+                clients.run(run)
 
     def reopen(self) -> None:
         """Restart after a crash, which adds the log's replay to the work."""

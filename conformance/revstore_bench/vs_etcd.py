@@ -16,7 +16,9 @@ from revstore.proto import rpc_pb2
 from revstore_bench import remote, shapes
 from revstore_bench.comparisons import Benchmark, WorkloadBenchmark, wait_for_flush
 from revstore_bench.connection import Connection
+from revstore_bench.fixed_rate import COMPACTION, QUIET, FixedRateBenchmark, all_chores
 from revstore_bench.interference import InterferenceBenchmark
+from revstore_bench.many_rows import ManyRowsBenchmark
 from revstore_bench.measure import Sample, Usage
 from revstore_bench.processes import MeasurementError, anonymous_mb, cpu_s
 from revstore_bench.results import Comparison
@@ -61,6 +63,25 @@ TARGETS = (
     *(Target("shapes", f"rate during {load}", at_least=1.2) for load in shapes.LOADS),
     Target("shapes", "memory_mb during load", at_most=1),
     Target("baseline", f"cpu_us during {shapes.BaselineBenchmark.LOAD}", at_most=1.4),
+    Target("many-rows", "cpu_s during compaction", at_most=2),
+    Target("many-rows", "cpu_s during backup", at_most=2.5),
+    Target("many-rows", "cpu_s during restore", at_most=2.5),
+    Target("many-rows", "cpu_s during HashKV", at_most=4),
+    Target("many-rows", "cpu_s during catch-up", at_most=1.5),
+    Target("many-rows", "cpu_s during restart", at_most=1),
+    Target("fixed-rate", "seconds during backup", at_most=1.5),
+    Target("fixed-rate", "seconds during compaction", at_most=1.5),
+    Target("fixed-rate", "p50_us during a list", at_most=1.5),
+    Target("fixed-rate", "p50_us during a watcher's catch-up", at_most=1.5),
+    *(
+        Target("fixed-rate", f"p99_us during {chore}", at_most=1)
+        for chore in all_chores(0)
+        if chore != COMPACTION
+    ),
+    Target("fixed-rate", f"max_us during {COMPACTION}", at_most=1),
+    Target("fixed-rate", f"event_p99_us during {QUIET}", at_most=1),
+    Target("three-fixed-rate", f"p50_us during {QUIET}", at_most=1.1),
+    Target("three-fixed-rate", f"p99_us during {QUIET}", at_most=1.3),
 )
 
 
@@ -106,6 +127,9 @@ def suite(flags: tuple[str, ...], small: bool) -> list[Entry]:
         shapes.SecureWorkloadBenchmark(variant("auth-kubernetes", "TLS and auth")),
         ShapesBenchmark("three", "three members", WRITE_SHAPES, scale, level=CLUSTER),
         WorkloadBenchmark(variant("three-kubernetes", "three members"), CLUSTER),
+        ManyRowsBenchmark(int(200_000 * scale)),
+        FixedRateBenchmark("fixed-rate", int(50_000 * scale), 300),
+        FixedRateBenchmark("three-fixed-rate", int(10_000 * scale), 100, CLUSTER),
     ]
     subjects = [Subject("revstore", "lmdb", extra_flags=flags), Subject(ETCD, ETCD)]
     entries: list[Entry] = [(bench, subjects) for bench in benchmarks]
@@ -280,4 +304,4 @@ def open_idle_watches(connection: Connection, number: int) -> None:
         created += len(connection.messages())
 
 
-command = suite_command("vs-etcd", suite, targets=TARGETS)
+command = suite_command("vs-etcd", suite, targets=TARGETS, duration=35.0)

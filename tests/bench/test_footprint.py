@@ -67,9 +67,10 @@ def test_start_and_baseline(tmp_path):
 
 
 @pytest.mark.slow
-def test_large_covers_its_targets(tmp_path):
+@pytest.mark.parametrize("value_bytes", [large.VALUE_BYTES, large.SMALL_VALUE_BYTES])
+def test_large_covers_its_targets(tmp_path, value_bytes):
     """A tiny store goes through every step, and its files are removed."""
-    bench = large.LargeBenchmark("lmdb", {"lmdb": 20 * large.VALUE_BYTES})
+    bench = large.LargeBenchmark("lmdb", {"lmdb": 20 * large.VALUE_BYTES}, value_bytes)
     bench.set_up(LMDB, tmp_path / "store")
     assert {target.metric for target in large.TARGETS} <= bench.sample(LMDB).keys()
     assert not any(tmp_path.iterdir())
