@@ -434,11 +434,7 @@ class Node:
         generation = self.generation
 
         def run() -> None:
-            result: T | Exception
-            try:
-                result = work()
-            except Exception as exc:
-                result = exc
+            result = _outcome(work)
             if generation == self.generation:
                 # Results are reported in order, even if a frozen process delayed them.
                 report_s = max(self._reported_until, loop.now + 0.2 * self._disk_time())
@@ -446,6 +442,16 @@ class Node:
                 self.schedule(lambda: done(result), (report_s - loop.now) * rate)
 
         self.schedule(run, (finish_s - loop.now) * rate)
+
+    def run_in_reader(
+        self, work: Callable[[], T], done: Callable[[T | Exception], None]
+    ) -> None:
+        """Run a job at a random time, in no order with the flushes."""
+
+        def run() -> None:
+            self.schedule(partial(done, _outcome(work)), 0.2 * self._disk_time())
+
+        self.schedule(run, 0.2 * self._disk_time())
 
     def _disk_time(self) -> float:
         profile = self.world.profile
@@ -556,3 +562,10 @@ class Node:
         self.schedule(
             lambda: on_open(open_stream(self.table, path, queue_messages_max=queue_max))
         )
+
+
+def _outcome(work: Callable[[], T]) -> T | Exception:
+    try:
+        return work()
+    except Exception as exc:
+        return exc

@@ -256,6 +256,7 @@ class FakeMember(Closing):
             result = error
         self.schedule(lambda: done(result))
 
+    run_in_reader = run_in_thread
     stall = ""
 
     def is_changing_leader(self) -> bool:

@@ -124,7 +124,7 @@ def test_abandoned_hash_stops(member: FakeMember) -> None:
     for path, request in (("HashKV", r.HashKVRequest()), ("Hash", r.HashRequest())):
         call = member.begin(f"Maintenance/{path}", request)
         call.cancel()
-        assert member.run() <= 2
+        assert member.run() <= 3
 
 
 def test_hash_covers_everything(member: FakeMember) -> None:

@@ -123,6 +123,13 @@ def test_rows_per_iteration(
         # Below the flushed revision, each step of a count also reads changes.
         limit = ROWS_PER_ITERATION_MAX + 2 * STEP_CHANGES
     rows = RowCounter(monkeypatch)
+
+    def run_in_reader(work, done) -> None:
+        on_loop = rows.read
+        member.run_in_thread(work, done)
+        rows.read = on_loop
+
+    monkeypatch.setattr(member, "run_in_reader", run_in_reader)
     call = member.begin(path, message)
     rows_max = rows.take()
     while member.turn():

@@ -8,7 +8,7 @@ from collections.abc import Callable
 import pytest
 
 from revstore import errors
-from revstore.common.steps import Steps
+from revstore.common.steps import Steps, off_loop
 from revstore.errors import StorageError
 from revstore.interfaces.transport_tools import INTERNAL_ERROR
 from revstore.replica.long_reads import STARTED_MAX, TURN_S, LongReads
@@ -23,6 +23,7 @@ class FakeLoop:
 
     def __init__(self) -> None:
         self.scheduled: deque[Callable[[], None]] = deque()
+        self.jobs: deque[Callable[[], None]] = deque()
         self.clock = ManualClock()
         self.scheduler = LongReads(Scheduler(self))
         self.steps: list[str] = []
@@ -32,6 +33,9 @@ class FakeLoop:
 
     def schedule(self, work: Callable[[], None], delay_s: float = 0.0) -> None:
         self.scheduled.append(work)
+
+    def run_in_reader(self, work, done) -> None:
+        self.jobs.append(lambda: done(work()))
 
     def iterate(self) -> None:
         for _ in range(len(self.scheduled)):
@@ -116,6 +120,22 @@ def test_failing_read(loop: FakeLoop, raised: Exception, error: Exception) -> No
     loop.read("b", 2)
     loop.drain()
     assert loop.results == [error, "b"]
+
+
+def test_reads_pass_a_job(loop: FakeLoop) -> None:
+    """A read that waits for the disk delays no other, but counts toward the limit."""
+    loop.scheduler.run(off_loop(lambda: "job"), loop.results.append, lambda: False)
+    loop.read("a", 3)
+    loop.drain()
+    assert loop.results == ["a"]
+    for _ in range(2 * STARTED_MAX):
+        loop.scheduler.run(off_loop(lambda: "job"), loop.results.append, lambda: False)
+    while loop.jobs:
+        loop.drain()
+        assert len(loop.jobs) <= STARTED_MAX
+        loop.jobs.popleft()()
+        loop.drain()
+    assert loop.results.count("job") == 2 * STARTED_MAX + 1
 
 
 def test_concurrency_limit(loop: FakeLoop) -> None:

@@ -4,6 +4,7 @@ from collections import Counter, deque
 
 import pytest
 
+from revstore.common.steps import Job
 from revstore.replica.batching import Pump
 from revstore.replica.mode import server_mode
 from revstore.replica.scheduler import SLICE_MAX_S, SLICE_S, Scheduler, Task
@@ -69,6 +70,22 @@ def test_exception_does_not_strand_other_tasks():
     with pytest.raises(ZeroDivisionError):
         loop.iterate()
     assert loop.iterate()
+
+
+def test_task_waits_for_its_job(shell):
+    """No step runs beside the job, even if the task is started again."""
+    shell.run_in_reader = shell.run_in_thread
+    job = Job(lambda: setattr(shell.clock, "time", shell.clock.time + 2))
+    outcomes = [False, job]
+    task = Task(Scheduler(shell), outcomes.pop)
+    for _ in range(2):
+        task.start()
+        shell.run_due()
+    assert outcomes == [False]
+    shell.run_thread_work()
+    shell.run_due()
+    assert not outcomes
+    assert job.seconds == 2
 
 
 def test_delay_overrides_start(shell):

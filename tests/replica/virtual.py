@@ -22,6 +22,13 @@ from tests.support.clock import ManualClock
 T = TypeVar("T")
 
 
+def outcome_of(work: Callable[[], T]) -> T | Exception:
+    try:
+        return work()
+    except Exception as exc:
+        return exc
+
+
 class VirtualShell:
     """A ``Shell`` that runs callbacks only when the test asks it to."""
 
@@ -79,16 +86,10 @@ class VirtualShell:
     def run_in_thread(
         self, work: Callable[[], T], done: Callable[[T | Exception], None]
     ) -> None:
+        self.thread_work.append(lambda: done(outcome_of(work)))
 
-        def run() -> None:
-            result: T | Exception
-            try:
-                result = work()
-            except Exception as exc:
-                result = exc
-            done(result)
-
-        self.thread_work.append(run)
+    def run_in_reader(self, work: Callable[[], T], done: Callable[[Any], None]) -> None:
+        self.schedule(lambda: done(outcome_of(work)))
 
     def run_thread_work(self) -> None:
         while self.thread_work:

@@ -247,6 +247,8 @@ class EmbeddedShell:
         self._worker_tasks += 1
         self._worker_queue.put((work, done))
 
+    run_in_reader = run_in_thread
+
     def _run_worker(self) -> None:
         """Main loop of the flush thread."""
         self._own_threads.add(get_ident())

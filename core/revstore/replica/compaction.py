@@ -9,11 +9,13 @@ Revision mode compacts every five minutes and keeps the last ``retention`` revis
 from __future__ import annotations
 
 from collections import deque
+from typing import Any
 
 from revstore.common import logs
 from revstore.common.durations import format_seconds
 from revstore.common.histogram import Histogram
 from revstore.common.quantities import format_decimal_size
+from revstore.common.steps import Job
 from revstore.errors import ApiError
 from revstore.proto import rpc_pb2
 from revstore.replica.flusher import Flusher
@@ -67,7 +69,7 @@ class Compaction:
         if self._replica.store.compaction_pending():
             self._task.start()
 
-    def _step(self) -> bool:
+    def _step(self) -> bool | Job[Any]:
         store, now = self._replica.store, self._replica.clock.now
         if not store.compaction_pending():
             return False
@@ -82,6 +84,8 @@ class Compaction:
             self._finish(now() - self._started_at)
             self._flusher.flush_soon()  # Until then, the quota counts the rows.
         self._flusher.start_if_due()
+        if has_more and store.compaction_job is not None:
+            return store.compaction_job
         if has_more and self._sleep_s:
             self._task.start_after(self._sleep_s)
             return False

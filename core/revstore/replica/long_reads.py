@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, TypeVar
 
 from revstore import errors
@@ -45,6 +46,9 @@ class LongReads:
         self._scheduler = scheduler
         self._task = Task(scheduler, self._step)
         self._reads: deque[_Read] = deque()
+        """The reads that can run; those in progress come first."""
+        self._offloaded = 0
+        """The number of reads that wait for a job."""
         self._turn_ends_s: float | None = None
         """The value of ``Scheduler.busy_s`` at which the first read is preempted."""
 
@@ -63,11 +67,11 @@ class LongReads:
         self._task.start_now()
 
     def _step(self) -> bool:
-        if not self._reads:
+        if not self._reads or self._offloaded == STARTED_MAX:
             return False
         busy_s = self._scheduler.busy_s
         if self._turn_ends_s is not None and busy_s >= self._turn_ends_s:
-            self._reads.insert(STARTED_MAX - 1, self._end_turn())
+            self._requeue(self._end_turn())
         if self._turn_ends_s is None:
             self._turn_ends_s = busy_s + TURN_S
         self._advance(self._reads[0])
@@ -77,6 +81,14 @@ class LongReads:
         self._turn_ends_s = None
         return self._reads.popleft()
 
+    def _requeue(self, read: _Read) -> None:
+        self._reads.insert(STARTED_MAX - 1 - self._offloaded, read)
+
+    def _on_job_done(self, read: _Read) -> None:
+        self._offloaded -= 1
+        self._requeue(read)
+        self._task.start_now()
+
     def _advance(self, read: _Read) -> None:
         outcome: Any
         try:
@@ -84,7 +96,7 @@ class LongReads:
                 self._end_turn()
                 read.steps.close()
                 return
-            next(read.steps)
+            job = next(read.steps)
         except StopIteration as end:
             outcome = end.value
         except ApiError as exc:
@@ -95,6 +107,11 @@ class LongReads:
             LOG.error("read failed", exc_info=exc)
             outcome = INTERNAL_ERROR
         else:
+            if job is not None:
+                self._offloaded += 1
+                self._scheduler.offload(
+                    job, partial(self._on_job_done, self._end_turn())
+                )
             return
         self._end_turn()
         read.done(outcome)

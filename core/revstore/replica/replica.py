@@ -465,6 +465,7 @@ class Replica(ReplicaView):
         if self.stopped:
             return
         self.stopped = True
+        self.scheduler.stop_offloading()
         error = self.stop_error()
         self.proposer.fail_queue(error)
         if self.failure is None:

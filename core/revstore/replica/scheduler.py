@@ -17,8 +17,9 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable
-from typing import Protocol
+from typing import Any, Protocol
 
+from revstore.common.steps import Job
 from revstore.interfaces.ports import Clock
 
 SLICE_S = 0.0002
@@ -27,6 +28,9 @@ WAIT_MAX_S = 0.003
 SATURATED_RATIO = 0.5
 """On a saturated loop, the time for tasks per second that requests have taken."""
 SLICE_MAX_S = 0.01
+
+Step = Callable[[], bool | Job[Any] | None]
+"""Does one step, and returns whether more follow, or a job that must run first."""
 
 
 class Loop(Protocol):
@@ -39,11 +43,16 @@ class Loop(Protocol):
     def schedule(self, work: Callable[[], None], delay_s: float = 0.0) -> None:
         """Run a function in the next iteration, or after a delay."""
 
+    def run_in_reader(
+        self, work: Callable[[], None], done: Callable[[Exception | None], None]
+    ) -> None:
+        """Run work on another thread, then ``done`` on the loop."""
+
 
 class Task:
     """Work that calls ``step`` until it returns False, and can be started again."""
 
-    def __init__(self, scheduler: Scheduler, step: Callable[[], bool | None]) -> None:
+    def __init__(self, scheduler: Scheduler, step: Step) -> None:
         self._scheduler = scheduler
         self.step = step
         self._is_delayed = False
@@ -63,6 +72,11 @@ class Task:
             self._is_delayed = True
             self._scheduler.loop.schedule(self._end_delay, delay_s)
 
+    def start_after_job(self, job: Job[Any]) -> None:
+        """Like ``start_after``, for the time that a job takes on the reader thread."""
+        self._is_delayed = True
+        self._scheduler.offload(job, self._end_delay)
+
     def _end_delay(self) -> None:
         self._is_delayed = False
         self.start()
@@ -78,6 +92,7 @@ class Scheduler:
         self._now = loop.clock.now
         self._ready: OrderedDict[Task, None] = OrderedDict()
         self._is_idle = True
+        self._may_offload = True
         self._gives_way = False
         self._waiting_since = 0.0
 
@@ -98,6 +113,23 @@ class Scheduler:
         else:
             self.loop.schedule(self._on_iteration)
 
+    def offload(self, job: Job[Any], done: Callable[[], None]) -> None:
+        """Run a job on the reader thread and time it, then call ``done``."""
+
+        def run() -> None:
+            started_at = self._now()
+            job.run()
+            job.seconds = self._now() - started_at
+
+        if self._may_offload:
+            self.loop.run_in_reader(run, lambda _: done())
+        else:
+            self.loop.schedule(done)  # The next step does the work itself.
+
+    def stop_offloading(self) -> None:
+        """Start no more jobs, so that the shell can wait for its threads and close."""
+        self._may_offload = False
+
     def _on_iteration(self) -> None:
         waited_s = self._now() - self._waiting_since
         if not self._ready:
@@ -113,16 +145,19 @@ class Scheduler:
     def _run_slice(self, duration_s: float) -> None:
         task, _ = self._ready.popitem(last=False)
         end_s = self.busy_s + duration_s
-        has_more: bool | None = True
+        outcome: bool | Job[Any] | None = True
         try:
-            while has_more and self.busy_s < end_s:
+            while outcome is True and self.busy_s < end_s:
                 started_at = self._now()
-                has_more = task.step()
+                outcome = task.step()
                 # A virtual clock stands still during a step, but the slice must end.
                 self.busy_s += (self._now() - started_at) or SLICE_S
         finally:
             # An exception in one read's callback must not strand all other work.
-            if has_more:
+            if isinstance(outcome, Job):
+                self._ready.pop(task, None)  # The step may have started its own task.
+                task.start_after_job(outcome)
+            elif outcome:
                 self.add(task)
             self._waiting_since = self._now()
             self.loop.schedule(self._on_iteration)

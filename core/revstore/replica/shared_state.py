@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from revstore import errors
 from revstore.common.alarm_names import alarm_name
+from revstore.common.steps import Job
 from revstore.errors import ApiError, CorruptionError, OutdatedError
 from revstore.interfaces.backend import Backend
 from revstore.interfaces.consensus import Consensus, Message, Role
@@ -16,7 +17,7 @@ from revstore.proto import rpc_pb2
 from revstore.replica.headers import Headers
 from revstore.replica.long_reads import LongReads
 from revstore.replica.mode import Mode
-from revstore.replica.scheduler import Scheduler, Task
+from revstore.replica.scheduler import Scheduler, Step, Task
 from revstore.replica.settings import MemberSettings
 from revstore.replica.shell_interface import GuardedShell, Shell
 from revstore.replica.snapshot_inbox import Inbox
@@ -126,13 +127,13 @@ class ReplicaView(ABC):
 
     # ----- methods that components call
 
-    def make_chore(self, step: Callable[[], bool | None]) -> Task:
+    def make_chore(self, step: Step) -> Task:
         """Return a task that works on the store.
 
         It ends if the member stops or installs a snapshot. An exception stops the member.
         """
 
-        def run() -> bool | None:
+        def run() -> bool | Job[Any] | None:
             if self.stopped or self.installing:
                 return False
             try:

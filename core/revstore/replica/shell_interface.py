@@ -17,7 +17,7 @@ T = TypeVar("T")
 
 
 class Shell(Protocol):
-    """An event loop, a clock and a worker thread."""
+    """An event loop, a clock and worker threads."""
 
     @property
     def clock(self) -> Clock:
@@ -37,6 +37,11 @@ class Shell(Protocol):
     ) -> None:
         """Run blocking work on the worker thread, in FIFO order. ``done`` is called on
         the loop with the result or exception."""
+
+    def run_in_reader(
+        self, work: Callable[[], T], done: Callable[[T | Exception], None]
+    ) -> None:
+        """Like ``run_in_thread``, for work that only reads. It may run beside a flush."""
 
 
 class GuardedShell:
@@ -67,6 +72,12 @@ class GuardedShell:
     ) -> None:
         """See ``Shell``."""
         self._shell.run_in_thread(work, partial(self._call, done))
+
+    def run_in_reader(
+        self, work: Callable[[], T], done: Callable[[T | Exception], None]
+    ) -> None:
+        """See ``Shell``."""
+        self._shell.run_in_reader(work, partial(self._call, done))
 
     def _call(self, callback: Callable[..., None], *args: Any) -> None:
         try:

@@ -1,7 +1,7 @@
 """The server shell: runs a replica on an asyncio event loop.
 
-It schedules the replica's callbacks, runs a worker thread for flushes, and calls
-``tick``.
+It schedules the replica's callbacks, runs one thread for flushes and one for long
+reads, and calls ``tick``.
 """
 
 from __future__ import annotations
@@ -79,6 +79,9 @@ class AsyncNode:
         self.clock = MonotonicClock()
         self._worker = ThreadPoolExecutor(
             1, thread_name_prefix="revstore-flush", initializer=gil.use_long_pauses
+        )
+        self._reader = ThreadPoolExecutor(
+            1, thread_name_prefix="revstore-read", initializer=gil.use_long_pauses
         )
         self._thread_calls = 0
         self._thread_idle = asyncio.Event()
@@ -311,7 +314,20 @@ class AsyncNode:
         self, work: Callable[[], T], done: Callable[[T | Exception], None]
     ) -> None:
         """See ``Shell``."""
+        self._submit(self._worker, partial(_without_gc, work), done)
 
+    def run_in_reader(
+        self, work: Callable[[], T], done: Callable[[T | Exception], None]
+    ) -> None:
+        """See ``Shell``."""
+        self._submit(self._reader, work, done)
+
+    def _submit(
+        self,
+        thread: ThreadPoolExecutor,
+        work: Callable[[], T],
+        done: Callable[[T | Exception], None],
+    ) -> None:
         def on_result(result: T | Exception) -> None:
             self._thread_calls -= 1
             if not self._thread_calls:
@@ -331,7 +347,7 @@ class AsyncNode:
 
         self._thread_calls += 1
         self._thread_idle.clear()
-        self._worker.submit(_without_gc, work).add_done_callback(on_done)
+        thread.submit(work).add_done_callback(on_done)
 
     def _tick(self) -> None:
         replica = self.replica
@@ -376,6 +392,7 @@ class AsyncNode:
             replica.failure = replica.damage or exc
         finally:
             self._worker.shutdown()
+            self._reader.shutdown()
             self._note_damage()  # Closing may have found it.
 
     def _note_damage(self) -> None:
