@@ -47,11 +47,9 @@ class RecordingStore(Store):
         self.log += drained
         return drained
 
-    def read_events(
-        self, first_revision: int, limit_revisions: int, limit_bytes: int
-    ) -> Steps[tuple[list[Event], int]]:
+    def read_events(self, *limits: int, **selection) -> Steps[tuple[list[Event], int]]:
         self.reads += 1
-        return super().read_events(first_revision, limit_revisions, limit_bytes)
+        return super().read_events(*limits, **selection)
 
     def compact(self, revision: int) -> None:
         super().compact(revision)

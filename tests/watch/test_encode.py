@@ -89,7 +89,7 @@ def test_pieces_and_fragments(
         piece_bytes=piece_bytes,
         fragment_bytes=fragment_bytes,
     )
-    whole = b"".join(batch.plain(position) for position in range(len(events)))
+    whole = b"".join(encode.event_field(event, None) for event in events)
     assert b"".join(piece.body for piece in pieces) == whole
     seen: set[int] = set()
     for piece in pieces:
@@ -121,5 +121,7 @@ def test_compacted_previous_pair_is_left_out() -> None:
         Event(4, 0, b"a", rows[2], False, None),
     ]
     batch = encode.Batch(events, RecordingStore(), floor=3)
-    assert batch.with_previous(0) == batch.plain(0)
-    assert batch.with_previous(1) == encode.event_field(events[1], rows[1])
+    assert batch.encode([0, 1], previous=True) == [
+        encode.event_field(events[0], None),
+        encode.event_field(events[1], rows[1]),
+    ]

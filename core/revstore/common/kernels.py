@@ -42,6 +42,30 @@ class Kernel:
         """Count calls that the kernel left to Python; ``reason`` is a fixed word."""
         declines[self.name, reason] += calls
 
+    def accept(self, result: object) -> Any:
+        """Return a kernel's result, or count it and return None if it is a reason."""
+        if isinstance(result, str):
+            self.decline(result)
+            return None
+        return result
+
+
+class LazyKernel(Kernel):
+    """A kernel that a start does not need, and that is loaded on first use."""
+
+    __slots__ = ("_path",)
+
+    def __init__(self, package: str, name: str) -> None:
+        self.name = name
+        self._path = f"{package}.{name}_kernel"
+        self._module = None
+
+    @property
+    def code(self) -> Any:  # type: ignore[override] # only ``_kernels`` are assigned
+        if self._module is None and status() == IN_USE:
+            self._module = _load(self._path)
+        return None if _is_suspended else self._module
+
 
 @cache
 def status() -> str:

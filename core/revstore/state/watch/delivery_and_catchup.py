@@ -26,7 +26,7 @@ from revstore.common.steps import Steps, advance, finish
 from revstore.interfaces.ports import Clock
 from revstore.state.mvcc.store import Store
 from revstore.state.watch.encode import FRAGMENT, NO_WATCH_ID, Batch, Piece
-from revstore.state.watch.lag_queue import CatchUpQueue, Chunk
+from revstore.state.watch.lag_queue import CatchUpQueue, Chunk, Demand
 from revstore.state.watch.stream import WatchStream
 from revstore.state.watch.watcher import (
     Selection,
@@ -52,7 +52,7 @@ class WatchOptions(msgspec.Struct, frozen=True, kw_only=True):
     """Size at which a response is split, if the watcher allows fragments."""
     chunk_revisions: int = 256
     """Revisions of history read per step."""
-    chunk_bytes: int = 1 << 20
+    chunk_bytes: int = 256 << 10
     chunk_watchers: int = 512
     """Watchers served per step."""
     step_events: int = 2048
@@ -194,10 +194,8 @@ class WatchHub:
     ) -> Steps[None]:
         """Warm the batch's encoding cache in steps, if there are many events."""
         size = self._options.step_events
-        encode = batch.with_previous if spec.previous else batch.plain
         for end in range(size, len(positions), size):
-            for position in positions[end - size : end]:
-                encode(position)
+            batch.encode(positions[end - size : end], previous=spec.previous)
             yield
 
     def _on_delivered(self) -> None:
@@ -406,10 +404,13 @@ class WatchHub:
             return
         if first > store.history_revision:
             return
-        chunk = yield from self._read(first)
+        last = first + options.chunk_revisions - 1
+        watchers = self._behind.pick(first, last, options.chunk_watchers)
+        chunk = yield from self._read(first, Demand.of(watchers))
         shared: dict[tuple[Spec, int], list[Piece]] = {}
-        last = chunk.next_revision - 1
-        for watcher in self._behind.pick(first, last, options.chunk_watchers):
+        for watcher in watchers:
+            if watcher.next_revision >= chunk.next_revision:
+                continue
             cache_key = (watcher.spec, watcher.next_revision)
             pieces = shared.get(cache_key)
             if pieces is None:
@@ -426,20 +427,27 @@ class WatchHub:
                 watcher.next_revision = chunk.next_revision
                 self._resume(watcher, store.revision)
 
-    def _read(self, first: int) -> Steps[Chunk]:
+    def _read(self, first: int, demand: Demand) -> Steps[Chunk]:
         """Return a chunk that contains ``first``, reusing the last one if possible."""
         chunk = self._chunk
         floor = self.store.compact_revision
         if (
             chunk is None
             or not chunk.first <= first < chunk.next_revision
+            or chunk.demand != demand
             or chunk.batch.floor != floor
         ):
             options = self._options
             events, next_revision = yield from self.store.read_events(
-                first, options.chunk_revisions, options.chunk_bytes
+                first,
+                options.chunk_revisions,
+                options.chunk_bytes,
+                previous=demand.previous,
+                span=demand.span,
             )
-            chunk = Chunk(first, next_revision, Batch(events, self.store, floor))
+            chunk = Chunk(
+                first, next_revision, demand, Batch(events, self.store, floor)
+            )
             yield from chunk.index(options.step_events)
             self._chunk = chunk
         return chunk

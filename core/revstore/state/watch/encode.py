@@ -13,12 +13,15 @@ from itertools import accumulate
 from typing import NamedTuple
 
 from revstore import errors
+from revstore.common.kernels import LazyKernel
 from revstore.errors import ApiError
 from revstore.proto import kv_pb2, tags
 from revstore.proto.rpc_pb2 import WatchResponse
 from revstore.proto.varint import varint
 from revstore.state.mvcc.store import Store
 from revstore.types import Event
+
+EVENTS = LazyKernel(__package__, "events")
 
 NO_WATCH_ID = -1
 """The watch ID for responses that are not tied to a watcher."""
@@ -39,6 +42,17 @@ def compact_revision_field(revision: int) -> bytes:
 
 def reason_field(reason: str) -> bytes:
     return tags.wrap(tags.WATCH_CANCEL_REASON, reason.encode())
+
+
+def event_fields(events: list[Event], previous: list[bytes | None]) -> list[bytes]:
+    """Encode each event with its previous pair.
+
+    The kernel is ``events_kernel.event_fields``; see tests/kernels/compare_events.py.
+    """
+    if (kernel := EVENTS.code) is not None:
+        fields: list[bytes] = kernel.event_fields(events, previous)
+        return fields
+    return list(map(event_field, events, previous))
 
 
 def event_field(event: Event, previous: bytes | None) -> bytes:
@@ -75,8 +89,8 @@ class Batch:
         self.floor = floor
         self.revisions = [event.revision for event in events]
         self._store = store
-        self._plain: list[bytes | None] = [None] * len(events)
-        self._previous: list[bytes | None] = []
+        self._plain: dict[int, bytes] = {}
+        self._with_previous: dict[int, bytes] = {}
         self._before: list[int] = []
 
     def since(self, positions: Sequence[int], revision: int) -> Sequence[int]:
@@ -84,40 +98,29 @@ class Batch:
         start = bisect_left(self.revisions, revision)
         return positions[bisect_left(positions, start) :]
 
-    def plain(self, position: int) -> bytes:
-        """Encode an event without its previous pair."""
-        data = self._plain[position]
-        if data is None:
-            data = self._plain[position] = event_field(self.events[position], None)
-        return data
+    def encode(self, positions: Sequence[int], *, previous: bool) -> list[bytes]:
+        """Encode events; with ``previous``, add the pairs that are still available."""
+        encoded = self._with_previous if previous else self._plain
+        if missing := [position for position in positions if position not in encoded]:
+            events = list(map(self.events.__getitem__, missing))
+            pairs: list[bytes | None] = [None] * len(missing)
+            if previous:
+                pairs = list(map(self._find_previous, missing))
+            encoded.update(zip(missing, event_fields(events, pairs), strict=True))
+        return list(map(encoded.__getitem__, positions))
 
-    def with_previous(self, position: int) -> bytes:
-        """Encode an event with its previous pair, if it is still available."""
-        if not self._previous:
-            self._previous = [None] * len(self.events)
-            self._before = _predecessors(self.events)
-        data = self._previous[position]
-        if data is None:
-            event = self.events[position]
-            previous = event.prev
-            if event.revision <= self.floor:
-                previous = None
-            elif previous is None:
-                previous = self._find_previous(event, self._before[position])
-            if previous is None:
-                data = self.plain(position)
-            else:
-                data = event_field(event, previous)
-            self._previous[position] = data
-        return data
-
-    def _find_previous(self, event: Event, before: int) -> bytes | None:
-        """Find the previous pair for an event that does not carry it."""
+    def _find_previous(self, position: int) -> bytes | None:
+        event = self.events[position]
+        if event.revision <= self.floor:
+            return None
+        if event.prev is not None:
+            return event.prev
         if not event.deleted:
             created = kv_pb2.KeyValue.FromString(event.kv).create_revision
             if created == event.revision:
                 return None
-        if before >= 0:
+        self._before = self._before or _predecessors(self.events)
+        if (before := self._before[position]) >= 0:
             earlier = self.events[before]
             return None if earlier.deleted else earlier.kv
         try:
@@ -141,8 +144,7 @@ class Batch:
         A piece ends at the first revision boundary after ``piece_bytes``. With
         ``fragment``, pieces of ``fragment_bytes`` or more are split further.
         """
-        encode = self.with_previous if previous else self.plain
-        fields = [encode(position) for position in positions]
+        fields = self.encode(positions, previous=previous)
         revisions = self.revisions
         if sum(map(len, fields)) < min(piece_bytes, fragment_bytes):
             return [Piece(revisions[positions[0]], b"".join(fields))] if fields else []

@@ -10,6 +10,7 @@ from bisect import bisect_left
 from collections import OrderedDict
 from collections.abc import Sequence
 from itertools import islice
+from typing import NamedTuple
 
 from revstore.common.steps import Steps
 from revstore.errors import InvariantViolation
@@ -58,18 +59,38 @@ class CatchUpQueue:
         return chosen
 
 
+class Demand(NamedTuple):
+    """The part of the history that some watchers need."""
+
+    span: tuple[bytes, bytes | None]
+    """The smallest key range that contains all of theirs."""
+    previous: bool
+
+    @classmethod
+    def of(cls, watchers: Sequence[Watcher]) -> Demand:
+        specs = {watcher.spec for watcher in watchers}
+        lo = min(spec.key for spec in specs)
+        hi = None
+        if all(spec.end is not None for spec in specs):
+            hi = max(spec.end or spec.key + b"\0" for spec in specs)
+        return cls((lo, hi), any(spec.previous for spec in specs))
+
+
 class Chunk:
-    """All events with a revision in [first, next_revision), indexed by key."""
+    """A demand's events with a revision in [first, next_revision), indexed by key."""
 
-    __slots__ = ("_by_key", "_keys", "batch", "first", "next_revision")
+    __slots__ = ("_by_key", "_keys", "batch", "demand", "first", "next_revision")
 
-    def __init__(self, first: int, next_revision: int, batch: Batch) -> None:
+    def __init__(
+        self, first: int, next_revision: int, demand: Demand, batch: Batch
+    ) -> None:
         if next_revision <= first:
             raise InvariantViolation(
                 f"history read at {first} ended at {next_revision}"
             )
         self.first = first
         self.next_revision = next_revision
+        self.demand = demand
         self.batch = batch
         self._by_key: dict[bytes, list[int]] = {}
         self._keys: list[bytes] = []
