@@ -162,7 +162,8 @@ class _RangeResponse:
     def add(self, rows: list[bytes]) -> None:
         self._rows += rows
         self._size += sum(map(len, rows))
-        if self._size > PAGE_BYTES or len(self._rows) > 2 * PAGE_ROWS:
+        is_large = self._size > PAGE_BYTES or len(self._rows) > 2 * PAGE_ROWS
+        if is_large or self._written is not None:
             self._write(b"")
 
     def finish(self, totals: Totals) -> list[bytes]:

@@ -36,6 +36,11 @@ from revstore.state.mvcc.query import (
 from revstore.state.mvcc.records import decode_kv, strip_values
 from revstore.state.mvcc.view import View
 
+STEP_BYTES = 256 << 10
+"""The size that the pages of a long range adapt to. Requests wait for a whole page."""
+FIRST_ROWS = 128
+"""Values in a range's first page, when their size is still unknown."""
+
 RowCallback = Callable[[list[bytes]], object]
 """Callback that receives each batch of result rows."""
 
@@ -139,11 +144,15 @@ def read_plain(
 ) -> Steps[Totals]:
     """Emit rows in key order, page by page; ``emitted`` counts those already sent."""
     limit = query.limit
+    is_long = not query.keys_only and not 0 < limit <= view.page_rows
+    step_rows = FIRST_ROWS if is_long else view.page_rows
     while position is not None and not 0 < limit <= emitted:
-        wanted = limit - emitted if limit > 0 else 0
+        wanted = min(step_rows, limit - emitted) if limit > 0 else step_rows
         rows, position = view.page(position, hi, wanted, query.keys_only)
         emitted += len(rows)
         emit(rows)
+        if is_long and rows:
+            step_rows = 1 + STEP_BYTES * len(rows) // sum(map(len, rows))
         # The count begins with the last page, before writes make its revision old.
         if position is not None and emitted != limit:
             yield

@@ -35,6 +35,7 @@ from revstore.state.mvcc.options import StoreOptions
 from revstore.state.mvcc.overlay import Overlay
 from revstore.state.mvcc.query import RangeQuery, RangeResult, bounds
 from revstore.state.mvcc.ranges import (
+    FIRST_ROWS,
     RowCallback,
     Totals,
     is_plain,
@@ -51,8 +52,6 @@ from revstore.types import Event
 
 T = TypeVar("T")
 
-FIRST_ROWS = 128
-"""Values in a range's first page. Kept small, as many clients may read at once."""
 _EVENT_BYTES = 200
 """Estimated overlay overhead per change, excluding its rows."""
 
