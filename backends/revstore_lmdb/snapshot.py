@@ -269,6 +269,30 @@ class LmdbSnapshot(Snapshot):
         except _FAILURES as exc:
             self._fail(exc)
 
+    def lend_trees(
+        self, keyspaces: Sequence[str], use: Callable[[memoryview, list[object]], T]
+    ) -> T | None:
+        """Return ``use(file, trees)``, or None; see ``trees.pxd``.
+
+        ``use`` may release the GIL: ``lock`` keeps the transaction and the map alive
+        (invariant 2). It must be a kernel, so that ``guard`` recognizes a fault in it.
+        """
+        for keyspace in keyspaces:
+            self._space(keyspace)
+        try:
+            with self.lock:
+                if WALK.code is None or (mapped := self._mapped) is None:
+                    return None
+                trees = [
+                    self._trees.get(keyspace) or self._open_tree(keyspace, mapped)
+                    for keyspace in keyspaces
+                ]
+                result = use(mapped.data, [tree.capsule for tree in trees])
+                self.txn.id()  # See ``lend_rows``.
+                return result
+        except _FAILURES as exc:
+            self._fail(exc)
+
     def _open_tree(self, keyspace: str, mapped: PageMap) -> Any:
         check = self._check(keyspace, self._rows[keyspace])
         assert check is not None

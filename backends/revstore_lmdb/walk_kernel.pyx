@@ -10,12 +10,16 @@ Invariants:
    checks if it finds its key: the row proves itself.
 3. The map is borrowed only during a call, and a borrowed ``PageMap`` cannot be closed.
    Nothing allocates a container meanwhile, which could run a destructor.
+4. The view's lock keeps other threads away from a ``Tree``, with or without the GIL.
 """
 
 cimport cython
 from libc.string cimport memset
 
 from revstore.common.spans cimport *
+from revstore.common.trees cimport (
+    AT_END, DOUBT, FIND_KEYS_MAX, FOUND, LONG_KEY, Outcome, TreeCalls, capsule_of,
+)
 
 cdef enum:
     BRANCH = 1
@@ -29,12 +33,11 @@ cdef enum:
     DIRECT_BYTES_MAX = 510
     PLACE_BYTES = 32
     REMEMBERED_BRANCHES = 1024
-
-cdef enum Outcome:
-    FOUND
-    AT_END
-    DOUBT
-    LONG_KEY
+    PREFETCH_NODES_MAX = 24
+    PREFETCH_VALUE_BYTES_MAX = 512
+    # Offsets from the end of a page's header.
+    FLAGS_BACK = 6
+    PAGE_COUNT_BACK = 4
 
 cdef struct Layout:
     size_t page_bytes, header_bytes, origin, link_bytes, key_padding
@@ -55,9 +58,12 @@ cdef class Tree:
     cdef Layout layout
     cdef uint64_t root, file_bytes
     cdef int depth
-    cdef bytes padding
-    cdef Span file
+    cdef bytes padding_owner
+    cdef Span padding, file
     cdef bint is_lookup
+    cdef bint checks_overflow  # Costs a page for each large value, so a count omits it.
+    cdef TreeCalls calls
+    cdef readonly object capsule  # See ``trees.pxd``; valid as long as this object.
     cdef Page path[DEPTH_MAX]
     cdef uint64_t checked[REMEMBERED_BRANCHES]  # The fingerprints of checked branches.
 
@@ -67,7 +73,10 @@ cdef class Tree:
         if not 0 <= depth <= DEPTH_MAX or not 0 < layout.page_bytes <= PAGE_BYTES_MAX:
             raise ValueError("invalid depth or page size")
         self.layout, self.file_bytes, self.root, self.depth = layout, file_bytes, root, depth
-        self.padding = padding
+        self.padding_owner = padding
+        self.padding = span_of(padding)
+        self.calls = TreeCalls(<void*>self, find_in_tree, locate_in_tree)
+        self.capsule = capsule_of(&self.calls)
 
     def locate(self, data, list starts, bytes hi, size_t limit):
         """Return the runs of ``Snapshot.lend_rows``, or the reason to decline."""
@@ -78,9 +87,8 @@ cdef class Tree:
         if not 0 < limit <= 1 << 20:
             return "limit"
         scratch = blank((limit + 1) * PLACE_BYTES, &empty)
-        self.is_lookup, self.file = limit == 1, borrow(data, &view)
+        self.begin(borrow(data, &view), limit == 1, False)
         try:
-            self.file = part(self.file, 0, min(self.file.size, self.file_bytes))
             for start in starts:
                 writer = empty
                 outcome = self.write_run(&writer, span_of(start), span_of(hi), limit)
@@ -94,12 +102,82 @@ cdef class Tree:
             self.file = missing()
             PyBuffer_Release(&view)
 
-    cdef Outcome write_run(self, Writer* writer, Span start, Span hi, size_t limit) noexcept:
+    cdef void begin(self, Span file, bint is_lookup, bint checks_overflow) noexcept nogil:
+        self.file = part(file, 0, min(file.size, self.file_bytes))
+        self.is_lookup = is_lookup
+        self.checks_overflow = checks_overflow
+
+    cdef Outcome find(self, const Span* keys, size_t count, Span* values) noexcept nogil:
+        """Descend for all keys level by level, so that their cache misses overlap."""
+        cdef uint8_t buffer[FIND_KEYS_MAX * DIRECT_BYTES_MAX]
+        cdef Writer writer = Writer(&buffer[0], sizeof(buffer), False)
+        cdef Span stored[FIND_KEYS_MAX]
+        cdef Page pages[FIND_KEYS_MAX]
+        cdef size_t index
+        cdef int level
+        if count > FIND_KEYS_MAX:
+            return DOUBT
+        for index in range(count):
+            if not keys[index].size or self.padding.size + keys[index].size > DIRECT_BYTES_MAX:
+                return LONG_KEY
+            before = writer
+            put_span(&writer, self.padding)
+            put_span(&writer, keys[index])
+            stored[index] = written_since(&writer, before)
+            pages[index].number = self.root
+            values[index] = missing()
+        for level in range(self.depth):
+            if not self.open_pages(pages, count, self.kind_at(level)):
+                return DOUBT
+            if level < self.depth - 1:
+                self.choose_children(pages, stored, count)
+        for index in range(count if self.depth else 0):
+            values[index] = self.value_in(&pages[index], stored[index])
+        return FOUND
+
+    cdef bint open_pages(self, Page* pages, size_t count, int kind) noexcept nogil:
+        cdef size_t index
+        cdef int node
+        for index in range(count):
+            page = &pages[index]
+            if index and page.number == pages[index - 1].number:
+                page[0] = pages[index - 1]
+            elif not open_page(&self.layout, self.file, page.number, kind, page):
+                return False
+            elif kind == LEAF and page.count <= PREFETCH_NODES_MAX:
+                for node in range(page.count):
+                    prefetch(part(page.body, pointer_at(page, node) + NODE_BYTES, 1))
+        return True
+
+    cdef void choose_children(self, Page* pages, const Span* keys, size_t count) noexcept nogil:
+        """Replace the number of each branch with that of the child for its key."""
+        cdef uint64_t last_branch = 0
+        cdef size_t index
+        cdef int node = 0
+        for index in range(count):
+            page = &pages[index]
+            # Consecutive keys often take the same way.
+            if page.number != last_branch or not leads_to(page, node, keys[index]):
+                node = search(page, keys[index], 1, True) - 1
+            last_branch = page.number
+            page.number = child_at(page, node)
+            prefetch(part(self.file, page.number * self.layout.page_bytes, 1))
+
+    cdef Span value_in(self, Page* leaf, Span key) noexcept nogil:
+        cdef uint64_t offset
+        leaf.index = search(leaf, key, 0, False)
+        if leaf.index == leaf.count or not equals(key_at(leaf, leaf.index), key):
+            return missing()
+        cdef Span value = self.value_at(leaf, &offset)
+        prefetch(part(value, 0, min(value.size, <size_t>PREFETCH_VALUE_BYTES_MAX)))
+        return value
+
+    cdef Outcome write_run(self, Writer* writer, Span start, Span hi, size_t limit) noexcept nogil:
         """Write the places of the row before ``start`` and of the rows from there on."""
         cdef uint8_t buffer[DIRECT_BYTES_MAX]
         cdef Writer empty = Writer(&buffer[0], DIRECT_BYTES_MAX, False)
         cdef Writer stored = empty
-        cdef Span padding = span_of(self.padding)
+        cdef Span padding = self.padding
         put_span(&stored, padding)
         put_span(&stored, start)
         if not start.size or stored.has_overflowed:
@@ -132,7 +210,7 @@ cdef class Tree:
             outcome = self.step(1)
         return outcome
 
-    cdef bint descend(self, Span key) noexcept:
+    cdef bint descend(self, Span key) noexcept nogil:
         """Find a key's place, which may be after the last node of its leaf."""
         cdef uint64_t number = self.root
         cdef Page* page
@@ -149,7 +227,7 @@ cdef class Tree:
                 number = child_at(page, page.index)
         return True
 
-    cdef Outcome step(self, int by) noexcept:
+    cdef Outcome step(self, int by) noexcept nogil:
         """Move to the next or the previous row; at either end, stay."""
         cdef int level = self.depth - 1
         cdef Page* page
@@ -172,7 +250,7 @@ cdef class Tree:
             self.prefetch_leaves(&self.path[self.depth - 2])
         return FOUND
 
-    cdef void prefetch_leaves(self, Page* parent) noexcept:
+    cdef void prefetch_leaves(self, Page* parent) noexcept nogil:
         """Load the header of one coming leaf, and the nodes of a nearer one."""
         cdef Layout* layout = &self.layout
         cdef Page leaf
@@ -182,17 +260,17 @@ cdef class Tree:
             for index in range(leaf.count):
                 prefetch(part(leaf.body, pointer_at(&leaf, index), NODE_BYTES))
 
-    cdef inline int kind_at(self, int level) noexcept:
+    cdef inline int kind_at(self, int level) noexcept nogil:
         return LEAF if level == self.depth - 1 else BRANCH
 
-    cdef bint check_path(self) noexcept:
+    cdef bint check_path(self) noexcept nogil:
         cdef int level
         for level in range(self.depth):
             if not self.check(level):
                 return False
         return True
 
-    cdef bint check(self, int level) noexcept:
+    cdef bint check(self, int level) noexcept nogil:
         """Check a page of the path (invariant 2)."""
         cdef Page* page = &self.path[level]
         if level == self.depth - 1:
@@ -210,47 +288,83 @@ cdef class Tree:
             self.checked[page.number % REMEMBERED_BRANCHES] = fingerprint
         return True
 
-    cdef bint is_in_place(self, Span key) noexcept:
+    cdef bint is_in_place(self, Span key) noexcept nogil:
         """Return whether the path's branches lead to this key."""
         cdef Page* page
         cdef int level
         for level in range(self.depth - 1):
             page = &self.path[level]
-            if page.index and compare(key, key_at(page, page.index)) < 0:
-                return False
-            if page.index + 1 < page.count and compare(key, key_at(page, page.index + 1)) >= 0:
+            if not leads_to(page, page.index, key):
                 return False
         return True
 
-    cdef Outcome write_place(self, Writer* writer, Span padding) noexcept:
+    cdef Outcome write_place(self, Writer* writer, Span padding) noexcept nogil:
         """Write where the current row's key and value are, if that is within the file."""
         cdef Layout* layout = &self.layout
         cdef Page* leaf = &self.path[self.depth - 1]
-        cdef size_t node = pointer_at(leaf, leaf.index)
-        cdef uint64_t size = little_endian(leaf.body, node, 4)
-        cdef uint64_t flags = little_endian(leaf.body, node + 4, 2)
         cdef Span key = key_at(leaf, leaf.index)
         if key.size > DIRECT_BYTES_MAX:
             return LONG_KEY
-        cdef uint64_t origin = leaf.number * layout.page_bytes + layout.origin
-        cdef uint64_t value = node + NODE_BYTES + key.size + (key.size & layout.key_padding)
-        if flags == BIG_VALUE:
-            value = little_endian(leaf.body, value, 8)
-            if value >= self.file.size // layout.page_bytes:
-                return DOUBT
-            value = value * layout.page_bytes + layout.header_bytes
-        else:
-            value += origin
         # The row's checksum does not cover the padding.
         if key.size <= padding.size or not equals(part(key, 0, padding.size), padding):
             return DOUBT
-        if flags > BIG_VALUE or is_missing(part(self.file, value, size)):
+        cdef uint64_t value_offset
+        cdef Span value = self.value_at(leaf, &value_offset)
+        if is_missing(value):
             return DOUBT
+        cdef uint64_t origin = leaf.number * layout.page_bytes + layout.origin
+        cdef size_t node = pointer_at(leaf, leaf.index)
         put_little_endian(writer, origin + node + NODE_BYTES + padding.size, 8)
         put_little_endian(writer, key.size - padding.size, 8)
-        put_little_endian(writer, value, 8)
-        put_little_endian(writer, size, 8)
+        put_little_endian(writer, value_offset, 8)
+        put_little_endian(writer, value.size, 8)
         return FOUND
+
+    cdef inline Span value_at(self, Page* leaf, uint64_t* offset) noexcept nogil:
+        """Return the value of a leaf's current row, and its offset in the file."""
+        cdef Layout* layout = &self.layout
+        cdef size_t node = pointer_at(leaf, leaf.index)
+        cdef uint64_t size = little_endian(leaf.body, node, 4)
+        cdef uint64_t flags = little_endian(leaf.body, node + 4, 2)
+        cdef size_t key_bytes = key_at(leaf, leaf.index).size
+        cdef size_t after_key = node + NODE_BYTES + key_bytes + (key_bytes & layout.key_padding)
+        cdef uint64_t number
+        if flags == BIG_VALUE:
+            number = little_endian(leaf.body, after_key, 8)
+            if number >= self.file.size // layout.page_bytes:
+                return missing()
+            if self.checks_overflow and not self.is_overflow(number, size):
+                return missing()
+            offset[0] = number * layout.page_bytes + layout.header_bytes
+        else:
+            offset[0] = leaf.number * layout.page_bytes + layout.origin + after_key
+        return part(self.file, offset[0], size) if flags <= BIG_VALUE else missing()
+
+    cdef bint is_overflow(self, uint64_t number, uint64_t size) noexcept nogil:
+        """Check the header of the pages that hold a large value."""
+        cdef size_t header = self.layout.header_bytes
+        cdef Span pages = rest(self.file, number * self.layout.page_bytes)
+        cdef uint64_t count = little_endian(pages, header - PAGE_COUNT_BACK, 4)
+        return (
+            little_endian(pages, 0, 8) == number
+            and little_endian(pages, header - FLAGS_BACK, 2) == OVERFLOW
+            and header + size <= count * self.layout.page_bytes <= pages.size
+        )
+
+
+cdef Outcome find_in_tree(
+    void* tree, Span file, const Span* keys, size_t count, Span* values
+) noexcept nogil:
+    (<Tree>tree).begin(file, True, False)
+    return (<Tree>tree).find(keys, count, values)
+
+
+cdef Outcome locate_in_tree(
+    void* tree, Span file, Span start, Span hi, size_t limit, Writer* places
+) noexcept nogil:
+    (<Tree>tree).begin(file, limit == 1, True)
+    cdef Outcome outcome = (<Tree>tree).write_run(places, start, hi, limit)
+    return DOUBT if places.has_overflowed else outcome
 
 
 def are_intact(Layout layout, data, uint64_t pages, bytes freed):
@@ -266,7 +380,7 @@ def are_intact(Layout layout, data, uint64_t pages, bytes freed):
     file = borrow(data, &view)
     pages = min(pages, file.size // layout.page_bytes)
     # Getting the GIL back can take longer than checking a few pages.
-    if numbers.size < 8 * 256:
+    if numbers.size < 8 * 16:
         is_intact = check_freed(&layout, file, pages, numbers)
     else:
         with nogil:
@@ -290,7 +404,7 @@ cdef bint check_freed(Layout* layout, Span file, uint64_t pages, Span numbers) n
         raw = part(file, number * layout.page_bytes, layout.page_bytes)
         if not end <= number < pages or little_endian(raw, 0, 8) != number:
             continue
-        flags = little_endian(raw, layout.header_bytes - 6, 2)
+        flags = little_endian(raw, layout.header_bytes - FLAGS_BACK, 2)
         bounds = little_endian(raw, layout.header_bytes - 4, 4)
         kind = LEAF if flags & LEAF else BRANCH
         if flags & OVERFLOW:
@@ -317,7 +431,7 @@ cdef bint open_page(
         number >= META_PAGES
         and not number >> 48
         and little_endian(raw, 0, 8) == number
-        and little_endian(raw, header - 6, 2) == <uint64_t>kind
+        and little_endian(raw, header - FLAGS_BACK, 2) == <uint64_t>kind
         and page.count > 0
         and not lower & 1
         and lower <= page.upper
@@ -374,6 +488,13 @@ cdef inline Span key_at(Page* page, int index) noexcept nogil:
 cdef inline uint64_t child_at(Page* page, int index) noexcept nogil:
     """Return a child's page number, or 0 after the last child."""
     return little_endian(page.body, pointer_at(page, index), 6) if index < page.count else 0
+
+
+cdef inline bint leads_to(Page* branch, int index, Span key) noexcept nogil:
+    """Return whether a key lies within the bounds of a branch's child."""
+    if index and compare(key, key_at(branch, index)) < 0:
+        return False
+    return index + 1 >= branch.count or compare(key, key_at(branch, index + 1)) < 0
 
 
 cdef int search(Page* page, Span key, int first, bint is_after) noexcept nogil:

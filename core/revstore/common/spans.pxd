@@ -10,6 +10,7 @@ A read outside a ``Span`` gives zero, False or a missing span. A write outside a
 from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
+from libc.stdlib cimport free, realloc
 from libc.string cimport memcmp, memcpy, memset
 
 cdef extern from "crc32c.h" nogil:
@@ -28,6 +29,12 @@ cdef struct Writer:
     uint8_t* at
     size_t room
     bint has_overflowed
+
+cdef struct Buffer:
+    # Owns its bytes, until ``free_buffer``. A zeroed buffer is empty.
+    uint8_t* at
+    size_t size, capacity
+    bint has_failed  # Memory ran out.
 
 
 # ----- spans
@@ -220,3 +227,35 @@ cdef inline void put_number(Writer* writer, uint8_t tag, uint64_t number) noexce
 cdef inline void put_field(Writer* writer, uint8_t tag, Span field) noexcept nogil:
     put_number(writer, tag, field.size)
     put_span(writer, field)
+
+
+# ----- output whose size is not known in advance
+
+cdef inline Buffer empty_buffer() noexcept nogil:
+    return Buffer(NULL, 0, 0, False)
+
+cdef inline void free_buffer(Buffer* buffer) noexcept nogil:
+    free(buffer.at)
+    buffer[0] = empty_buffer()
+
+cdef inline Writer extend(Buffer* buffer, size_t size) noexcept nogil:
+    """Add bytes, which the writer must fill. Earlier spans and writers become invalid."""
+    cdef size_t capacity = max(2 * buffer.capacity, buffer.size + size, <size_t>4096)
+    cdef uint8_t* moved
+    if buffer.at == NULL or size > buffer.capacity - buffer.size:
+        moved = <uint8_t*>realloc(buffer.at, capacity) if capacity >= size else NULL
+        if moved == NULL:
+            buffer.has_failed = True
+            return Writer(NULL, 0, True)
+        buffer.at = moved
+        buffer.capacity = capacity
+    buffer.size += size
+    return Writer(buffer.at + buffer.size - size, size, False)
+
+cdef inline Span contents(const Buffer* buffer) noexcept nogil:
+    return Span(buffer.at, buffer.size)
+
+cdef inline bytes buffer_bytes(const Buffer* buffer):
+    if buffer.has_failed:
+        raise MemoryError
+    return bytes_of(contents(buffer))

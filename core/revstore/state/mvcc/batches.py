@@ -14,16 +14,25 @@ from array import array
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from itertools import accumulate, pairwise
+from itertools import accumulate, chain, pairwise, starmap
 from operator import add
 from typing import TypeVar
 
+import google_crc32c
 import msgspec
 
+from revstore.common.gil import chunks
 from revstore.common.steps import Job, Steps
 from revstore.interfaces.backend import Pair
-from revstore.state.mvcc.checked_view import CheckedView, damaged
-from revstore.state.mvcc.checksums import EMPTY, Ledger, Tally, checksums
+from revstore.state.mvcc.checked_view import CHECKS, CheckedView, damaged
+from revstore.state.mvcc.checksums import (
+    EMPTY,
+    Ledger,
+    Tally,
+    checksums,
+    mask_of,
+    seed_of,
+)
 from revstore.state.mvcc.findings import tally_finding
 from revstore.state.mvcc.tables import META
 
@@ -35,6 +44,7 @@ BATCH_BYTES = 1 << 20
 JOB_S = 0.02
 """The longest that a job should take, since other jobs and a shutdown wait for it."""
 _FIRST_JOB_ROWS = 64
+_NOT_FOUND = -1
 _CHUNK_ROWS = 64
 """Rows that an engine returns at a time; about 100 MB with maximum-size values."""
 
@@ -87,6 +97,13 @@ class RowBatch(msgspec.Struct, frozen=True, gc=False):
     def pairs(self) -> list[Pair]:
         return list(zip(self.keys.items(), self.values.items(), strict=True))
 
+    def extend_crc(self, crc: int) -> int:
+        """Continue a CRC-32C with the key and the value of each row."""
+        if CHECKS.code is not None:
+            return int(CHECKS.code.extend_crc(self, crc))
+        data = b"".join(chain.from_iterable(self.pairs()))
+        return int(google_crc32c.extend(crc, data))
+
 
 Scanned = tuple[RowBatch, bytes | None]
 """A batch, and the key to resume from if it has reached a limit."""
@@ -101,11 +118,13 @@ def read_batch(
     bytes_max: int = BATCH_BYTES,
 ) -> Scanned:
     """Return the first rows with lo <= key < hi. Raises: StorageError."""
+    if scanned := read_in_place(view, keyspace, lo, hi, rows, bytes_max):
+        return scanned
     keys: list[bytes] = []
     values: list[bytes] = []
     size = 0
-    chunks = view.scan_range(keyspace, lo, hi, rows, min(rows, _CHUNK_ROWS))
-    for more_keys, more_values in chunks:
+    parts = view.scan_range(keyspace, lo, hi, rows, min(rows, _CHUNK_ROWS))
+    for more_keys, more_values in parts:
         keys += more_keys
         values += more_values
         size += sum(map(len, more_keys)) + sum(map(len, more_values))
@@ -117,6 +136,28 @@ def read_batch(
     return _with_resume(RowBatch(Column.of(keys), Column.of(values)), rows, bytes_max)
 
 
+def read_in_place(
+    view: CheckedView,
+    keyspace: str,
+    lo: bytes,
+    hi: bytes | None,
+    rows: int,
+    bytes_max: int,
+) -> Scanned | None:
+    """Like ``read_batch``, from a mapped file and without the GIL; or return None.
+
+    The checks of the pages also prove that a lookup finds each row.
+    """
+    if CHECKS.code is None or not view.has_trees:
+        return None
+    if not lo and view.get(keyspace, b"") is not None:
+        return None  # The empty key is not in the tree.
+    read = partial(CHECKS.code.read_batch, lo or b"\0", hi, rows, bytes_max)
+    if columns := view.read_trees([keyspace], CHECKS, read):
+        return _with_resume(RowBatch(*starmap(Column, columns)), rows, bytes_max)
+    return None
+
+
 def _with_resume(batch: RowBatch, rows: int, bytes_max: int) -> Scanned:
     is_full = len(batch) == rows or batch.size_bytes >= bytes_max
     return batch, batch.keys[-1] + b"\0" if is_full else None
@@ -124,7 +165,31 @@ def _with_resume(batch: RowBatch, rows: int, bytes_max: int) -> Scanned:
 
 def add_to_tally(tally: Tally, ledger: Ledger, keyspace: str, batch: RowBatch) -> Tally:
     """Return a tally with those of a batch's rows that the ledger covers."""
+    if CHECKS.code is not None and keyspace not in ledger.unconverted:
+        added = CHECKS.code.sum_checksums(batch, seed_of(keyspace), mask_of(keyspace))
+        return Tally(tally.rows + len(batch), tally.checksum_sum + added)
     return tally.plus(checksums(keyspace, ledger.covered(keyspace, batch.pairs())))
+
+
+def find_checksums(
+    view: CheckedView, keyspace: str, keys: Sequence[bytes]
+) -> tuple[Sequence[bytes], list[int]]:
+    """Return those keys that have a row, and the rows' checksums. Raises: StorageError."""
+    if CHECKS.code is not None and view.has_trees and keys:
+        find = partial(CHECKS.code.find_checksums, Column.of(keys))
+        if found := view.read_trees([keyspace], CHECKS, find):
+            sums = array("q", found).tolist()
+            # Only the view can confirm a miss.
+            if _NOT_FOUND not in sums:
+                return keys, sums
+    present: list[bytes] = []
+    sums = []
+    for part in chunks(keys):
+        stored = zip(part, view.get_many(keyspace, part), strict=True)
+        pairs = [(key, row) for key, row in stored if row is not None]
+        present += [key for key, _ in pairs]
+        sums += checksums(keyspace, pairs)
+    return present, sums
 
 
 class KeyspaceReader:

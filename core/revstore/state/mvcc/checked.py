@@ -33,6 +33,7 @@ from revstore.interfaces.backend import (
     Pair,
     WriteBatch,
 )
+from revstore.state.mvcc.batches import find_checksums
 from revstore.state.mvcc.checked_view import CheckedView, Report, handle_error
 from revstore.state.mvcc.checksums import EMPTY, Ledger, checksums, seal
 from revstore.state.mvcc.key_filter import KeyFilter
@@ -312,7 +313,8 @@ class _Staged:
             ):
                 self._remove(name, list(map(_get_key, part)), known)
             # Compaction may delete a row twice.
-            for keys in chunks(list(dict.fromkeys(paced(changes.deletes)))):
+            deletes = list(dict.fromkeys(paced(changes.deletes)))
+            for keys in chunks(deletes, size=_REMOVE_ROWS):
                 self._remove(name, list(filter(end.__gt__, keys)), known)
         count = len(puts)
         if name in self._unconverted:
@@ -347,12 +349,11 @@ class _Staged:
     ) -> None:
         """Take the stored rows with these keys out of the tally."""
         old = [(key, row) for key in keys if (row := known.get(key)) is not None]
-        for unknown in chunks(list(filterfalse(known.__contains__, keys))):
-            stored = zip(unknown, self._view.get_many(name, unknown), strict=True)
-            old += [(key, row) for key, row in stored if row is not None]
+        unknown = list(filterfalse(known.__contains__, keys))
+        stored_keys, stored_checksums = find_checksums(self._view, name, unknown)
         delta = self.deltas[name]
-        delta.removed_keys += map(_get_key, old)
-        delta.removed += checksums(name, old)
+        delta.removed_keys += [*map(_get_key, old), *stored_keys]
+        delta.removed += checksums(name, old) + stored_checksums
 
     def _seal(self, name: str, rows: Sequence[Pair]) -> None:
         """Stage puts in data format 3."""

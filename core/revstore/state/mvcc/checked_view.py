@@ -115,6 +115,8 @@ class CheckedView(Snapshot):
         self._get = engine.get
         lend_rows = getattr(type(engine), "lend_rows", Snapshot.lend_rows)
         self.may_lend = lend_rows is not Snapshot.lend_rows
+        self.has_trees = ledger.sealed and hasattr(type(engine), "lend_trees")
+        """True if ``read_trees`` may succeed."""
         self._sealed = ledger.sealed
         self._seeds: dict[str, int] = {}
         """The results of ``_seed``."""
@@ -282,6 +284,25 @@ class CheckedView(Snapshot):
         if result is False:
             CHECKS.decline("damage")
         return result or None
+
+    def read_trees(
+        self, keyspaces: Sequence[str], kernel: Kernel, read: Callable[..., Any]
+    ) -> Any:
+        """Return the result of a kernel that reads without the GIL, or None (invariant 5).
+
+        ``read`` gets the keyspaces' seeds, the file and the trees of ``trees.pxd``.
+        """
+        engine: Any = self.engine
+        if not self.has_trees:
+            return None
+        try:
+            seeds = [self._seed(keyspace) for keyspace in keyspaces]
+            if not all(seeds):
+                return None
+            return kernel.accept(engine.lend_trees(keyspaces, partial(read, seeds)))
+        except Exception as exc:
+            handle_error(exc, self.report)
+            raise
 
     def allow_cutoff(self) -> None:
         """See ``Snapshot.allow_cutoff``."""

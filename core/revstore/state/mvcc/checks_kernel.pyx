@@ -5,11 +5,22 @@ container, which could run a destructor that closes the backend.
 """
 
 from revstore.common.spans cimport *
+from revstore.common.trees cimport (
+    DOUBT, FIND_KEYS_MAX, FOUND, Outcome, TreeCalls, calls_of, has_declined, reason_of,
+)
+from revstore.state.mvcc.columns cimport (
+    ColumnWriter, Items, add_item, column_fields, empty_column, free_column, item, items_of,
+)
 from revstore.state.mvcc.runs cimport *
 
 cdef enum:
     # Beyond this size, the key filter is a cheaper witness of a miss than its neighbors.
     NEIGHBOR_BYTES_MAX = 1024
+    RUN_ROWS = 128
+
+cdef struct Batch:
+    ColumnWriter keys, values
+    size_t rows_left, bytes_max
 
 
 def split(pairs, uint32_t seed, bytes lo, bytes hi):
@@ -140,3 +151,128 @@ def look_up(uint32_t seed, list keys, bytes hi, size_t limit, data, list runs):
     finally:
         PyBuffer_Release(&view)
     return values, unconfirmed
+
+
+# ----- batches; see ``batches``. Those that read a lent tree do so without the GIL, and
+# return the reason if they decline.
+
+def read_batch(bytes lo, bytes hi, size_t rows, size_t bytes_max, list seeds, data, list trees):
+    """Return the fields of the key column and of the value column."""
+    cdef TreeCalls* tree = calls_of(trees[0])
+    cdef Span start = span_of(lo)
+    cdef Outcome outcome
+    cdef Py_buffer view
+    cdef Run run
+    run.hi = span_of(hi)
+    run.seed = seeds[0]
+    run.data = borrow(data, &view)
+    cdef Batch batch = Batch(empty_column(), empty_column(), rows, bytes_max)
+    with nogil:
+        outcome = fill_batch(&batch, tree, &run, start)
+    PyBuffer_Release(&view)
+    try:
+        if has_declined(outcome):
+            return reason_of(outcome)
+        return column_fields(&batch.keys), column_fields(&batch.values)
+    finally:
+        free_column(&batch.keys)
+        free_column(&batch.values)
+
+
+cdef Outcome fill_batch(Batch* batch, TreeCalls* tree, Run* run, Span start) noexcept nogil:
+    """Copy rows in short runs, while their pages are still in the processor's cache."""
+    cdef uint8_t places[(RUN_ROWS + 2) * PLACE_BYTES]
+    cdef Writer empty = Writer(&places[0], sizeof(places), False)
+    cdef Writer writer
+    cdef Outcome outcome
+    cdef size_t limit
+    while not is_full(batch) and not is_missing(start):
+        # The last row of a run is the first of the next.
+        limit = min(batch.rows_left, <size_t>RUN_ROWS) + 1
+        writer = empty
+        outcome = tree.locate(tree.tree, run.data, start, run.hi, limit, &writer)
+        if has_declined(outcome):
+            return outcome
+        run.places = written_since(&writer, empty)
+        if not begin(run, start, limit):
+            return DOUBT
+        while not is_full(batch) and not is_missing(run.row.key) and run.index + 1 < run.stop:
+            add_item(&batch.keys, run.row.key)
+            add_item(&batch.values, run.row.value)
+            batch.rows_left -= 1
+            if not advance(run):
+                return DOUBT
+        start = run.row.key
+    return FOUND
+
+
+cdef inline bint is_full(const Batch* batch) noexcept nogil:
+    return not batch.rows_left or batch.keys.data.size + batch.values.data.size >= batch.bytes_max
+
+
+def find_checksums(column, list seeds, data, list trees):
+    """Verify the rows with these keys, and return their checksums.
+
+    They are native 64-bit integers. A key that was not found has -1, and needs a witness.
+    """
+    cdef TreeCalls* tree = calls_of(trees[0])
+    cdef Items keys = items_of(column)
+    cdef uint32_t seed = seeds[0]
+    cdef Outcome outcome = FOUND
+    cdef size_t first = 0
+    cdef Writer writer
+    cdef Py_buffer view
+    checksums = blank(8 * keys.count, &writer)
+    cdef Span file = borrow(data, &view)
+    with nogil:
+        while first < keys.count and outcome == FOUND:
+            outcome = put_checksums(&writer, tree, file, &keys, first, seed)
+            first += FIND_KEYS_MAX
+    PyBuffer_Release(&view)
+    if outcome != FOUND:
+        return reason_of(outcome)
+    finish(&writer)
+    return checksums
+
+
+cdef Outcome put_checksums(
+    Writer* writer, TreeCalls* tree, Span file, const Items* column, size_t first, uint32_t seed
+) noexcept nogil:
+    cdef Span keys[FIND_KEYS_MAX]
+    cdef Span values[FIND_KEYS_MAX]
+    cdef size_t index, count = min(column.count - first, <size_t>FIND_KEYS_MAX)
+    cdef uint64_t checksum
+    for index in range(count):
+        keys[index] = item(column, first + index)
+    cdef Outcome outcome = tree.find(tree.tree, file, keys, count, values)
+    if outcome != FOUND:
+        return outcome
+    for index in range(count):
+        value = values[index]
+        if is_missing(value):
+            checksum = <uint64_t>-1
+        elif is_intact(Row(keys[index], value), seed):
+            checksum = little_endian(value, value.size - CHECKSUM_BYTES, CHECKSUM_BYTES)
+        else:
+            return DOUBT
+        put_little_endian(writer, checksum, 8)
+    return FOUND
+
+
+def sum_checksums(batch, uint32_t seed, uint32_t mask):
+    """Return the sum of the checksums of a batch's rows."""
+    cdef Items keys = items_of(batch.keys), values = items_of(batch.values)
+    cdef uint64_t total = 0
+    cdef size_t index
+    for index in range(keys.count):
+        total += crc32c(crc32c(seed, item(&keys, index)), item(&values, index)) ^ mask
+    return total
+
+
+def extend_crc(batch, uint32_t crc):
+    """Continue a CRC with the key and the value of each row."""
+    cdef Items keys = items_of(batch.keys), values = items_of(batch.values)
+    cdef size_t index
+    for index in range(keys.count):
+        crc = crc32c(crc32c(crc, item(&keys, index)), item(&values, index))
+    return crc

@@ -114,14 +114,14 @@ def _is_well_formed(keyspace: str, key: bytes, row: bytes) -> bool:
 
 
 @cache
-def _mask_of(keyspace: str) -> int:
+def mask_of(keyspace: str) -> int:
     return int(extend(0, keyspace.encode()))
 
 
 @cache
 def seed_of(keyspace: str) -> int:
     """Return a keyspace's seed, which makes its rows invalid in any other keyspace."""
-    return int(extend(0, encode_checksum(_mask_of(keyspace))))
+    return int(extend(0, encode_checksum(mask_of(keyspace))))
 
 
 def checksums(keyspace: str, pairs: Sequence[Pair]) -> list[int]:
@@ -133,7 +133,7 @@ def seal(
     keyspace: str, pairs: Sequence[Pair], has_suffix: bool
 ) -> tuple[list[int], Sequence[Pair]]:
     """Return the rows' checksums, and the rows, with the checksums if ``has_suffix``."""
-    seed, mask = seed_of(keyspace), _mask_of(keyspace)
+    seed, mask = seed_of(keyspace), mask_of(keyspace)
     if FLUSH.code is not None:
         sealed: tuple[list[int], list[Pair]]
         sealed = FLUSH.code.seal(pairs, seed, mask, has_suffix)

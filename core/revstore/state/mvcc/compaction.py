@@ -30,6 +30,7 @@ from revstore.state.mvcc.batches import RowBatch, read_batch
 from revstore.state.mvcc.changes import decode_change
 from revstore.state.mvcc.hashing import HashResult, OpenView, hash_kv
 from revstore.state.mvcc.layers import Layers
+from revstore.state.mvcc.log_pages import HISTORY
 from revstore.state.mvcc.meta_row import StoreState
 from revstore.state.mvcc.system import system_scan
 from revstore.state.mvcc.tables import (
@@ -208,6 +209,10 @@ def obsolete_keys(changes: RowBatch, finished: int, goal: int) -> list[list[byte
 
     The kernel is ``history_kernel.obsolete_keys``; see tests/kernels/compare_history.py.
     """
+    if HISTORY.code is not None:
+        keys: list[list[bytes]] | None
+        if keys := HISTORY.accept(HISTORY.code.obsolete_keys(changes, finished, goal)):
+            return keys
     in_changes: list[bytes] = []
     in_replaced: list[bytes] = []
     in_versions: list[bytes] = []

@@ -21,10 +21,9 @@ from __future__ import annotations
 
 import sys
 from array import array
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import AbstractContextManager
 from functools import partial
-from itertools import chain
 from typing import NamedTuple
 
 import google_crc32c
@@ -39,7 +38,7 @@ from revstore.state.mvcc.changes import Position
 from revstore.state.mvcc.changes_reader import unflushed_events
 from revstore.state.mvcc.checked_view import CheckedView, checked_view
 from revstore.state.mvcc.layers import Layers
-from revstore.state.mvcc.log_pages import LogPage, LogReader
+from revstore.state.mvcc.log_pages import HISTORY, LogPage, LogReader
 from revstore.state.mvcc.records import decode_key
 from revstore.state.mvcc.tables import ROW_KEYSPACES, split_log_key
 
@@ -59,7 +58,7 @@ class HashRule(NamedTuple):
 
     compact_revision: int
     bound: int
-    unflushed: Mapping[bytes, int]
+    unflushed: dict[bytes, int]
     """By key, the revision of its first change that a page may not know of."""
 
 
@@ -152,6 +151,8 @@ def hash_page(running: RunningHash, page: LogPage, rule: HashRule) -> RunningHas
 
     The kernel is ``history_kernel.hash_page``; see tests/kernels/compare_history.py.
     """
+    if HISTORY.code is not None:
+        return RunningHash(*HISTORY.code.hash_page(running, page, rule))
     crc, has_live_row = running
     hashed: list[bytes] = []
     for pair, end in zip(page.rows.pairs(), array("Q", page.ends), strict=True):
@@ -180,5 +181,4 @@ def hash_rows(snapshot: Snapshot) -> Steps[int]:
 
 
 def _hash_batch(reader: KeyspaceReader, crc: int, rows: int) -> int:
-    batch = reader.read(rows)
-    return int(google_crc32c.extend(crc, b"".join(chain.from_iterable(batch.pairs()))))
+    return reader.read(rows).extend_crc(crc)

@@ -58,18 +58,18 @@ def get_at(snapshot: Snapshot, key: bytes, revision: int) -> bytes | None:
     mod = 0 if row is None else decode_mod_revision(row, key)
     if row is not None and mod <= revision:
         return row
-    find_indexed = partial(_next_indexed, snapshot)
+    find_indexed = partial(next_indexed, snapshot)
     return _search(snapshot, [(key, revision, mod)], find_indexed)[0][0]
 
 
 def _search(
     snapshot: Snapshot,
     searches: Sequence[Search],
-    next_indexed: Callable[[bytes, int], int],
+    find_indexed: Callable[[bytes, int], int],
 ) -> list[Version]:
     """Find historical rows, moving all searches back one step per pass.
 
-    ``next_indexed`` returns a key's first indexed change after a revision, or 0.
+    ``find_indexed`` returns a key's first indexed change after a revision, or 0.
     """
     results = [_ABSENT] * len(searches)
     ends: dict[int, int] = {}
@@ -106,7 +106,7 @@ def _search(
                 jumps.append((index, mod))
         for index, end in jumps:
             key, revision, _ = searches[index]
-            indexed = next_indexed(key, revision)
+            indexed = find_indexed(key, revision)
             if indexed and not (end and end < indexed):
                 end = indexed
             # Unless this change precedes the creation we found, the key did not exist
@@ -123,7 +123,7 @@ def _damaged(snapshot: Snapshot, key: bytes, revision: int, problem: str) -> Exc
     return damaged(snapshot, Finding(REPLACED, problem, None, key, revision))
 
 
-def _next_indexed(snapshot: Snapshot, key: bytes, revision: int) -> int:
+def next_indexed(snapshot: Snapshot, key: bytes, revision: int) -> int:
     """Return a key's first change in VERSIONS after ``revision``, or 0."""
     lo = version_key(key, revision + 1)
     hi = version_key(key, _REVISION_MAX)
@@ -162,7 +162,7 @@ def find_written_rows(snapshot: Snapshot, changes: Sequence[Change]) -> list[Ver
             searches[index] = key, change.main, mod
     if searches:
         versions = _search(
-            snapshot, list(searches.values()), partial(_next_indexed, snapshot)
+            snapshot, list(searches.values()), partial(next_indexed, snapshot)
         )
         for index, version in zip(searches, versions, strict=True):
             key, main, _ = searches[index]
@@ -272,6 +272,6 @@ def _indexed_after(
                 next_changes.setdefault(key, main)
     if count < rows:
         return next_changes, None
-    if key not in next_changes and (main := _next_indexed(snapshot, key, revision)):
+    if key not in next_changes and (main := next_indexed(snapshot, key, revision)):
         next_changes[key] = main
     return next_changes, key

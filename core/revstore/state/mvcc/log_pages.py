@@ -13,10 +13,13 @@ from __future__ import annotations
 
 from array import array
 from collections.abc import Iterator, Sequence
+from functools import partial
+from itertools import starmap
 from typing import NamedTuple
 
 import msgspec
 
+from revstore.common.kernels import LazyKernel
 from revstore.state.mvcc.batches import (
     BATCH_BYTES,
     BATCH_ROWS,
@@ -26,10 +29,24 @@ from revstore.state.mvcc.batches import (
 )
 from revstore.state.mvcc.changes import Change, ChangeReader, Position, decode_change
 from revstore.state.mvcc.checked_view import CheckedView
-from revstore.state.mvcc.history import find_replaced_rows, find_written_rows
+from revstore.state.mvcc.history import (
+    find_replaced_rows,
+    find_written_rows,
+    next_indexed,
+)
 from revstore.state.mvcc.records import decode_key, encode_tombstone
-from revstore.state.mvcc.tables import SUPERSEDED, log_key, split_log_key
+from revstore.state.mvcc.tables import (
+    CURRENT,
+    REPLACED,
+    SUPERSEDED,
+    VERSIONS,
+    log_key,
+    split_log_key,
+)
 from revstore.types import Event
+
+HISTORY = LazyKernel("revstore.state.mvcc", "history")
+JOINED = (CURRENT, REPLACED, VERSIONS)
 
 KeyRange = tuple[bytes, bytes | None]
 ALL_KEYS: KeyRange = (b"", None)
@@ -92,6 +109,9 @@ class LogPage(msgspec.Struct, frozen=True, gc=False):
         return len(self.rows.values.data) + len(self.previous.data)
 
     def events(self) -> list[Event]:
+        if HISTORY.code is not None:
+            events: list[Event] = HISTORY.code.events(self)
+            return events
         pairs = zip(self.rows.pairs(), self.previous.items(), strict=True)
         return [decode_event(*pair, previous or None) for pair, previous in pairs]
 
@@ -112,6 +132,7 @@ class LogReader:
         self._selection = selection
         self._changes = ChangeReader()
         self._fitting_rows = BATCH_ROWS
+        self._hints: object = None
 
     def read(
         self,
@@ -138,6 +159,19 @@ class LogReader:
     def _join(
         self, view: CheckedView, changes: RowBatch, limits: PageLimits
     ) -> tuple[LogPage, Position]:
+        if HISTORY.code is not None:
+            self._hints = self._hints or HISTORY.code.Hints()
+            setup = changes, self._selection, limits, self._hints
+            join = partial(HISTORY.code.Join, *setup)
+            joined = view.read_trees(JOINED, HISTORY, join().in_trees)
+            if not joined:
+                get_many = [partial(view.get_many, keyspace) for keyspace in JOINED]
+                seek = partial(next_indexed, view)
+                joined = HISTORY.accept(join().in_view(get_many, seek))
+            if joined:
+                columns, ends, stop = joined
+                keys, rows, previous = starmap(Column, columns)
+                return LogPage(RowBatch(keys, rows), previous, ends), stop
         return _join(view, changes, self._selection, limits)
 
     def _superseded(

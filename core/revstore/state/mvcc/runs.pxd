@@ -22,30 +22,30 @@ cdef struct Run:
     bint is_cut  # True if the run has no more rows, but the range may.
 
 
-cdef inline size_t length(Run* run) noexcept:
+cdef inline size_t length(Run* run) noexcept nogil:
     return run.places.size // PLACE_BYTES
 
-cdef inline Span lent_span(Run* run, size_t offset) noexcept:
+cdef inline Span lent_span(Run* run, size_t offset) noexcept nogil:
     cdef Span place = part(run.places, offset, PLACE_BYTES // 2)
     if is_missing(place):
         return place
     return part(run.data, little_endian(place, 0, 8), little_endian(place, 8, 8))
 
-cdef inline Row row_at(Run* run, size_t index) noexcept:
+cdef inline Row row_at(Run* run, size_t index) noexcept nogil:
     cdef size_t offset = index * PLACE_BYTES
     return Row(lent_span(run, offset), lent_span(run, offset + PLACE_BYTES // 2))
 
-cdef inline bint is_intact(Row row, uint32_t seed) noexcept:
+cdef inline bint is_intact(Row row, uint32_t seed) noexcept nogil:
     if is_missing(row.key) or is_missing(row.value):
         return False
     return not seed or (
         row.value.size >= CHECKSUM_BYTES and crc32c(crc32c(seed, row.key), row.value) == seed
     )
 
-cdef inline Span unsealed(Span value, uint32_t seed) noexcept:
+cdef inline Span unsealed(Span value, uint32_t seed) noexcept nogil:
     return part(value, 0, value.size - CHECKSUM_BYTES) if seed else value
 
-cdef inline bint is_below(Span key, Span hi) noexcept:
+cdef inline bint is_below(Span key, Span hi) noexcept nogil:
     """Return whether a key is below an upper bound, which may be missing."""
     return is_missing(hi) or compare(key, hi) < 0
 
@@ -60,7 +60,7 @@ cdef inline bytes successor(Span key):
 
 # ----- Each of these returns False for damage.
 
-cdef inline bint begin(Run* run, Span lo, size_t limit) noexcept:
+cdef inline bint begin(Run* run, Span lo, size_t limit) noexcept nogil:
     """Verify the row before the range, and move to the first row in it."""
     cdef Row first = row_at(run, 0)
     run.index = 0
@@ -71,14 +71,14 @@ cdef inline bint begin(Run* run, Span lo, size_t limit) noexcept:
     run.stop = run.index + limit
     return length(run) <= run.stop and _load(run, lo, 0)
 
-cdef inline bint advance(Run* run) noexcept:
+cdef inline bint advance(Run* run) noexcept nogil:
     cdef Span ahead = row_at(run, run.index + 2).value
     # Consecutive rows are rarely adjacent, so the processor cannot predict them.
     prefetch(part(ahead, 0, min(ahead.size, <size_t>PREFETCH_BYTES_MAX)))
     run.index += 1
     return _load(run, run.row.key, 1)
 
-cdef inline bint _load(Run* run, Span floor, int order_min) noexcept:
+cdef inline bint _load(Run* run, Span floor, int order_min) noexcept nogil:
     cdef Row row = row_at(run, run.index)
     run.row, run.is_cut = Row(missing(), missing()), run.index == run.stop
     if run.index == length(run):

@@ -18,7 +18,12 @@ import msgspec
 from revstore.errors import CorruptionError, StorageError
 from revstore.interfaces.backend import Pair, Snapshot
 from revstore.state.mvcc import findings
-from revstore.state.mvcc.batches import BATCH_ROWS, RowBatch
+from revstore.state.mvcc.batches import (
+    BATCH_ROWS,
+    RowBatch,
+    add_to_tally,
+    read_in_place,
+)
 from revstore.state.mvcc.changes import decode_change
 from revstore.state.mvcc.checked import CheckedBackend, Delta
 from revstore.state.mvcc.checked_view import CheckedView, damaged
@@ -64,6 +69,16 @@ class _Walk:
 
         Also returns the keyspace's findings, or None if it has more rows.
         """
+        name = self.keyspace
+        # If the kernel finds fault with anything, the scan names the damage.
+        with suppress(CorruptionError):
+            quiet = _quiet_view(view.engine, view.ledger)
+            scanned = read_in_place(quiet, name, self.position, None, rows, STEP_BYTES)
+            if scanned:
+                batch, resume = scanned
+                self.tally = add_to_tally(self.tally, view.ledger, name, batch)
+                self.position = resume or self.position
+                return batch, None if resume else self.finish(view.ledger)
         try:
             return self._scan(view, rows)
         except CorruptionError as exc:
@@ -116,6 +131,11 @@ class _Walk:
         self.is_clean = False
         problem = f"the rows from here on cannot be read: {reason}"
         return Finding(self.keyspace, problem, self.position[:-1])
+
+
+def _quiet_view(engine: Snapshot, ledger: Ledger) -> CheckedView:
+    """Return a view that neither reports damage nor audits small keyspaces."""
+    return CheckedView(engine, ledger, lambda _: None, set(ROW_KEYSPACES))
 
 
 def _look_up(engine: Snapshot, name: str, pairs: list[Pair]) -> list[bytes | None]:
@@ -307,7 +327,7 @@ def _guess_ledger(engine: Snapshot) -> Ledger:
 
 def _lost_keys(engine: Snapshot, ledger: Ledger) -> Iterator[list[Finding]]:
     """Name the puts in CHANGES whose rows cannot be read."""
-    view = CheckedView(engine, ledger, lambda _: None, set(ROW_KEYSPACES))
+    view = _quiet_view(engine, ledger)
     for intact, _ in _check_keyspace(engine, ledger, _Walk(CHANGES)):
         found = []
         for row_key, stored in intact:

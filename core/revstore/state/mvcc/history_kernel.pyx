@@ -1,0 +1,721 @@
+"""Joins changes with their rows, and consumes the result; see ``log_pages``.
+
+A join finds each put's row by the walk that ``history`` describes. The searches of a
+group advance together, one lookup each per round. The lookups go to lent trees, without
+the GIL, or else to the read view.
+
+Invariants:
+
+1. A row is accepted only if it has the change's key and revision. Every put has a row,
+   so a false miss or a wrong hint can only make the join decline.
+2. A row is copied as soon as it is verified. The file is not read with the GIL.
+3. While the file is borrowed, no Python code runs on this thread.
+
+A function that declines returns the reason.
+"""
+
+cimport cython
+from cpython.buffer cimport PyBuffer_Release
+from libc.stdint cimport uint8_t, uint32_t, uint64_t
+from libc.stdlib cimport calloc, free, qsort
+
+from revstore.common.spans cimport (
+    Buffer, Span, Writer, big_endian, blank, borrow, byte_at, bytes_of,
+    compare, contents, crc32c, equals, extend, field_size, finish,
+    free_buffer, is_missing, little_endian, missing, part, put_big_endian, put_byte,
+    put_field, put_little_endian, put_span, put_zeros, rest, span_of, take_field,
+    take_number, take_varint, written_since,
+)
+from revstore.common.trees cimport (
+    DOUBT, FIND_KEYS_MAX, FOUND, Outcome, TreeCalls, calls_of, has_declined, reason_of,
+)
+from revstore.state.mvcc.columns cimport OFFSET_BYTES, Items, item, items_of
+from revstore.state.mvcc.runs cimport (
+    PLACE_BYTES, Row, Run, begin, is_below, is_intact, unsealed,
+)
+
+from revstore.state.mvcc.records import decode_key
+from revstore.types import Event
+
+cdef enum:
+    # The tags of a KeyValue.
+    KEY_TAG = 0x0A
+    CREATE_TAG = 0x10
+    MOD_TAG = 0x18
+    VERSION_TAG = 0x20
+    # The layouts of ``tables``.
+    NUMBER_BYTES = 8
+    LOG_SUB_AT = 9
+    LOG_KEY_BYTES = 17
+    TERMINATOR_BYTES = 2
+    # As in ``changes`` and ``log_pages``.
+    INDEX_EVERY = 16
+    FIRST_GROUP_ROWS = 4
+    GROUP_GROWTH = 8
+    GROUP_ROWS_MAX = 256
+    KEYSPACES = 3
+    HINTS_MIN = 1 << 10
+    HINTS_MAX = 1 << 20
+    HINTS_PER_BUCKET = 4
+
+cdef enum Keyspace:  # In the order of ``log_pages.JOINED``.
+    CURRENT
+    REPLACED
+    VERSIONS
+
+cdef enum Lookup:  # What a search does next.
+    NEWEST_ROW  # Get the key from CURRENT.
+    OLDER_ROW  # Get the row that was replaced at ``end``.
+    NEXT_INDEXED  # Seek the key's next change in VERSIONS.
+    PREVIOUS_ROW  # Get the row that the change itself replaced.
+    NOTHING
+
+cdef struct Position:
+    uint64_t main, sub
+
+cdef struct Change:  # See ``changes.Change``.
+    Position at
+    uint64_t replaced
+    Span key
+    bint is_deletion, is_indexed
+
+cdef struct Slice:  # A part of a buffer that may still move.
+    size_t offset, size
+
+cdef struct Search:
+    Change change
+    Lookup lookup
+    uint64_t end  # A later change of the key, and finally its next one; 0 for none.
+    bint has_used_index
+    Slice row, previous
+
+cdef struct Stored:  # The fields of a KeyValue.
+    Span key
+    uint64_t mod, version
+
+cdef struct Hint:
+    uint32_t tag, distance
+
+
+@cython.final
+cdef class Hints:
+    """Remembers the revisions at which rows were replaced, and may forget any.
+
+    A walk passes the rows that later pages need. Without hints, each row of a key with
+    many versions would cost a walk of its own.
+    """
+
+    cdef Hint* slots
+    cdef size_t capacity, evictions
+
+    def __cinit__(self):
+        self.allocate(HINTS_MIN)
+
+    def __dealloc__(self):
+        free(self.slots)
+
+    cdef int allocate(self, size_t capacity) except -1:
+        cdef Hint* slots = <Hint*>calloc(capacity, sizeof(Hint))
+        if slots == NULL:
+            raise MemoryError
+        free(self.slots)
+        self.slots = slots
+        self.capacity = capacity
+        self.evictions = 0
+        return 0
+
+    cdef int grow_if_crowded(self) except -1:
+        if self.evictions > self.capacity // 16 and self.capacity < HINTS_MAX:
+            self.allocate(4 * self.capacity)
+        return 0
+
+    cdef Hint* bucket(self, Span key, uint64_t main, uint32_t* tag) noexcept nogil:
+        cdef uint64_t mixer = 0x9E3779B97F4A7C15ULL
+        cdef uint64_t code = (crc32c(0, key) ^ main * mixer) * mixer
+        tag[0] = <uint32_t>code
+        return &self.slots[(code >> 40) * HINTS_PER_BUCKET & self.capacity - 1]
+
+    cdef void add(self, Span key, uint64_t main, uint64_t end) noexcept nogil:
+        cdef Hint hint = Hint(0, <uint32_t>(end - main))
+        cdef Hint* bucket = self.bucket(key, main, &hint.tag)
+        cdef size_t index
+        if main + hint.distance != end:
+            return
+        for index in range(HINTS_PER_BUCKET):
+            if not bucket[index].distance or bucket[index].tag == hint.tag:
+                bucket[index] = hint
+                return
+        self.evictions += 1
+        bucket[self.evictions % HINTS_PER_BUCKET] = hint
+
+    cdef uint64_t pop(self, Span key, uint64_t main) noexcept nogil:
+        cdef uint32_t tag
+        cdef Hint* bucket = self.bucket(key, main, &tag)
+        cdef uint64_t end = 0
+        cdef size_t index
+        for index in range(HINTS_PER_BUCKET):
+            if bucket[index].distance and bucket[index].tag == tag:
+                end = main + bucket[index].distance
+                bucket[index].distance = 0
+        return end
+
+
+@cython.final
+cdef class Join:
+    """One attempt at ``log_pages._join``.
+
+    The result has the fields of the key, row and previous columns, the ends and the
+    next position.
+    """
+
+    cdef object owners
+    cdef Hints hints
+    cdef Items change_keys, change_values
+    cdef Span lo, hi
+    cdef Position start, stop
+    cdef uint64_t previous_after
+    cdef size_t rows_max, bytes_max
+    cdef Search* searches
+    cdef size_t count, done  # The selected changes, and those that are in the page.
+    cdef Buffer rows, keys  # The rows that were found, and the keys of one round.
+    cdef bint is_lent
+    cdef Span file
+    cdef TreeCalls* trees[KEYSPACES]
+    cdef uint32_t seeds[KEYSPACES]
+    cdef object get_many, next_indexed
+
+    def __cinit__(self, changes, selection, limits, Hints hints not None):
+        lo, hi = selection.span
+        self.owners = changes, lo, hi
+        self.hints = hints
+        self.change_keys = items_of(changes.keys)
+        self.change_values = items_of(changes.values)
+        self.lo = span_of(lo)
+        self.hi = span_of(hi)
+        self.start.main, self.start.sub = limits.start
+        self.stop.main, self.stop.sub = limits.stop
+        self.previous_after = max(selection.previous_after, 0)
+        self.rows_max = limits.rows
+        self.bytes_max = limits.bytes_max
+        self.searches = <Search*>calloc(self.change_keys.count + 1, sizeof(Search))
+        if self.searches == NULL:
+            raise MemoryError
+        hints.grow_if_crowded()
+
+    def __dealloc__(self):
+        free(self.searches)
+        free_buffer(&self.rows)
+        free_buffer(&self.keys)
+
+    def in_trees(self, list seeds, data, list trees):
+        """Look the rows up in place; see ``CheckedView.read_trees``."""
+        cdef Py_buffer view
+        cdef Outcome outcome
+        cdef int keyspace
+        for keyspace in range(KEYSPACES):
+            self.seeds[keyspace] = seeds[keyspace]
+            self.trees[keyspace] = calls_of(trees[keyspace])
+        self.is_lent = True
+        self.file = borrow(data, &view)
+        try:
+            with nogil:
+                outcome = <Outcome>self.run(FIND_KEYS_MAX)
+        finally:
+            PyBuffer_Release(&view)
+        return self.result(outcome)
+
+    def in_view(self, get_many, next_indexed):
+        """Look the rows up with a ``get_many`` for each keyspace, which verifies them."""
+        self.is_lent = False
+        self.get_many = get_many
+        self.next_indexed = next_indexed
+        return self.result(<Outcome>self.run(GROUP_ROWS_MAX))
+
+    # ----- the order of the work. An ``int`` is an outcome, or -1 for the view's error.
+
+    cdef int run(self, size_t group_rows_max) except -1 nogil:
+        """See ``log_pages._fetch``."""
+        cdef size_t end, fitting, size = 0, group_rows = FIRST_GROUP_ROWS
+        cdef int outcome
+        if not self.select():
+            return DOUBT
+        cdef size_t wanted = min(self.count, self.rows_max)
+        while self.done < wanted:
+            end = min(self.done + group_rows, wanted)
+            outcome = self.search_group(&self.searches[self.done], end - self.done)
+            if outcome != FOUND:
+                return outcome
+            while self.done < end:
+                size += self.searches[self.done].row.size
+                size += self.searches[self.done].previous.size
+                self.done += 1
+                if size >= self.bytes_max:
+                    return FOUND
+            fitting = (self.bytes_max - size) // (size // self.done + 1) + 1
+            group_rows = min(fitting, GROUP_GROWTH * group_rows, group_rows_max)
+        return FOUND
+
+    cdef bint select(self) noexcept nogil:
+        """Decode the wanted changes, and put them in log order."""
+        cdef Change change
+        cdef size_t index
+        self.count = self.done = 0
+        for index in range(self.change_keys.count):
+            row = Row(item(&self.change_keys, index), item(&self.change_values, index))
+            if not decode_change(row, &change):
+                return False
+            if not is_before(change.at, self.stop) or is_before(change.at, self.start):
+                continue
+            if compare(change.key, self.lo) < 0 or not is_below(change.key, self.hi):
+                continue
+            if change.replaced and change.replaced >= self.start.main:
+                self.hints.add(change.key, change.replaced, change.at.main)
+            self.searches[self.count].change = change
+            self.count += 1
+        return sort_revisions(self.searches, self.count)
+
+    cdef int search_group(self, Search* group, size_t count) except -1 nogil:
+        cdef Search* waiting[GROUP_ROWS_MAX]
+        cdef size_t index, waiting_count
+        cdef int lookup, outcome
+        cdef bint is_unfinished = True
+        for index in range(count):
+            self.begin_search(&group[index])
+        while is_unfinished:
+            is_unfinished = False
+            for lookup in range(NOTHING):
+                waiting_count = 0
+                for index in range(count):
+                    if group[index].lookup == lookup:
+                        waiting[waiting_count] = &group[index]
+                        waiting_count += 1
+                if waiting_count:
+                    is_unfinished = True
+                    outcome = self.look_up(<Lookup>lookup, waiting, waiting_count)
+                    if outcome != FOUND:
+                        return outcome
+        return FOUND
+
+    cdef int look_up(self, Lookup lookup, Search** waiting, size_t count) except -1 nogil:
+        cdef Keyspace keyspace = CURRENT if lookup == NEWEST_ROW else REPLACED
+        cdef Span keys[GROUP_ROWS_MAX]
+        if lookup == NEXT_INDEXED:
+            if self.is_lent:
+                return self.seek_in_tree(waiting, count)
+            return self.seek_in_view(waiting, count)
+        self.write_keys(waiting, count, keys)
+        if self.is_lent:
+            return self.get_from_tree(keyspace, waiting, count, keys)
+        return self.get_from_view(keyspace, waiting, count, keys)
+
+    cdef void write_keys(self, Search** waiting, size_t count, Span* keys) noexcept nogil:
+        cdef size_t index, size = 0
+        for index in range(count):
+            size += 1 + NUMBER_BYTES + waiting[index].change.key.size
+        self.keys.size = 0
+        cdef Writer writer = extend(&self.keys, size)
+        for index in range(count):
+            search = waiting[index]
+            before = writer
+            if search.lookup == OLDER_ROW:
+                put_prefix(&writer, search.end)
+            elif search.lookup == PREVIOUS_ROW:
+                put_prefix(&writer, search.change.at.main)
+            put_span(&writer, search.change.key)
+            keys[index] = written_since(&writer, before)
+
+    # ----- the lookups
+
+    cdef Outcome get_from_tree(
+        self, Keyspace keyspace, Search** waiting, size_t count, const Span* keys
+    ) noexcept nogil:
+        cdef TreeCalls* tree = self.trees[<int>keyspace]
+        cdef uint32_t seed = self.seeds[<int>keyspace]
+        cdef Span values[FIND_KEYS_MAX]
+        cdef size_t index
+        cdef Outcome outcome = tree.find(tree.tree, self.file, keys, count, values)
+        if outcome != FOUND:
+            return outcome
+        for index in range(count):
+            value = values[index]
+            if not is_missing(value) and not is_intact(Row(keys[index], value), seed):
+                return DOUBT
+            if not self.on_row(waiting[index], unsealed(value, seed)):
+                return DOUBT
+        return FOUND
+
+    cdef int get_from_view(
+        self, Keyspace keyspace, Search** waiting, size_t count, const Span* keys
+    ) except -1 with gil:
+        cdef size_t index
+        wanted = [bytes_of(keys[index]) for index in range(count)]
+        values = self.get_many[<int>keyspace](wanted)
+        for index in range(count):
+            value = values[index]
+            if not self.on_row(waiting[index], span_of(value)):
+                return DOUBT
+        return FOUND
+
+    cdef Outcome seek_in_tree(self, Search** waiting, size_t count) noexcept nogil:
+        """See ``history.next_indexed``."""
+        cdef TreeCalls* tree = self.trees[<int>VERSIONS]
+        cdef uint8_t buffer[2 * PLACE_BYTES]
+        cdef Writer empty = Writer(&buffer[0], sizeof(buffer), False)
+        cdef size_t index
+        cdef Run run
+        run.data = self.file
+        run.hi = missing()
+        run.seed = self.seeds[<int>VERSIONS]
+        for index in range(count):
+            change = &waiting[index].change
+            self.keys.size = 0
+            writer = extend(&self.keys, version_key_size(change.key))
+            put_version_key(&writer, change.key, change.at.main + 1)
+            start = contents(&self.keys)
+            places = empty
+            outcome = tree.locate(tree.tree, self.file, start, missing(), 1, &places)
+            if has_declined(outcome):
+                return outcome
+            run.places = written_since(&places, empty)
+            if not begin(&run, start, 1):
+                return DOUBT
+            if not on_indexed(waiting[index], indexed_revision(run.row.key, start)):
+                return DOUBT
+        return FOUND
+
+    cdef int seek_in_view(self, Search** waiting, size_t count) except -1 with gil:
+        cdef size_t index
+        for index in range(count):
+            change = &waiting[index].change
+            indexed = self.next_indexed(bytes_of(change.key), change.at.main)
+            if not on_indexed(waiting[index], indexed):
+                return DOUBT
+        return FOUND
+
+    # ----- one search; see ``history._search``. False means that the row is missing.
+
+    cdef void begin_search(self, Search* search) noexcept nogil:
+        if search.change.is_deletion:
+            self.on_found(search, missing())
+        else:
+            search.end = self.hints.pop(search.change.key, search.change.at.main)
+            search.lookup = OLDER_ROW if search.end else NEWEST_ROW
+
+    cdef bint on_row(self, Search* search, Span row) noexcept nogil:
+        cdef Change* change = &search.change
+        cdef Stored stored
+        cdef bint is_far
+        if is_missing(row):
+            if search.has_used_index or search.lookup == PREVIOUS_ROW:
+                return False
+            # The key was deleted after the put, and every deletion is indexed.
+            search.end = 0
+            search.lookup = NEXT_INDEXED
+            return True
+        if not decode_row(row, &stored) or not equals(stored.key, change.key):
+            return False
+        if search.lookup == PREVIOUS_ROW:
+            search.previous = self.keep(row)
+            search.lookup = NOTHING
+            return stored.mod == change.replaced
+        # Each lookup must move back, or the search might never end.
+        if stored.mod < change.at.main or 0 < search.end <= stored.mod:
+            return False
+        if stored.mod == change.at.main:
+            self.on_found(search, row)
+            return True
+        if search.end:
+            self.hints.add(change.key, stored.mod, search.end)
+        is_far = search.end != 0 and stored.version > INDEX_EVERY
+        search.lookup = NEXT_INDEXED if is_far and not search.has_used_index else OLDER_ROW
+        search.end = stored.mod
+        return True
+
+    cdef void on_found(self, Search* search, Span row) noexcept nogil:
+        cdef Change* change = &search.change
+        if not change.key.size:
+            search.row = Slice(0, 0)
+        elif change.is_deletion:
+            search.row = Slice(self.rows.size, field_size(change.key.size))
+            writer = extend(&self.rows, search.row.size)
+            put_field(&writer, KEY_TAG, change.key)
+        else:
+            search.row = self.keep(row)
+        if change.replaced and change.at.main > self.previous_after:
+            search.lookup = PREVIOUS_ROW
+        else:
+            search.lookup = NOTHING
+
+    cdef Slice keep(self, Span row) noexcept nogil:
+        cdef Slice kept = Slice(self.rows.size, row.size)
+        cdef Writer writer = extend(&self.rows, row.size)
+        put_span(&writer, row)
+        return kept
+
+    # ----- the page
+
+    cdef object result(self, Outcome outcome):
+        if self.rows.has_failed or self.keys.has_failed:
+            raise MemoryError
+        if outcome != FOUND:
+            return reason_of(outcome)
+        cdef Position resume = self.stop
+        if self.done < self.count:
+            resume = self.searches[self.done].change.at
+        columns = self.key_column(), self.row_column(False), self.row_column(True)
+        return columns, self.ends(), (resume.main, resume.sub)
+
+    cdef tuple key_column(self):
+        cdef Writer writer
+        cdef size_t index, size = 0
+        offsets = blank((self.done + 1) * OFFSET_BYTES, &writer)
+        put_zeros(&writer, OFFSET_BYTES)
+        for index in range(self.done):
+            size += LOG_KEY_BYTES + self.searches[index].change.is_deletion
+            put_little_endian(&writer, size, OFFSET_BYTES)
+        data = blank(size, &writer)
+        for index in range(self.done):
+            put_log_key(&writer, &self.searches[index].change)
+        finish(&writer)
+        return offsets, data
+
+    cdef tuple row_column(self, bint is_previous):
+        cdef Writer writer
+        cdef size_t index, size = 0
+        offsets = blank((self.done + 1) * OFFSET_BYTES, &writer)
+        put_zeros(&writer, OFFSET_BYTES)
+        for index in range(self.done):
+            size += self.kept_row(index, is_previous).size
+            put_little_endian(&writer, size, OFFSET_BYTES)
+        data = blank(size, &writer)
+        for index in range(self.done):
+            put_span(&writer, self.kept_row(index, is_previous))
+        finish(&writer)
+        return offsets, data
+
+    cdef inline Span kept_row(self, size_t index, bint is_previous) noexcept:
+        cdef Search* search = &self.searches[index]
+        cdef Slice kept = search.previous if is_previous else search.row
+        return part(contents(&self.rows), kept.offset, kept.size)
+
+    cdef bytes ends(self):
+        cdef Writer writer
+        cdef size_t index
+        ends = blank(self.done * NUMBER_BYTES, &writer)
+        for index in range(self.done):
+            put_little_endian(&writer, self.searches[index].end, NUMBER_BYTES)
+        return ends
+
+
+cdef bint on_indexed(Search* search, uint64_t indexed) noexcept nogil:
+    """Continue a search from the nearer of two later changes."""
+    if indexed and not 0 < search.end < indexed:
+        search.end = indexed
+    search.has_used_index = True
+    search.lookup = OLDER_ROW
+    return search.end != 0
+
+
+cdef bint sort_revisions(Search* searches, size_t count) noexcept nogil:
+    """Sort each revision's changes; return whether all positions then ascend."""
+    cdef size_t index, first = 0
+    cdef bint is_sorted = True
+    for index in range(1, count + 1):
+        if index < count and searches[index].change.at.main == searches[first].change.at.main:
+            is_sorted &= by_position(&searches[index - 1], &searches[index]) < 0
+            continue
+        if not is_sorted:
+            qsort(&searches[first], index - first, sizeof(Search), by_position)
+        first = index
+        is_sorted = True
+    for index in range(1, count):
+        if by_position(&searches[index - 1], &searches[index]) >= 0:
+            return False
+    return True
+
+
+cdef inline int by_position(const void* a, const void* b) noexcept nogil:
+    cdef Position first = (<const Search*>a).change.at
+    cdef Position second = (<const Search*>b).change.at
+    return is_before(second, first) - is_before(first, second)
+
+
+cdef inline bint is_before(Position a, Position b) noexcept nogil:
+    return a.main < b.main or (a.main == b.main and a.sub < b.sub)
+
+
+# ----- consumers
+
+def events(page):
+    """See ``LogPage.events``."""
+    cdef Items keys = items_of(page.rows.keys), rows = items_of(page.rows.values)
+    cdef Items previous = items_of(page.previous)
+    cdef list result = []
+    cdef size_t index
+    for index in range(keys.count):
+        log_key = item(&keys, index)
+        row = item(&rows, index)
+        replaced = item(&previous, index)
+        event = Event(
+            big_endian(log_key, 0, NUMBER_BYTES),
+            big_endian(log_key, LOG_SUB_AT, NUMBER_BYTES),
+            key_of(row),
+            bytes_of(row),
+            log_key.size > LOG_KEY_BYTES,
+            bytes_of(replaced) if replaced.size else None,
+        )
+        result.append(event)
+    return result
+
+
+def hash_page(running, page, rule):
+    """See ``hashing.hash_page``."""
+    cdef Items keys = items_of(page.rows.keys), rows = items_of(page.rows.values)
+    cdef Span ends = span_of(page.ends)
+    cdef uint32_t crc = running.crc
+    cdef bint has_live_row = running.has_live_row, is_hashed
+    cdef uint64_t end, bound = rule.bound, first_uncompacted = rule.compact_revision + 1
+    cdef dict unflushed = rule.unflushed
+    cdef size_t index
+    for index in range(keys.count):
+        log_key = item(&keys, index)
+        row = item(&rows, index)
+        is_hashed = big_endian(log_key, 0, NUMBER_BYTES) >= first_uncompacted
+        if log_key.size == LOG_KEY_BYTES and not (is_hashed and has_live_row):
+            end = little_endian(ends, index * NUMBER_BYTES, NUMBER_BYTES)
+            if not end and unflushed:
+                end = unflushed.get(key_of(row), 0)
+            if not end or end > bound:
+                is_hashed = has_live_row = True
+        if is_hashed:
+            crc = crc32c(crc32c(crc, log_key), row)
+    return crc, has_live_row
+
+
+def obsolete_keys(changes, finished, uint64_t goal):
+    """See ``compaction.obsolete_keys``."""
+    cdef Items keys = items_of(changes.keys), values = items_of(changes.values)
+    cdef list in_changes = [], in_replaced = [], in_versions = []
+    cdef uint64_t first_unfinished = finished + 1
+    cdef Change change
+    cdef size_t index
+    for index in range(keys.count):
+        row = Row(item(&keys, index), item(&values, index))
+        if not decode_change(row, &change):
+            return "damage"
+        if change.is_deletion and change.at.main < goal:
+            in_changes.append(bytes_of(row.key))
+        if change.at.main < first_unfinished:
+            continue
+        if change.replaced:
+            in_changes.append(put_key(change.replaced, change.key))
+            in_replaced.append(put_key(change.at.main, change.key))
+        if change.is_indexed:
+            in_versions.append(version_key(change.key, change.at.main))
+    return [in_changes, in_replaced, in_versions]
+
+
+# ----- the formats of ``changes``, ``records`` and ``tables``
+
+cdef bint decode_change(Row row, Change* change) noexcept nogil:
+    cdef size_t size = byte_at(row.key, 0)
+    cdef uint64_t packed = 0, number = big_endian(row.key, 1, size)
+    cdef Span suffix = rest(row.key, 1 + size)
+    change[0] = Change(Position(number >> 1, 0), 0, suffix, False, False)
+    if size > NUMBER_BYTES or is_missing(suffix):
+        return False
+    if not row.value.size:
+        return not number & 1
+    if not take_varint(&row.value, &change.replaced) or change.replaced >= change.at.main:
+        return False
+    if number & 1:
+        change.at.sub = big_endian(suffix, 0, NUMBER_BYTES)
+        change.key = row.value
+        change.is_deletion = change.is_indexed = True
+        return suffix.size == NUMBER_BYTES
+    if not take_varint(&row.value, &packed):
+        return False
+    change.at.sub = packed >> 1
+    change.is_indexed = packed & 1
+    return True
+
+
+cdef inline bint decode_row(Span row, Stored* stored) noexcept nogil:
+    cdef uint64_t create
+    take_field(&row, KEY_TAG, &stored.key)
+    return (
+        take_number(&row, CREATE_TAG, &create)
+        and take_number(&row, MOD_TAG, &stored.mod)
+        and take_number(&row, VERSION_TAG, &stored.version)
+        and not stored.mod >> 63
+    )
+
+
+cdef inline bytes key_of(Span row):
+    cdef Span key
+    if take_field(&row, KEY_TAG, &key):
+        return bytes_of(key)
+    return decode_key(bytes_of(row))
+
+
+cdef inline void put_log_key(Writer* writer, const Change* change) noexcept nogil:
+    put_big_endian(writer, change.at.main, NUMBER_BYTES)
+    put_byte(writer, c"_")
+    put_big_endian(writer, change.at.sub, NUMBER_BYTES)
+    if change.is_deletion:
+        put_byte(writer, c"t")
+
+
+cdef inline size_t prefix_size(uint64_t main) noexcept nogil:
+    cdef size_t size = 0
+    while size < NUMBER_BYTES and main << 1 >> 8 * size:
+        size += 1
+    return 1 + size
+
+
+cdef inline void put_prefix(Writer* writer, uint64_t main) noexcept nogil:
+    cdef size_t size = prefix_size(main) - 1
+    put_byte(writer, size)
+    put_big_endian(writer, main << 1, size)
+
+
+cdef bytes put_key(uint64_t main, Span key):
+    cdef Writer writer
+    row_key = blank(prefix_size(main) + key.size, &writer)
+    put_prefix(&writer, main)
+    put_span(&writer, key)
+    finish(&writer)
+    return row_key
+
+
+cdef size_t version_key_size(Span key) noexcept nogil:
+    cdef size_t index, size = key.size + TERMINATOR_BYTES + NUMBER_BYTES
+    for index in range(key.size):
+        size += byte_at(key, index) == 0
+    return size
+
+
+cdef void put_version_key(Writer* writer, Span key, uint64_t main) noexcept nogil:
+    cdef size_t index
+    for index in range(key.size):
+        put_byte(writer, byte_at(key, index))
+        if not byte_at(key, index):
+            put_byte(writer, 0xFF)
+    put_zeros(writer, TERMINATOR_BYTES)
+    put_big_endian(writer, main, NUMBER_BYTES)
+
+
+cdef bytes version_key(Span key, uint64_t main):
+    cdef Writer writer
+    row_key = blank(version_key_size(key), &writer)
+    put_version_key(&writer, key, main)
+    finish(&writer)
+    return row_key
+
+
+cdef inline uint64_t indexed_revision(Span found, Span sought) noexcept nogil:
+    """Return the revision in a key of VERSIONS, or 0 if it is another user key's."""
+    cdef size_t at = sought.size - NUMBER_BYTES
+    if found.size != sought.size or not equals(part(found, 0, at), part(sought, 0, at)):
+        return 0
+    return big_endian(found, at, NUMBER_BYTES)
