@@ -33,7 +33,8 @@ cdef enum:
     DIRECT_BYTES_MAX = 510
     PLACE_BYTES = 32
     REMEMBERED_BRANCHES = 1024
-    PREFETCH_NODES_MAX = 24
+    PREFETCH_HEAD_BYTES = 128
+    PREFETCH_NODE_BYTES = 40
     PREFETCH_VALUE_BYTES_MAX = 512
     # Offsets from the end of a page's header.
     FLAGS_BACK = 6
@@ -127,46 +128,30 @@ cdef class Tree:
             pages[index].number = self.root
             values[index] = missing()
         for level in range(self.depth):
-            if not self.open_pages(pages, count, self.kind_at(level)):
-                return DOUBT
+            for index in range(count):
+                page = &pages[index]
+                if index and page.number == pages[index - 1].number:
+                    page[0] = pages[index - 1]
+                elif not open_page(&self.layout, self.file, page.number, self.kind_at(level), page):
+                    return DOUBT
+            search_together(pages, stored, count)
             if level < self.depth - 1:
-                self.choose_children(pages, stored, count)
+                self.choose_children(pages, count)
         for index in range(count if self.depth else 0):
             values[index] = self.value_in(&pages[index], stored[index])
         return FOUND
 
-    cdef bint open_pages(self, Page* pages, size_t count, int kind) noexcept nogil:
+    cdef void choose_children(self, Page* pages, size_t count) noexcept nogil:
+        """Replace the number of each branch with that of its current child."""
         cdef size_t index
-        cdef int node
         for index in range(count):
             page = &pages[index]
-            if index and page.number == pages[index - 1].number:
-                page[0] = pages[index - 1]
-            elif not open_page(&self.layout, self.file, page.number, kind, page):
-                return False
-            elif kind == LEAF and page.count <= PREFETCH_NODES_MAX:
-                for node in range(page.count):
-                    prefetch(part(page.body, pointer_at(page, node) + NODE_BYTES, 1))
-        return True
-
-    cdef void choose_children(self, Page* pages, const Span* keys, size_t count) noexcept nogil:
-        """Replace the number of each branch with that of the child for its key."""
-        cdef uint64_t last_branch = 0
-        cdef size_t index
-        cdef int node = 0
-        for index in range(count):
-            page = &pages[index]
-            # Consecutive keys often take the same way.
-            if page.number != last_branch or not leads_to(page, node, keys[index]):
-                node = search(page, keys[index], 1, True) - 1
-            last_branch = page.number
-            page.number = child_at(page, node)
-            prefetch(part(self.file, page.number * self.layout.page_bytes, 1))
+            page.number = child_at(page, page.index)
+            prefetch(part(self.file, page.number * self.layout.page_bytes, PREFETCH_HEAD_BYTES))
 
     cdef Span value_in(self, Page* leaf, Span key) noexcept nogil:
         cdef uint64_t offset
-        leaf.index = search(leaf, key, 0, False)
-        if leaf.index == leaf.count or not equals(key_at(leaf, leaf.index), key):
+        if not equals(key_at(leaf, leaf.index), key):
             return missing()
         cdef Span value = self.value_at(leaf, &offset)
         prefetch(part(value, 0, min(value.size, <size_t>PREFETCH_VALUE_BYTES_MAX)))
@@ -495,6 +480,42 @@ cdef inline bint leads_to(Page* branch, int index, Span key) noexcept nogil:
     if index and compare(key, key_at(branch, index)) < 0:
         return False
     return index + 1 >= branch.count or compare(key, key_at(branch, index + 1)) < 0
+
+
+cdef void search_together(Page* pages, const Span* keys, size_t count) noexcept nogil:
+    """Move each page to its last node that is not after its key, or else to its first."""
+    cdef int widths[FIND_KEYS_MAX]
+    cdef int half
+    cdef size_t index, first = 0
+    cdef bint is_unfinished = True
+    cdef int shared = search(pages, keys[0], 1, True) - 1 if count else 0
+    # Consecutive keys often take the same way.
+    while first < count and pages[first].number == pages[0].number:
+        if not leads_to(pages, shared, keys[first]):
+            break
+        pages[first].index = shared
+        first += 1
+    for index in range(first, count):
+        pages[index].index = 0
+        widths[index] = pages[index].count
+        prefetch_node(&pages[index], widths[index] // 2)
+    while is_unfinished:
+        is_unfinished = False
+        for index in range(first, count):
+            page = &pages[index]
+            half = widths[index] // 2
+            if half:
+                page.index += half * (compare(key_at(page, page.index + half), keys[index]) <= 0)
+                widths[index] -= half
+                prefetch_node(page, page.index + widths[index] // 2)
+                is_unfinished = True
+
+
+cdef inline void prefetch_node(Page* page, int index) noexcept nogil:
+    """Load the start of a node, which may lie in two cache lines."""
+    cdef size_t node = pointer_at(page, index)
+    prefetch(part(page.body, node, 1))
+    prefetch(part(page.body, node + PREFETCH_NODE_BYTES, 1))
 
 
 cdef int search(Page* page, Span key, int first, bint is_after) noexcept nogil:
