@@ -5,6 +5,7 @@ LMDB itself may crash on such a file, so the reference is the rows that were wri
 
 import os
 import random
+from array import array
 from bisect import bisect_left
 from contextlib import closing
 from functools import partial
@@ -14,8 +15,10 @@ from tempfile import TemporaryDirectory
 
 from revstore.interfaces.backend import Durability, WriteBatch
 from revstore.plugin.manager import PluginManager
+from revstore.state.mvcc.batches import Column, read_in_place
 from revstore.state.mvcc.checked import checked
 from revstore.state.mvcc.checked_view import CHECKS
+from revstore.state.mvcc.checksums import checksums
 from revstore.state.mvcc.records import RANGES
 from revstore.state.mvcc.tables import CURRENT, KEYSPACES
 from revstore_lmdb.padding import PADDING, pad_range, unpad
@@ -95,7 +98,21 @@ def read_near(view, rng, rows, keys, key, is_new_view=False):
     if found := view.read_lent(CURRENT, wanted, None, 1, CHECKS.code.look_up):
         for name, value in zip(wanted, found[0], strict=True):
             assert value == rows.get(name) or name in found[1]
-    return bool(scanned and counted and merged and found)
+    if batch := read_in_place(view, CURRENT, lo, hi, limit, 1 << 30):
+        assert batch[0].pairs() == list(zip(expected, values, strict=True))
+        assert scanned
+    has_sums = find_sums(view, rows, [*wanted, *rng.choices(keys, k=40)])
+    return bool(scanned and counted and merged and found and batch and has_sums)
+
+
+def find_sums(view, rows, wanted):
+    """Look keys up together; return whether the kernel answered."""
+    find = partial(CHECKS.code.find_checksums, Column.of(wanted))
+    if found := view.read_trees([CURRENT], CHECKS, find):
+        for key, code in zip(wanted, array("q", found), strict=True):
+            right = checksums(CURRENT, [(key, rows[key])])[0] if key in rows else -1
+            assert code in (right, -2)
+    return bool(found)
 
 
 def check_as_freed(pages, number):

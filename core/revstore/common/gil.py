@@ -38,6 +38,11 @@ def use_long_pauses() -> None:
     _turn.pause_s = BACKGROUND_PAUSE_S
 
 
+def is_background() -> bool:
+    """Return whether the calling thread has called ``use_long_pauses``."""
+    return _turn.pause_s == BACKGROUND_PAUSE_S
+
+
 def run_with_urgency(work: Callable[[], T], is_urgent: Callable[[], bool]) -> T:
     """Run ``work``, with short pauses while ``is_urgent()`` is True.
 

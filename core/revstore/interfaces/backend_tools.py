@@ -106,9 +106,9 @@ def check_batch(
             raise UsageError(_too_long("key", key_bytes, KEY_BYTES_MAX))
         if value_bytes > VALUE_BYTES_MAX:
             raise UsageError(_too_long("value", value_bytes, VALUE_BYTES_MAX))
-        for key in paced(changes.deletes):
-            if len(key) > KEY_BYTES_MAX:
-                raise UsageError(_too_long("key", len(key), KEY_BYTES_MAX))
+        key_bytes = max(map(len, paced(changes.deletes)), default=0)
+        if key_bytes > KEY_BYTES_MAX:
+            raise UsageError(_too_long("key", key_bytes, KEY_BYTES_MAX))
 
 
 def _too_long(kind: str, size: int, limit: int) -> str:

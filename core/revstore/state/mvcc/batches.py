@@ -14,7 +14,7 @@ from array import array
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from itertools import accumulate, chain, pairwise, starmap
+from itertools import accumulate, chain, compress, pairwise, starmap
 from operator import add
 from typing import TypeVar
 
@@ -44,7 +44,8 @@ BATCH_BYTES = 1 << 20
 JOB_S = 0.02
 """The longest that a job should take, since other jobs and a shutdown wait for it."""
 _FIRST_JOB_ROWS = 64
-_NOT_FOUND = -1
+_UNCONFIRMED = -2
+"""The kernel's code for a miss that only the view can confirm."""
 _CHUNK_ROWS = 64
 """Rows that an engine returns at a time; about 100 MB with maximum-size values."""
 
@@ -58,6 +59,8 @@ class Column(msgspec.Struct, frozen=True, gc=False):
 
     @classmethod
     def of(cls, items: Sequence[bytes]) -> Column:
+        if CHECKS.code is not None:
+            return cls(*CHECKS.code.pack(items))
         offsets = array("i", accumulate(map(len, items), initial=0))
         return cls(offsets.tobytes(), b"".join(items))
 
@@ -175,15 +178,17 @@ def find_checksums(
     view: CheckedView, keyspace: str, keys: Sequence[bytes]
 ) -> tuple[Sequence[bytes], list[int]]:
     """Return those keys that have a row, and the rows' checksums. Raises: StorageError."""
+    present: list[bytes] = []
+    sums: list[int] = []
     if CHECKS.code is not None and view.has_trees and keys:
         find = partial(CHECKS.code.find_checksums, Column.of(keys))
         if found := view.read_trees([keyspace], CHECKS, find):
-            sums = array("q", found).tolist()
-            # Only the view can confirm a miss.
-            if _NOT_FOUND not in sums:
-                return keys, sums
-    present: list[bytes] = []
-    sums = []
+            codes = array("q", found).tolist()
+            if min(codes) >= 0:
+                return keys, codes
+            present = [key for key, code in zip(keys, codes, strict=True) if code >= 0]
+            sums = [code for code in codes if code >= 0]
+            keys = list(compress(keys, map(_UNCONFIRMED.__eq__, codes)))
     for part in chunks(keys):
         stored = zip(part, view.get_many(keyspace, part), strict=True)
         pairs = [(key, row) for key, row in stored if row is not None]

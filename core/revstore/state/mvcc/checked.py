@@ -348,9 +348,11 @@ class _Staged:
         self, name: str, keys: list[bytes], known: Mapping[bytes, bytes | None]
     ) -> None:
         """Take the stored rows with these keys out of the tally."""
-        old = [(key, row) for key in keys if (row := known.get(key)) is not None]
-        unknown = list(filterfalse(known.__contains__, keys))
-        stored_keys, stored_checksums = find_checksums(self._view, name, unknown)
+        old: list[Pair] = []
+        if known:
+            old = [(key, row) for key in keys if (row := known.get(key)) is not None]
+            keys = list(filterfalse(known.__contains__, keys))
+        stored_keys, stored_checksums = find_checksums(self._view, name, keys)
         delta = self.deltas[name]
         delta.removed_keys += [*map(_get_key, old), *stored_keys]
         delta.removed += checksums(name, old) + stored_checksums

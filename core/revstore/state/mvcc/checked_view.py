@@ -11,6 +11,8 @@ Invariants:
 4. Damage is passed to ``report`` before it is raised.
 5. Kernels verify the rows that an engine lends. If they find fault with one, the read is
    repeated without them, which names the damage.
+6. Background threads borrow trees, but no rows. Those are read with the GIL, so every
+   page fault would stall the loop.
 """
 
 from __future__ import annotations
@@ -24,6 +26,7 @@ from typing import Any
 
 from google_crc32c import extend
 
+from revstore.common.gil import is_background
 from revstore.common.kernels import Kernel
 from revstore.errors import CorruptionError, RevstoreError, StorageError
 from revstore.interfaces.backend import Pair, Snapshot
@@ -270,7 +273,7 @@ class CheckedView(Snapshot):
 
         It gets the seed, the arguments of ``Snapshot.lend_rows`` and the lent rows.
         """
-        if not self.may_lend or b"" in starts:
+        if not self.may_lend or b"" in starts or is_background():
             return None
         try:
             seed = self._seeds.get(keyspace) or self._seed(keyspace)

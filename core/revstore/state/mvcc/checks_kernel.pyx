@@ -17,6 +17,9 @@ cdef enum:
     # Beyond this size, the key filter is a cheaper witness of a miss than its neighbors.
     NEIGHBOR_BYTES_MAX = 1024
     RUN_ROWS = 128
+    # Instead of a checksum.
+    ABSENT = -1
+    UNCONFIRMED = -2
 
 cdef struct Batch:
     ColumnWriter keys, values
@@ -213,7 +216,7 @@ cdef inline bint is_full(const Batch* batch) noexcept nogil:
 def find_checksums(column, list seeds, data, list trees):
     """Verify the rows with these keys, and return their checksums.
 
-    They are native 64-bit integers. A key that was not found has -1, and needs a witness.
+    They are native 64-bit integers; a key without a row has ``ABSENT`` or ``UNCONFIRMED``.
     """
     cdef TreeCalls* tree = calls_of(trees[0])
     cdef Items keys = items_of(column)
@@ -250,13 +253,41 @@ cdef Outcome put_checksums(
     for index in range(count):
         value = values[index]
         if is_missing(value):
-            checksum = <uint64_t>-1
+            checksum = <uint64_t>(ABSENT if is_absent(tree, file, keys[index], seed) else UNCONFIRMED)
         elif is_intact(Row(keys[index], value), seed):
             checksum = little_endian(value, value.size - CHECKSUM_BYTES, CHECKSUM_BYTES)
         else:
             return DOUBT
         put_little_endian(writer, checksum, 8)
     return FOUND
+
+
+cdef bint is_absent(TreeCalls* tree, Span file, Span key, uint32_t seed) noexcept nogil:
+    """Return whether its neighbors prove that a key has no row, as in ``look_up``."""
+    cdef uint8_t places[2 * PLACE_BYTES]
+    cdef Writer empty = Writer(&places[0], sizeof(places), False)
+    cdef Writer writer = empty
+    cdef Run run
+    if has_declined(tree.locate(tree.tree, file, key, missing(), 1, &writer)):
+        return False
+    run.data = file
+    run.places = written_since(&writer, empty)
+    run.hi = missing()
+    run.seed = seed
+    if max(row_at(&run, 0).value.size, row_at(&run, 1).value.size) > NEIGHBOR_BYTES_MAX:
+        return False
+    return begin(&run, key, 1) and not equals(run.row.key, key)
+
+
+def pack(items):
+    """Return the fields of the column of these items."""
+    cdef ColumnWriter column = empty_column()
+    try:
+        for data in items:
+            add_item(&column, span_of(<bytes?>data))
+        return column_fields(&column)
+    finally:
+        free_column(&column)
 
 
 def sum_checksums(batch, uint32_t seed, uint32_t mask):

@@ -270,7 +270,7 @@ cdef class Join:
                 continue
             if change.replaced and change.replaced >= self.start.main:
                 self.hints.add(change.key, change.replaced, change.at.main)
-            self.searches[self.count].change = change
+            self.searches[self.count] = Search(change, NOTHING, 0, False, Slice(0, 0), Slice(0, 0))
             self.count += 1
         return sort_revisions(self.searches, self.count)
 
