@@ -117,6 +117,8 @@ class RocksdbBackend(Backend):
         self._snapshots: weakref.WeakSet[RocksdbSnapshot] = weakref.WeakSet()
         self._write_lock = threading.RLock()
         self._view_lock = threading.RLock()
+        self._read_locks: weakref.WeakSet[threading.RLock] = weakref.WeakSet()
+        """The views' locks; a multi-get can outlast the closing of its view."""
         self._stalls = 0
         self._writes = 0
         """Number of batches written; protected by ``_view_lock``."""
@@ -362,22 +364,25 @@ class RocksdbBackend(Backend):
                 self, reader, cursor, self._prefixes, self._writes
             )
             self._snapshots.add(snapshot)
+            self._read_locks.add(snapshot.lock)
             return snapshot
 
     def get_newest(self, rows: list[Any], writes: int) -> list[bytes | None] | None:
         """Multi-get the latest values, provided the write count is still ``writes``.
 
         Returns None if there have been further writes or RocksDB reports an error. The
-        caller then falls back to point reads, which report the error in detail.
+        caller then falls back to point reads, which report the error in detail. It
+        holds its view's ``lock``.
         """
-        with self._view_lock:
-            if self._writes != writes or self._closed_reason or self._poison_reason:
-                return None
-            try:
-                values: Any = self._db.get(rows)
-            except Exception:
-                return None
-        return list(values)
+        if self._writes != writes or self._closed_reason or self._poison_reason:
+            return None
+        try:
+            values: Any = self._db.get(rows)
+        except Exception:
+            return None
+        # A write is counted before it starts. With ``_view_lock`` instead, the loop
+        # would wait while another thread reads from the disk.
+        return list(values) if self._writes == writes else None
 
     def release(self, snapshot: RocksdbSnapshot) -> None:
         """Forget a read view that is being closed."""
@@ -474,6 +479,9 @@ class RocksdbBackend(Backend):
             self._closed_reason = CLOSED
             for snapshot in list(self._snapshots):
                 snapshot.end(CLOSED)
+            for lock in list(self._read_locks):
+                with lock:
+                    pass  # The database cannot be closed during a multi-get.
             try:
                 if not self._poison_reason:
                     self._db.flush_wal(True)

@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator, Sequence
+from threading import RLock
 from typing import TYPE_CHECKING, Any
 
 from revstore.errors import StorageError, UsageError
@@ -71,6 +72,8 @@ class RocksdbSnapshot(Snapshot):
         self._cursor_owner: _Scan | None = None
         self._gaps: dict[int, tuple[bytes, bytes]] = {}
         """A range without rows, by the prefix that it starts with."""
+        self.lock = RLock()
+        """Held during a multi-get, which releases the GIL."""
         self.closed_reason = ""
 
     def get(self, keyspace: str, key: bytes) -> bytes | None:
@@ -86,9 +89,9 @@ class RocksdbSnapshot(Snapshot):
         """See ``Snapshot.get_many``."""
         prefix = self._prefix(keyspace)
         if len(keys) >= MULTI_GET_KEYS_MIN:
-            values = self._backend.get_newest(
-                [prefix + key for key in keys], self._writes
-            )
+            rows = [prefix + key for key in keys]
+            with self.lock:
+                values = self._backend.get_newest(rows, self._writes)
             if values is not None:
                 return values
         get = self.get

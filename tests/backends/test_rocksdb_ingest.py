@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 from random import Random
@@ -90,3 +91,25 @@ def test_failed_ingestion_changes_nothing(tmp_path: Path) -> None:
     assert not (tmp_path / ingest.TABLE_FILE).exists()
     with open_store(tmp_path) as store, store.snapshot() as snapshot:
         assert_contents(snapshot, {})
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("rows", [5, 500])
+def test_multi_get_overlaps_writes(tmp_path: Path, rows: int) -> None:
+    """A multi-get shows its own view's rows, and hinders no write, ingestion or close."""
+    keys = [b"%03d" % number for number in range(rows)]
+
+    def read() -> None:
+        while True:
+            with store.snapshot() as view:
+                values = view.get_many("a", keys * (2000 // rows))
+                assert set(values) == {view.get("a", keys[0])}
+
+    with ThreadPoolExecutor(1) as pool, open_store(tmp_path) as store:
+        reading = pool.submit(read)
+        for number in range(30):
+            batch = WriteBatch()
+            batch.keyspace("a").puts = [(key, b"%d" % number) for key in keys]
+            store.write(batch, Durability.SYNC)
+    with pytest.raises(StorageError, match="closed"):
+        reading.result()
