@@ -233,7 +233,7 @@ class Node:
             text = f"{self.name} may vote with a log that it knows to be outdated"
             world.fail("vote restrictions", text)
         if self.files.read_note(repair.SUSPECT) is not None:
-            while self.replica.scrubber.step():
+            for _ in self.replica.scrubber.run_pass():
                 pass
             self.files.write_note(repair.SUSPECT, None)
         if self._batching is not None:

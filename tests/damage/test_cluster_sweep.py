@@ -38,7 +38,7 @@ FLAGS = (
 EAGER_SCRUB = """
 import runpy, sys
 from revstore.replica import scrubber
-scrubber.LOOP_SHARE_MAX = 0.5
+scrubber.TIME_SHARE_MAX = 0.5
 del sys.argv[0]
 runpy.run_path(sys.argv[0], run_name="__main__")
 """

@@ -1,21 +1,23 @@
 """The background scrub: reads all stored data, so that damage does not lie dormant.
 
 A pass verifies every row of the backend, then the entries that the log retains. The
-first one starts when the member does. The scrub runs on the loop in short steps, within
-``scrub_rate_bytes`` and ``LOOP_SHARE_MAX``.
+first one starts when the member does. The scrub runs in short steps, within
+``scrub_rate_bytes`` and ``TIME_SHARE_MAX``. Rows are read off the loop.
 """
 
 from __future__ import annotations
 
-from collections.abc import Generator
 from contextlib import closing
+from functools import partial
+from typing import Any
 
+from revstore.common.steps import Job, Steps, off_loop
 from revstore.interfaces.backend import Backend
 from revstore.replica.shared_state import ReplicaView
 from revstore.state.mvcc.scrub import Scrub, check_view
 
-LOOP_SHARE_MAX = 0.02
-"""The fraction of the loop's time that the scrub may use."""
+TIME_SHARE_MAX = 0.02
+"""The fraction of the time that the scrub may use."""
 STEPS_PER_HEARTBEAT_MAX = 16
 STEP_ROWS = 256
 STEP_LOG_BYTES = 256 << 10
@@ -34,7 +36,8 @@ class Scrubber:
 
     def __init__(self, replica: ReplicaView) -> None:
         self._replica = replica
-        self._steps: Generator[int, None, None] | None = None
+        self._steps: Steps[None] | None = None
+        self._job: Job[Any] | None = None
         self._due_at = replica.clock.now()
         self._task = replica.make_chore(self._step_if_due)
         self.passes = 0
@@ -55,33 +58,26 @@ class Scrubber:
         if self._due_at <= now:
             self._task.start()
 
-    def _step_if_due(self) -> bool:
+    def _step_if_due(self) -> bool | Job[Any]:
         settings, now = self._replica.settings, self._replica.clock.now
         started_at = now()
         if started_at < self._due_at:
             return False
         verified = self.bytes
-        if not self.step():
+        job_s = self._job.seconds if self._job else 0.0
+        self._steps = self._steps or self.run_pass()
+        try:
+            self._job = next(self._steps)
+        except StopIteration:
+            self._steps = self._job = None
             self._due_at = started_at + settings.scrub_interval_s
             return False
         self._due_at += max(
             (self.bytes - verified) / settings.scrub_rate_bytes,
-            (now() - started_at) / LOOP_SHARE_MAX,
+            (job_s + now() - started_at) / TIME_SHARE_MAX,
             settings.heartbeat_s / STEPS_PER_HEARTBEAT_MAX,
         )
-        return True
-
-    def step(self) -> bool:
-        """Verify some data; return False at the end of a pass. Raises: StorageError."""
-        self._steps = self._steps or self._pass()
-        size = next(self._steps, None)
-        if size is not None:
-            self.bytes += size
-            return True
-        self._steps = None
-        self.passes += 1
-        self.progress, self.completed_at = 1.0, self._replica.wall_now()
-        return False
+        return self._job or True
 
     def close(self) -> None:
         """Abandon the current pass."""
@@ -89,19 +85,23 @@ class Scrubber:
         if steps is not None:
             steps.close()
 
-    def _pass(self) -> Generator[int, None, None]:
-        """Yield the number of bytes that each step has verified."""
+    def run_pass(self) -> Steps[None]:
+        """Verify everything once. Raises: StorageError."""
         replica, wal = self._replica, self._replica.wal
         with closing(Scrub(replica.store.backend)) as scrub:
             while not scrub.done:
                 verified = scrub.bytes
-                for finding in scrub.step(STEP_ROWS):
+                for finding in (yield from off_loop(partial(scrub.step, STEP_ROWS))):
                     raise finding.error()
                 self.progress = min(scrub.rows / (scrub.rows_total or 1), 1.0)
-                yield scrub.bytes - verified
+                self.bytes += scrub.bytes - verified
         # Later entries may still be replaced. The log verifies what it reads.
         index, end = 0, min(replica.applied, wal.last_index()) + 1
         while (index := max(index, wal.first_index())) < end:
             entries = wal.read(index, min(index + STEP_ROWS, end), STEP_LOG_BYTES)
             index = entries[-1].index + 1
-            yield sum(len(entry.data) for entry in entries)
+            self.bytes += sum(len(entry.data) for entry in entries)
+            yield
+        self.passes += 1
+        self.progress = 1.0
+        self.completed_at = replica.wall_now()

@@ -210,7 +210,7 @@ class AsyncNode:
         """Scrub all data at full speed. Raises: StorageError."""
         LOG.warn("damage was found earlier; verifying all data")
         try:
-            while self.replica.scrubber.step():  # noqa: ASYNC110 - only yields
+            for _ in self.replica.scrubber.run_pass():
                 await asyncio.sleep(0)
         except StorageError as exc:
             self.replica.fail(exc)

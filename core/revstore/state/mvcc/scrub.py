@@ -182,17 +182,19 @@ class Scrub:
             StorageError: the backend failed for a reason other than damage.
         """
         backend = self._backend
-        if self.done or not backend.lock.acquire(blocking=False):
+        walks = self._walks  # ``close`` may replace the list, on another thread.
+        if not walks or not backend.lock.acquire(blocking=False):
             return []
         try:
-            found = [] if backend.replacing else self._step(self._walks[0], rows)
+            found = [] if backend.replacing else self._step(walks, rows)
         finally:
             backend.lock.release()
         if found:
             backend.report(found[0].error())
         return found
 
-    def _step(self, walk: _Walk, rows: int) -> list[Finding]:
+    def _step(self, walks: list[_Walk], rows: int) -> list[Finding]:
+        walk = walks[0]
         try:
             with self._backend.snapshot() as view:
                 self.rows_total = _rows_total(view.ledger)
@@ -202,7 +204,7 @@ class Scrub:
         except CorruptionError as exc:
             found = [walk.unreadable(exc)]
         if found is not None:
-            del self._walks[0]
+            del walks[0]
         return found or []
 
     def on_write(self, keyspace: str, delta: Delta) -> None:
