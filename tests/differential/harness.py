@@ -78,7 +78,11 @@ class Run:
         with (
             start_etcd(self.directory / "etcd", max_txn_ops=TXN_OPS_MAX) as etcd,
             start_server(
-                self.backend, self.directory / "revstore", max_txn_ops=TXN_OPS_MAX
+                self.backend,
+                self.directory / "revstore",
+                max_txn_ops=TXN_OPS_MAX,
+                # Like etcd, revstore then keeps the hash of each compaction.
+                feature_gates="CompactHashCheck=true",
             ) as revstore,
         ):
             runner = Runner(Side(etcd), Side(revstore), self.differences)

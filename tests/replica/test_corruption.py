@@ -202,6 +202,25 @@ def test_compaction_hash_check(make_cluster: MakeCluster) -> None:
     assert alarms_after(cluster, 15.0) == [cluster["b"].id]
 
 
+def test_compactions_are_hashed_on_demand(make_cluster: MakeCluster) -> None:
+    """Without the check, a member hashes only the compactions after a peer has asked."""
+    cluster = make_cluster(**HASHES_ONLY)
+    put(cluster, 20)
+    compact(cluster, 2)
+    cluster.advance(1.0)
+    asked, other = (cluster[name].replica for name in "ab")
+    body = corruption.encode_hash_request(corruption.HashRequest(2, 0, compaction=True))
+    asked.calls.serve_local(corruption.HASH_KV, body, respond := Mock())
+    cluster.advance(0.2)
+    respond.assert_called_once_with(corruption.NO_COMPACTION_HASH)
+    for revision in range(3, 16):
+        compact(cluster, revision)
+        cluster.advance(0.2)
+    hashed = [item.hash_revision for item in asked.store.compaction_hashes()]
+    assert sorted(hashed) == list(range(3, 13))
+    assert other.store.compaction_hashes() == []
+
+
 def test_equal_check_intervals(make_cluster: MakeCluster) -> None:
     """Regression: with equal intervals, one check starved the other."""
     cluster = make_cluster(corrupt_check_s=5, compact_hash_check_s=5, **HASHES_ONLY)

@@ -11,6 +11,8 @@ Invariants:
 4. Unresponsive members are skipped. Hashing never blocks the loop.
 5. A member that cannot hash its data stops. If it reports the failure instead, as older
    releases do, it counts as corrupt.
+6. A member without the compaction check keeps the hashes of compactions only once a peer
+   asks for one, or may do so. The check skips a member that has none.
 """
 
 from __future__ import annotations
@@ -347,6 +349,8 @@ class Corruption:
             respond(errors.TOO_MANY_REQUESTS)
             return
         self._active_requests += 1
+        if request.compaction:
+            replica.store.request_compaction_hashes()
 
         def on_applied(error: ApiError | None) -> None:
             if error is None:

@@ -68,8 +68,8 @@ class MemberSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Number of entries kept before a snapshot marker for lagging peers."""
     compaction_batch_limit: Positive = 250
     compaction_sleep_s: Seconds = 0.0
-    compaction_hashes: bool = True
-    """Keep each compaction's hash, which takes a read of the whole store."""
+    compaction_hashes: bool = False
+    """Keep each compaction's hash, even if no check needs it; that reads all rows."""
     flush_events: Count = 0
     flush_interval_s: Seconds = FLUSH_INTERVAL_S
     """See ``StoreOptions`` for this and ``flush_events``."""

@@ -133,6 +133,8 @@ class DigestCheck:
         else:
             self._compare(current, {})
         if current.hash_peers:
+            # These peers answer HashKV at a compaction's revision with its hash.
+            replica.store.request_compaction_hashes()
             self._hashes.start_if_due(current.hash_peers)
 
     def _compare(self, current: _DigestRound, local: Digest) -> None:

@@ -230,7 +230,9 @@ def open_replica(
         )
         store_options = StoreOptions(
             compaction_batch_limit=settings.compaction_batch_limit,
-            compaction_hashes=settings.compaction_hashes,
+            compaction_hashes=(
+                settings.compaction_hashes or settings.compact_hash_check_s > 0
+            ),
             flush_events=settings.flush_events,
             flush_interval_s=settings.flush_interval_s,
             range_tombstones=mode.uses_steps,

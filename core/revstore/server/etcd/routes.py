@@ -113,6 +113,9 @@ def _hash(replica: Replica, call: HttpCall) -> None:
         )
         call.json(200, etcd_response)
 
+    # etcd asks for a compaction's hash like any other.
+    if 0 < request.revision <= replica.store.compact_revision:
+        replica.store.request_compaction_hashes()
     body = corruption.encode_hash_request(corruption.HashRequest(request.revision, 0))
     replica.calls.serve_local(corruption.HASH_KV, body, on_response)
 

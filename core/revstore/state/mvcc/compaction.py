@@ -47,7 +47,10 @@ from revstore.state.mvcc.tables import (
 _HASHES_MAX = 10
 _PENDING_MAX = 10
 _BACKLOG_MAX = 10_000
-"""Number of unflushed deletes at which compaction pauses."""
+"""Number of unflushed deletes at which compaction pauses in an idle store."""
+_BACKLOG_PER_CHANGE = 2
+"""Each unflushed change allows this many more. It makes one row obsolete on average, so
+compaction gains on any rate of writes."""
 
 
 class Compactor:
@@ -65,6 +68,7 @@ class Compactor:
         self._open_view = open_view
         self._batch_limit = batch_limit
         self._with_hashes = with_hashes
+        self._requested_hashes = 0
         self.compact_revision = state.compact_revision
         self.finished = state.finished
         self._pending = list(state.pending)
@@ -100,6 +104,10 @@ class Compactor:
             del self._pending[1]
         self.compact_revision = revision
 
+    def request_hashes(self) -> None:
+        """Keep the hashes of the next few compactions, whatever the options say."""
+        self._requested_hashes = _HASHES_MAX
+
     def pending(self) -> bool:
         """Return whether there are rows to delete."""
         return bool(self._pending)
@@ -111,7 +119,11 @@ class Compactor:
         return self._layers.base < self._pending[0][1] or self._is_backlogged()
 
     def _is_backlogged(self) -> bool:
-        return len(self._layers.active.compacted.get(CHANGES, ())) >= _BACKLOG_MAX
+        active = self._layers.active
+        flushing = self._layers.flushing or active
+        changes = max(len(active.events), len(flushing.events))
+        backlog = len(active.compacted.get(CHANGES, ()))
+        return backlog >= _BACKLOG_MAX + _BACKLOG_PER_CHANGE * changes
 
     @contextmanager
     def pin(self, revision: int) -> Iterator[None]:
@@ -138,7 +150,8 @@ class Compactor:
         # Wait for a flush (invariant 2).
         if self._layers.base < target or self._is_backlogged():
             return False
-        if self._with_hashes and not self._started and target not in self.hashes:
+        wants_hash = self._with_hashes or self._requested_hashes > 0
+        if wants_hash and not self._started and target not in self.hashes:
             self._hash_step(previous, target)
             return True
         if self._goal is None and not self._begin_pass(target):
@@ -157,6 +170,7 @@ class Compactor:
             self._hashing = steps
         except StopIteration as end:
             self.hashes[target] = end.value
+            self._requested_hashes -= 1
             while len(self.hashes) > _HASHES_MAX:
                 del self.hashes[next(iter(self.hashes))]
 

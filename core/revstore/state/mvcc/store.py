@@ -445,6 +445,10 @@ class Store:
         since the previous compaction."""
         return list(reversed(self._compactor.hashes.values()))
 
+    def request_compaction_hashes(self) -> None:
+        """See ``Compactor.request_hashes``."""
+        self._compactor.request_hashes()
+
     # ----- compaction
 
     def compact(self, revision: int) -> None:
@@ -686,10 +690,7 @@ class Store:
         return self.backend.stats().size_in_use_bytes
 
     def close(self) -> None:
-        """Release the read view; unflushed changes are dropped.
-
-        The backend stays open, because it belongs to the caller.
-        """
+        """Drop the read view and unflushed changes. The caller closes the backend."""
         if not self._closed:
             self._closed = True
             self._compactor.close()
