@@ -20,7 +20,9 @@ TIME_SHARE_MAX = 0.02
 """The fraction of the time that the scrub may use."""
 STEPS_PER_HEARTBEAT_MAX = 16
 STEP_ROWS = 256
-STEP_LOG_BYTES = 256 << 10
+STEP_LOG_ENTRIES = 64
+STEP_LOG_BYTES = 64 << 10
+"""The log belongs to the loop, so its steps are smaller."""
 
 
 def verify_rows(backend: Backend) -> None:
@@ -98,7 +100,9 @@ class Scrubber:
         # Later entries may still be replaced. The log verifies what it reads.
         index, end = 0, min(replica.applied, wal.last_index()) + 1
         while (index := max(index, wal.first_index())) < end:
-            entries = wal.read(index, min(index + STEP_ROWS, end), STEP_LOG_BYTES)
+            entries = wal.read(
+                index, min(index + STEP_LOG_ENTRIES, end), STEP_LOG_BYTES
+            )
             index = entries[-1].index + 1
             self.bytes += sum(len(entry.data) for entry in entries)
             yield
