@@ -39,6 +39,7 @@ from revstore.state.mvcc.checksums import EMPTY, Ledger, checksums, seal
 from revstore.state.mvcc.key_filter import KeyFilter
 from revstore.state.mvcc.meta_row import (
     FORMAT,
+    PLAIN_FORMAT,
     STATE_KEY,
     StoreState,
     decode_state,
@@ -189,6 +190,15 @@ class CheckedBackend(Backend):
                 elif not self.replacing:
                     staged.keep_state()
             self._commit(staged, durability)
+
+    def upgrade(self) -> None:
+        """Convert the rows from data format 1, if necessary. Also raises FormatError."""
+        with self.engine.snapshot() as view:
+            row = view.get(META, STATE_KEY)
+        if row is not None and (state := decode_state(row)).format < PLAIN_FORMAT:
+            from revstore.state.mvcc.upgrade import convert_format_1
+
+            convert_format_1(self.engine, state)
 
     def convert_step(self) -> None:
         """Convert a bounded number of rows from data format 2, if any remain."""

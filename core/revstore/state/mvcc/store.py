@@ -45,7 +45,6 @@ from revstore.state.mvcc.ranges import (
 from revstore.state.mvcc.suspended import SuspendedSnapshot
 from revstore.state.mvcc.system import lease_key_pages, system_get, system_scan
 from revstore.state.mvcc.tables import CURRENT, LEASE, lease_key_prefix
-from revstore.state.mvcc.upgrade import upgrade
 from revstore.state.mvcc.view import ReadTxn, View
 from revstore.state.mvcc.write import WriteTxn
 from revstore.types import Event
@@ -81,7 +80,7 @@ class Store:
     def _load(self) -> None:
         """Load the state from the backend."""
         backend, options = self.backend, self._options
-        upgrade(backend.engine)
+        backend.upgrade()
         snapshot = backend.snapshot()
         try:
             state = read_state(snapshot)

@@ -33,7 +33,6 @@ from revstore.state.mvcc.meta_row import (
     PLAIN_FORMAT,
     STATE_KEY,
     StoreState,
-    decode_state,
     encode_state,
 )
 from revstore.state.mvcc.records import decode_key, decode_version, read_varint
@@ -58,22 +57,13 @@ BATCH_BYTES = 4 << 20
 _CHUNK = 64
 
 
-def upgrade(backend: Backend) -> None:
-    """Convert an engine's rows from data format 1 to format 2, if necessary.
+def convert_format_1(backend: Backend, state: StoreState) -> None:
+    """Convert an engine's rows from data format 1 to format 2, then write ``state``.
 
     Raises:
         CorruptionError: the data is inconsistent.
-        FormatError: the data was written by a newer version.
         StorageError: the backend failed.
     """
-    with backend.snapshot() as snapshot:
-        row = snapshot.get(META, STATE_KEY)
-    if row is not None and (state := decode_state(row)).format < PLAIN_FORMAT:
-        convert_format_1(backend, state)
-
-
-def convert_format_1(backend: Backend, state: StoreState) -> None:
-    """Convert the rows, then write ``state``. Raises: as for ``upgrade``."""
     with backend.snapshot() as snapshot:
         LOG.info("converting the store", format=state.format, to=PLAIN_FORMAT)
         level = min(Durability.ORDERED, backend.capabilities.durability_max)

@@ -27,7 +27,6 @@ from revstore.state.mvcc.meta_row import (
     decode_state,
 )
 from revstore.state.mvcc.tables import KEYSPACES, META
-from revstore.state.mvcc.upgrade import convert_format_1
 from revstore.state.snapshot.reader import SnapshotReader, verify_snapshot
 
 BATCH_BYTES = 4 << 20
@@ -94,6 +93,8 @@ class Installation:
             yield False
         if state.format < PLAIN_FORMAT:
             # The sender is running an older version of revstore.
+            from revstore.state.mvcc.upgrade import convert_format_1
+
             convert_format_1(backend, state)
         else:
             backend.write(final_batch, self._sync)
