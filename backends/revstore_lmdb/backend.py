@@ -20,7 +20,7 @@ from __future__ import annotations
 import mmap
 import shutil
 import threading
-from collections.abc import Generator, Iterator, Sequence
+from collections.abc import Generator, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from functools import partial
 from itertools import count
@@ -40,6 +40,7 @@ from revstore.interfaces.backend import (
     BackendStats,
     Durability,
     Snapshot,
+    SortedRows,
     WriteBatch,
 )
 from revstore.interfaces.backend_tools import (
@@ -83,7 +84,7 @@ from revstore_lmdb.pages import IS_SUPPORTED
 from revstore_lmdb.plugin import CAPABILITIES, LmdbOptions
 from revstore_lmdb.snapshot import LmdbSnapshot
 from revstore_lmdb.views import OldFile, Views, unmap
-from revstore_lmdb.writes import commit
+from revstore_lmdb.writes import commit, try_append
 
 LOG = get_logger(__name__)
 
@@ -208,30 +209,49 @@ class LmdbBackend(Backend):
             self._check_usable()
             check_batch(batch, durability, self._spaces, self.capabilities)
             self.prepare_writes()
-            try:
-                self.guard.check()
-                self.views.collect()
-                self._close_stalled_views(batch)
+            changes = batch.keyspaces.values()
+            rows = sum(len(part.puts) + len(part.deletes) for part in changes)
+            sizes = (survey(part.puts).size_bytes for part in changes)
+            with self._writing(sizes, durability):
                 while not self._try_write(batch):
                     self._grow()
                 self._check_replaced_pages()
                 if self._rewrite is not None:
                     self._rewrite.record(batch)
-                changes = batch.keyspaces.values()
-                rows = sum(len(part.puts) + len(part.deletes) for part in changes)
                 if rows >= LARGE_BATCH_ROWS:
                     self._release_pages()
-                self.guard.remember()
-                if durability >= Durability.SYNC:
-                    self._env.sync(True)
-            except (lmdb.Error, OSError, CorruptionError) as exc:
-                raise self._poisoned("a write", exc) from exc
+
+    def write_sorted(self, parts: Sequence[SortedRows], durability: Durability) -> None:
+        """See ``Backend.write_sorted``."""
+        with self._write_lock:
+            self.prepare_writes()
+            # A rewrite has to record the batch.
+            if self._rewrite is None:
+                with self._writing((part.size_bytes for part in parts), durability):
+                    if try_append(self._env, self._spaces, parts):
+                        self._check_replaced_pages()
+                        return
+            super().write_sorted(parts, durability)
+
+    @contextmanager
+    def _writing(self, sizes: Iterable[int], durability: Durability) -> Iterator[None]:
+        """Prepare and complete a commit that puts rows of these sizes."""
+        try:
+            self.guard.check()
+            self.views.collect()
+            self._close_stalled_views(sizes)
+            yield
+            self.guard.remember()
+            if durability >= Durability.SYNC:
+                self._env.sync(True)
+        except (lmdb.Error, OSError, CorruptionError) as exc:
+            raise self._poisoned("a write", exc) from exc
 
     def set_quota(self, size_bytes: int) -> None:
         """See ``Backend.set_quota``."""
         self._quota_bytes = size_bytes
 
-    def _close_stalled_views(self, batch: WriteBatch) -> None:
+    def _close_stalled_views(self, sizes: Iterable[int]) -> None:
         """Close old read views that would make the file outgrow the quota.
 
         LMDB cannot reuse any page that was freed after its oldest reader started.
@@ -244,9 +264,7 @@ class LmdbBackend(Backend):
         ]
         if not stalled or not self._quota_bytes:
             return
-        for part in batch.keyspaces.values():
-            size += survey(part.puts).size_bytes
-        if size > self._quota_bytes * FILE_QUOTAS_MAX:
+        if size + sum(sizes) > self._quota_bytes * FILE_QUOTAS_MAX:
             for view in stalled:
                 view.end(STALLED)
 

@@ -11,9 +11,9 @@ from operator import itemgetter
 
 import lmdb
 
-from revstore.interfaces.backend import KeyspaceBatch, Pair
+from revstore.interfaces.backend import VALUE_BYTES_MAX, KeyspaceBatch, Pair, SortedRows
 from revstore.interfaces.backend_tools import paced, survey
-from revstore.interfaces.plugin_tools import chunks
+from revstore.interfaces.plugin_tools import chunks, pause_if_due
 from revstore_lmdb import long_keys
 from revstore_lmdb.long_keys import SHORT_BYTES_MAX, Keyspace
 from revstore_lmdb.padding import pad, pad_range, pad_rows
@@ -44,6 +44,39 @@ def commit(
             _delete_keys(txn, space, changes.deletes)
             if changes.puts:
                 _put_all(txn, space, changes)
+
+
+def try_append(
+    env: lmdb.Environment, spaces: Mapping[str, Keyspace], parts: Sequence[SortedRows]
+) -> bool:
+    """Append rows in one transaction, or write nothing and return False.
+
+    That happens if a row needs ``commit`` or its checks, or if the map is full.
+
+    Raises:
+        lmdb.Error: LMDB failed; nothing was written.
+    """
+    if not all(part.keyspace in spaces and _is_plain(part) for part in parts):
+        return False
+    try:
+        with env.begin(write=True) as txn:
+            for part in parts:
+                space = spaces[part.keyspace]
+                with txn.cursor(space.rows) as cursor:
+                    given, added = cursor.putmulti(
+                        part.pairs(space.padding), append=True
+                    )
+                if added != given:
+                    raise lmdb.KeyExistsError("a key is not above the last one")
+                pause_if_due()
+    except (lmdb.KeyExistsError, lmdb.MapFullError):
+        return False
+    return True
+
+
+def _is_plain(rows: SortedRows) -> bool:
+    has_short_keys = rows.key_bytes_min > 0 and rows.key_bytes_max <= SHORT_BYTES_MAX
+    return has_short_keys and rows.size_bytes <= VALUE_BYTES_MAX
 
 
 def _delete_keys(

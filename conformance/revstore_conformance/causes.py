@@ -32,6 +32,7 @@ CAUSES = {
     "B-26": "a full page that is split by the number of rows instead of their bytes",
     "B-27": "a run without the row before its key, or without the row that ends it",
     "B-28": "a conversion that loses rows, or closes the files that a snapshot reads",
+    "B-29": "an append that drops keys which are not above the last one",
     "W-01": "hard state and entries written in two steps, or a deferred vote write",
     "W-02": "callbacks run from several threads, or once for each retry",
     "W-03": "the callback runs after the write, not after the fsync",

@@ -380,8 +380,8 @@ def snapshot_state_first() -> Sequence[Patch]:
         batch = WriteBatch()
         for keyspace in KEYSPACES:
             batch.delete_range(keyspace, b"", None)
-        for keyspace, pairs in reversed(list(self._reader.batches())):
-            batch.keyspace(keyspace).puts.extend(pairs)
+        for keyspace, rows in reversed(list(self._reader.batches())):
+            batch.keyspace(keyspace).puts.extend(rows.pairs())
             self._backend.write(batch, Durability.ORDERED)
             yield False
             batch = WriteBatch()

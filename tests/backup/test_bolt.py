@@ -12,9 +12,9 @@ import pytest
 
 from revstore.backup.bolt.pages import PAGE_BYTES
 from revstore.backup.bolt.reader import BoltFile
-from revstore.backup.bolt.writer import DatabaseWriter, Rows
 from revstore.errors import CorruptionError
 from revstore.interfaces.backend import Pair
+from tests.support.bolt import write
 from tests.support.etcd import NO_TOOLS, tool
 from tests.support.process import run_command
 
@@ -35,21 +35,6 @@ def random_buckets(random: Random) -> Buckets:
             rows[key] = random.randbytes(size)
         buckets[b"bucket%d" % number] = sorted(rows.items())
     return buckets
-
-
-def write(buckets: Buckets, path: Path, chunk_rows: int = 100) -> None:
-    """Write the buckets to a database file."""
-
-    def rows(pairs: list[Pair]) -> Rows:
-        starts = range(0, len(pairs), chunk_rows)
-        return lambda: (pairs[start : start + chunk_rows] for start in starts)
-
-    writer = DatabaseWriter({name: rows(pairs) for name, pairs in buckets.items()})
-    for _ in writer.measure():
-        pass
-    data = b"".join(writer.pieces())
-    assert len(data) == writer.size_bytes
-    path.write_bytes(data)
 
 
 def read(path: Path) -> Buckets:
@@ -77,6 +62,33 @@ def test_round_trip(tmp_path: Path, seed: int) -> None:
     assert json.loads(status)["hash"] == crc
 
 
+@pytest.mark.parametrize("value_bytes", [300, 2100, 4064, 131_060])
+def test_file_is_close_to_its_rows(tmp_path: Path, value_bytes: int) -> None:
+    """The size that is fixed in advance suffices, and wastes little."""
+    row_bytes = 16 + 17 + value_bytes
+    pairs = [(b"%017d" % n, bytes(value_bytes)) for n in range(9_000_000 // row_bytes)]
+    write({b"key": pairs}, tmp_path / "db")
+    assert (tmp_path / "db").stat().st_size < 1.04 * row_bytes * len(pairs)
+
+
+@pytest.mark.slow
+def test_damaged_page_costs_only_nearby_rows(tmp_path: Path) -> None:
+    """The rest of a long leaf is kept, and no row with damaged bytes is."""
+    random, path = Random(0), tmp_path / "db"
+    pairs = [(b"%017d" % number, random.randbytes(1000)) for number in range(4000)]
+    write({b"key": pairs}, path)
+    data = path.read_bytes()
+    for start in range(3 * PAGE_BYTES, 17 * PAGE_BYTES, PAGE_BYTES):
+        wrong = random.choice((bytes, random.randbytes))(PAGE_BYTES)
+        path.write_bytes(data[:start] + wrong + data[start + PAGE_BYTES :])
+        with BoltFile(path) as file:
+            file.on_damage = (problems := []).append
+            kept = {row for rows in file.rows(b"key") for row in rows}
+        assert len(problems) == 1
+        assert kept < set(pairs)
+        assert len(pairs) - len(kept) <= 15
+
+
 def test_chunk_size_does_not_affect_the_file(tmp_path: Path) -> None:
     """Chunks of one row and of a thousand rows produce the same file."""
     buckets = random_buckets(Random(5))
@@ -100,7 +112,7 @@ def test_zeroed_bucket_root_is_rejected(tmp_path: Path) -> None:
     """Root page 0 denotes an inline bucket, so a page must follow the header."""
     path = tmp_path / "db"
     write({b"bucket": [(b"a", b"b")]}, path)
-    path.write_bytes(path.read_bytes().replace(b"bucket\x03", b"bucket\x00"))
+    path.write_bytes(path.read_bytes().replace(b"bucket\x02", b"bucket\x00"))
     with pytest.raises(CorruptionError):
         read(path)
 
@@ -114,11 +126,15 @@ def test_bit_flips_raise_only_corruption_errors(tmp_path: Path, seed: int) -> No
     pairs = [(b"%05d" % number, bytes(20)) for number in range(5000)]
     write({b"key": pairs, b"meta": [(b"a", b"b")]}, path)
     data = path.read_bytes()
+    pages = range(len(data) // PAGE_BYTES)
+    nodes = [
+        n for n in pages if data.startswith(n.to_bytes(8, "little"), n * PAGE_BYTES)
+    ]
     caught = 0
     for _ in range(150):
         corrupted = bytearray(data)
-        page = random.randrange(len(data) // PAGE_BYTES)
-        # Most structural data is at the start of a page.
+        page = random.choice(nodes)
+        # Most structural data is at the start of a node.
         corrupted[page * PAGE_BYTES + random.randrange(200)] ^= 1 << random.randrange(8)
         path.write_bytes(corrupted)
         try:

@@ -1,7 +1,7 @@
 """Restored members form a cluster only if they start from the same state."""
 
 import shutil
-from itertools import chain, count
+from itertools import chain, count, product
 from random import Random
 
 import pytest
@@ -16,8 +16,9 @@ from revstore.plugin.manager import PluginManager
 from revstore.proto.auth_pb2 import Role, User
 from revstore.proto.lease_pb2 import Lease
 from revstore.proto.rpc_pb2 import AlarmMember
+from revstore.state.mvcc.records import encode_kv, encode_tombstone
 from revstore.state.mvcc.tables import log_key
-from tests.backup.test_bolt import write
+from tests.support.bolt import write
 from tests.support.cluster import Cluster
 from tests.support.etcd import needs_tools, tool
 from tests.support.process import run_command, wait_for
@@ -103,6 +104,27 @@ def test_equal_states_get_the_same_id(tmp_path, cluster_id, seed):
     begun = with_row(before, schema.META, schema.SCHEDULED, log_key(revision, 0, False))
     backend = ("lmdb", "rocksdb", "memory")[seed]
     assert cluster_id(begun) == cluster_id(after, backend)
+
+
+@pytest.mark.parametrize(
+    ("marks", "expected"),
+    [
+        ((), 0x188CC65CB669462E),
+        ((schema.SCHEDULED,), 0xB864EAC9E7995361),
+        ((schema.SCHEDULED, schema.FINISHED), 0x1ADA4770358B9536),
+    ],
+)
+def test_ids_are_stable(cluster_id, marks, expected):
+    """The ID of a state that spans many batches never changes."""
+    rows = {}
+    for revision, sub in product(range(2, 800), range(3)):
+        key, deleted = b"%d" % ((revision << sub) % 97), revision % 11 == sub
+        put = encode_kv(key, 2, revision, 1, key * 200, 0)
+        rows[log_key(revision, sub, deleted)] = (
+            encode_tombstone(key) if deleted else put
+        )
+    meta = dict.fromkeys(marks, log_key(500, 0, False))
+    assert cluster_id({schema.KEY: rows, schema.META: meta}) == expected
 
 
 def test_members_of_other_origins_are_refused(tmp_path, long_run):

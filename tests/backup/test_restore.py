@@ -10,7 +10,7 @@ import pytest
 
 import revstore
 from revstore.errors import ConfigError, CorruptionError, StorageError
-from tests.backup.test_bolt import write
+from tests.support.bolt import write
 from tests.support.process import run_command
 
 KILL_POINTS = (

@@ -58,6 +58,7 @@ BACKENDS = {
     "SplitsByCount": ("skewed_sizes", "B-26"),
     "LendsOnlyTheRange": ("lent_rows_agree_with_scan", "B-27"),
     "PreparesByClearing": ("preparing_changes_nothing", "B-28"),
+    "OnlyAppends": ("sorted_writes_are_puts", "B-29"),
     "RowCacheIgnoresRanges": ("rereads_after_each_write", "B-02"),
     "StepSwallowsError": ("read_errors_are_reported", "B-23"),
     "ReaderSlotPerThread": ("many_threads_take_turns", "B-17"),

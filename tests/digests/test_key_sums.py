@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import closing
 from random import Random
 
 import pytest
@@ -11,8 +10,9 @@ from msgspec.structs import replace
 from revstore.common.steps import finish
 from revstore.interfaces.backend import Durability, WriteBatch
 from revstore.state.mvcc import write
-from revstore.state.mvcc.export_import import LogLoader, StoreView
+from revstore.state.mvcc.export_import import StoreView
 from revstore.state.mvcc.key_sums import KeySums
+from revstore.state.mvcc.log_loader import LogLoader
 from revstore.state.mvcc.options import StoreOptions
 from revstore.state.mvcc.store import Store
 from revstore.state.mvcc.tables import CURRENT, REPLACED, put_key
@@ -80,8 +80,8 @@ def test_etcds_format(tmp_path, seed):
             store.compaction_step()
     store.flush()
     view, backend = StoreView(store.layers.snapshot), open_backend("memory", tmp_path)
-    with closing(LogLoader(backend)) as loader:
-        for rows in view.log_rows():
+    with LogLoader(backend, tmp_path) as loader:
+        for rows in view.log_batches():
             loader.add(rows)
         loader.finish(view.state)
     assert flushed_sums(Store(backend, options)) == flushed_sums(store)

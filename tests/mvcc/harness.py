@@ -268,7 +268,11 @@ class Harness:
                 if deleted or not row.version & write.INDEX_MASK:
                     versions.add(tables.version_key(row.key, main))
         with self.backend.snapshot() as snapshot:
-            actual = [pair for part in StoreView(snapshot).log_rows() for pair in part]
+            actual = [
+                pair
+                for part in StoreView(snapshot).log_batches()
+                for pair in part.pairs()
+            ]
             assert actual == sorted(actual)
             assert {tables.split_log_key(key): row for key, row in actual} == log
         stored = contents(self.store.backend, tuple(tables.KEYSPACES))

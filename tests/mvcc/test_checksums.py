@@ -124,7 +124,9 @@ def test_whole_scans_of_lent_rows_add_up(tmp_path, others):
 
     def scan():
         with checked_view.checked_view(engine.snapshot()) as view:
-            return [key for run, _ in view.scan_columns(CURRENT, 2) for key in run]
+            return [
+                key for run in view.scan(CURRENT, b"", None, chunk=2) for key, _ in run
+            ]
 
     with closing(open_backend("lmdb", tmp_path)) as engine:
         backend = checked(engine)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import closing
+from pathlib import Path
+from tempfile import gettempdir
 
 import pytest
 from tests.mvcc.generate import Generator
@@ -13,7 +15,8 @@ from tests.support.store import memory_backend
 from revstore.proto import rpc_pb2
 from revstore.state.apply import txn
 from revstore.state.mvcc import counts, flush, layers, write
-from revstore.state.mvcc.export_import import LogLoader, StoreView
+from revstore.state.mvcc.export_import import StoreView
+from revstore.state.mvcc.log_loader import LogLoader
 from revstore.state.mvcc.store import Store
 from revstore.state.mvcc.tables import LEASE
 
@@ -80,8 +83,8 @@ def migrate(harness: Harness, make_backend: MakeBackend) -> None:
     harness.flush()
     with harness.backend.snapshot() as snapshot:
         view, target = StoreView(snapshot), make_backend()
-        loader = LogLoader(target)
-        for rows in view.log_rows():
+        loader = LogLoader(target, Path(gettempdir()))
+        for rows in view.log_batches():
             loader.add(rows)
         loader.finish(view.state)
         leases = view.system_scan(LEASE)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import itertools
 import json
-from contextlib import closing, suppress
+from contextlib import suppress
 from pathlib import Path
 from unittest.mock import DEFAULT, patch
 from zlib import crc32
@@ -20,7 +20,9 @@ from tests.support.store import all_keys, compact, finish_compaction, memory_bac
 from revstore.errors import CorruptionError, FormatError, StorageError
 from revstore.interfaces.backend import Backend
 from revstore.state.mvcc import upgrade
-from revstore.state.mvcc.export_import import LogLoader, StoreView
+from revstore.state.mvcc.batches import RowBatch
+from revstore.state.mvcc.export_import import StoreView
+from revstore.state.mvcc.log_loader import LogLoader
 from revstore.state.mvcc.meta_row import StoreState
 from revstore.state.mvcc.records import encode_kv, encode_tombstone
 from revstore.state.mvcc.store import Store
@@ -30,7 +32,7 @@ from revstore_conformance.backend.harness import contents, write_pairs
 FORMAT_1_FIXTURE = json.loads(Path(__file__).with_name("format_1.json").read_bytes())
 
 
-def test_key_changed_twice_in_one_revision(backend: Backend) -> None:
+def test_key_changed_twice_in_one_revision(backend: Backend, tmp_path: Path) -> None:
     """The history keeps every change, and the last one determines the state."""
     rows = [
         (log_key(2, 0, False), encode_kv(b"a", 2, 2, 1, b"old", 0)),
@@ -41,23 +43,25 @@ def test_key_changed_twice_in_one_revision(backend: Backend) -> None:
         (log_key(4, 1, False), encode_kv(b"b", 4, 4, 1, b"", 0)),
         (log_key(5, 0, False), encode_kv(b"a", 5, 5, 1, b"new", 0)),
     ]
-    loader = LogLoader(backend)
+    loader = LogLoader(backend, tmp_path)
     for row in rows:
-        loader.add([row])
+        loader.add(RowBatch.of([row]))
     loader.finish(StoreState())
     store = Store(backend)
     assert [e.kv for e in store.events(1, 10, 10**6)[0]] == [row for _, row in rows]
     assert lease_keys(store, 7) == []
     compact(store)
     with backend.snapshot() as snapshot:
-        remaining = [row for part in StoreView(snapshot).log_rows() for row in part]
+        remaining = [
+            row for part in StoreView(snapshot).log_batches() for row in part.pairs()
+        ]
     assert remaining == [rows[5], rows[6]]
 
 
-def test_rows_out_of_order_are_rejected() -> None:
+def test_rows_out_of_order_are_rejected(tmp_path: Path) -> None:
     """Out-of-order history is treated as corruption."""
-    rows = [(log_key(2, 0, False), b"\x0a\x01a")]
-    with closing(LogLoader(memory_backend())) as loader:
+    rows = RowBatch.of([(log_key(2, 0, False), b"\x0a\x01a")])
+    with LogLoader(memory_backend(), tmp_path) as loader:
         loader.add(rows)
         with pytest.raises(CorruptionError):
             loader.add(rows)

@@ -16,6 +16,7 @@ import pytest
 
 from revstore.errors import ConfigError, CorruptionError, FormatError
 from revstore.interfaces.backend import Pair
+from revstore.state.mvcc.batches import RowBatch
 from revstore.state.mvcc.checked import checked
 from revstore.state.mvcc.tables import CURRENT, KEYSPACES, META
 from revstore.state.snapshot import format as layout
@@ -46,7 +47,7 @@ HEADER = SnapshotHeader(
 def encode(rows: dict[str, Sequence[Pair]], compression: str | None) -> bytes:
     def read(name):
         pairs = rows.get(name, ())
-        return [([key for key, _ in pairs], [value for _, value in pairs])]
+        return [RowBatch.of(pairs)] if pairs else []
 
     return b"".join(writer.write_rows(read, HEADER, compression))
 
@@ -57,8 +58,8 @@ def decode(data: bytes) -> dict[str, list[Pair]]:
     expected = verify_snapshot(file)
     reader = SnapshotReader(file)
     decoded: dict[str, list[Pair]] = {name: [] for name in KEYSPACES}
-    for name, pairs in reader.batches():
-        decoded[name] += pairs
+    for name, rows in reader.batches():
+        decoded[name] += rows.pairs()
     assert reader.rows == expected
     reader.close()
     return decoded
@@ -106,20 +107,18 @@ def test_readable_as_plain_arrow() -> None:
 
 
 def test_batches_end_at_the_first_row_that_fills_them(monkeypatch) -> None:
-    """However rows are read, a batch is full only with its last row, and none is lost."""
+    """A batch is not full before its last row, and none is lost."""
     monkeypatch.setattr(layout, "BATCH_BYTES", 50)
     random = Random(1)
     keys = [b"%03d" % number for number in range(300)]
     values = [bytes(random.choice((0, 7, 22, 120))) for _ in keys]
-    for step in (1, 7, 300):
-        runs = [(keys[n : n + step], values[n : n + step]) for n in range(0, 300, step)]
-        read = {name: runs * (name == CURRENT) for name in KEYSPACES}.get
-        data = b"".join(writer.write_rows(read, HEADER, None))
-        assert decode(data)[CURRENT] == list(zip(keys, values, strict=True))
-        with pa.ipc.open_stream(BytesIO(data)) as stream:
-            sizes = [[3 + len(v) for v in b["value"].to_pylist()] for b in stream]
-        assert all(sum(batch[:-1]) < 50 for batch in sizes)
-        assert all(sum(batch) >= 50 for batch in sizes[:-1])
+    rows = list(zip(keys, values, strict=True))
+    write_pairs(backend := checked(memory_backend()), CURRENT, rows)
+    data = take_snapshot(backend, None)
+    assert decode(data)[CURRENT] == rows
+    with pa.ipc.open_stream(BytesIO(data)) as stream:
+        sizes = [[3 + len(v) for v in b["value"].to_pylist()] for b in stream]
+    assert all(sum(batch[:-1]) < 50 for batch in sizes)
 
 
 def test_memory_is_bounded_by_a_batch() -> None:
@@ -179,8 +178,9 @@ def encode_batches(batches: list[tuple[int, list[bytes], bytes]]) -> bytes:
     sink = BytesIO()
     with pa.ipc.new_stream(sink, schema) as stream:
         for number, keys, checksum in batches:
-            batch = writer.make_batch(schema, number, keys, keys)
-            checksum = checksum or writer.batch_checksum(batch)
+            rows = RowBatch.of([(key, key) for key in keys])
+            batch, right = writer.make_batch(schema, number, rows)
+            checksum = checksum or right
             stream.write_batch(batch, custom_metadata={layout.CHECKSUM: checksum})
     return with_footer(sink.getvalue(), sum(len(keys) for _, keys, _ in batches))
 

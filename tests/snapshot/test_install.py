@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import closing
+from functools import partial
 from io import BytesIO
 from pathlib import Path
 from unittest.mock import DEFAULT, Mock
@@ -15,9 +16,9 @@ from revstore.errors import CorruptionError
 from revstore.interfaces.backend import Backend, Durability
 from revstore.replica.snapshot_inbox import FileInbox
 from revstore.replica.snapshots import finish_install
+from revstore.state.mvcc import refill
 from revstore.state.mvcc.meta_row import decode_state
 from revstore.state.mvcc.tables import META
-from revstore.state.snapshot import install
 from revstore.state.snapshot.install import Installation
 from revstore.state.snapshot.writer import describe, write_snapshot
 from revstore.types import SnapshotMeta
@@ -51,7 +52,9 @@ def log_at(index: int) -> Mock:
 
 
 def spy_on(backend: Backend) -> Mock:
-    return Mock(wraps=backend, capabilities=backend.capabilities)
+    spy = Mock(wraps=backend, capabilities=backend.capabilities)
+    spy.write_sorted = partial(Backend.write_sorted, spy)  # It calls ``spy.write``.
+    return spy
 
 
 def make_inbox(path: Path, snapshot: bytes) -> FileInbox:
@@ -87,7 +90,7 @@ def test_crash_at_any_step(
     tmp_path: Path, source: Backend, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Wherever the install crashes, recovery restores exactly the snapshot's data."""
-    monkeypatch.setattr(install, "BATCH_BYTES", 10_000)
+    monkeypatch.setattr(refill, "BATCH_BYTES", 10_000)
     monkeypatch.setattr("revstore.state.snapshot.format.BATCH_BYTES", 4_000)
     snapshot, expected = take_snapshot(source), plain_content(source)
     steps, finished = 0, False
@@ -121,7 +124,7 @@ def test_steps_are_bounded_and_only_the_last_is_synced(tmp_path: Path) -> None:
     for batch, _ in writes:
         puts = [pair for part in batch.keyspaces.values() for pair in part.puts]
         size = sum(len(key) + len(value) for key, value in puts)
-        assert size < install.BATCH_BYTES + (3 << 20)
+        assert size < refill.BATCH_BYTES + (3 << 20)
 
 
 @pytest.mark.parametrize(

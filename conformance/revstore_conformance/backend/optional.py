@@ -116,6 +116,37 @@ def check_preparing_changes_nothing(backend: Backend) -> None:
         assert read_all(after, "alpha") == rows
 
 
+class _SortedRows:
+    def __init__(self, keyspace: str, rows: list[Pair]) -> None:
+        self.keyspace = keyspace
+        self.key_bytes_min = min(len(key) for key, _ in rows)
+        self.key_bytes_max = max(len(key) for key, _ in rows)
+        self.size_bytes = sum(len(key) + len(value) for key, value in rows)
+        self._rows = rows
+
+    def pairs(self, prefix: bytes = b"") -> list[Pair]:
+        return [(prefix + key, value) for key, value in self._rows]
+
+
+def check_sorted_writes_are_puts(backend: Backend) -> None:
+    """B-29: sorted rows may follow, precede or replace others, and have any keys."""
+    expected: dict[str, dict[bytes, bytes]] = {"alpha": {}, "beta": {}}
+    batches = ([b"b", b"d"], [b"e"], [b"e", b"f"], [b"c", b"g"], [b"h" * 600], KEYS)
+    for number, keys in enumerate(batches):
+        value = b"%d" % number
+        parts = [
+            _SortedRows("beta", [(value, b"")]),
+            _SortedRows("alpha", [(key, value) for key in keys]),
+            _SortedRows("beta", [(value + b"+", value)]),
+        ]
+        backend.write_sorted(parts, backend.capabilities.durability_max)
+        for part in parts:
+            expected[part.keyspace].update(part.pairs())
+        stored = contents(backend)
+        for name, rows in expected.items():
+            assert stored[name] == sorted(rows.items())
+
+
 def check_quota_cuts_off_only_willing_readers(backend: Backend) -> None:
     """B-25: a store far over its quota accepts writes and keeps ordinary snapshots."""
     random, rows = Random(0), numbered_rows(50)

@@ -24,10 +24,11 @@ from typing import cast
 import google_crc32c
 import msgspec
 
-from revstore.backup.schema import export_buckets
+from revstore.backup.schema import KEY, system_buckets
 from revstore.common.closing import Closing
 from revstore.errors import CorruptionError, FormatError, StorageError
 from revstore.interfaces.backend import Pair
+from revstore.state.mvcc.batches import RowBatch
 from revstore.state.mvcc.export_import import StoreView
 from revstore.state.mvcc.meta_row import STATE_KEY, StoreState, decode_state
 from revstore.state.mvcc.tables import META
@@ -77,7 +78,7 @@ class DumpFile(Closing):
             raise StorageError(f"{path} cannot be opened: {exc}") from exc
         try:
             self._index_frames()
-            self._buckets = export_buckets(cast("StoreView", _DumpView(self)))
+            self._buckets = system_buckets(cast("StoreView", _DumpView(self)))
         except BaseException:
             self.close()
             raise
@@ -89,12 +90,18 @@ class DumpFile(Closing):
     @property
     def buckets(self) -> list[bytes]:
         """The bucket names, sorted."""
-        return sorted(self._buckets)
+        return sorted([KEY, *self._buckets])
 
     def rows(self, bucket: bytes) -> Iterator[list[Pair]]:
         """See ``BoltFile.rows``."""
-        if bucket in self._buckets:
-            yield from self._buckets[bucket]()
+        if bucket == KEY:
+            yield from self.keyspace_rows(_HISTORY)
+        elif rows := self._buckets.get(bucket):
+            yield rows
+
+    def batches(self, bucket: bytes) -> Iterator[RowBatch]:
+        """See ``BoltFile.batches``."""
+        return map(RowBatch.of, self.rows(bucket))
 
     def keyspace_rows(self, keyspace: str) -> Iterator[list[Pair]]:
         """Yield a keyspace's rows as they are stored, one frame at a time."""
@@ -175,16 +182,13 @@ class DumpFile(Closing):
 
 
 class _DumpView:
-    """The part of ``StoreView`` that ``export_buckets`` uses."""
+    """The part of ``StoreView`` that ``system_buckets`` uses."""
 
     def __init__(self, dump: DumpFile) -> None:
         self._dump = dump
         row = self.system_get(META, STATE_KEY)
         self.state = StoreState() if row is None else decode_state(row)
         self.applied_index = self.state.applied_index
-
-    def log_rows(self) -> Iterator[list[Pair]]:
-        return self._dump.keyspace_rows(_HISTORY)
 
     def system_get(self, keyspace: str, key: bytes) -> bytes | None:
         return dict(self.system_scan(keyspace, key, key + b"\x00")).get(key)

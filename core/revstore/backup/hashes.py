@@ -26,9 +26,8 @@ def hash_state(snapshot: Snapshot) -> Steps[StateHashes]:
     layers = Layers(rows, revision)
     steps = hash_kv(layers, lambda: nullcontext(rows), compacted, revision)
     result = yield from on_this_thread(steps)
-    buckets, crc = schema.export_buckets(view), 0
+    buckets, crc = schema.system_buckets(view), 0
     for name in SYSTEM_BUCKETS:
-        for batch in buckets[name]():
-            for _, row in batch:
-                crc = google_crc32c.extend(crc, row)
+        for _, row in buckets[name]:
+            crc = google_crc32c.extend(crc, row)
     return StateHashes(revision, result.hash, crc)

@@ -1,14 +1,15 @@
 """Loads a database with etcd's schema into an empty backend.
 
 The caller must flush the resulting store. Every function raises CorruptionError if the
-database is corrupt, and StorageError if I/O fails.
+database is corrupt, and StorageError if I/O fails. ``scratch`` is a directory for
+temporary files; see ``LogLoader``.
 """
 
 from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Iterator
-from contextlib import closing
+from pathlib import Path
 
 import msgspec
 from google.protobuf.message import DecodeError
@@ -24,7 +25,8 @@ from revstore.proto.lease_pb2 import Lease
 from revstore.state.apply.alarms import Alarms
 from revstore.state.apply.cluster import ClusterState, parse_member_context
 from revstore.state.auth.state import AuthState
-from revstore.state.mvcc.export_import import LogLoader
+from revstore.state.mvcc.batches import RowBatch
+from revstore.state.mvcc.log_loader import LogLoader
 from revstore.state.mvcc.meta_row import StoreState
 from revstore.state.mvcc.store import Store
 from revstore.state.mvcc.tables import LEASE, lease_key_prefix, log_key, split_log_key
@@ -65,9 +67,10 @@ def _main_revision(row: bytes | None) -> int:
 
 
 def load_history(
-    batches: Iterable[list[Pair]],
+    batches: Iterable[RowBatch],
     state: StoreState,
     backend: Backend,
+    scratch: Path,
     progress: Progress,
     bump_revision: int = 0,
 ) -> Store:
@@ -75,15 +78,14 @@ def load_history(
 
     ``bump_revision`` advances the revision and marks everything before it as compacted.
     """
-    with closing(LogLoader(backend)) as loader:
+    with LogLoader(backend, scratch, progress) as loader:
         for rows in batches:
             loader.add(rows)
-            progress(sum(len(key) + len(row) for key, row in rows))
         if bump_revision:
             old = state.compact_revision
             new = max(loader.revision, old, 1) + bump_revision
             # As in etcdutl, an empty row stands in for the new revision.
-            loader.add([(log_key(new, 0, False), b"")])
+            loader.add(RowBatch.of([(log_key(new, 0, False), b"")]))
             state = msgspec.structs.replace(
                 state, compact_revision=new, pending=((old, new),), deleting=True
             )
@@ -92,11 +94,15 @@ def load_history(
 
 
 def load_store(
-    database: Database, backend: Backend, progress: Progress, bump_revision: int = 0
+    database: Database,
+    backend: Backend,
+    scratch: Path,
+    progress: Progress,
+    bump_revision: int = 0,
 ) -> Store:
     """Load everything but the membership: history, leases, alarms, users and roles."""
-    state, history = read_state(database), database.rows(schema.KEY)
-    store = load_history(history, state, backend, progress, bump_revision)
+    state, history = read_state(database), database.batches(schema.KEY)
+    store = load_history(history, state, backend, scratch, progress, bump_revision)
     load_system_rows(database, store)
     return store
 
@@ -148,10 +154,13 @@ def add_member(cluster: ClusterState, context: bytes) -> None:
 
 
 def load_member(
-    database: Database, backend: Backend, progress: Progress = no_progress
+    database: Database,
+    backend: Backend,
+    scratch: Path,
+    progress: Progress = no_progress,
 ) -> Store:
     """Load all of a member's data, including the cluster membership."""
-    store = load_store(database, backend, progress)
+    store = load_store(database, backend, scratch, progress)
     cluster = ClusterState(store)
     for _, row in _rows(database, schema.MEMBERS):
         add_member(cluster, row)

@@ -19,6 +19,7 @@ from revstore.errors import CorruptionError
 from revstore.interfaces.backend import Pair
 from revstore.proto.auth_pb2 import Role, User
 from revstore.proto.lease_pb2 import Lease
+from revstore.state.mvcc.batches import RowBatch
 from revstore.state.mvcc.records import decode_kv
 from revstore.state.mvcc.tables import split_log_key
 
@@ -70,6 +71,10 @@ class ReadableBackup(Closing):
                     yield rows
         except CorruptionError as exc:
             self._report(exc)
+
+    def batches(self, bucket: bytes) -> Iterator[RowBatch]:
+        """Like ``rows``, in the form of ``BoltFile.batches``."""
+        return map(RowBatch.of, self.rows(bucket))
 
     def _is_valid(self, bucket: bytes, key: bytes, row: bytes) -> bool:
         try:

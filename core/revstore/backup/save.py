@@ -5,28 +5,31 @@ Invariants:
 1. The backup is a point-in-time copy; writes, flushes and compactions continue.
 2. Only a few rows are held in memory and nothing is written locally, so a store
    whose disk is full can still be backed up.
-3. Steps may run on any thread, one at a time. They pause regularly (``common.gil``).
-4. All rows are verified before the first byte, so a damaged store yields no backup.
+3. Steps may run on any thread, one at a time.
+4. All rows are verified before the first byte. If they contradict each other, the file
+   ends without its checksum. So a damaged store yields no backup.
 """
 
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Generator, Iterator
+from collections.abc import Generator, Iterable, Iterator
 
-from revstore.backup.bolt.writer import DatabaseWriter
+from revstore.backup.bolt.writer import BucketRows, DatabaseWriter
 from revstore.backup.file import DIGEST_BYTES, new_snapshot
-from revstore.backup.schema import export_buckets
-from revstore.common.gil import pause_if_due
+from revstore.backup.schema import KEY, system_buckets
 from revstore.common.paths import AnyPath
 from revstore.interfaces.backend import Snapshot
-from revstore.state.mvcc.checked_view import checked_view, damaged
+from revstore.state.mvcc.changes_reader import log_batches
+from revstore.state.mvcc.checked_view import CheckedView, checked_view
 from revstore.state.mvcc.export_import import StoreView
-from revstore.state.mvcc.scrub import check_view
+from revstore.state.mvcc.scrub import verify_view
+from revstore.state.mvcc.tables import CHANGES, CURRENT, REPLACED, SUPERSEDED, log_key
 
 STEP_BYTES = 256 * 1024
-BATCHES_PER_STEP = 64
-"""Number of row batches processed per step while verifying and sizing."""
+_LOG_KEY_BYTES_MAX = len(log_key(0, 0, True))
+_TOMBSTONE_GROWTH_BYTES = 4
+"""The most by which a tombstone exceeds its value in CHANGES; both contain the key."""
 
 
 class Backup:
@@ -40,7 +43,7 @@ class Backup:
     def steps(self) -> Iterator[bytes]:
         """Yield the file in chunks, each after a bounded amount of work.
 
-        Empty chunks are yielded while the file size is being computed. The last chunk
+        Empty chunks are yielded while the rows are being verified. The last chunk
         is the SHA-256 of everything before it.
 
         Raises:
@@ -48,30 +51,46 @@ class Backup:
             StorageError: the backend failed.
         """
         view = checked_view(self._snapshot)
-        for count, part in enumerate(check_view(view), 1):
-            if part.findings:
-                raise damaged(view, part.findings[0])
-            pause_if_due()
-            if count % BATCHES_PER_STEP == 0:
-                yield b""
-        database = DatabaseWriter(export_buckets(StoreView(view)))
-        for count, _ in enumerate(database.measure()):
-            pause_if_due()
-            if count % BATCHES_PER_STEP == 0:
-                yield b""
+        history = yield from _verify_history(view)
+        system = system_buckets(StoreView(view))
+        buckets = {name: BucketRows.of(pairs) for name, pairs in system.items()}
+        database = DatabaseWriter({KEY: history, **buckets})
         self.size_bytes = database.size_bytes
         digest = hashlib.sha256()
-        buffer = bytearray()
-        for chunk in database.pieces():
-            pause_if_due()
-            buffer += chunk
-            if len(buffer) >= STEP_BYTES:
-                digest.update(buffer)
-                yield bytes(buffer)
-                buffer.clear()
-        digest.update(buffer)
-        yield bytes(buffer)
+        for chunk in _chunks(database.pieces()):
+            digest.update(chunk)
+            yield chunk
         yield digest.digest()
+
+
+def _verify_history(view: CheckedView) -> Generator[bytes, None, BucketRows]:
+    """Verify all rows in steps; return the history, with the bounds that they give.
+
+    The exact size would take a second walk through the history, with its random reads.
+    """
+    changes = size = 0
+    for keyspace, rows in verify_view(view):
+        if keyspace in (CHANGES, SUPERSEDED):
+            changes += len(rows)
+        if keyspace in (CURRENT, REPLACED, CHANGES, SUPERSEDED):
+            size += len(rows.values.data)
+        yield b""
+    size += changes * (_LOG_KEY_BYTES_MAX + _TOMBSTONE_GROWTH_BYTES)
+    return BucketRows(log_batches(view), changes, size, _LOG_KEY_BYTES_MAX)
+
+
+def _chunks(pieces: Iterable[bytes]) -> Iterator[bytes]:
+    """Join pieces until they reach ``STEP_BYTES``."""
+    pending: list[bytes] = []
+    size = 0
+    for piece in pieces:
+        pending.append(piece)
+        size += len(piece)
+        if size >= STEP_BYTES:
+            yield b"".join(pending)
+            pending = []
+            size = 0
+    yield b"".join(pending)
 
 
 def save_steps(snapshot: Snapshot, path: AnyPath) -> Generator[int, None, None]:

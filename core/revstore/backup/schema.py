@@ -21,7 +21,6 @@ import json
 from collections.abc import Iterable
 from typing import cast
 
-from revstore.backup.bolt.writer import Rows
 from revstore.interfaces.backend import Pair
 from revstore.state.apply.alarms import Alarms
 from revstore.state.apply.cluster import ClusterState, member_context
@@ -50,12 +49,12 @@ SCHEMA_VERSION = "3.6.0"
 the same schema and bumps this version itself."""
 
 
-def export_buckets(view: StoreView) -> dict[bytes, Rows]:
-    """Return a store's contents as etcd buckets."""
+def system_buckets(view: StoreView) -> dict[bytes, list[Pair]]:
+    """Return the sorted rows of every bucket but ``key``."""
     rows = cast("Store", view)  # Safe because we only read.
     cluster = ClusterState(rows)
     auth = AuthState(rows)
-    small_buckets: dict[bytes, Iterable[Pair]] = {
+    buckets: dict[bytes, Iterable[Pair]] = {
         META: _meta(view.state, cluster.conf_state()),
         LEASES: (
             (_uint64(decode_lease_prefix(key)), row)
@@ -71,12 +70,7 @@ def export_buckets(view: StoreView) -> dict[bytes, Rows]:
         REMOVED: ((b"%x" % member, b"removed") for member in cluster.removed()),
         CLUSTER: _cluster(cluster, auth),
     }
-    buckets = {name: _constant(sorted(pairs)) for name, pairs in small_buckets.items()}
-    return {KEY: view.log_rows, **buckets}
-
-
-def _constant(rows: list[Pair]) -> Rows:
-    return lambda: [rows] if rows else []
+    return {name: sorted(pairs) for name, pairs in buckets.items()}
 
 
 def _uint64(value: int) -> bytes:

@@ -5,6 +5,8 @@ Both accept the ``revstore serve`` flags, because the directory depends on them.
 
 from __future__ import annotations
 
+import atexit
+import gc
 import itertools
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -93,6 +95,8 @@ def restore(arguments: tuple[str, ...]) -> None:
             progress=progress,
         )
     _report(settings, result)
+    # Every file is closed, so the slow garbage collection at exit has no purpose.
+    atexit.register(gc.freeze)
 
 
 @click.command(context_settings=RAW_ARGUMENTS)

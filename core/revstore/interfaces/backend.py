@@ -49,6 +49,7 @@ B-26  Any mix of the sizes in B-03 can be put and deleted, in any order. A backe
 B-27  ``lend_rows`` either returns None, or lends exactly the rows that ``scan`` and
       ``get_neighbors`` would return.
 B-28  ``prepare_writes`` changes neither the contents nor any open snapshot.
+B-29  ``write_sorted`` has the same effect as a ``write`` that puts the same rows.
 """
 
 from __future__ import annotations
@@ -58,7 +59,7 @@ from collections.abc import Callable, Generator, Iterator, Sequence
 from enum import IntEnum
 from pathlib import Path
 from struct import Struct
-from typing import TypeVar
+from typing import Protocol, TypeVar
 
 import msgspec
 
@@ -173,6 +174,19 @@ class WriteBatch:
     def delete_range(self, keyspace: str, lo: bytes, hi: bytes | None) -> None:
         """Remove all keys with lo <= key < hi (unbounded if hi is None)."""
         self.keyspace(keyspace).delete_ranges.append((lo, hi))
+
+
+class SortedRows(Protocol):
+    """A keyspace's rows with ascending keys, which become objects only on request."""
+
+    keyspace: str
+    key_bytes_min: int
+    key_bytes_max: int
+    size_bytes: int
+    """The sum of all keys and values."""
+
+    def pairs(self, prefix: bytes = b"") -> list[Pair]:
+        """Return a new list of the rows, with ``prefix`` before each key."""
 
 
 class Snapshot(Closing):
@@ -336,6 +350,18 @@ class Backend(ABC):
                 ``capabilities.durability_max``; nothing was changed.
             StorageError: the engine failed; the backend is poisoned (B-11).
         """
+
+    def write_sorted(self, parts: Sequence[SortedRows], durability: Durability) -> None:
+        """Put the rows of a restore or a snapshot, as one batch (B-29).
+
+        They usually follow their keyspace's last key. Override this if the engine can
+        append one part at a time, while it is in the processor's cache.
+        Raises: same as ``write``.
+        """
+        batch = WriteBatch()
+        for part in parts:
+            batch.keyspace(part.keyspace).puts.extend(part.pairs())
+        self.write(batch, durability)
 
     @abstractmethod
     def sync(self) -> None:

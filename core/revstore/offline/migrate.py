@@ -103,7 +103,7 @@ def migrate(
             )
             wal, load = open_etcd(source, wal_dir, plugins, Path(scratch), stack)
         else:
-            wal, load = _open_revstore(source, options, plugins, stack)
+            wal, load = _open_revstore(source, options, plugins, directory.path, stack)
         recovery = wal.recovery()
         member, cluster = entries.decode_metadata(recovery.metadata)
         # Peers check the log ID. An etcd member does not have one yet.
@@ -126,7 +126,11 @@ def migrate(
 
 
 def _open_revstore(
-    source: Path, options: SourceOptions, plugins: PluginFactory, stack: ExitStack
+    source: Path,
+    options: SourceOptions,
+    plugins: PluginFactory,
+    scratch: Path,
+    stack: ExitStack,
 ) -> tuple[Wal, Loader]:
     old_backend, wal = open_stopped_member(source, options, plugins, stack)
     if is_cache(wal.recovery().metadata):
@@ -138,7 +142,9 @@ def _open_revstore(
     def load(progress: Progress, backend: Backend) -> Store:
         with old_backend.snapshot() as snapshot:
             view = StoreView(snapshot)
-            store = load_history(view.log_rows(), view.state, backend, progress)
+            store = load_history(
+                view.log_batches(), view.state, backend, scratch, progress
+            )
             for keyspace in tables.SYSTEM_KEYSPACES:
                 for key, row in view.system_scan(keyspace):
                     store.system_put(keyspace, key, row)
@@ -171,9 +177,9 @@ def open_etcd(
     def load(progress: Progress, backend: Backend) -> Store:
         meta = dict(chain.from_iterable(database.rows(schema.META)))
         if schema.STORAGE_VERSION in meta:  # etcd 3.6 or later
-            store = load_member(database, backend, progress)
+            store = load_member(database, backend, scratch, progress)
         else:
-            store = load_store(database, backend, progress)
+            store = load_store(database, backend, scratch, progress)
             load_cluster_version(database, ClusterState(store))
             load_v2_members(ClusterState(store), snap, wal, store.applied_index)
         # After etcdutl's restore, the stored ConfState is still the old cluster's.

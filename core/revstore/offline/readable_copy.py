@@ -49,7 +49,7 @@ def make_copy(
             return _freeze(store, (entry.data for entry in tail if is_request(entry)))
         if not path.is_dir():
             return _freeze(
-                load_store(open_database(path, stack), backend, progress), ()
+                load_store(open_database(path, stack), backend, target, progress), ()
             )
         files = MemberFiles(path, options, plugins, stack)
         if (report := check_member(files, lambda done: None)).problems:

@@ -88,7 +88,7 @@ class ScratchStore(Replayer, Closing):
     def load(self, backup: Path) -> None:
         backend = self._new_backend()
         with open_snapshot(backup) as database:
-            self._use(load_store(database, backend, no_progress))
+            self._use(load_store(database, backend, self._directory, no_progress))
 
     def load_with(self, load: Callable[[Backend], Store]) -> StateMachine:
         """Let ``load`` fill an empty backend; return the machine for its store."""

@@ -55,7 +55,7 @@ def restore_snapshot(
     with open_snapshot(
         file, skip_hash_check=skip_hash_check, progress=progress
     ) as backup:
-        loader = FingerprintLoader(backup, progress, bump_revision)
+        loader = FingerprintLoader(backup, settings.data_dir, progress, bump_revision)
         return build_new_cluster(
             settings, plugins, loader.load, fingerprint=loader.fingerprint
         )

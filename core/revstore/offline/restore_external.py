@@ -38,7 +38,9 @@ def restore_to_external_log(
     cluster_id = SystemRandom().randrange(1, 1 << 64)
 
     def load(backend: Backend) -> Store:
-        store = load_store(database, backend, progress, bump_revision)
+        store = load_store(
+            database, backend, settings.data_dir, progress, bump_revision
+        )
         store.set_applied(1, BOOTSTRAP_TERM)
         store.flush(sync=True)
         with backend.snapshot() as reader:

@@ -45,6 +45,7 @@ from revstore.state.apply.alarms import Alarms
 from revstore.state.apply.dispatch import decode_entry
 from revstore.state.auth.state import AuthState
 from revstore.state.mvcc import tables
+from revstore.state.mvcc.batches import RowBatch
 from revstore.state.mvcc.checked import checked
 from revstore.state.mvcc.meta_row import (
     PLAIN_FORMAT,
@@ -103,7 +104,7 @@ def salvage(
         else:
             report = check(path, plugins, options, lambda done: progress(done / 2))
             backup = stack.enter_context(ReadableBackup(path, backup_file.no_progress))
-            load = partial(_load_backup, backup)
+            load = partial(_load_backup, backup, settings.data_dir)
             if report.problems:
                 losses.append("any key may be missing, outdated or wrong")
         settings = msgspec.structs.replace(
@@ -123,11 +124,11 @@ def salvage(
     return Salvage(report, settings, result, losses)
 
 
-def _load_backup(backup: ReadableBackup, backend: Backend) -> Store:
+def _load_backup(backup: ReadableBackup, scratch: Path, backend: Backend) -> Store:
     if not backup.buckets:
         raise CorruptionError(f"nothing can be saved: {backup.problems[-1]}")
     database = cast("backup_file.Database", backup)
-    return load_store(database, backend, backup_file.no_progress)
+    return load_store(database, backend, scratch, backup_file.no_progress)
 
 
 def plan_salvage(
@@ -264,7 +265,11 @@ def _load_current_rows(
         )
         compacted = StoreState(compact_revision=revision, finished=revision)
         store = load_history(
-            _log_rows(history), compacted, backend, backup_file.no_progress
+            _log_rows(history),
+            compacted,
+            backend,
+            Path(scratch),
+            backup_file.no_progress,
         )
     losses.append(f"the history before revision {revision} is lost")
     if tables.CURRENT in damaged or tables.META in damaged:
@@ -279,14 +284,14 @@ def _load_current_rows(
     return store
 
 
-def _log_rows(history: sqlite3.Cursor) -> Iterator[list[Pair]]:
+def _log_rows(history: sqlite3.Cursor) -> Iterator[RowBatch]:
     previous = sub = 0
     while batch := history.fetchmany(64):
         rows = []
         for revision, row in batch:
             previous, sub = revision, sub + 1 if revision == previous else 0
             rows.append((tables.log_key(revision, sub, False), row))
-        yield rows
+        yield RowBatch.of(rows)
 
 
 def _load_system_rows(

@@ -377,6 +377,19 @@ class PreparesByClearing(SqliteBackend):
         self.write(batch, Durability.VOLATILE)
 
 
+class OnlyAppends(SqliteBackend):
+    """Drops sorted rows that are not above the last key, as LMDB's append mode does."""
+
+    def write_sorted(self, parts: Any, durability: Durability) -> None:
+        batch = WriteBatch()
+        with self.snapshot() as view:
+            for part in parts:
+                for key, value in part.pairs():
+                    if not view.scan_keys(part.keyspace, key, None, 1):
+                        batch.put(part.keyspace, key, value)
+        self.write(batch, durability)
+
+
 class SplitsByCount(LmdbBackend):
     """Gives up when LMDB splits a page so that one half does not fit."""
 

@@ -16,21 +16,30 @@ pages needed when the content does not fit in one page.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from itertools import pairwise
 from struct import Struct, pack
 from typing import NamedTuple
 
+from revstore.common.kernels import Kernel
 from revstore.interfaces.backend import Pair
+from revstore.state.mvcc.batches import Column, RowBatch
+
+LEAVES = Kernel("revstore.backup.bolt", "leaves")
+Slice = tuple[RowBatch, int, int]
+"""A batch's rows from one index up to another."""
 
 PAGE_BYTES = 4096
 """The page size we write; any page size can be read."""
 
-BRANCH, LEAF, META, FREELIST = 0x01, 0x02, 0x04, 0x10
+BRANCH, LEAF, META = 0x01, 0x02, 0x04
 BUCKET = 0x01
 """Marks a leaf element whose value is a bucket."""
 
 MAGIC = 0xED0CDAED
 VERSION = 2
+NO_FREELIST = (1 << 64) - 1
+"""As in etcd's own files, every page that no tree uses is free."""
 
 PAGE_HEADER = Struct("<QHHI")
 ELEMENT_BYTES = 16
@@ -50,7 +59,7 @@ class Meta(NamedTuple):
     root: int = 0
     """Page number of the root bucket, which contains all other buckets."""
     sequence: int = 0
-    freelist: int = 0
+    freelist: int = NO_FREELIST
     pages: int = 0
     """Number of pages, used or free; the rest of the file is ignored."""
     transaction: int = 0
@@ -76,8 +85,15 @@ def pages_for(content_bytes: int) -> int:
     return -(-(PAGE_HEADER.size + content_bytes) // PAGE_BYTES)
 
 
-def leaf(number: int, rows: Sequence[Pair], flags: int = 0) -> bytes:
-    """Encode a leaf page; ``flags`` apply to every element."""
+def leaf(number: int, slices: list[Slice], flags: int = 0) -> bytes:
+    """Encode a leaf page; ``flags`` apply to every element.
+
+    Kernel: ``leaves``, compared in ``compare_leaves``.
+    """
+    if LEAVES.code is not None:
+        encoded: bytes = LEAVES.code.encode(number, slices, flags)
+        return encoded
+    rows = [row for each in slices for row in _pairs(*each)]
     numbers: list[int] = []
     parts: list[bytes] = []
     position = ELEMENT_BYTES * len(rows)
@@ -89,6 +105,25 @@ def leaf(number: int, rows: Sequence[Pair], flags: int = 0) -> bytes:
         position += key_bytes + value_bytes - ELEMENT_BYTES
     elements = pack(f"<{len(numbers)}I", *numbers)
     return page(number, LEAF, len(rows), elements + b"".join(parts))
+
+
+def join_rows(slices: list[Slice]) -> bytes:
+    """Return each key followed by its value, as in a leaf.
+
+    Kernel: ``leaves``, compared in ``compare_leaves``.
+    """
+    if LEAVES.code is not None:
+        joined: bytes = LEAVES.code.join(slices)
+        return joined
+    return b"".join(key + value for each in slices for key, value in _pairs(*each))
+
+
+def _pairs(rows: RowBatch, start: int, stop: int) -> Iterator[Pair]:
+    def items(column: Column) -> list[bytes]:
+        bounds = memoryview(column.offsets).cast("i")[start : stop + 1]
+        return [column.data[begin:end] for begin, end in pairwise(bounds)]
+
+    return zip(items(rows.keys), items(rows.values), strict=True)
 
 
 def branch(number: int, children: Sequence[tuple[bytes, int]]) -> bytes:

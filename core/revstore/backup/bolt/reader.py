@@ -1,4 +1,4 @@
-"""Reads a bbolt database, holding one page per tree level in memory.
+"""Reads a bbolt database, holding one batch of rows in memory.
 
 Everything is validated; a malformed page raises CorruptionError with its page number.
 We use ``pread`` rather than mmap, because truncating a mapped file kills the process.
@@ -9,7 +9,6 @@ from __future__ import annotations
 import os
 import struct
 from collections.abc import Callable, Iterator
-from itertools import pairwise
 from pathlib import Path
 from struct import unpack_from
 
@@ -19,11 +18,16 @@ from revstore.common.closing import Closing
 from revstore.common.platform import try_lock
 from revstore.errors import CorruptionError, LockedError, StorageError
 from revstore.interfaces.backend import Pair
+from revstore.state.mvcc.batches import RowBatch
 
+BATCH_BYTES = 256 << 10
 _DEPTH_MAX = 64
 """A depth limit, because a corrupt tree may contain a cycle."""
 _PAGE_SIZES = [1024 << shift for shift in range(15)]
 """Possible positions of the second meta page, in case the first one is corrupt."""
+
+Leaf = tuple[int, bytes]
+"""A leaf's page number and its bytes."""
 
 
 class BoltFile(Closing):
@@ -55,7 +59,7 @@ class BoltFile(Closing):
             self._buckets = {
                 key: value
                 for rows in self._walk(self._meta.root, pages.BUCKET)
-                for key, value in rows
+                for key, value in rows.pairs()
             }
         except BaseException:
             self.close()
@@ -89,6 +93,10 @@ class BoltFile(Closing):
         return list(self._buckets)
 
     def rows(self, bucket: bytes) -> Iterator[list[Pair]]:
+        """Like ``batches``, as lists of pairs."""
+        return map(RowBatch.pairs, self.batches(bucket))
+
+    def batches(self, bucket: bytes) -> Iterator[RowBatch]:
         """Yield a bucket's rows in sorted batches; a missing bucket yields nothing.
 
         Raises:
@@ -105,7 +113,9 @@ class BoltFile(Closing):
         root, _ = BUCKET_HEADER.unpack_from(value)
         if root:
             yield from self._walk(root, 0)
-        elif rows := self._leaf_rows(value[BUCKET_HEADER.size :], self._meta.root, 0):
+            return
+        inline = (self._meta.root, value[BUCKET_HEADER.size :])
+        if rows := self._decode([inline], 0, b""):
             yield rows
 
     def _find_meta(self) -> Meta:
@@ -125,15 +135,23 @@ class BoltFile(Closing):
             raise CorruptionError(f"{self._path} is not a bbolt database")
         return meta
 
-    def _walk(self, root: int, flags: int) -> Iterator[list[Pair]]:
+    def _walk(self, root: int, flags: int) -> Iterator[RowBatch]:
         """Yield a tree's rows; all elements must have these ``flags``."""
+        floor = b""
+        for leaves in self._leaves(root):
+            if rows := self._decode(leaves, flags, floor):
+                floor = rows.keys[-1] + b"\0"
+                yield rows
+
+    def _leaves(self, root: int) -> Iterator[list[Leaf]]:
+        """Yield a tree's leaves in order, about ``BATCH_BYTES`` at a time."""
         stack = [(root, 0)]
-        last: bytes | None = None
+        leaves: list[Leaf] = []
+        size = 0
         while stack:
             number, level = stack.pop()
             try:
-                data = self._page(number)
-                kind = PAGE_HEADER.unpack_from(data)[1]
+                kind, data = self._page(number)
                 if kind == pages.BRANCH and level < _DEPTH_MAX:
                     children = self._child_pages(data, number)
                     stack += [(child, level + 1) for child in reversed(children)]
@@ -141,60 +159,71 @@ class BoltFile(Closing):
                 if kind != pages.LEAF:
                     reason = f"it is not a tree page (flags {kind})"
                     raise self._corruption_error(number, reason)
-                rows = self._leaf_rows(data, number, flags)
-                if rows and last is not None and rows[0][0] <= last:
-                    raise self._corruption_error(number, "its keys are out of order")
             except CorruptionError as exc:
                 # Skipping the pages of a cycle would take exponential time.
                 if self.on_damage is None or level >= _DEPTH_MAX:
+                    yield leaves
                     raise
                 self.on_damage(exc)
                 continue
-            if rows:
-                last = rows[-1][0]
-                yield rows
+            leaves.append((number, data))
+            size += len(data)
+            if size >= BATCH_BYTES:
+                yield leaves
+                leaves = []
+                size = 0
+        yield leaves
 
-    def _page(self, number: int) -> bytes:
+    def _page(self, number: int) -> tuple[int, bytes]:
+        """Return a page's flags and its bytes."""
         size = self._meta.page_bytes
         if not 2 <= number < self._meta.pages:
             raise self._corruption_error(number, "it is outside the file")
         data = self._read(number * size, size)
         try:
-            page_id, _, _, overflow = PAGE_HEADER.unpack_from(data)
+            page_id, kind, _, overflow = PAGE_HEADER.unpack_from(data)
         except struct.error as exc:
             raise self._corruption_error(number, "it is truncated") from exc
         if page_id != number or number + overflow >= self._meta.pages:
             raise self._corruption_error(number, "its header is invalid")
         if overflow:
-            data += self._read((number + 1) * size, overflow * size)
-        return data
+            data = self._read(number * size, (1 + overflow) * size)
+        return kind, data
 
-    def _leaf_rows(self, data: bytes, number: int, expected_flags: int) -> list[Pair]:
-        rows: list[Pair] = []
-        start = PAGE_HEADER.size
-        try:
-            count = PAGE_HEADER.unpack_from(data)[2]
-            numbers = unpack_from(f"<{4 * count}I", data, start)
-        except struct.error as exc:
-            raise self._corruption_error(
-                number, "its elements overflow the page"
-            ) from exc
-        fields = iter(numbers)
-        for flags, position, key_bytes, value_bytes in zip(
-            fields, fields, fields, fields, strict=True
-        ):
-            key_end = start + position + key_bytes
-            end = key_end + value_bytes
-            if end > len(data) or flags != expected_flags:
-                raise self._corruption_error(
-                    number, "a row has invalid bounds or flags"
-                )
-            rows.append((data[start + position : key_end], data[key_end:end]))
-            start += ELEMENT_BYTES
-        for previous, row in pairwise(rows):
-            if previous[0] >= row[0]:
-                raise self._corruption_error(number, "its keys are out of order")
-        return rows
+    def _decode(self, leaves: list[Leaf], flags: int, floor: bytes) -> RowBatch:
+        """Return the rows of consecutive leaves, whose keys must ascend from ``floor``.
+
+        Kernel: ``leaves``, compared in ``compare_leaves``.
+        """
+        if pages.LEAVES.code is not None:
+            batch: RowBatch | None = pages.LEAVES.code.decode(leaves, flags, floor)
+            if batch is not None:
+                return batch
+            pages.LEAVES.decline("damage")
+        pairs: list[Pair] = []
+        for number, data in leaves:
+            rows, faults = _leaf_rows(data, flags, floor)
+            if faults:
+                error = self._corruption_error(number, faults[min(faults)])
+                if self.on_damage is None:
+                    raise error
+                self.on_damage(error)
+                rows = self._far_from_faults(rows, min(faults), max(faults), floor)
+            if rows:
+                floor = rows[-1][0] + b"\0"
+                pairs += rows
+        return RowBatch.of(pairs)
+
+    def _far_from_faults(
+        self, rows: list[Pair], first: int, last: int, floor: bytes
+    ) -> list[Pair]:
+        """Return the rows of a damaged leaf that lie over a page from its faults."""
+        margin = self._meta.page_bytes
+        before = _skip_bytes(rows[:first][::-1], margin)[::-1]
+        after = _skip_bytes(rows[last + 1 :], margin)
+        if before:
+            floor = before[-1][0] + b"\0"
+        return before + [row for row in after if row[0] >= floor]
 
     def _child_pages(self, data: bytes, number: int) -> list[int]:
         count = PAGE_HEADER.unpack_from(data)[2]
@@ -216,3 +245,44 @@ class BoltFile(Closing):
 
     def _corruption_error(self, number: int, reason: str) -> CorruptionError:
         return CorruptionError(f"{self._path} is corrupt at page {number}: {reason}")
+
+
+def _leaf_rows(
+    data: bytes, expected_flags: int, floor: bytes
+) -> tuple[list[Pair], dict[int, str]]:
+    """Return a leaf's rows and, by index, the problem of each faulty one."""
+    start = PAGE_HEADER.size
+    try:
+        count = PAGE_HEADER.unpack_from(data)[2]
+        fields = iter(unpack_from(f"<{4 * count}I", data, start))
+    except struct.error:
+        return [], {0: "its elements overflow the page"}
+    rows: list[Pair] = []
+    faults: dict[int, str] = {}
+    room = len(data)  # Overlapping rows could otherwise take any amount of memory.
+    for flags, position, key_bytes, value_bytes in zip(
+        fields, fields, fields, fields, strict=True
+    ):
+        key_end = start + position + key_bytes
+        end = key_end + value_bytes
+        if end > len(data) or key_bytes + value_bytes > room or flags != expected_flags:
+            faults[len(rows)] = "a row has invalid bounds or flags"
+            rows.append((b"", b""))
+        else:
+            key = data[start + position : key_end]
+            if key < floor:
+                faults[len(rows)] = "its keys are out of order"
+            rows.append((key, data[key_end:end]))
+            floor = key + b"\0"
+            room -= key_bytes + value_bytes
+        start += ELEMENT_BYTES
+    return rows, faults
+
+
+def _skip_bytes(rows: list[Pair], size: int) -> list[Pair]:
+    """Return the rows that begin after the first ``size`` bytes."""
+    for index, (key, value) in enumerate(rows):
+        if size <= 0:
+            return rows[index:]
+        size -= len(key) + len(value)
+    return []

@@ -1,63 +1,139 @@
-"""Writes a bbolt database from sorted rows to a stream.
+"""Writes a bbolt database to a stream, in one pass over its sorted rows.
 
-The meta pages come first but refer to the last page, so the layout must be known before
-anything is written. To avoid a temporary file, we make two passes over the rows:
-``measure`` computes the layout, and ``pieces`` writes the pages in order.
+The meta pages come first, but they name the root and the number of pages. So the file's
+size is fixed beforehand, from an upper bound for each bucket. The root is the last page,
+and the pages that are left over before it are free.
 
 Invariants:
 
-1. Trees are built bottom-up, holding one page per level in memory.
-2. ``measure`` and ``pieces`` run the same code, so they compute the same layout.
+1. Trees are built bottom-up, holding one node per level in memory.
+2. A leaf wastes less than a page. Leaves span many pages, which keeps the bound close.
 3. A branch page has at least two children, as bbolt expects.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
+from bisect import bisect_left
+from collections.abc import Generator, Iterable, Iterator, Mapping
+from typing import NamedTuple
 
 from revstore.backup.bolt import pages as bolt
-from revstore.backup.bolt.pages import ELEMENT_BYTES, PAGE_BYTES
+from revstore.backup.bolt.pages import ELEMENT_BYTES, PAGE_BYTES, Slice
 from revstore.errors import InvariantViolation
 from revstore.interfaces.backend import Pair
+from revstore.interfaces.backend_tools import survey
+from revstore.state.mvcc.batches import RowBatch
 
-Rows = Callable[[], Iterable[list[Pair]]]
-"""Returns a bucket's rows in sorted batches; every call must return the same rows."""
-
+LEAF_BYTES_MAX = 128 << 10
+_LEAVES_MIN = 64
+"""A small bucket gets smaller leaves, so that a damaged one costs few of its rows."""
 _CAPACITY = PAGE_BYTES - bolt.PAGE_HEADER.size
-_FREELIST_PAGE = 2
-_FIRST_PAGE = 3
+_FIRST_PAGE = 2
 _CARRY_OVER = 2
 """Number of children carried over from a full branch page to the next (invariant 3)."""
 
 
-class _Pages:
-    """Adds pages in order. Unless ``writing`` is set, it only counts them."""
+class BucketRows(NamedTuple):
+    """Sorted rows, with upper bounds for their number and their sizes."""
 
-    def __init__(self, writing: bool) -> None:
+    batches: Iterable[RowBatch]
+    rows_max: int
+    bytes_max: int
+    """For the sum of all keys and values."""
+    key_bytes_max: int
+
+    @classmethod
+    def of(cls, pairs: list[Pair]) -> BucketRows:
+        """Return a bucket with these sorted rows."""
+        sizes = survey(pairs)
+        batches = [RowBatch.of(pairs)]
+        return cls(batches, len(pairs), sizes.size_bytes, sizes.key_bytes_max)
+
+    @property
+    def content_bytes_max(self) -> int:
+        return self.bytes_max + ELEMENT_BYTES * self.rows_max
+
+    @property
+    def leaf_bytes(self) -> int:
+        """A leaf ends with the row that reaches this size."""
+        share = self.content_bytes_max // _LEAVES_MIN
+        return min(max(share, PAGE_BYTES), LEAF_BYTES_MAX)
+
+    @property
+    def pages_max(self) -> int:
+        """An upper bound for the pages of the bucket's tree."""
+        nodes = self.content_bytes_max // self.leaf_bytes + 1
+        nodes = min(nodes, max(self.rows_max, 1))
+        padding = nodes * (bolt.PAGE_HEADER.size + PAGE_BYTES - 1)
+        pages = (self.content_bytes_max + padding) // PAGE_BYTES
+        child_bytes = ELEMENT_BYTES + self.key_bytes_max
+        children_min = max(_CAPACITY // child_bytes - _CARRY_OVER, _CARRY_OVER)
+        while nodes > 1:
+            nodes = -(-nodes // children_min)
+            # A branch outgrows a page only while it has too few children to be split.
+            pages += nodes * bolt.pages_for(2 * _CARRY_OVER * child_bytes)
+        return pages
+
+
+class DatabaseWriter:
+    """Writes a database, reading each bucket's batches once."""
+
+    def __init__(self, buckets: Mapping[bytes, BucketRows]) -> None:
+        self._buckets = sorted(buckets.items())
+        self._root = _FIRST_PAGE + sum(each.pages_max for each in buckets.values())
+        root_bytes = len(self._root_leaf([0] * len(buckets)))
+        self.size_bytes = self._root * PAGE_BYTES + root_bytes
+
+    def pieces(self) -> Iterator[bytes]:
+        """Yield the file in order, one node at a time."""
+        count = self.size_bytes // PAGE_BYTES
+        for number in range(_FIRST_PAGE):
+            meta = bolt.Meta(root=self._root, pages=count, transaction=number)
+            yield bolt.meta_page(number, meta)
+        pages = _Pages()
+        roots = []
+        for _, bucket in self._buckets:
+            root = yield from _write_tree(pages, bucket)
+            roots.append(root)
+        if pages.next > self._root:
+            raise InvariantViolation("a bucket exceeds its bounds")
+        for _ in range(pages.next, self._root):
+            yield bytes(PAGE_BYTES)
+        yield self._root_leaf(roots)
+
+    def _root_leaf(self, roots: list[int]) -> bytes:
+        pairs = [
+            (name, bolt.BUCKET_HEADER.pack(root, 0))
+            for (name, _), root in zip(self._buckets, roots, strict=True)
+        ]
+        return bolt.leaf(self._root, [(RowBatch.of(pairs), 0, len(pairs))], bolt.BUCKET)
+
+
+class _Pages:
+    """Adds pages in order."""
+
+    def __init__(self) -> None:
         self.next = _FIRST_PAGE
-        self._writing = writing
         self._written: list[bytes] = []
 
-    def add_leaf(self, rows: list[Pair], size: int, flags: int = 0) -> int:
-        """Add a leaf page with ``size`` bytes of content; return its number."""
-        return self._add(size, lambda number: bolt.leaf(number, rows, flags))
+    def add_leaf(self, slices: list[Slice]) -> int:
+        """Add a leaf page; return its number."""
+        return self._add(bolt.leaf(self.next, slices))
 
     def add_branch(self, children: list[tuple[bytes, int]]) -> int:
         """Add a branch page; return its number."""
-        size = sum(ELEMENT_BYTES + len(key) for key, _ in children)
-        return self._add(size, lambda number: bolt.branch(number, children))
+        return self._add(bolt.branch(self.next, children))
 
-    def _add(self, size: int, encode: Callable[[int], bytes]) -> int:
+    def _add(self, data: bytes) -> int:
         number = self.next
-        self.next += bolt.pages_for(size)
-        if self._writing:
-            self._written.append(encode(number))
+        self.next += len(data) // PAGE_BYTES
+        self._written.append(data)
         return number
 
-    def drain(self) -> bytes:
-        """Return the bytes that were written since the last call."""
+    def drain(self) -> list[bytes]:
+        """Return the pages that were added since the last call."""
         written, self._written = self._written, []
-        return b"".join(written)
+        return written
 
 
 class _Branches:
@@ -93,70 +169,47 @@ class _Branches:
             self.add(children[0][0], self._pages.add_branch(children), level)
 
 
-class DatabaseWriter:
-    """Writes a database; call ``measure`` before ``pieces``."""
-
-    def __init__(self, buckets: Mapping[bytes, Rows]) -> None:
-        """``buckets`` maps bucket names to their rows."""
-        self._buckets = sorted(buckets.items())
-        self._layout: tuple[int, int] | None = None
-
-    def measure(self) -> Iterator[None]:
-        """Compute the layout, yielding after each batch of rows."""
-        pages = _Pages(writing=False)
-        root = yield from self._write(pages)
-        self._layout = root, pages.next
-
-    @property
-    def size_bytes(self) -> int:
-        """The file size; only valid after ``measure``."""
-        assert self._layout is not None
-        return self._layout[1] * PAGE_BYTES
-
-    def pieces(self) -> Iterator[bytes]:
-        """Yield the file in order: one chunk, possibly empty, per batch of rows."""
-        assert self._layout is not None
-        root, count = self._layout
-        for number in (0, 1):
-            meta = bolt.Meta(
-                root=root, freelist=_FREELIST_PAGE, pages=count, transaction=number
-            )
-            yield bolt.meta_page(number, meta)
-        yield bolt.page(_FREELIST_PAGE, bolt.FREELIST, 0, b"")
-        pages = _Pages(writing=True)
-        for _ in self._write(pages):
-            yield pages.drain()
-        if pages.next != count:
-            raise InvariantViolation("the rows changed between the two passes")
-        yield pages.drain()
-
-    def _write(self, pages: _Pages) -> Generator[None, None, int]:
-        """Write all buckets; return the root page number."""
-        roots: list[Pair] = []
-        for name, rows in self._buckets:
-            root = yield from _write_tree(pages, rows())
-            roots.append((name, bolt.BUCKET_HEADER.pack(root, 0)))
-        return (yield from _write_tree(pages, [roots], bolt.BUCKET))
-
-
-def _write_tree(
-    pages: _Pages, rows: Iterable[list[Pair]], flags: int = 0
-) -> Generator[None, None, int]:
-    """Write one bucket's pages; return its root page number."""
+def _write_tree(pages: _Pages, bucket: BucketRows) -> Generator[bytes, None, int]:
+    """Yield one bucket's pages; return its root page number."""
     branches = _Branches(pages)
-    pending: list[Pair] = []
-    size = 0
-    for batch in rows:
-        for row in batch:
-            row_bytes = ELEMENT_BYTES + len(row[0]) + len(row[1])
-            if size + row_bytes > _CAPACITY and pending:
-                branches.add(pending[0][0], pages.add_leaf(pending, size, flags))
-                pending = []
-                size = 0
-            pending.append(row)
-            size += row_bytes
-        yield
-    # An empty bucket has one empty leaf, and its first key is never read.
-    first = pending[0][0] if pending else b""
-    branches.add(first, pages.add_leaf(pending, size, flags))
-    return branches.finish()
+    is_empty = True
+    for slices in _leaves(bucket):
+        is_empty = False
+        rows, first, _ = slices[0]
+        branches.add(rows.keys[first], pages.add_leaf(slices))
+        yield from pages.drain()
+    root = pages.add_leaf([]) if is_empty else branches.finish()
+    yield from pages.drain()
+    return root
+
+
+def _leaves(bucket: BucketRows) -> Iterator[list[Slice]]:
+    """Yield the rows of each leaf, which do not depend on where the batches end."""
+    slices: list[Slice] = []
+    room = leaf_bytes = bucket.leaf_bytes
+    for rows in bucket.batches:
+        start = 0
+        while start < len(rows):
+            stop, size = _fill(rows, start, room)
+            slices.append((rows, start, stop))
+            start = stop
+            room -= size
+            if room <= 0:
+                yield slices
+                slices = []
+                room = leaf_bytes
+    if slices:
+        yield slices
+
+
+def _fill(rows: RowBatch, start: int, room: int) -> tuple[int, int]:
+    """Take rows until they reach ``room``; return where they stop, and their size."""
+    keys = memoryview(rows.keys.offsets).cast("i")
+    values = memoryview(rows.values.offsets).cast("i")
+
+    def bytes_before(index: int) -> int:
+        return keys[index] + values[index] + ELEMENT_BYTES * index
+
+    skipped = bytes_before(start)
+    stop = bisect_left(range(len(rows)), skipped + room, start, key=bytes_before)
+    return stop, bytes_before(stop) - skipped

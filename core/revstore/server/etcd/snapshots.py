@@ -116,7 +116,7 @@ class IncomingDatabase(IncomingSnapshot):
         )
         with closing(backend):
             with BoltFile(self._path) as database:
-                store = load_member(database, backend)
+                store = load_member(database, backend, self._directory)
             store.flush(sync=False)
             store.close()
             with closing(backend.snapshot()) as reader:

@@ -31,11 +31,12 @@ from revstore.interfaces.backend import (
     Durability,
     KeyspaceBatch,
     Pair,
+    SortedRows,
     WriteBatch,
 )
 from revstore.state.mvcc.batches import find_checksums
 from revstore.state.mvcc.checked_view import CheckedView, Report, handle_error
-from revstore.state.mvcc.checksums import EMPTY, Ledger, checksums, seal
+from revstore.state.mvcc.checksums import EMPTY, Ledger, Tally, checksums, seal
 from revstore.state.mvcc.key_filter import KeyFilter
 from revstore.state.mvcc.meta_row import (
     FORMAT,
@@ -199,6 +200,33 @@ class CheckedBackend(Backend):
             from revstore.state.mvcc.upgrade import convert_format_1
 
             convert_format_1(self.engine, state)
+
+    def append(
+        self,
+        parts: Sequence[SortedRows],
+        tallies: Mapping[str, Tally],
+        durability: Durability,
+    ) -> None:
+        """Write new rows that already have their stored form, while ``replacing``.
+
+        ``tallies`` describe all rows after the write; see ``refill``.
+        """
+        with self.lock:
+            assert self._unfinished is not None
+            try:
+                self.engine.write_sorted(parts, durability)
+            except Exception as exc:
+                handle_error(exc, self.report)
+                raise
+            self._key_filter = KeyFilter()  # It lacks the new keys.
+            self._unfinished = ledger = replace(self._unfinished, tallies=dict(tallies))
+            for follower in self.followers:
+                for part in parts:
+                    stored = part.pairs()
+                    delta = Delta()
+                    delta.added_keys += map(_get_key, stored)
+                    delta.added += ledger.stored_checksums(part.keyspace, stored)
+                    follower.on_write(part.keyspace, delta)
 
     def convert_step(self) -> None:
         """Convert a bounded number of rows from data format 2, if any remain."""

@@ -205,10 +205,6 @@ class CheckedView(Snapshot):
             handle_error(exc, self.report)
             raise
 
-    def scan_columns(self, keyspace: str, chunk: int) -> Iterator[Columns]:
-        """Like a ``scan`` of the whole keyspace, without a tuple for each row."""
-        return self._scan(keyspace, b"", None, False, 0, chunk)
-
     def scan_values(
         self,
         keyspace: str,

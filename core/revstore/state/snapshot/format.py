@@ -10,6 +10,8 @@ Invariants:
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from functools import reduce
 from importlib.util import find_spec
 from struct import Struct
 from types import ModuleType
@@ -113,6 +115,11 @@ def decode_header(data: bytes) -> SnapshotHeader:
             f"run the same version on all members (written by version {header.version})"
         )
     return header
+
+
+def batch_checksum(buffers: Iterable[bytes]) -> bytes:
+    """Return the CRC-32C of a batch's column buffers, as eight hex digits."""
+    return b"%08x" % reduce(google_crc32c.extend, buffers, 0)
 
 
 def footer(rows: int, crc: int) -> bytes:

@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import BinaryIO
+from typing import Any, BinaryIO
 
 from revstore.errors import CorruptionError, StorageError
-from revstore.interfaces.backend import Pair
+from revstore.state.mvcc.batches import Column, RowBatch
 from revstore.state.snapshot import format as layout
 from revstore.state.snapshot.format import ChecksumVerifier
-from revstore.state.snapshot.writer import batch_checksum
+from revstore.state.snapshot.writer import make_schema
 
 READ_BYTES = 1 << 20
+_OFFSET_BYTES = 4
 
 
 def verify_snapshot(file: BinaryIO) -> int:
@@ -46,12 +47,12 @@ class SnapshotReader:
             raise CorruptionError(f"this is not a snapshot: {exc}") from exc
         metadata = self._stream.schema.metadata or {}
         self.header = layout.decode_header(metadata.get(layout.METADATA, b""))
+        if self._stream.schema.types != make_schema(self.header).types:
+            raise CorruptionError("this is not a snapshot: it has other columns")
         self.rows = 0
         """Number of rows returned so far."""
-        self.batch_bytes = 0
-        """Approximate size of the last batch."""
 
-    def batches(self) -> Iterator[tuple[str, list[Pair]]]:
+    def batches(self) -> Iterator[tuple[str, RowBatch]]:
         """Yield (keyspace, non-empty rows) per batch. Raises: CorruptionError."""
         names, previous = self.header.keyspaces, 0
         while True:
@@ -62,21 +63,32 @@ class SnapshotReader:
                 return
             except (self._arrow.ArrowException, OSError) as exc:
                 raise self._bad_batch(f"{exc}") from exc
-            if dict(metadata or {}).get(layout.CHECKSUM) != batch_checksum(batch):
-                raise self._bad_batch("checksum mismatch")
-            keyspaces, keys, values = batch.columns
-            keyspace_ids = keyspaces.unique().to_pylist()
-            if len(keyspace_ids) != 1 or any(
-                column.null_count for column in batch.columns
-            ):
-                raise self._bad_batch("expected exactly one keyspace and no nulls")
-            if not previous <= keyspace_ids[0] < len(names):
-                raise self._bad_batch(f"unexpected keyspace {keyspace_ids[0]}")
-            previous = keyspace_ids[0]
-            pairs = list(zip(keys.to_pylist(), values.to_pylist(), strict=True))
-            self.rows += len(pairs)
-            self.batch_bytes = batch.nbytes
-            yield names[keyspace_ids[0]], pairs
+            number, rows = self._unpack(batch, dict(metadata or {}))
+            if not previous <= number < len(names):
+                raise self._bad_batch(f"unexpected keyspace {number}")
+            previous = number
+            self.rows += len(rows)
+            yield names[number], rows
+
+    def _unpack(self, batch: Any, metadata: dict[bytes, bytes]) -> tuple[int, RowBatch]:
+        """Verify a record batch; return its keyspace's number and its rows."""
+        buffers = [
+            buffer.to_pybytes() if buffer else b""
+            for column in batch.columns
+            for buffer in column.buffers()
+        ]
+        if metadata.get(layout.CHECKSUM) != layout.batch_checksum(buffers):
+            raise self._bad_batch("checksum mismatch")
+        # The first buffer of each column marks its nulls.
+        _, numbers, _, key_offsets, keys, _, value_offsets, values = buffers
+        count = batch.num_rows
+        has_nulls = any(column.null_count for column in batch.columns)
+        if not count or numbers[:count] != numbers[:1] * count or has_nulls:
+            raise self._bad_batch("expected exactly one keyspace and no nulls")
+        end = _OFFSET_BYTES * (count + 1)  # Arrow may pad a buffer.
+        return numbers[0], RowBatch(
+            Column(key_offsets[:end], keys), Column(value_offsets[:end], values)
+        )
 
     def _bad_batch(self, reason: str) -> CorruptionError:
         return CorruptionError(f"bad snapshot batch after row {self.rows}: {reason}")

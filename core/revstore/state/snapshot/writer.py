@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from array import array
 from collections.abc import Callable, Iterable, Iterator
 from io import BytesIO
-from itertools import accumulate
+from itertools import chain
 from typing import Any
 
 import google_crc32c
 
 from revstore.interfaces.backend import Snapshot as Reader
 from revstore.state.apply.cluster import CONF, decode_conf_state
-from revstore.state.mvcc.checked_view import Columns, checked_view
+from revstore.state.mvcc.batches import RowBatch, scan_batches
+from revstore.state.mvcc.checked_view import checked_view
 from revstore.state.mvcc.meta_row import (
     STATE_KEY,
     StoreState,
@@ -24,9 +24,6 @@ from revstore.state.snapshot import format as layout
 from revstore.state.snapshot.format import SnapshotHeader
 from revstore.types import ConfState
 from revstore.version import ETCD_API_VERSION
-
-SCAN_ROWS = 64
-"""Number of rows read at a time; about 100 MB with maximum-size values."""
 
 
 def describe(reader: Reader, cluster_id: int, member_id: int) -> SnapshotHeader:
@@ -59,16 +56,15 @@ def write_snapshot(
     """
     view = checked_view(reader)
 
-    def read(keyspace: str) -> Iterator[Columns]:
-        for keys, values in view.scan_columns(keyspace, SCAN_ROWS):
-            # Rows are sent without checksums, so that older members can install them.
-            yield keys, list(map(plain_state, values)) if keyspace == META else values
+    def read(keyspace: str) -> Iterator[RowBatch]:
+        batches = scan_batches(view, keyspace, bytes_max=layout.BATCH_BYTES)
+        return map(_without_ledger, batches) if keyspace == META else batches
 
     yield from write_rows(read, header, compression)
 
 
 def write_rows(
-    read: Callable[[str], Iterable[Columns]],
+    read: Callable[[str], Iterable[RowBatch]],
     header: SnapshotHeader,
     compression: str | None,
 ) -> Iterator[bytes]:
@@ -79,10 +75,10 @@ def write_rows(
     crc = rows = 0
     with pa.ipc.new_stream(sink, schema, options=options) as stream:
         for number, name in enumerate(header.keyspaces):
-            for keys, values in _batches(read(name)):
-                rows += len(keys)
-                batch = make_batch(schema, number, keys, values)
-                stream.write_batch(batch, {layout.CHECKSUM: batch_checksum(batch)})
+            for batch in read(name):
+                rows += len(batch)
+                record_batch, checksum = make_batch(schema, number, batch)
+                stream.write_batch(record_batch, {layout.CHECKSUM: checksum})
                 chunk = sink.getvalue()
                 sink.seek(0)
                 sink.truncate()
@@ -92,25 +88,9 @@ def write_rows(
     yield chunk + layout.footer(rows, google_crc32c.extend(crc, chunk))
 
 
-def _batches(chunks: Iterable[Columns]) -> Iterator[Columns]:
-    """Yield runs of rows that exceed ``BATCH_BYTES`` by at most one row."""
-    keys: list[bytes] = []
-    values: list[bytes] = []
-    size = 0
-    for more_keys, more_values in chunks:
-        keys += more_keys
-        values += more_values
-        size += sum(map(len, more_keys)) + sum(map(len, more_values))
-        while size >= layout.BATCH_BYTES:
-            end, taken = len(keys), size
-            while (
-                less := taken - len(keys[end - 1]) - len(values[end - 1])
-            ) >= layout.BATCH_BYTES:
-                end, taken = end - 1, less
-            yield keys[:end], values[:end]
-            keys, values, size = keys[end:], values[end:], size - taken
-    if keys:
-        yield keys, values
+def _without_ledger(meta: RowBatch) -> RowBatch:
+    """Rows are sent without checksums, so that older members can install them."""
+    return RowBatch.of([(key, plain_state(row)) for key, row in meta.pairs()])
 
 
 def make_schema(header: SnapshotHeader) -> Any:
@@ -124,30 +104,17 @@ def make_schema(header: SnapshotHeader) -> Any:
     return pa.schema(fields, metadata={layout.METADATA: layout.encode_header(header)})
 
 
-def make_batch(
-    schema: Any, keyspace: int, keys: list[bytes], values: list[bytes]
-) -> Any:
-    """Build a record batch for one keyspace."""
+def make_batch(schema: Any, keyspace: int, rows: RowBatch) -> tuple[Any, bytes]:
+    """Return a record batch that shares the rows' buffers, and its checksum."""
     pa = layout.arrow()
-    buffer = pa.py_buffer(bytes((keyspace,)) * len(keys))
-    keyspaces = pa.Array.from_buffers(pa.uint8(), len(keys), [None, buffer])
-    columns = [keyspaces, _binary_column(keys), _binary_column(values)]
-    return pa.record_batch(columns, schema=schema)
-
-
-def _binary_column(items: list[bytes]) -> Any:
-    """Like ``pyarrow.array``, which copies the data again whenever its buffer grows."""
-    pa = layout.arrow()
-    offsets = array("i", accumulate(map(len, items), initial=0))
-    buffers = [None, pa.py_buffer(offsets), pa.py_buffer(b"".join(items))]
-    return pa.Array.from_buffers(pa.binary(), len(items), buffers)
-
-
-def batch_checksum(batch: Any) -> bytes:
-    """Return the CRC-32C of a batch's column buffers, as eight hex digits."""
-    crc = 0
-    for column in batch.columns:
-        for buffer in column.buffers():
-            if buffer is not None:
-                crc = google_crc32c.extend(crc, buffer.to_pybytes())
-    return b"%08x" % crc
+    columns = [
+        [bytes((keyspace,)) * len(rows)],
+        [rows.keys.offsets, rows.keys.data],
+        [rows.values.offsets, rows.values.data],
+    ]
+    arrays = [
+        pa.Array.from_buffers(kind, len(rows), [None, *map(pa.py_buffer, buffers)])
+        for kind, buffers in zip(schema.types, columns, strict=True)
+    ]
+    checksum = layout.batch_checksum(chain.from_iterable(columns))
+    return pa.record_batch(arrays, schema=schema), checksum
