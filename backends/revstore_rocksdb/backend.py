@@ -51,6 +51,7 @@ from revstore.interfaces.backend_tools import (
 )
 from revstore.interfaces.plugin_tools import damaged
 from revstore_rocksdb import compaction, deleted_runs
+from revstore_rocksdb.cutoff import Cutoff
 from revstore_rocksdb.engine import (
     engine_options,
     is_damage,
@@ -119,6 +120,7 @@ class RocksdbBackend(Backend):
         self._view_lock = threading.RLock()
         self._read_locks: weakref.WeakSet[threading.RLock] = weakref.WeakSet()
         """The views' locks; a multi-get can outlast the closing of its view."""
+        self._cutoff = Cutoff(self._open_views, self.stats)
         self._stalls = 0
         self._writes = 0
         """Number of batches written; protected by ``_view_lock``."""
@@ -173,6 +175,7 @@ class RocksdbBackend(Backend):
         with self._write_lock:
             self._check_usable()
             check_batch(batch, durability, self._prefixes, self.capabilities)
+            self._cutoff.before_write(batch)
             if not self._is_synced:
                 self._sync("a write")
             if should_ingest(batch) and not self._is_throttled():
@@ -384,9 +387,14 @@ class RocksdbBackend(Backend):
         # would wait while another thread reads from the disk.
         return list(values) if self._writes == writes else None
 
+    def _open_views(self) -> list[RocksdbSnapshot]:
+        with self._view_lock:
+            return list(self._snapshots)
+
     def release(self, snapshot: RocksdbSnapshot) -> None:
         """Forget a read view that is being closed."""
-        self._snapshots.discard(snapshot)
+        with self._view_lock:
+            self._snapshots.discard(snapshot)
 
     def stats(self) -> BackendStats:
         """See ``Backend.stats``."""
@@ -413,6 +421,7 @@ class RocksdbBackend(Backend):
 
     def set_quota(self, size_bytes: int) -> None:
         """See ``Backend.set_quota``; overwritten rows count until they are merged."""
+        self._cutoff.quota_bytes = size_bytes
         buffer_bytes = max(size_bytes // BUFFERS_PER_QUOTA, BUFFER_BYTES_MIN)
         if buffer_bytes >= self._options.write_buffer_bytes:
             return
@@ -448,6 +457,7 @@ class RocksdbBackend(Backend):
     def compact(self) -> Generator[None, None, None]:
         """See ``Backend.compact``; each step merges the rows of a few files."""
         with self._maintaining("defragmented"):
+            self._cutoff.before_merge()
             bounds = compaction.plan(self._db, self.directory)
         for first, end in pairwise((None, *bounds, None)):
             with self._maintaining("defragmented"):

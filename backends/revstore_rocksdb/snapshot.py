@@ -75,6 +75,7 @@ class RocksdbSnapshot(Snapshot):
         self.lock = RLock()
         """Held during a multi-get, which releases the GIL."""
         self.closed_reason = ""
+        self.may_be_cut_off = False
 
     def get(self, keyspace: str, key: bytes) -> bytes | None:
         """See ``Snapshot.get``."""
@@ -308,6 +309,10 @@ class RocksdbSnapshot(Snapshot):
         if isinstance(exc, TypeError | KeyError):
             return exc
         return storage_error(self._backend.directory, "cannot be read", exc)
+
+    def allow_cutoff(self) -> None:
+        """See ``Snapshot.allow_cutoff``."""
+        self.may_be_cut_off = True
 
     def close(self) -> None:
         """See ``Snapshot.close``."""

@@ -3,9 +3,8 @@
 Invariants:
 
 1. All data comes from a single read view, opened when the stream starts.
-2. The file is generated on the worker thread in steps, so that flushes can run in
-   between.
-3. Memory use is bounded by one step's output plus the transport's queue.
+2. The file is generated in steps on the reader thread, so it never delays a flush.
+3. Memory use is bounded by the output of two steps plus the transport's queue.
 """
 
 from __future__ import annotations
@@ -35,7 +34,7 @@ class SnapshotStreamer(StreamHandler):
         self._snapshot: Snapshot | None = None
         self._steps: Iterator[bytes] = iter(())
         self._working = False
-        """True while the worker thread is running a step."""
+        """True while the reader thread is running a step."""
         self._closed = False
         self._sent = 0
         self._version = ""
@@ -79,7 +78,7 @@ class SnapshotStreamer(StreamHandler):
             return
         if self._stream.writable():
             self._working = True
-            self._replica.run_in_thread(
+            self._replica.shell.run_in_reader(
                 lambda: next(self._steps, None), self._on_step_done
             )
 
@@ -94,8 +93,8 @@ class SnapshotStreamer(StreamHandler):
             self._close()
             self._stream.finish()
         else:
+            self._next_step()  # It runs while this step's output is sent.
             self._send(result)
-            self._next_step()
 
     def _send(self, data: bytes) -> None:
         for start in range(0, len(data), BLOB_BYTES):
@@ -113,7 +112,7 @@ class SnapshotStreamer(StreamHandler):
         self._stream.fail(error)
 
     def _close(self) -> None:
-        """Stop streaming. The read view is closed once the worker is done with it."""
+        """Stop streaming. The read view is closed once the thread is done with it."""
         self._closed = True
         if not self._working and self._snapshot is not None:
             self._steps = iter(())

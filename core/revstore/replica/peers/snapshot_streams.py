@@ -18,7 +18,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import Any, TypeVar
 
-from revstore.common import logs
+from revstore.common import gil, logs
 from revstore.errors import RevstoreError, TransportError
 from revstore.interfaces.consensus import Message
 from revstore.interfaces.peers import IncomingStream, OutgoingStream, Peers
@@ -72,7 +72,9 @@ class SnapshotStreams:
     def __init__(self, replica: Replica, peers: Peers) -> None:
         self._snapshots = replica.snapshots
         self._peers = peers
-        self._threads = ThreadPoolExecutor(THREADS, "revstore-snapshot")
+        self._threads = ThreadPoolExecutor(
+            THREADS, "revstore-snapshot", gil.use_long_pauses
+        )
         self._tasks: set[asyncio.Task[object]] = set()
         self._closed = False
 

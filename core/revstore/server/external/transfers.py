@@ -12,11 +12,17 @@ from contextlib import closing, suppress
 from functools import partial
 from typing import TypeVar
 
-from revstore.common import logs
-from revstore.errors import ApiError, ConfigError, CorruptionError, Unavailable
+from revstore.common import gil, logs
+from revstore.errors import (
+    ApiError,
+    ConfigError,
+    CorruptionError,
+    StorageError,
+    Unavailable,
+)
 from revstore.interfaces.backend import Snapshot as Reader
 from revstore.interfaces.consensus import Message, MessageType, Snapshot
-from revstore.interfaces.external_log import ExternalLog, LostEntriesError
+from revstore.interfaces.external_log import ExternalLog, LogSnapshot, LostEntriesError
 from revstore.proto import rpc_pb2
 from revstore.replica.external.cache import log_snapshot
 from revstore.replica.replica import Replica
@@ -28,9 +34,32 @@ LOG = logs.get(__name__)
 T = TypeVar("T")
 
 
+def snapshot_to_save(reader: Reader, cluster_id: int) -> LogSnapshot:
+    """Like ``log_snapshot``, but a failed read raises Unavailable unless it found damage.
+
+    The backend closes the view if the log is too slow, which must not stop the member.
+    """
+    snapshot = log_snapshot(reader, cluster_id)
+
+    def chunks() -> Iterator[bytes]:
+        try:
+            yield from snapshot.chunks
+        except CorruptionError:
+            raise
+        except StorageError as exc:
+            raise Unavailable(f"{exc}") from exc
+
+    return LogSnapshot(snapshot.index, snapshot.term, chunks())
+
+
 async def in_thread(log: ExternalLog, work: Callable[[], T]) -> T:
     """Run ``work``, which uses ``log``. If canceled, close the log and wait for it."""
-    running = asyncio.ensure_future(asyncio.to_thread(work))
+
+    def run() -> T:
+        gil.use_long_pauses()
+        return work()
+
+    running = asyncio.ensure_future(asyncio.to_thread(run))
     try:
         return await asyncio.shield(running)
     except asyncio.CancelledError:
@@ -120,7 +149,7 @@ class Transfers:
         if not head.needs_snapshot or replica.alarms.members(rpc_pb2.CORRUPT):
             return
         with closing(await self._view()) as reader:
-            snapshot = log_snapshot(reader, replica.cluster_id)
+            snapshot = snapshot_to_save(reader, replica.cluster_id)
             await in_thread(log, partial(log.save_snapshot, snapshot))
         LOG.info("saved a snapshot to the external log", index=snapshot.index)
 

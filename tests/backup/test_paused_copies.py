@@ -1,0 +1,115 @@
+"""No paused backup, snapshot or upload makes a store run out of its quota."""
+
+from contextlib import closing, contextmanager
+from random import Random
+
+import pytest
+
+from revstore.api.inprocess import open_stream
+from revstore.backup.feed import MemberFeed
+from revstore.errors import ApiError, StorageError, Unavailable
+from revstore.interfaces.consensus import Message, MessageType
+from revstore.proto import rpc_pb2 as r
+from revstore.server.external.transfers import snapshot_to_save
+from tests.replica.cluster import VirtualCluster
+
+pytestmark = pytest.mark.slow
+
+QUOTA_BYTES = 8_000_000
+VALUE_BYTES = 200_000
+
+
+@contextmanager
+def backup_stream(member):
+    """Each of these yields a function that reads on, and the error of a cut-off."""
+    path = "/etcdserverpb.Maintenance/Snapshot"
+    stream = open_stream(member.table, path, queue_messages_max=1)
+    stream.push(b"")
+
+    def read():
+        for _ in range(20):
+            if (message := stream.take()) is not None:
+                return message
+            member.cluster.settle()
+        if stream.error is not None:
+            raise stream.error
+        return None
+
+    yield read, ApiError
+    stream.cancel()
+
+
+@contextmanager
+def peer_snapshot(member):
+    ready = []
+    message = Message(MessageType.SNAP, 7, member.id, member.replica.term)
+    member.replica.snapshots.start_sending(message, ready.append)
+    member.cluster.until(lambda: ready)
+    with closing(ready[0]) as outgoing:
+        yield outgoing.read, StorageError
+
+
+@contextmanager
+def archive_base(member):
+    with closing(MemberFeed(member.replica).open_backup()) as stream:
+        yield stream.read, StorageError
+
+
+@contextmanager
+def external_log_snapshot(member):
+    """Any error but Unavailable would stop the member."""
+    member.replica.open_snapshot((views := []).append)
+    member.cluster.until(lambda: views)
+    with views[0] as view:
+        chunks = iter(snapshot_to_save(view, 1).chunks)
+        yield lambda: next(chunks, None), Unavailable
+
+
+def write(member, random, prefix, count):
+    for number in range(count):
+        member.write(b"%b%d" % (prefix, number), random.randbytes(VALUE_BYTES))
+    compact(member)
+
+
+def compact(member):
+    revision = member.replica.store.revision
+    member.request("KV/Compact", r.CompactionRequest(revision=revision, physical=True))
+
+
+@pytest.fixture(params=["lmdb", "rocksdb"])
+def member(request, tmp_path):
+    """A member whose keys take 60% of its quota."""
+    options = {"backend": request.param, "quota_bytes": QUOTA_BYTES}
+    with VirtualCluster(tmp_path, count=1, **options) as cluster:
+        write(cluster.elect("a"), Random(0), b"old", 24)
+        yield cluster["a"]
+
+
+@pytest.mark.parametrize(
+    "copy", [backup_stream, peer_snapshot, archive_base, external_log_snapshot]
+)
+def test_paused_copy_is_cut_off(member, copy):
+    """The store reuses the space of what the copy still needs; only the copy fails."""
+    random = Random(1)
+    with copy(member) as (read, error):
+        while not read():
+            pass
+        member.request("KV/DeleteRange", r.DeleteRangeRequest(key=b"o", range_end=b"p"))
+        compact(member)
+        write(member, random, b"new", 24)
+        for _ in range(5):
+            write(member, random, b"new", 6)
+        assert not member.replica.alarms.members()
+        assert member.replica.store.size_bytes < 2 * QUOTA_BYTES
+        with pytest.raises(error, match="outgrew its quota"):
+            list(iter(read, None))
+    assert member.replica.failure is None
+
+
+def test_copy_survives_moderate_writes(member):
+    """A pause alone does not end it."""
+    with archive_base(member) as (read, _):
+        for number in range(3):
+            member.write(b"key", Random(number).randbytes(VALUE_BYTES))
+            member.cluster.advance(2.5)
+        assert sum(map(len, iter(read, None))) > 24 * VALUE_BYTES
