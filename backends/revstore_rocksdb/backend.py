@@ -23,8 +23,9 @@ import shutil
 import threading
 import time
 import weakref
-from collections.abc import Generator, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from itertools import chain, pairwise
 from pathlib import Path
 from traceback import clear_frames
@@ -34,11 +35,14 @@ import rocksdict
 
 from revstore.errors import PoisonedError, StorageError, UsageError
 from revstore.interfaces.backend import (
+    KEY_BYTES_MAX,
+    VALUE_BYTES_MAX,
     Backend,
     BackendStats,
     Durability,
     KeyspaceBatch,
     Snapshot,
+    SortedRows,
     WriteBatch,
 )
 from revstore.interfaces.backend_tools import (
@@ -48,8 +52,9 @@ from revstore.interfaces.backend_tools import (
     guard_forks,
     make_immortal,
     paced,
+    survey,
 )
-from revstore.interfaces.plugin_tools import damaged
+from revstore.interfaces.plugin_tools import damaged, pause_if_due
 from revstore_rocksdb import compaction, deleted_runs
 from revstore_rocksdb.cutoff import Cutoff
 from revstore_rocksdb.engine import (
@@ -101,6 +106,9 @@ STAT_PROPERTIES = (
     "is-write-stopped",
     "num-running-compactions",
 )
+
+Fill = Callable[[rocksdict.WriteBatch], None]
+"""Adds a write's changes to a new batch."""
 
 
 class RocksdbBackend(Backend):
@@ -175,22 +183,42 @@ class RocksdbBackend(Backend):
         with self._write_lock:
             self._check_usable()
             check_batch(batch, durability, self._prefixes, self.capabilities)
-            self._cutoff.before_write(batch)
-            if not self._is_synced:
-                self._sync("a write")
+            changes = batch.keyspaces.values()
+            self._prepare(survey(part.puts).size_bytes for part in changes)
             if should_ingest(batch) and not self._is_throttled():
                 self._ingest(batch)
+            else:
+                self._write(partial(self._add_batch, batch), durability)
+
+    def write_sorted(self, parts: Sequence[SortedRows], durability: Durability) -> None:
+        """See ``Backend.write_sorted``."""
+        with self._write_lock:
+            self._check_usable()
+            if not all(
+                part.keyspace in self._prefixes and _fits(part) for part in parts
+            ):
+                super().write_sorted(parts, durability)  # It checks each row.
                 return
-            waited = 0.0
-            while not self._try_write(batch):
-                if waited > self._options.stall_seconds_max:
-                    raise self._poisoned(
-                        "a write", f"the engine stalled for {waited:.0f} s"
-                    )
-                waited += self._wait_out_stall()
-            self._is_synced = False
-            if durability >= Durability.SYNC:
-                self._sync("a write")
+            self._prepare(part.size_bytes for part in parts)
+            self._write(partial(self._add_parts, parts), durability)
+
+    def _prepare(self, sizes: Iterable[int]) -> None:
+        """Prepare a batch that puts rows of these sizes."""
+        self._cutoff.before_write(sizes)
+        if not self._is_synced:
+            self._sync("a write")
+
+    def _write(self, fill: Fill, durability: Durability) -> None:
+        waited = 0.0
+        while not self._try_write(fill):
+            if waited > self._options.stall_seconds_max:
+                raise self._poisoned(
+                    "a write", f"the engine stalled for {waited:.0f} s"
+                )
+            waited += self._wait_out_stall()
+        self._is_synced = False
+        if durability >= Durability.SYNC:
+            self._sync("a write")
 
     def _is_throttled(self) -> bool:
         """Return whether compaction is behind. Ingestion would wait indefinitely."""
@@ -233,15 +261,14 @@ class RocksdbBackend(Backend):
             if not is_stall(exc):
                 raise
 
-    def _try_write(self, batch: WriteBatch) -> bool:
+    def _try_write(self, fill: Fill) -> bool:
         """Write a batch; return False if a write stall prevented it."""
         try:
             # A RocksDB batch can be used only once, even if the write is rejected.
             prepared = rocksdict.WriteBatch(raw_mode=True)
             prepared.delete(marker(self._batch))
             prepared.put(marker(self._batch + 1), b"")
-            for name, changes in batch.keyspaces.items():
-                self._add(prepared, self._prefixes[name], changes)
+            fill(prepared)
         except (TypeError, KeyError):
             raise
         except Exception as exc:
@@ -258,6 +285,19 @@ class RocksdbBackend(Backend):
             raise self._poisoned("a write", exc) from exc
         self._batch += 1
         return True
+
+    def _add_parts(
+        self, parts: Sequence[SortedRows], prepared: rocksdict.WriteBatch
+    ) -> None:
+        put = prepared.put
+        for part in parts:
+            for key, value in part.pairs(self._prefixes[part.keyspace]):
+                put(key, value)
+            pause_if_due()
+
+    def _add_batch(self, batch: WriteBatch, prepared: rocksdict.WriteBatch) -> None:
+        for name, changes in batch.keyspaces.items():
+            self._add(prepared, self._prefixes[name], changes)
 
     def _add(
         self, prepared: rocksdict.WriteBatch, prefix: bytes, changes: KeyspaceBatch
@@ -531,6 +571,10 @@ class RocksdbBackend(Backend):
         self._check_open()
         if self._poison_reason:
             raise PoisonedError(self._poison_reason)
+
+
+def _fits(rows: SortedRows) -> bool:
+    return rows.key_bytes_max <= KEY_BYTES_MAX and rows.size_bytes <= VALUE_BYTES_MAX
 
 
 def _find_problems(db: rocksdict.Rdict) -> list[str]:

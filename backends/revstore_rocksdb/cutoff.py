@@ -9,8 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from weakref import WeakKeyDictionary
 
-from revstore.interfaces.backend import BackendStats, WriteBatch
-from revstore.interfaces.backend_tools import survey
+from revstore.interfaces.backend import BackendStats
 from revstore_rocksdb.snapshot import RocksdbSnapshot
 
 FILE_QUOTAS_MAX = 1.5
@@ -38,11 +37,12 @@ class Cutoff:
         self._starts = WeakKeyDictionary()
         """The sizes before the first write that each view does not see."""
 
-    def before_write(self, batch: WriteBatch) -> None:
+    def before_write(self, sizes: Iterable[int]) -> None:
+        """Close the views for which rows of these sizes leave no room."""
         if not (views := self._willing()):
             return
         now = self._stats()
-        added = sum(survey(part.puts).size_bytes for part in batch.keyspaces.values())
+        added = sum(sizes)
         for view in views:
             if self._has_outgrown(self._starts.setdefault(view, now), now, added):
                 view.end(STALLED)
