@@ -27,6 +27,8 @@ from revstore.state.mvcc.scrub import verify_view
 from revstore.state.mvcc.tables import CHANGES, CURRENT, REPLACED, SUPERSEDED, log_key
 
 STEP_BYTES = 256 * 1024
+STEP_ROWS = 1024
+"""On a cold disk each row costs a seek, and other work waits for the step."""
 _LOG_KEY_BYTES_MAX = len(log_key(0, 0, True))
 _TOMBSTONE_GROWTH_BYTES = 4
 """The most by which a tombstone exceeds its value in CHANGES; both contain the key."""
@@ -76,7 +78,8 @@ def _verify_history(view: CheckedView) -> Generator[bytes, None, BucketRows]:
             size += len(rows.values.data)
         yield b""
     size += changes * (_LOG_KEY_BYTES_MAX + _TOMBSTONE_GROWTH_BYTES)
-    return BucketRows(log_batches(view), changes, size, _LOG_KEY_BYTES_MAX)
+    batches = log_batches(view, STEP_ROWS, STEP_BYTES)
+    return BucketRows(batches, changes, size, _LOG_KEY_BYTES_MAX)
 
 
 def _chunks(pieces: Iterable[bytes]) -> Iterator[bytes]:
