@@ -61,7 +61,7 @@ class LazyKernel(Kernel):
         self._module = None
 
     @property
-    def code(self) -> Any:  # type: ignore[override] # only ``_kernels`` are assigned
+    def code(self) -> Any:
         if self._module is None and status() == IN_USE:
             self._module = _load(self._path)
         return None if _is_suspended else self._module

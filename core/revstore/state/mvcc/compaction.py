@@ -225,7 +225,8 @@ def obsolete_keys(changes: RowBatch, finished: int, goal: int) -> list[list[byte
     """
     if HISTORY.code is not None:
         keys: list[list[bytes]] | None
-        if keys := HISTORY.accept(HISTORY.code.obsolete_keys(changes, finished, goal)):
+        keys = HISTORY.accept(HISTORY.code.obsolete_keys(changes, finished, goal))
+        if keys is not None:
             return keys
     in_changes: list[bytes] = []
     in_replaced: list[bytes] = []

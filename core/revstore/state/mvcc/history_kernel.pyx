@@ -57,6 +57,8 @@ cdef enum:
     HINTS_MIN = 1 << 10
     HINTS_MAX = 1 << 20
     HINTS_PER_BUCKET = 4
+    PUTS_PER_WRONG_GUESS = 32
+    GUESS_CREDIT_MAX = 4096
 
 cdef enum Keyspace:  # In the order of ``log_pages.JOINED``.
     CURRENT
@@ -64,6 +66,7 @@ cdef enum Keyspace:  # In the order of ``log_pages.JOINED``.
     VERSIONS
 
 cdef enum Lookup:  # What a search does next.
+    GUESSED_ROW  # Like ``OLDER_ROW``, but the key need not have changed at ``end``.
     NEWEST_ROW  # Get the key from CURRENT.
     OLDER_ROW  # Get the row that was replaced at ``end``.
     NEXT_INDEXED  # Seek the key's next change in VERSIONS.
@@ -103,10 +106,14 @@ cdef class Hints:
 
     A walk passes the rows that later pages need. Without hints, each row of a key with
     many versions would cost a walk of its own.
+
+    Keys that were written together are often replaced together, so a put without a hint
+    tries the revision that replaced its sibling. ``credit`` limits the wrong guesses.
     """
 
     cdef Hint* slots
     cdef size_t capacity, evictions
+    cdef int credit
 
     def __cinit__(self):
         self.allocate(HINTS_MIN)
@@ -275,12 +282,32 @@ cdef class Join:
         return sort_revisions(self.searches, self.count)
 
     cdef int search_group(self, Search* group, size_t count) except -1 nogil:
+        """Search for the first change of each revision, and then for its siblings."""
+        cdef bint may_guess = self.hints.credit >= 0
+        cdef bint is_sibling[GROUP_ROWS_MAX]
+        cdef uint64_t guess = 0
+        cdef size_t index
+        self.hints.credit = min(self.hints.credit + <int>count, <int>GUESS_CREDIT_MAX)
+        for index in range(count):
+            main = group[index].change.at.main
+            is_sibling[index] = may_guess and index > 0 and main == group[index - 1].change.at.main
+            if not is_sibling[index]:
+                self.begin_search(&group[index], 0)
+        cdef int outcome = self.finish_searches(group, count)
+        if outcome != FOUND:
+            return outcome
+        for index in range(count):
+            if is_sibling[index]:
+                self.begin_search(&group[index], guess)
+            else:
+                guess = group[index].end
+        return self.finish_searches(group, count)
+
+    cdef int finish_searches(self, Search* group, size_t count) except -1 nogil:
         cdef Search* waiting[GROUP_ROWS_MAX]
         cdef size_t index, waiting_count
         cdef int lookup, outcome
         cdef bint is_unfinished = True
-        for index in range(count):
-            self.begin_search(&group[index])
         while is_unfinished:
             is_unfinished = False
             for lookup in range(NOTHING):
@@ -317,7 +344,7 @@ cdef class Join:
         for index in range(count):
             search = waiting[index]
             before = writer
-            if search.lookup == OLDER_ROW:
+            if search.lookup in (GUESSED_ROW, OLDER_ROW):
                 put_prefix(&writer, search.end)
             elif search.lookup == PREVIOUS_ROW:
                 put_prefix(&writer, search.change.at.main)
@@ -394,17 +421,25 @@ cdef class Join:
 
     # ----- one search; see ``history._search``. False means that the row is missing.
 
-    cdef void begin_search(self, Search* search) noexcept nogil:
+    cdef void begin_search(self, Search* search, uint64_t guess) noexcept nogil:
         if search.change.is_deletion:
             self.on_found(search, missing())
-        else:
-            search.end = self.hints.pop(search.change.key, search.change.at.main)
-            search.lookup = OLDER_ROW if search.end else NEWEST_ROW
+            return
+        search.end = self.hints.pop(search.change.key, search.change.at.main)
+        search.lookup = OLDER_ROW
+        if not search.end:
+            search.end = guess
+            search.lookup = GUESSED_ROW if guess else NEWEST_ROW
 
     cdef bint on_row(self, Search* search, Span row) noexcept nogil:
         cdef Change* change = &search.change
         cdef Stored stored
         cdef bint is_far
+        if is_missing(row) and search.lookup == GUESSED_ROW:
+            self.hints.credit -= PUTS_PER_WRONG_GUESS
+            search.end = 0
+            search.lookup = NEWEST_ROW
+            return True
         if is_missing(row):
             if search.has_used_index or search.lookup == PREVIOUS_ROW:
                 return False
