@@ -299,7 +299,9 @@ class LmdbSnapshot(Snapshot):
         # Reading beyond the end of the file would fault.
         root, depth = check.tree.root, check.tree.depth
         padding = self._spaces[keyspace].padding
-        tree = WALK.code.Tree(mapped.layout, self.file_bytes, root, depth, padding)
+        tree = WALK.code.Tree(
+            mapped.layout, self.file_bytes, root, depth, padding, self.txn.id()
+        )
         self._trees[keyspace] = tree
         return tree
 

@@ -36,6 +36,8 @@ cdef enum:
     PREFETCH_HEAD_BYTES = 128
     PREFETCH_NODE_BYTES = 40
     PREFETCH_VALUE_BYTES_MAX = 512
+    OLD_HEADER_BYTES = 16
+    TRANSACTION_AT = 8
     # Offsets from the end of a page's header.
     FLAGS_BACK = 6
     PAGE_COUNT_BACK = 4
@@ -57,7 +59,7 @@ cdef class Tree:
     """One database in one read transaction."""
 
     cdef Layout layout
-    cdef uint64_t root, file_bytes
+    cdef uint64_t root, file_bytes, transaction
     cdef int depth
     cdef bytes padding_owner
     cdef Span padding, file
@@ -69,11 +71,13 @@ cdef class Tree:
     cdef uint64_t checked[REMEMBERED_BRANCHES]  # The fingerprints of checked branches.
 
     def __cinit__(
-        self, Layout layout, uint64_t file_bytes, uint64_t root, int depth, bytes padding not None
+        self, Layout layout, uint64_t file_bytes, uint64_t root, int depth,
+        bytes padding not None, uint64_t transaction,
     ):
         if not 0 <= depth <= DEPTH_MAX or not 0 < layout.page_bytes <= PAGE_BYTES_MAX:
             raise ValueError("invalid depth or page size")
         self.layout, self.file_bytes, self.root, self.depth = layout, file_bytes, root, depth
+        self.transaction = transaction
         self.padding_owner = padding
         self.padding = span_of(padding)
         self.calls = TreeCalls(<void*>self, find_in_tree, locate_in_tree)
@@ -258,6 +262,8 @@ cdef class Tree:
     cdef bint check(self, int level) noexcept nogil:
         """Check a page of the path (invariant 2)."""
         cdef Page* page = &self.path[level]
+        if not self.is_committed(page.head):
+            return False
         if level == self.depth - 1:
             return (
                 is_tiled(&self.layout, page, LEAF)
@@ -272,6 +278,12 @@ cdef class Tree:
                 return False
             self.checked[page.number % REMEMBERED_BRANCHES] = fingerprint
         return True
+
+    cdef inline bint is_committed(self, Span header) noexcept nogil:
+        """Check the transaction that a page of LMDB 1.0 names, as LMDB does."""
+        if self.layout.header_bytes == OLD_HEADER_BYTES:
+            return True
+        return little_endian(header, TRANSACTION_AT, 8) <= self.transaction
 
     cdef bint is_in_place(self, Span key) noexcept nogil:
         """Return whether the path's branches lead to this key."""
@@ -333,6 +345,7 @@ cdef class Tree:
         return (
             little_endian(pages, 0, 8) == number
             and little_endian(pages, header - FLAGS_BACK, 2) == OVERFLOW
+            and self.is_committed(pages)
             and header + size <= count * self.layout.page_bytes <= pages.size
         )
 
