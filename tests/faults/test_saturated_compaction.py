@@ -1,0 +1,61 @@
+"""Compaction keeps up with the highest write rate, so the store's size levels off."""
+
+import os
+import subprocess
+from contextlib import ExitStack
+
+import pytest
+
+import revstore
+from tests.support.etcd import needs_tools, tool
+from tests.support.server import start_server
+
+ROUNDS = 20
+INTERVAL_S = float(os.environ.get("COMPACTION_INTERVAL_S", "30"))
+LOADS = {
+    "puts": "put --key-size=32",
+    "transactions": "txn-put --key-size=32 --txn-ops=20",
+}
+SHAPE = "--conns=4 --clients=256 --key-space-size=100000 --val-size=256"
+GROWTH_MAX = 1.5
+"""A compaction that falls behind lets the size double from one half to the next."""
+
+
+def start_load(stack, address, load):
+    arguments = f"--endpoints={address} {LOADS[load]} {SHAPE} --total=2000000000"
+    quiet = {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
+    writer = subprocess.Popen([tool("benchmark"), *arguments.split()], **quiet)
+    stack.enter_context(writer)
+    stack.callback(writer.kill)
+    return writer
+
+
+@needs_tools
+@pytest.mark.slow
+@pytest.mark.timeout(1800)
+@pytest.mark.parametrize(
+    ("backend", "load"),
+    [("lmdb", "puts"), ("lmdb", "transactions"), ("rocksdb", "transactions")],
+)
+def test_size_levels_off(tmp_path, long_run, backend, load):
+    """Ten minutes of overwrites, with a compaction every 30 seconds."""
+    if not long_run:
+        pytest.skip("needs --long")
+    sizes, revisions = [], [0]
+    with ExitStack() as stack:
+        server = start_server(backend, tmp_path / "data", quota_backend_bytes=8 << 30)
+        stack.enter_context(server)
+        client = stack.enter_context(revstore.connect(server.address, timeout_s=60))
+        writer = start_load(stack, server.address, load)
+        for started in range(ROUNDS):
+            with pytest.raises(subprocess.TimeoutExpired):
+                writer.wait(INTERVAL_S)
+            status = client.maintenance.status()
+            finished = server.log_text.count("finished scheduled compaction")
+            print(f"revision {status.revision}: {status.db_size >> 20} MiB")  # noqa: T201
+            assert finished >= started - 1, "compactions are piling up"
+            assert status.revision > revisions[-1], "the writes have stopped"
+            sizes.append(status.db_size)
+            revisions.append(status.revision)
+            client.compact(status.revision)
+    assert max(sizes) < GROWTH_MAX * max(sizes[: ROUNDS // 2])
