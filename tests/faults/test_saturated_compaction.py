@@ -3,6 +3,7 @@
 import os
 import subprocess
 from contextlib import ExitStack
+from statistics import mean
 
 import pytest
 
@@ -17,7 +18,7 @@ LOADS = {
     "transactions": "txn-put --key-size=32 --txn-ops=20",
 }
 SHAPE = "--conns=4 --clients=256 --key-space-size=100000 --val-size=256"
-GROWTH_MAX = 1.5
+GROWTH_MAX = 1.3
 """A compaction that falls behind lets the size double from one half to the next."""
 
 
@@ -58,4 +59,5 @@ def test_size_levels_off(tmp_path, long_run, backend, load):
             sizes.append(status.db_size)
             revisions.append(status.revision)
             client.compact(status.revision)
-    assert max(sizes) < GROWTH_MAX * max(sizes[: ROUNDS // 2])
+    # RocksDB's size swings with its own merges.
+    assert mean(sizes[-ROUNDS // 4 :]) < GROWTH_MAX * max(sizes[: ROUNDS // 2])

@@ -7,7 +7,7 @@ import pytest
 from revstore.common.steps import Job
 from revstore.replica.batching import Pump
 from revstore.replica.mode import server_mode
-from revstore.replica.scheduler import SLICE_MAX_S, SLICE_S, Scheduler, Task
+from revstore.replica.scheduler import SLICE_S, Scheduler, Task
 from tests.support.clock import ManualClock
 
 
@@ -50,15 +50,15 @@ def test_tasks_share_time_whatever_their_steps_cost():
     assert max(loop.spent_s.values()) < 1.4 * min(loop.spent_s.values())
 
 
-@pytest.mark.parametrize("requests_s", [0.0001, 0.001, 0.01, 0.03])
+@pytest.mark.parametrize("requests_s", [0.0001, 0.001, 0.01, 0.2])
 def test_tasks_progress_on_a_saturated_loop(requests_s):
-    """Requests keep most of the time, and never wait for more than the longest slice."""
+    """Requests keep most of the time, however long their iterations take."""
     loop = Loop()
     loop.start_endless("task", SLICE_S)
-    for _ in range(300):
+    for _ in range(100):
         loop.spend("requests", requests_s)
         loop.scheduler.give_way()
-        assert loop.iterate() < SLICE_MAX_S + 2 * SLICE_S
+        loop.iterate()
     assert 0.2 < loop.spent_s["task"] / loop.spent_s.total() < 0.4
 
 

@@ -4,12 +4,12 @@ All long work on the loop is a ``Task``, which does one short step per call.
 
 Invariants:
 
-1. A loop iteration runs at most one slice: the steps of one task, for about ``SLICE_S``.
+1. A loop iteration runs one slice: the steps of one task, for about ``SLICE_S``.
    Tasks take turns.
 2. Requests go first. A write needs several iterations, and no slice runs between them
    (``give_way``). Slices do run while a request waits for the disk or for a peer.
-3. No task starves. If requests keep the loop for ``WAIT_MAX_S``, the next slice runs
-   anyway, and grows with the time that it has waited.
+3. No task starves. If requests keep the loop for ``WAIT_MAX_S``, slices run anyway,
+   in proportion to the time that they have waited.
 4. All decisions depend only on the shell's clock, so a simulation is repeatable.
 """
 
@@ -27,7 +27,8 @@ SLICE_S = 0.0002
 WAIT_MAX_S = 0.003
 SATURATED_RATIO = 0.5
 """On a saturated loop, the time for tasks per second that requests have taken."""
-SLICE_MAX_S = 0.01
+SHARE_MAX_S = 0.1
+"""Limits that time in one iteration, because the process may have been suspended."""
 
 Step = Callable[[], bool | Job[Any] | None]
 """Does one step, and returns whether more follow, or a job that must run first."""
@@ -109,7 +110,7 @@ class Scheduler:
         self._gives_way = False
         self._waiting_since = self._now()
         if may_run:
-            self._run_slice(SLICE_S)
+            self._run_slices(0.0)
         else:
             self.loop.schedule(self._on_iteration)
 
@@ -135,16 +136,28 @@ class Scheduler:
         if not self._ready:
             self._is_idle = True
         elif waited_s >= WAIT_MAX_S:
-            self._run_slice(min(waited_s * SATURATED_RATIO, SLICE_MAX_S))
+            self._run_slices(min(waited_s * SATURATED_RATIO, SHARE_MAX_S))
         elif self._gives_way:
             self._gives_way = False
             self.loop.schedule(self._on_iteration)
         else:
-            self._run_slice(SLICE_S)
+            self._run_slices(0.0)
 
-    def _run_slice(self, duration_s: float) -> None:
+    def _run_slices(self, share_s: float) -> None:
+        """Run one slice, and more until ``share_s`` is used up."""
+        end_s = self.busy_s + share_s
+        try:
+            self._run_slice()
+            while self._ready and self.busy_s < end_s:
+                self._run_slice()
+        finally:
+            # An exception in one read's callback must not strand all other work.
+            self._waiting_since = self._now()
+            self.loop.schedule(self._on_iteration)
+
+    def _run_slice(self) -> None:
         task, _ = self._ready.popitem(last=False)
-        end_s = self.busy_s + duration_s
+        end_s = self.busy_s + SLICE_S
         outcome: bool | Job[Any] | None = True
         try:
             while outcome is True and self.busy_s < end_s:
@@ -153,11 +166,8 @@ class Scheduler:
                 # A virtual clock stands still during a step, but the slice must end.
                 self.busy_s += (self._now() - started_at) or SLICE_S
         finally:
-            # An exception in one read's callback must not strand all other work.
             if isinstance(outcome, Job):
                 self._ready.pop(task, None)  # The step may have started its own task.
                 task.start_after_job(outcome)
             elif outcome:
                 self.add(task)
-            self._waiting_since = self._now()
-            self.loop.schedule(self._on_iteration)
