@@ -301,6 +301,6 @@ def test_cluster_version_has_no_patch_number(shell: VirtualShell) -> None:
 
 def test_failed_tick_stops_replica(shell: VirtualShell) -> None:
     """A member must not keep running without heartbeats and timeouts."""
-    with patch.object(shell.serve().space, "measure", side_effect=ZeroDivisionError):
+    with patch.object(shell.serve().space, "tick", side_effect=ZeroDivisionError):
         shell.replica.tick()
     assert isinstance(shell.replica.failure, ZeroDivisionError)

@@ -26,9 +26,9 @@ class LinkAges:
         replica = self._replica
         if replica.settings.health_interval_s and replica.is_reachable is not None:
             self._connected_at = {
-                member.ID: self._connected_at.get(member.ID, now)
-                for member in replica.cluster.members()
-                if replica.is_reachable(member.ID)
+                member: self._connected_at.get(member, now)
+                for member in replica.member_ids
+                if replica.is_reachable(member)
             }
 
     def steady(self, members: Iterable[int]) -> set[int]:

@@ -23,6 +23,9 @@ from revstore.types import ApplyResult
 
 LOG = logs.get(__name__)
 
+MEASURE_INTERVAL_S = 1.0
+"""The size is measured after each flush, but an engine may also change it by itself."""
+
 OnRejected = Callable[[ApiError], None]
 
 
@@ -36,15 +39,22 @@ class Space:
         self._proposer = proposer
         self._flusher = flusher
         self.flushed_bytes = 0
+        self._measured_at = 0.0
         self._reclaimed = 0
         """The number of versions that had been compacted at the last merge."""
         self._waiting_for_alarm: list[OnRejected] = []
         self._waiting_for_defrag: list[OnFinished] = []
         self.measure()
 
+    def tick(self, now: float) -> None:
+        """Update the size if it is old. Raises: StorageError."""
+        if now >= self._measured_at + MEASURE_INTERVAL_S:
+            self.measure()
+
     def measure(self) -> None:
         """Update the size. Raises: StorageError."""
         replica = self._replica
+        self._measured_at = replica.clock.now()
         stats = replica.backend.stats()
         reuses_space = replica.backend.capabilities.reuses_space
         self.flushed_bytes = (

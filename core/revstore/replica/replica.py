@@ -362,6 +362,7 @@ class Replica(ReplicaView):
                 for batch in deferred:
                     self._persist(batch)
                 self.flusher.on_installed()
+                self.space.measure()
                 self.watches.start()
                 self._start_due_work()
             except Exception as exc:
@@ -427,7 +428,7 @@ class Replica(ReplicaView):
         self.forwarding.tick(now)
         self.corruption.tick(now)
         self.digest_check.tick(now)
-        self.space.measure()
+        self.space.tick(now)
         self._start_due_work()
         self.leases.tick()
         self.compaction.tick(now)
@@ -445,7 +446,8 @@ class Replica(ReplicaView):
         """Update the state that depends on the applied membership."""
         cluster = self.cluster
         self.is_learner = self.member_id in cluster.learners()
-        self.is_only_member = len(cluster.members()) < 2
+        self.member_ids = [member.ID for member in cluster.members()]
+        self.is_only_member = len(self.member_ids) < 2
         if self.on_membership_changed is not None:
             self.on_membership_changed()
         if self.on_members is not None:

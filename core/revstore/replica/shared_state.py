@@ -101,6 +101,8 @@ class ReplicaView(ABC):
         self.leader = 0
         """The leader's member ID, or 0 if unknown."""
         self.is_learner = False
+        self.member_ids: list[int] = []
+        """The members as of the applied index."""
         self.is_only_member = False
         status = parts.consensus.status()
         self.term = status.term
