@@ -22,11 +22,13 @@ from revstore.lazy import lazy_names
 
 if TYPE_CHECKING:
     from revstore import aio, client, codecs, errors, recipes
+    from revstore.client.retry import OutcomeUnknown
     from revstore.client.sync import connect
     from revstore.common.native_faults import set_fault_handlers
     from revstore.common.prefixes import prefix_end
+    from revstore.embedded.open_sync import open_store as open
+    from revstore.embedded.sharing.sync import SharedStore
     from revstore.embedded.sync import EmbeddedStore
-    from revstore.embedded.sync import open_store as open
     from revstore.errors import ApiError, RevstoreError
     from revstore.library.rows import Rows
     from revstore.library.sync.lease import Lease
@@ -63,12 +65,14 @@ __all__ = [
     "Lease",
     "LeaseInfo",
     "Operation",
+    "OutcomeUnknown",
     "Position",
     "Put",
     "PutResult",
     "RangeResult",
     "RevstoreError",
     "Rows",
+    "SharedStore",
     "Store",
     "Txn",
     "TxnResult",
@@ -97,9 +101,12 @@ __getattr__, __dir__ = lazy_names(
     {
         "aio": "aio=",
         "client": "client=",
+        "client.retry": "OutcomeUnknown",
         "client.sync": "connect",
         "codecs": "codecs=",
-        "embedded.sync": "EmbeddedStore open=open_store",
+        "embedded.open_sync": "open=open_store",
+        "embedded.sharing.sync": "SharedStore",
+        "embedded.sync": "EmbeddedStore",
         "errors": "errors= ApiError RevstoreError",
         "library.rows": "Rows",
         "common.native_faults": "set_fault_handlers",

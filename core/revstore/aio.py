@@ -18,7 +18,8 @@ if TYPE_CHECKING:
     from revstore.client.aio import connect
     from revstore.common.closing import AsyncOpening
     from revstore.embedded.aio import AsyncEmbeddedStore
-    from revstore.embedded.aio import open_store as open
+    from revstore.embedded.open_aio import open_store as open
+    from revstore.embedded.sharing.aio import AsyncSharedStore
     from revstore.library.aio.lease import AsyncLease
     from revstore.library.aio.store import AsyncStore, AsyncTypedStore, AsyncView
     from revstore.library.aio.watch import AsyncWatcher
@@ -29,6 +30,7 @@ __all__ = [
     "AsyncLease",
     "AsyncOpening",
     "AsyncRows",
+    "AsyncSharedStore",
     "AsyncStore",
     "AsyncTypedStore",
     "AsyncView",
@@ -42,7 +44,9 @@ __getattr__, __dir__ = lazy_names(
     {
         "client.aio": "connect",
         "common.closing": "AsyncOpening",
-        "embedded.aio": "AsyncEmbeddedStore open=open_store",
+        "embedded.aio": "AsyncEmbeddedStore",
+        "embedded.open_aio": "open=open_store",
+        "embedded.sharing.aio": "AsyncSharedStore",
         "library.aio.lease": "AsyncLease",
         "library.aio.store": "AsyncStore AsyncTypedStore AsyncView",
         "library.aio.watch": "AsyncWatcher",

@@ -15,8 +15,11 @@ import revstore
 from revstore.aio import AsyncStore
 from tests.library.stores import Open, call_in_thread, serve
 from tests.support.etcd import NO_TOOLS, start_etcd, tool
+from tests.support.sharer import Sharer
 
-KINDS = product(("embedded", "http", "tcp", "etcd"), ("sync", "asyncio"))
+KINDS = product(
+    ("embedded", "owner", "attached", "http", "tcp", "etcd"), ("sync", "asyncio")
+)
 
 
 @pytest.fixture(scope="session")
@@ -36,18 +39,31 @@ def etcd_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         yield etcd.url
 
 
+@pytest.fixture(scope="session")
+def owned_path(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+    """The directory of a shared store that another process owns."""
+    path = tmp_path_factory.mktemp("shared") / "data"
+    with Sharer(path):
+        yield path
+
+
 @pytest.fixture(params=list(KINDS), ids="-".join)
 def open_store(request: pytest.FixtureRequest, tmp_path: Path) -> Open:
     """Return a function that opens the same store each time."""
     kind, api = request.param
-    if kind == "embedded":
-        location = str(tmp_path / "data")
-    elif kind == "etcd":
-        location = request.getfixturevalue("etcd_url")
-    else:
-        location = request.getfixturevalue("server_urls")[kind]
     module: Any = revstore.aio if api == "asyncio" else revstore
-    opener = partial(module.open if kind == "embedded" else module.connect, location)
+    if kind == "embedded":
+        opener = partial(module.open, tmp_path / "data")
+    elif kind == "owner":
+        opener = partial(module.open, tmp_path / "data", shared=True)
+    elif kind == "attached":
+        opener = partial(
+            module.open, request.getfixturevalue("owned_path"), shared=True
+        )
+    elif kind == "etcd":
+        opener = partial(module.connect, request.getfixturevalue("etcd_url"))
+    else:
+        opener = partial(module.connect, request.getfixturevalue("server_urls")[kind])
     return opener if api == "asyncio" else partial(call_in_thread, opener)
 
 

@@ -35,7 +35,7 @@ REPLACEMENTS = {
 
 def sources() -> list[Path]:
     """Return the asyncio modules to convert."""
-    patterns = ("embedded/aio.py", "library/aio/*.py", "recipes/aio.py")
+    patterns = ("embedded/**/*aio.py", "library/aio/*.py", "recipes/aio.py")
     return [file for pattern in patterns for file in CORE.glob(pattern)]
 
 

@@ -27,15 +27,30 @@ def short_path(path: str) -> str:
 @contextmanager
 def socket_name(path: str) -> Iterator[str]:
     """Yield a name for the socket that is valid within the block. Raises: OSError."""
-    if _fits(name := short_path(path)) or not os.path.isdir(_DESCRIPTORS):
+    if _fits(name := short_path(path)):
         yield name
         return
     directory, file = os.path.split(path)
+    if not os.path.isdir(_DESCRIPTORS):
+        with _short_link(directory) as link:
+            yield os.path.join(link, file)
+        return
     descriptor = os.open(directory, getattr(os, "O_PATH", os.O_RDONLY))
     try:
         yield min(f"{_DESCRIPTORS}/{descriptor}/{file}", name, key=len)
     finally:
         os.close(descriptor)
+
+
+@contextmanager
+def _short_link(directory: str) -> Iterator[str]:
+    """Yield a symbolic link to a directory. It is in /tmp, because TMPDIR may be long."""
+    from tempfile import TemporaryDirectory
+
+    with TemporaryDirectory(dir="/tmp") as parent:
+        link = os.path.join(parent, "link")
+        os.symlink(directory, link)
+        yield link
 
 
 def _fits(path: str) -> bool:

@@ -11,8 +11,10 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
+import os
 import struct
 from collections.abc import Mapping
+from contextlib import suppress
 from functools import partial
 
 from revstore.errors import ApiError, Code
@@ -143,6 +145,18 @@ class ClientLink(Link, ChannelLink):
     def on_keepalive_timeout(self) -> None:
         self.reason = f"{self.url} is not responding to pings"
 
+    def connection_lost(self, exc: Exception | None) -> None:
+        if isinstance(exc, ConnectionError) and self.url.startswith("unix:"):
+            self._read_rest()
+        super().connection_lost(exc)
+
+    def _read_rest(self) -> None:
+        """Read the server's last responses, which the loop skips after a failed write."""
+        with suppress(OSError):
+            descriptor = self.transport.get_extra_info("socket").fileno()
+            while data := os.read(descriptor, RECORD_PAYLOAD_MAX):
+                self.data_received(data)
+
     def on_disconnect(self, reason: str) -> None:
         message = self.reason if self.draining else f"{self.reason}: {reason}"
         error = ApiError(Code.UNAVAILABLE, message)
@@ -172,6 +186,9 @@ class ClientLink(Link, ChannelLink):
         elif kind == RecordType.GOAWAY:
             code, self.reason = read_goaway(payload)
             self.draining = True
+            if code == GoAway.DONE:
+                for stream_id in tuple(self.unary):
+                    self._complete(stream_id, NotSent(self.reason))
             if code != GoAway.DRAIN:
                 self.abort()
 

@@ -52,6 +52,8 @@ class GoAway(IntEnum):
     CERTIFICATE = 5
     PINGS = 6
     TIMEOUT = 7
+    DONE = 8
+    """Every call that ran has been answered, so the others are safe to retry."""
 
 
 class Hello(msgspec.Struct, frozen=True):

@@ -87,6 +87,9 @@ class TcpServer(LinkServer["ServerLink"]):
             if link.sources and not link.closing:
                 link.flushed = self.loop.create_future()
         await wait_all([link.flushed for link in self.links if link.flushed], CLOSE_S)
+        for link in tuple(self.links):
+            if not link.calls and not link.sources:
+                link.go_away(GoAway.DONE, STOPPED.message)
 
 
 class ServerLink(Link):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from revstore.interfaces.channel import Channel, ChannelOptions
+from revstore.interfaces.channel import BlockingLink, Channel, ChannelOptions
 from revstore.interfaces.peers import (
     PeerHandler,
     PeerOptions,
@@ -30,6 +30,11 @@ class TcpTransport(PeerTransport):
         from revstore_tcp.client import TcpChannel
 
         return TcpChannel(url, options)
+
+    def dial_blocking(self, url: str, timeout_s: float | None) -> BlockingLink:
+        from revstore_tcp.blocking import TcpBlockingLink
+
+        return TcpBlockingLink(parse_tcp_url(url).path, timeout_s)
 
     async def join(self, options: PeerOptions, handler: PeerHandler) -> Peers:
         from revstore_tcp.peer_server import TcpPeers

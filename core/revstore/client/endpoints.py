@@ -7,8 +7,10 @@ from functools import cache
 
 import msgspec
 
+from revstore.client.owner_channel import OwnerChannel
 from revstore.client.values import Member
 from revstore.common.paths import absolute_path
+from revstore.common.shared_files import SHARED_SCHEME, TRANSPORT, SharedFiles
 from revstore.common.urls import socket_path
 from revstore.errors import UsageError
 from revstore.interfaces.channel import Channel, ChannelOptions, ChannelTls
@@ -34,6 +36,9 @@ def parse_endpoints(
         url = text.strip().rstrip("/")
         if not url:
             continue
+        if url.startswith(SHARED_SCHEME):
+            urls.append(SharedFiles.from_endpoint(url).endpoint)
+            continue
         # "unix:2379" is a host and port.
         if (path := socket_path(url)) and not url.partition(":")[2].isdecimal():
             urls.append(f"{url.partition(':')[0]}://{absolute_path(path)}")
@@ -56,6 +61,9 @@ def preferred_urls(
     members: Iterable[Member], current: Iterable[str] = ()
 ) -> tuple[str, ...]:
     """Return the members' client URLs, preferring the schemes used in ``current``."""
+    current = tuple(current)
+    if any(url.startswith(SHARED_SCHEME) for url in current):
+        return current  # Its member lists URLs on which it does not listen.
     schemes = tuple(f"{url.partition('://')[0]}://" for url in current)
     urls: list[str] = []
     for member in members:
@@ -79,6 +87,9 @@ def channel_opener(
     get_transport = cache(plugins.make_transport)
 
     def open_channel(url: str) -> Channel:
+        if url.startswith(SHARED_SCHEME):
+            files = SharedFiles.from_endpoint(url)
+            return OwnerChannel(files, get_transport(TRANSPORT))
         name = transport or _transport_for(url.partition("://")[0], plugins)
         return get_transport(name).open_channel(url, options)
 

@@ -52,9 +52,12 @@ class LeaseRenewal(AsyncRenewal):
 class LeaseRenewer(ReconnectingStream):
     """Renews all of a client's leases over one stream."""
 
-    def __init__(self, caller: Caller, options: CallOptions) -> None:
+    def __init__(
+        self, caller: Caller, options: CallOptions, *, outages_count: bool = True
+    ) -> None:
+        """Unless ``outages_count``, a lease is lost only when the store says so."""
         super().__init__(KEEP_ALIVE, caller, options)
-        self._schedule = RenewalSchedule()
+        self._schedule = RenewalSchedule(outages_count)
         self._leases: dict[int, LeaseRenewal] = {}
         self._wake = asyncio.Event()
 

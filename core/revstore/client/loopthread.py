@@ -144,6 +144,11 @@ class LoopThread:
         self._thread.start()
         state.ready.acquire()
 
+    @property
+    def is_current(self) -> bool:
+        """True on the loop's own thread."""
+        return threading.current_thread() is self._thread
+
     def set_cleanup(self, cleanup: Callable[[], Awaitable[None]]) -> None:
         """Register a function for the loop to await before it exits."""
         self._state.cleanup = cleanup
@@ -174,7 +179,7 @@ class LoopThread:
                     raise Unavailable(FORKED)
                 if state.exited and call.done.locked():  # It may have just finished.
                     raise ClosedError(CLOSED)
-                if threading.current_thread() is self._thread:
+                if self.is_current:
                     raise UsageError("the client cannot be called from its own thread")
         except BaseException:
             state.call_soon(call.abandon)
@@ -198,7 +203,7 @@ class LoopThread:
             return
         state.close_soon()
         # Daemon threads no longer run once the interpreter is shutting down.
-        if sys.is_finalizing() or threading.current_thread() is self._thread:
+        if sys.is_finalizing() or self.is_current:
             return
         waiter = _acquired_lock()
         state.exit_waiters.append(waiter)

@@ -11,6 +11,7 @@ from typing import Any
 from revstore.client.balancer import Balancer, Health
 from revstore.client.retry import health_after_call, health_after_probe
 from revstore.common.fork import guard_forks, make_immortal
+from revstore.common.shared_files import SHARED_SCHEME, SharedFiles
 from revstore.errors import ApiError, ClosedError, Unavailable, UsageError
 from revstore.interfaces.channel import Channel
 from revstore.library.methods import HEALTH
@@ -87,6 +88,8 @@ class Pool:
 
     def describe_failures(self) -> str:
         """Return a one-line summary of why each endpoint is down."""
+        if self.urls and self.urls[0].startswith(SHARED_SCHEME):
+            return SharedFiles.from_endpoint(self.urls[0]).describe_silence()
         parts = []
         for url in self.urls:
             failure = self._failures.get(url, "no response yet")

@@ -8,6 +8,7 @@ alive on the server, provided the two clocks run at roughly the same rate.
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from math import inf
 
 RENEWAL_FRACTION = 1 / 3
 """Fraction of the TTL after which a lease is renewed."""
@@ -25,13 +26,15 @@ class _LeaseState:
 
 
 class RenewalSchedule:
-    def __init__(self) -> None:
+    def __init__(self, outages_count: bool = True) -> None:
+        self._outages_count = outages_count
         self._leases: dict[int, _LeaseState] = {}
 
     def add(self, lease_id: int, ttl_s: float, alive_at: float) -> None:
         """Add a lease that was granted or last renewed at ``alive_at``."""
         send_at = alive_at + ttl_s * RENEWAL_FRACTION
-        self._leases[lease_id] = _LeaseState(ttl_s, alive_at + ttl_s, send_at)
+        alive_until = alive_at + ttl_s if self._outages_count else inf
+        self._leases[lease_id] = _LeaseState(ttl_s, alive_until, send_at)
 
     def remove(self, lease_id: int) -> None:
         self._leases.pop(lease_id, None)

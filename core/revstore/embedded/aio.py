@@ -8,14 +8,13 @@ affect it.
 from __future__ import annotations
 
 import time
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from functools import partial
-from typing import Any, TypeVar, overload
+from typing import Any, TypeVar
 
-from revstore.codecs import Codec, check_codec
-from revstore.common.closing import AsyncOpening, warn_unclosed
+from revstore.common.closing import warn_unclosed
 from revstore.common.paths import AnyPath
-from revstore.deprecated.stores import drop_old_settings, old_embedded_store
+from revstore.deprecated.stores import old_embedded_store
 from revstore.embedded import jobs
 from revstore.embedded.feeds import RenewalFeed, WatchFeed, decode_responses
 from revstore.embedded.jobs import Job, JobFactory
@@ -23,16 +22,14 @@ from revstore.embedded.lock_free_reads import FALLBACK, HeadReader
 from revstore.embedded.loop_promises import LoopPromise
 from revstore.embedded.range_feed import RangeFeed
 from revstore.embedded.rows import decode_pair, decode_pairs
-from revstore.embedded.settings import make_shell
 from revstore.embedded.store_thread import EmbeddedShell
 from revstore.errors import ApiError, RevstoreError
 from revstore.library.aio.connection import AsyncConnection, AsyncFeed, AsyncRenewal
-from revstore.library.aio.store import AsyncBaseStore, AsyncStore, AsyncTypedStore
+from revstore.library.aio.store import AsyncStore
 from revstore.library.api_errors import typed_error
 from revstore.library.calls import Call
 from revstore.library.values import Key, KeyValue, to_key
 from revstore.library.watch_cursor import WatchItem
-from revstore.plugin.manager import PluginManager
 from revstore.proto import rpc_pb2
 from revstore.replica.replica import Replica
 from revstore.state.mvcc.query import RangeQuery
@@ -53,7 +50,6 @@ class AsyncMemberConnection(AsyncConnection):
 
     def __init__(self, shell: EmbeddedShell) -> None:
         self.shell = shell
-        self.head: HeadReader
         self._factory = JobFactory()
         shell.set_owner(self)
 
@@ -62,10 +58,15 @@ class AsyncMemberConnection(AsyncConnection):
         try:
             promise = LoopPromise(self.shell)
             self.shell.open(promise)
-            self.head = await promise.wait()
+            await promise.wait()
         except BaseException:
             self.shell.close_soon()
             raise
+
+    @property
+    def head(self) -> HeadReader:
+        assert self.shell.head is not None
+        return self.shell.head
 
     @property
     def forked(self) -> bool:  # type: ignore[override]  # computed on each access
@@ -148,6 +149,9 @@ class AsyncMemberConnection(AsyncConnection):
         if errors:
             self.shell.close_errors = []  # Calls that are already waiting raise it too.
             raise errors[0]
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        raise TypeError("only a store that was opened with shared=True can be pickled")
 
     def __repr__(self) -> str:
         if self.shell.make_error is not None:
@@ -252,59 +256,3 @@ class AsyncEmbeddedStore(AsyncStore):
         This blocks all other requests. ``work`` must not call back into the store.
         """
         return await self._connection.run_job(jobs.inline(work))
-
-
-@overload
-def open_store(
-    path: AnyPath | None = None, *, codec: Codec[T], **options: Any
-) -> AsyncOpening[AsyncTypedStore[T]]: ...
-@overload
-def open_store(
-    path: AnyPath | None = None,
-    *,
-    profile: str | None = None,
-    config: AnyPath | None = None,
-    backend: str | None = None,
-    backend_options: Mapping[str, Any] | None = None,
-    wal: str | None = None,
-    wal_options: Mapping[str, Any] | None = None,
-    consensus: str | None = None,
-    plugins: PluginManager | None = None,
-    timeout_s: float | None = 0.0,
-    **settings: Any,
-) -> AsyncOpening[AsyncEmbeddedStore]: ...
-def open_store(
-    path: AnyPath | None = None, *, codec: Codec[Any] | None = None, **options: Any
-) -> AsyncOpening[Any]:
-    """Open or create a store in a directory. Pass ":memory:" for a temporary store.
-
-    ``codec`` converts values to and from your own type; see ``revstore.codecs``.
-    ``backend`` is "lmdb", "rocksdb" or "memory". It defaults to whatever the directory
-    already uses, or "lmdb" for a new one. ``timeout_s`` is how long to wait if another
-    process has the directory open. ``wal``, ``consensus``, ``backend_options``,
-    ``wal_options`` and ``plugins`` configure the corresponding components.
-
-    ``profile`` and ``config`` (a TOML or etcd YAML file) work as in ``revstore serve``.
-    Arguments override both. Without a ``path``, the file's ``data-dir`` is opened.
-
-    Any other arguments are ``MemberSettings`` fields, such as ``max_txn_ops``.
-
-    Raises:
-        UsageError, ConfigError: an argument is invalid or conflicts with the directory.
-        PluginError: a plugin or its driver is missing.
-        LockedError: the directory is open elsewhere.
-        StorageError: the data is corrupt or unreadable.
-    """
-    drop_old_settings(options)
-    return AsyncOpening(_open(path, codec, options))
-
-
-async def _open(
-    path: AnyPath | None, codec: Codec[Any] | None, options: Mapping[str, Any]
-) -> AsyncBaseStore[Any, Any]:
-    if codec is not None:
-        check_codec(codec)
-    member = AsyncMemberConnection(make_shell(path, **options))
-    await member.open()
-    store = AsyncEmbeddedStore(member)
-    return store if codec is None else store.with_codec(codec)

@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING
 from weakref import ref
 
 from revstore.embedded.promises import Promise
@@ -23,9 +22,6 @@ from revstore.library.watch_cursor import WatchItem
 from revstore.proto import rpc_pb2
 from revstore.replica.replica import Replica
 from revstore.state.watch.stream import WatchStream
-
-if TYPE_CHECKING:
-    pass
 
 QUEUE_MAX = 1_000
 """Responses to buffer for a slow reader. Beyond this, it catches up from history."""

@@ -41,12 +41,12 @@ def wait_until_released(new_store: EmbeddedShell) -> None:
         older = _find(new_store)
 
 
-def add_open_location(error: LockedError, new_store: EmbeddedShell) -> LockedError:
-    """If we hold the lock, note in the error where the store was opened."""
-    older = _find(new_store)
-    if older is None:
-        return error
-    return LockedError(f"{error}; it was opened at {older.opened_at}")
+def add_advice(error: LockedError, new_store: EmbeddedShell) -> LockedError:
+    """Add how to share a store, and where it was opened if we hold the lock."""
+    text = f"{error}; to share the store, open it with shared=True everywhere"
+    if (older := _find(new_store)) is not None:
+        text += f"; it was opened at {older.opened_at}"
+    return LockedError(text)
 
 
 def close_all() -> None:

@@ -42,6 +42,8 @@ class Promise(ABC):
 
     __slots__ = ("awaits_close", "outcome", "producer")
 
+    blocks_thread = False
+
     def __init__(self, producer: Producer) -> None:
         self.producer = producer
         self.outcome: Any = PENDING
@@ -83,6 +85,8 @@ class ThreadPromise(Promise):
     """A promise that a thread blocks on."""
 
     __slots__ = ("_done",)
+
+    blocks_thread = True
 
     def __init__(self, producer: Producer) -> None:
         super().__init__(producer)

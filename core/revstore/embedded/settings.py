@@ -24,6 +24,7 @@ from revstore.replica.startup.datadir import has_data, read_manifest
 
 if TYPE_CHECKING:
     from revstore.embedded.configured import Configuration
+    from revstore.embedded.sharing.shell import SharedShell
 
 MEMORY = ":memory:"
 """Special path for a store that is deleted on close. Its WAL still uses files."""
@@ -47,20 +48,51 @@ def make_shell(
 ) -> EmbeddedShell:
     """Create the shell without starting it. Accepts the same arguments as ``open``."""
     deadline = deadline_after(timeout_s)
-    if isinstance(path, str) and ENDPOINT.search(path):
-        raise UsageError(
-            f"{path!r} looks like a server address: use revstore.connect or "
-            "revstore.aio.connect, or prefix it with './' if it is a directory"
-        )
+    if "call_timeout_s" in options:
+        raise UsageError("call_timeout_s needs shared=True")
     temporary = path == MEMORY
-    settings = make_settings(path, **options)
-    check_embedded(settings.listener_flags)
+    settings = _checked_settings(path, options)
     if temporary:
         directory = tempfile.mkdtemp(prefix="revstore-")
         settings = msgspec.structs.replace(settings, data_dir=Path(directory))
     shell = EmbeddedShell(settings, plugins, caller_location(), deadline)
     shell.temporary = temporary
     return shell
+
+
+def make_shared_shell(
+    path: AnyPath | None,
+    *,
+    plugins: PluginManager | None = None,
+    timeout_s: float | None = 0.0,
+    call_timeout_s: float | None = 10.0,
+    **options: Any,
+) -> SharedShell:
+    """Like ``make_shell``, for ``shared=True``."""
+    from revstore.embedded.sharing.shell import SharedShell
+
+    deadline = deadline_after(timeout_s)
+    if deadline_after(call_timeout_s, "call_timeout_s") is None:
+        call_timeout_s = None
+    if call_timeout_s == 0:
+        raise UsageError("call_timeout_s must be above 0; None waits forever")
+    if path == MEMORY:
+        raise UsageError(f'"{MEMORY}" cannot be shared; pass a directory')
+    settings = _checked_settings(path, options)
+    return SharedShell(settings, plugins, caller_location(), deadline, call_timeout_s)
+
+
+def _checked_settings(
+    path: AnyPath | None, options: Mapping[str, Any]
+) -> MemberSettings:
+    if isinstance(path, str) and ENDPOINT.search(path):
+        raise UsageError(
+            f"{path!r} looks like a server address: use revstore.connect or "
+            "revstore.aio.connect, or prefix it with './' if it is a directory"
+        )
+    settings = make_settings(path, **options)
+    check_embedded(settings.listener_flags)
+    return settings
 
 
 def make_settings(
@@ -139,8 +171,8 @@ def _stored_plugins(directory: Path) -> dict[Kind, Any]:
 def _check(settings: Mapping[str, Any]) -> None:
     if "read_only" in settings:
         raise UsageError(
-            "only one process at a time can open a directory, even read-only; share it "
-            "with 'revstore serve' and revstore.connect, or read a restored backup"
+            "there is no read-only mode; to use a store from several processes, open it "
+            "with shared=True in each, or use 'revstore serve' and revstore.connect"
         )
     unknown = settings.keys() - TUNABLE.keys()
     if unknown:

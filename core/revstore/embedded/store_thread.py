@@ -114,13 +114,13 @@ class EmbeddedShell:
         self._own_threads: set[int] = set()
         self._exited = False
         self._opening: Promise | None = None
-        self._head: HeadReader | None = None
+        self.head: HeadReader | None = None
         self._member: OpenMember | None = None
 
     # ----- called by application threads
 
-    def open(self, promise: Promise) -> None:
-        """Start the threads; ``promise`` resolves to a ``HeadReader`` once open."""
+    def open(self, promise: Promise | None) -> None:
+        """Start the threads; ``promise`` is resolved once the store is open."""
         self._opening = promise
         try:
             start_new_thread(self._start, ())
@@ -157,7 +157,7 @@ class EmbeddedShell:
         The caller must keep the returned reference alive. Unlike a destructor, the
         callback runs entirely in C, so an exception cannot interrupt it.
         """
-        return ref(target, partial(self._jobs.put, (call, None)))
+        return ref(target, partial(SimpleQueue.put, self._jobs, (call, None)))
 
     def set_owner(self, handle: object) -> None:
         """Close the store when ``handle`` is garbage collected."""
@@ -207,9 +207,9 @@ class EmbeddedShell:
         """See ``Producer``; in a forked child the store's thread does not exist."""
         if self._exited:
             self._reject(promise)
-        elif self._head is not None:
+        elif self.head is not None:
             # The caller may be a signal handler that has suspended a read.
-            self._head.close_own_views()
+            self.head.close_own_views()
 
     @property
     def forked(self) -> bool:
@@ -264,8 +264,8 @@ class EmbeddedShell:
     def _on_worker_done(self, done: Callable[[Any], None], result: Any) -> None:
         self._worker_tasks -= 1
         done(result)
-        if self._head is not None:
-            self._head.refresh()  # Old views would keep compacted rows in the backend.
+        if self.head is not None:
+            self.head.refresh()  # Old views would keep compacted rows in the backend.
 
     # ----- the store's thread
 
@@ -321,14 +321,14 @@ class EmbeddedShell:
                 break
             except LockedError as exc:
                 if self.closing or self.clock.now() >= until:
-                    raise open_stores.add_open_location(exc, self) from exc
+                    raise open_stores.add_advice(exc, self) from exc
                 time.sleep(LOCK_POLL_S)
         self._member = member
         if self.settings.listener_flags:  # Most programs never need these modules.
             from revstore.backup.feed import start_listeners
 
             start_listeners(member.replica)
-        self._head = HeadReader(member.replica)
+        self.head = HeadReader(member.replica)
         return member.replica
 
     def _on_first_read(self, error: ApiError | None) -> None:
@@ -336,12 +336,15 @@ class EmbeddedShell:
         assert self._member is not None
         replica = self._member.replica
         if error is None:
-            opening, self._opening = self._opening, None
-            if opening is not None:
-                opening.resolve(self._head)
+            self._on_ready()
         elif not replica.stopped:
             interval = replica.settings.heartbeat_s
             self.schedule(partial(replica.read, self._on_first_read), interval)
+
+    def _on_ready(self) -> None:
+        opening, self._opening = self._opening, None
+        if opening is not None:
+            opening.resolve(None)
 
     def _should_exit(self, replica: Replica) -> bool:
         if replica.stopped:
@@ -378,8 +381,8 @@ class EmbeddedShell:
         if now >= self._next_tick:
             self._next_tick = now + replica.settings.heartbeat_s
             replica.tick()
-            assert self._head is not None
-            self._head.refresh()
+            assert self.head is not None
+            self.head.refresh()
         until = (
             min(self._next_tick, self._timers[0][0])
             if self._timers
@@ -503,8 +506,8 @@ def _closed_error() -> RevstoreError:
 
 def _forked_error() -> RevstoreError:
     return Unavailable(
-        "a store cannot be used across a fork; open it after the fork, in only one "
-        "process per directory"
+        "a store cannot be used across a fork; open it after the fork, or with "
+        "shared=True; a child then needs its own watches, iterators and leases"
     )
 
 

@@ -3,8 +3,8 @@
 A channel calls one server. It carries serialized messages, and raises ``ApiError`` with
 the server's code and message. Retries and endpoint selection are left to the client.
 
-H-01  A call that fails with ``NotSent`` never left this process, so it is safe to retry
-      on any server. After any other failure, the outcome is unknown.
+H-01  A call that fails with ``NotSent`` never reaches the service, so it is safe to
+      retry on any server. After any other failure, the outcome is unknown.
 H-02  A call is sent at most once.
 H-03  A channel connects on demand, and reconnects after losing its connection.
 H-04  Stream messages arrive in order, without loss or duplication. A stream never
@@ -30,7 +30,7 @@ NO_METADATA: Mapping[str, str] = MappingProxyType({})
 
 
 class NotSent(ApiError):  # noqa: N818 - reads better than NotSentError
-    """The call failed before any of it was sent (H-01). Its code is UNAVAILABLE."""
+    """The call failed without reaching the service (H-01). Its code is UNAVAILABLE."""
 
     def __init__(self, message: str) -> None:
         super().__init__(UNAVAILABLE, message)
@@ -127,3 +127,18 @@ class Channel(AsyncClosing):
     @abstractmethod
     async def close(self) -> None:
         """Fail all calls and disconnect (H-06). Idempotent. Raises: nothing."""
+
+
+class BlockingLink(ABC):
+    """One connection for one call at a time, without an event loop; H-01 and H-02 hold.
+
+    After any exception, it can only be closed.
+    """
+
+    @abstractmethod
+    def unary(self, path: str, message: bytes) -> bytes:
+        """Make a call and return its response. Raises: as ``Channel.unary``."""
+
+    @abstractmethod
+    def close(self) -> None:
+        """Disconnect. Idempotent. Raises: nothing."""

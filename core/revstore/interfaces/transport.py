@@ -34,7 +34,7 @@ from typing import Protocol
 import msgspec
 
 from revstore.errors import ApiError, ConfigError
-from revstore.interfaces.channel import Channel, ChannelOptions
+from revstore.interfaces.channel import BlockingLink, Channel, ChannelOptions
 
 BATCH_CALLS_MAX = 64
 """Other requests wait while a ``CallBatch`` is served, so its size is limited."""
@@ -364,3 +364,14 @@ class Transport(ABC):
         raise ConfigError(
             f"{type(self).__name__} has no client; use another transport for {url}"
         )
+
+    def dial_blocking(self, url: str, timeout_s: float | None) -> BlockingLink:
+        """Connect to a Unix socket; each wait for the server lasts up to ``timeout_s``.
+
+        Only "tcp" is asked for this, by shared stores.
+
+        Raises:
+            NotSent: the server cannot be reached.
+            ConfigError: the transport has no such client.
+        """
+        raise ConfigError(f"{type(self).__name__} has no blocking client for {url}")

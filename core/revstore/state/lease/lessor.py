@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import heapq
 import math
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from operator import attrgetter
 from random import Random
@@ -199,6 +199,22 @@ class Lessor:
                 lease.deadline = max(lease.deadline, earliest)
                 earliest = lease.deadline + 1 / STAGGERED_PER_S
             self._arm(lease, now)
+
+    def remaining_times(self) -> dict[int, float]:
+        """Return the seconds until each lease expires, if this member is primary."""
+        now = self.clock.now()
+        leases = self._leases.values() if self.is_primary else ()
+        return {lease.lease_id: lease.deadline - now for lease in leases}
+
+    def shorten(self, remaining: Mapping[int, float]) -> None:
+        """Let leases expire within these seconds, by ID. Only the primary may call it."""
+        now = self.clock.now()
+        self._queue.clear()
+        for lease in self._leases.values():
+            deadline = now + remaining.get(lease.lease_id, NEVER)
+            lease.deadline = min(lease.deadline, deadline)
+            if not lease.revoking:
+                self._queue.push(lease.deadline, lease)
 
     def demote(self) -> None:
         """Step down as primary and stop expiring leases."""

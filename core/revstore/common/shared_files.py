@@ -1,0 +1,55 @@
+"""The files through which processes share a data directory; see docs/design/sharing.md."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from urllib.parse import quote, unquote_to_bytes
+
+from revstore.common.paths import AnyPath
+from revstore.common.platform import try_lock
+
+SHARED_SCHEME = "shared://"
+SOCKET_NAME = "revstore.socket"
+TRANSPORT = "tcp"
+"""The plugin whose protocol the Unix socket speaks."""
+
+
+class SharedFiles:
+    """Names the files of one data directory. None of them holds data."""
+
+    def __init__(self, directory: AnyPath) -> None:
+        self.directory = Path(os.fsdecode(os.path.realpath(directory)))
+        self.folder = self.directory / "shared"
+        self.settings = self.folder / "settings"
+        """Every process that has the store open holds a shared lock on it."""
+        self.owner = self.folder / "owner"
+        """The owner holds an exclusive lock on it, and writes its pid there."""
+        self.leases = self.folder / "leases"
+        self.socket_url = f"unix://{self.folder / SOCKET_NAME}"
+        self.endpoint = SHARED_SCHEME + quote(os.fsencode(self.directory))
+        """The URL with which a client reaches whichever process is the owner."""
+
+    @classmethod
+    def from_endpoint(cls, url: str) -> SharedFiles:
+        path = unquote_to_bytes(os.fsencode(url.removeprefix(SHARED_SCHEME)))
+        return cls(os.fsdecode(path))
+
+    def is_in_use(self) -> bool:
+        """Return whether a process has the directory open as a shared store."""
+        try:
+            with self.settings.open("r+b") as file:
+                return not try_lock(file.fileno())
+        except OSError:
+            return False
+
+    def describe_silence(self) -> str:
+        """Return who should have answered a call that has timed out."""
+        try:
+            pid = int(self.owner.read_bytes())
+        except (OSError, ValueError):
+            return f"no process serves the shared store {self.directory}"
+        return (
+            f"the owner of the shared store {self.directory} (pid {pid}) does not "
+            "respond; if that process is suspended or stuck, resume or end it"
+        )

@@ -1,0 +1,1 @@
+"""Stores that several processes open at once; see docs/design/sharing.md."""

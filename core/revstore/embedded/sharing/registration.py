@@ -1,0 +1,111 @@
+"""Keeps the settings of all processes that share a store equal.
+
+Any of them may become the owner. With other settings, a takeover would silently change
+the limits, the durability or the archive.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+import time
+from typing import Any
+
+import msgspec
+
+from revstore.common.fork import guard_forks, no_fork
+from revstore.common.platform import make_durable, try_lock
+from revstore.common.shared_files import SharedFiles
+from revstore.errors import ConfigError, LockedError, StorageError
+from revstore.replica.settings import MemberSettings, PluginChoice
+
+ATTEMPTS_MAX = 2000
+RETRY_S = 0.005
+DIGEST = "sha256:"
+
+
+class Registration:
+    """Marks the store as in use by this process, until ``close``."""
+
+    def __init__(self, files: SharedFiles, settings: MemberSettings) -> None:
+        """Raises ConfigError for conflicting settings, or StorageError."""
+        ours = _describe(settings)
+        try:
+            make_durable(files.folder)
+            # The socket gives full access, and not every system checks its own mode.
+            files.folder.chmod(0o700)
+            with no_fork:
+                handle = os.open(files.settings, os.O_RDWR | os.O_CREAT, 0o600)
+                self._file = os.fdopen(handle, "r+b", buffering=0)
+                guard_forks(self)
+            _check_equal(files, ours, self._join(files, ours))
+        except BaseException as exc:
+            self.close()
+            if isinstance(exc, OSError):
+                raise StorageError(f"data directory {files.directory}: {exc}") from exc
+            raise
+
+    def _join(self, files: SharedFiles, ours: dict[str, Any]) -> dict[str, Any]:
+        """Take the shared lock, and return the settings of the first process."""
+        file = self._file
+        for _ in range(ATTEMPTS_MAX):
+            if try_lock(file.fileno()):
+                # All had closed the store, so leases start over, as in any other store.
+                files.leases.unlink(missing_ok=True)
+                file.truncate(0)
+                os.pwrite(file.fileno(), json.dumps(ours).encode(), 0)
+            if try_lock(file.fileno(), shared=True):
+                file.seek(0)
+                try:
+                    return dict(json.loads(file.readall()))
+                except ValueError:
+                    pass  # The first process was killed while it wrote them.
+            time.sleep(RETRY_S)
+        raise LockedError(
+            f"{files.settings} is locked or damaged; close the store in all processes"
+        )
+
+    def close(self) -> None:
+        """Leave. In a forked child, the parent stays registered."""
+        if hasattr(self, "_file"):
+            self._file.close()
+
+    after_fork_in_child = __del__ = close
+
+
+def _describe(settings: MemberSettings) -> dict[str, Any]:
+    """Return the settings by the names of ``open``'s arguments, without secrets."""
+    described = {}
+    for name, value in msgspec.structs.asdict(settings).items():
+        if isinstance(value, PluginChoice):
+            described[name] = value.name
+            described[f"{name}_options"] = _digest(dict(value.options))
+        elif isinstance(value, int | float):
+            described[name] = value
+        elif name != "data_dir":
+            described[name] = _digest(value)
+    described["the archive's settings"] = described.pop("listener_flags")
+    return described
+
+
+def _digest(value: object) -> Any:
+    text = json.dumps(value, sort_keys=True, default=str)
+    return DIGEST + hashlib.sha256(text.encode()).hexdigest()
+
+
+def _check_equal(
+    files: SharedFiles, ours: dict[str, Any], theirs: dict[str, Any]
+) -> None:
+    conflicts = []
+    for name, value in ours.items():
+        other = theirs.get(name, value)  # Another release may lack a setting.
+        if other != value:
+            is_shown = not f"{value}".startswith(DIGEST)
+            conflicts.append(name + f" ({other!r}, not {value!r})" * is_shown)
+    if conflicts:
+        raise ConfigError(
+            f"the processes that share {files.directory} use other values for "
+            f"{', '.join(conflicts)}; pass the same settings, or close the store in all "
+            "of them first"
+        )

@@ -1,0 +1,302 @@
+"""The shell of a shared store: stands by, and then owns the store until it closes.
+
+Invariants:
+
+1. The owner holds ``SharedFiles.owner`` and the directory's lock. Only the kernel takes
+   them from a process, so a suspended owner is never replaced.
+2. The socket listens only while the member is ready, and it is drained before the
+   member stops.
+3. While it owns the store, the thread runs an event loop for the socket. Each
+   iteration of ``EmbeddedShell`` is then one callback, a *turn*.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import sys
+import time
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+from math import inf
+from typing import Any
+
+from revstore.common import logs
+from revstore.common.directory_lock import DirectoryLock
+from revstore.common.fork import guard_forks
+from revstore.common.shared_files import TRANSPORT, SharedFiles
+from revstore.embedded import open_stores
+from revstore.embedded.lock_free_reads import HeadReader
+from revstore.embedded.promises import Promise, ThreadPromise
+from revstore.embedded.sharing import inherited_sockets
+from revstore.embedded.sharing.attachment import Attachment
+from revstore.embedded.sharing.registration import Registration
+from revstore.embedded.sharing.service import OwnerService
+from revstore.embedded.sharing.waking_queue import Pipe, WakingQueue
+from revstore.embedded.store_thread import EmbeddedShell
+from revstore.errors import ClosedError, LockedError, RevstoreError, Unavailable
+from revstore.interfaces.channel import NotSent
+from revstore.library.calls import Call
+from revstore.plugin.manager import PluginManager
+from revstore.replica.replica import Replica
+from revstore.replica.settings import MemberSettings
+
+LOG = logs.get(__name__)
+
+POLL_S = 0.025
+"""How often a process that stands by tries the owner's lock."""
+RETRY_S = 0.5
+"""The pause after a failed takeover, in which other processes can try."""
+PROBE_TIMEOUT_S = 1.0
+TIMER_SLACK_S = 0.001
+
+
+class SharedShell(EmbeddedShell):
+    """One process's part in a shared store; see the invariants above."""
+
+    def __init__(
+        self,
+        settings: MemberSettings,
+        plugins: PluginManager | None,
+        opened_at: str,
+        lock_deadline: float | None,
+        call_timeout_s: float | None,
+    ) -> None:
+        """Raises the errors of ``Registration``, or PluginError."""
+        plugins = plugins or PluginManager()
+        super().__init__(settings, plugins, opened_at, lock_deadline)
+        self._jobs: WakingQueue = WakingQueue()
+        self.owned_head: HeadReader | None = None
+        """Set once this process is the owner; jobs may then be posted."""
+        self._files = SharedFiles(self.directory)
+        self._transport = plugins.make_transport(TRANSPORT)
+        self._registration = Registration(self._files, settings)
+        self.attachment = Attachment(self._files, self._transport, call_timeout_s)
+        self._ownership: DirectoryLock | None = None
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._has_turn = False
+        """True while a turn is scheduled or running."""
+        self._timer: asyncio.TimerHandle | None = None
+        guard_forks(self)
+        _close_at_worker_exit()
+
+    def after_fork_in_child(self) -> None:
+        """See ``Forkable``."""
+        super().after_fork_in_child()
+        self.owned_head = self._jobs.pipe = None
+        inherited_sockets.release_all()
+
+    def make_successor(self) -> SharedShell:
+        """Return a new shell for a forked child. Raises: ClosedError, or as above."""
+        if self.closing:
+            raise ClosedError("the store is closed")
+        timeout_s = self.attachment.timeout_s
+        return SharedShell(self.settings, self._plugins, self.opened_at, 0.0, timeout_s)
+
+    # ----- calling the owner, from application threads
+
+    def call_blocking(self, call: Call[Any]) -> Any:
+        """Return the owner's response. Raises: as ``Attachment.call``."""
+        response = self.attachment.maybe_call_here(call)
+        if response is None:
+            response = self.run_blocking(partial(self.attachment.call, call))
+        return response
+
+    def run_blocking(self, function: Callable[[], Awaitable[Any]]) -> Any:
+        promise = ThreadPromise(self)
+        with self.running(function, promise):
+            return promise.wait()
+
+    @contextmanager
+    def running(
+        self, function: Callable[[], Awaitable[Any]], promise: Promise
+    ) -> Iterator[None]:
+        """Run a function on the attachment's thread, while the block awaits it."""
+        self.check_open()
+        try:
+            self.attachment.start(function, promise)
+            yield
+        except BaseException:
+            self.attachment.abandon(promise)
+            raise
+
+    # ----- standing by
+
+    def _open_member(self) -> Replica:
+        """Wait for this process's turn as the owner. Raises ClosedError if it closes."""
+        patience_s = self.attachment.timeout_s or inf
+        lock_deadline = inf if self._lock_deadline is None else self._lock_deadline
+        deadline = max(lock_deadline, self.clock.now() + patience_s)
+        next_attempt = -inf
+        while not self.will_close:
+            if self.clock.now() >= next_attempt and self._try_lock():
+                if (replica := self._try_open()) is not None:
+                    return replica
+                next_attempt = self.clock.now() + RETRY_S
+            if self._opening is not None:
+                self._try_attach(self._opening, deadline)
+            time.sleep(POLL_S)
+        raise ClosedError("the store is closed")
+
+    def _try_lock(self) -> bool:
+        try:
+            self._ownership = DirectoryLock(self._files.owner)
+        except LockedError:
+            pass
+        except OSError as exc:  # A full disk, or a lack of descriptors, may pass.
+            self._note_obstacle(exc)
+        return self._ownership is not None
+
+    def _try_open(self) -> Replica | None:
+        try:
+            return super()._open_member()
+        except RevstoreError as exc:
+            if self._opening is not None or self._member is not None:
+                raise
+            self._note_obstacle(exc)
+            self._release_ownership()
+            return None
+
+    def _note_obstacle(self, error: Exception) -> None:
+        obstacle = f"this process cannot take the store over: {error}"
+        if obstacle != self.attachment.obstacle:
+            self.attachment.obstacle = obstacle
+            LOG.error(obstacle)
+
+    def _try_attach(self, opening: Promise, deadline: float) -> None:
+        """Finish opening if another process serves the store."""
+        with suppress(NotSent):
+            self._transport.dial_blocking(
+                self._files.socket_url, PROBE_TIMEOUT_S
+            ).close()
+            self._opening = None
+            opening.finish(None)
+            return
+        if self.clock.now() >= deadline:
+            silence = self.attachment.describe_silence()
+            raise Unavailable(f"{silence}; if it is still starting, raise timeout_s")
+
+    # ----- owning
+
+    def _drive(self, replica: Replica) -> None:
+        self._replica = replica
+        self._service = OwnerService(replica, self._files, self._opening is None)
+        self._is_ready = asyncio.Event()
+        self._is_leaving = asyncio.Event()
+        # The application's policy may create loops that cannot survive its forks.
+        loop = self._loop = asyncio.SelectorEventLoop()
+        try:
+            loop.run_until_complete(self._serve(loop))
+        finally:
+            self._loop = self._jobs.pipe = None
+            loop.close()
+        while not self._should_exit(replica):
+            self._run_once(replica)
+        if self.owned_head is not None and not replica.stopped:
+            self._service.pass_on_lease_deadlines()
+
+    async def _serve(self, loop: asyncio.AbstractEventLoop) -> None:
+        pipe = self._jobs.pipe = Pipe()
+        loop.add_reader(pipe.reading, self._on_wake, pipe)
+        self._replica.read(self._on_first_read)
+        self._request_turn()
+        await self._is_ready.wait()
+        if self._is_leaving.is_set():
+            return
+        await self._service.start(self._transport)
+        self.owned_head = self.head
+        self.attachment.obstacle = ""
+        super()._on_ready()
+        self._request_turn()
+        await self._is_leaving.wait()
+        await self._service.stop()
+
+    def _on_ready(self) -> None:
+        self._is_ready.set()
+
+    def request_pump(self) -> None:
+        """See ``Shell``."""
+        self._pump_requested = True
+        if not self._has_turn:
+            self._request_turn()
+
+    def schedule(self, work: Callable[[], None], delay_s: float = 0.0) -> None:
+        """See ``Shell``."""
+        super().schedule(work, delay_s)
+        self._request_turn()
+
+    def _request_turn(self) -> None:
+        if not self._has_turn and self._loop is not None:
+            self._has_turn = True
+            self._loop.call_soon(self._turn)
+
+    def _on_wake(self, pipe: Pipe) -> None:
+        os.read(pipe.reading, 4096)
+        if not self._has_turn:
+            self._turn()
+
+    def _on_timer(self) -> None:
+        self._timer = None
+        self._request_turn()
+
+    def _turn(self) -> None:
+        replica = self._replica
+        self._has_turn = True
+        try:
+            if not replica.stopped:
+                self._wait_s = 0.0  # The event loop does the waiting.
+                self._run_once(replica)
+                self._service.check_compaction()
+        except BaseException as exc:
+            self._fail(exc)
+        if self.closing or replica.stopped:
+            self._is_leaving.set()
+            self._is_ready.set()
+        if not replica.stopped:
+            self._has_turn = False
+            self._plan_next_turn()
+
+    def _plan_next_turn(self) -> None:
+        assert self._loop is not None
+        if self.ready:
+            self._notify_callers()
+        if self._pump_requested or not self._wait_s or not self._jobs.empty():
+            self._request_turn()
+            return
+        due = self._loop.time() + self._wait_s
+        if self._timer is not None and self._timer.when() > due + TIMER_SLACK_S:
+            self._timer.cancel()
+            self._timer = None
+        if self._timer is None:
+            self._timer = self._loop.call_at(due, self._on_timer)
+
+    # ----- closing
+
+    def _release_ownership(self) -> None:
+        ownership, self._ownership = self._ownership, None
+        if ownership is not None:
+            ownership.release(remove=True)
+
+    def _fail(self, error: BaseException) -> None:
+        if self._member is None and self.will_close:
+            self._begin_closing()
+        else:
+            super()._fail(error)
+
+    def _shut_down(self) -> None:
+        self._release_ownership()
+        self._begin_closing()
+        assert self.make_error is not None
+        self.attachment.close(self.make_error)
+        self._registration.close()
+        super()._shut_down()
+
+
+def _close_at_worker_exit() -> None:
+    """Hand the store over when a process of ``multiprocessing`` ends without atexit."""
+    multiprocessing = sys.modules.get("multiprocessing")
+    if multiprocessing is not None and multiprocessing.parent_process() is not None:
+        from multiprocessing.util import Finalize
+
+        Finalize(None, open_stores.close_all, exitpriority=-1)

@@ -1,0 +1,269 @@
+# Generated from revstore/embedded/sharing/aio.py by tests.tools.make_sync; do not edit.
+"""A shared store's synchronous API.
+
+In the owner, it is the embedded store. Elsewhere, calls go through the ``Attachment``.
+Watches and renewals that began there stay there if this process becomes the owner.
+"""
+
+from __future__ import annotations
+
+import os
+import secrets
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from functools import partial
+from typing import Any, TypeVar
+
+from revstore.common.closing import caller_location
+from revstore.common.paths import AnyPath, absolute_path
+from revstore.embedded.jobs import JobFactory
+from revstore.embedded.lock_free_reads import FALLBACK
+from revstore.embedded.promises import ThreadPromise
+from revstore.embedded.rows import decode_pair
+from revstore.embedded.sharing.methods import REVISIONS, SYNC
+from revstore.embedded.sharing.shell import SharedShell
+from revstore.embedded.sync import EmbeddedStore, MemberConnection
+from revstore.errors import ApiError, RevstoreError, UsageError
+from revstore.library.api_errors import typed_error
+from revstore.library.calls import Call
+from revstore.library.methods import COMPACT
+from revstore.library.sync.connection import Connection, Feed, Renewal
+from revstore.library.sync.store import Store
+from revstore.library.values import Key, KeyValue, to_key
+from revstore.library.watch_cursor import WatchItem
+from revstore.proto import rpc_pb2
+from revstore.replica.replica import Replica
+from revstore.replica.settings import MemberSettings
+
+T = TypeVar("T")
+
+
+class SharedConnection(MemberConnection):
+    """Routes each call. A forked child gets a shell of its own at its first call."""
+
+    shell: SharedShell
+
+    def __init__(self, shell: SharedShell, token: str = "") -> None:
+        super().__init__(shell)
+        self._token = token or secrets.token_hex(8)
+        """The same in all copies that pickle has made."""
+        self._child_shells: dict[int, SharedShell] = {}
+
+    @property
+    def forked(self) -> bool:  # type: ignore[override]  # computed on each access
+        return False
+
+    def is_owner(self) -> bool:
+        """Raises the errors of ``open_store``, ClosedError or PoisonedError."""
+        shell = self.shell
+        if shell.owned_head is not None:
+            return True
+        if shell.forked:
+            self._rejoin(shell)
+        self.shell.check_open()
+        return False
+
+    def _rejoin(self, inherited: SharedShell) -> None:
+        shell = inherited.make_successor()
+        shell.set_owner(self)
+        # Of several threads, one wins. A lock could deadlock in a signal handler.
+        winner = self._child_shells.setdefault(os.getpid(), shell)
+        if winner is not shell:
+            shell.close_soon()
+        shell.open(None)
+        self._factory = JobFactory()
+        self.shell = winner
+
+    def revisions(self) -> tuple[int, int]:
+        """Return the current and the compact revision. This blocks, also in asyncio."""
+        if self.is_owner():
+            return super().revision, self.head.compact_revision
+        return REVISIONS.decode(self.shell.call_blocking(REVISIONS))
+
+    @property
+    def revision(self) -> int:
+        return self.revisions()[0]
+
+    def call(self, call: Call[T]) -> T:
+        # A compaction always takes the socket, where it waits for resuming watches.
+        if self.is_owner() and call.method is not COMPACT:
+            return self.run_job(self._factory.job(call))
+        shell = self.shell
+        try:
+            if ThreadPromise.blocks_thread:
+                response = shell.call_blocking(call)
+            else:
+                response = _run(shell, partial(shell.attachment.call, call))
+        except ApiError as error:
+            raise typed_error(error, shell.settings) from None
+        return call.decode(response)
+
+    def put_all(self, items: list[tuple[bytes, bytes, int]]) -> int:
+        if self.is_owner():
+            return super().put_all(items)
+        return Connection.put_all(self, items)
+
+    def read(self, request: rpc_pb2.RangeRequest) -> Iterator[Sequence[KeyValue]]:
+        if self.is_owner():
+            return super().read(request)
+        return Connection.read(self, request)
+
+    def watch(self, request: rpc_pb2.WatchCreateRequest) -> Feed:
+        if self.is_owner():
+            return super().watch(request)
+        return AttachedFeed(self.shell, request)
+
+    def renew(self, lease_id: int) -> int:
+        if self.is_owner():
+            return super().renew(lease_id)
+        return _run(self.shell, partial(self.shell.attachment.renew, lease_id))
+
+    def keep(self, lease_id: int, ttl_s: int, alive_at: float) -> Renewal:
+        if self.is_owner():
+            return super().keep(lease_id, ttl_s, alive_at)
+        return AttachedRenewal(self.shell, lease_id, ttl_s, alive_at)
+
+    def backup(self, path: AnyPath) -> int:
+        if self.is_owner():
+            return super().backup(path)
+        save = partial(self.shell.attachment.backup, absolute_path(path))
+        return _run(self.shell, save)
+
+    def sync(self) -> None:
+        if self.is_owner():
+            super().sync()
+        else:
+            self.call(SYNC)
+
+    def close(self) -> None:
+        if self.shell.forked:
+            self.shell.closing = True
+        else:
+            super().close()
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        shell = self.shell
+        return _unpickle, (self._token, shell.settings, shell.attachment.timeout_s)
+
+    def __repr__(self) -> str:
+        shell = self.shell
+        role = "attached" if shell.owned_head is None else "owner"
+        return f"{shell.directory} {'closed' if shell.closing else role}"
+
+
+_unpickled: dict[str, SharedConnection] = {}
+"""They stay open, so that a pool's worker does not open the store for each task."""
+
+
+def _unpickle(
+    token: str, settings: MemberSettings, timeout_s: float | None
+) -> SharedConnection:
+    connection = _unpickled.get(token)
+    if connection is None or connection.shell.closing:
+        shell = SharedShell(settings, None, caller_location(), 0.0, timeout_s)
+        connection = _unpickled[token] = SharedConnection(shell, token)
+        shell.open(None)
+    return connection
+
+
+def _run(shell: SharedShell, function: Callable[[], Awaitable[T]]) -> T:
+    """Run a coroutine function on the attachment's thread."""
+    promise = ThreadPromise(shell)
+    with shell.running(function, promise):
+        result: T = promise.wait()
+    return result
+
+
+class AttachedFeed(Feed):
+    """A watch on the attachment's thread, which runs these methods in order."""
+
+    def __init__(self, shell: SharedShell, request: rpc_pb2.WatchCreateRequest) -> None:
+        self._shell = shell
+        self._inner: Any = None
+
+        def create() -> None:
+            self._inner = shell.attachment.watch(request)
+
+        shell.attachment.call_soon(create)
+        if ThreadPromise.blocks_thread:
+            # The next write may take a blocking link, and must not overtake the watch.
+            shell.run_blocking(lambda: self._inner.started())
+
+    def started(self) -> None:
+        _run(self._shell, lambda: self._inner.started())
+
+    def read(self, taken: int, timeout_s: float | None) -> Sequence[WatchItem] | None:
+        return _run(self._shell, lambda: self._inner.read(taken, timeout_s))
+
+    def request_progress(self) -> None:
+        self._shell.attachment.call_soon(lambda: self._inner.request_progress())
+
+    def close(self) -> None:
+        self._shell.attachment.call_soon(lambda: self._inner.close())
+
+
+class AttachedRenewal(Renewal):
+    """A lease that the attachment's thread renews."""
+
+    def __init__(
+        self, shell: SharedShell, lease_id: int, ttl_s: int, alive_at: float
+    ) -> None:
+        self._shell = shell
+        self._inner: Any = None
+
+        def create() -> None:
+            self._inner = shell.attachment.keep(lease_id, ttl_s, alive_at)
+
+        shell.attachment.call_soon(create)
+
+    @property
+    def loss(self) -> str:
+        if self._shell.make_error is not None:
+            return f"{self._shell.make_error()}"
+        return "" if self._inner is None else str(self._inner.loss)
+
+    def wait(self, timeout_s: float | None) -> str:
+        try:
+            return _run(self._shell, lambda: self._inner.wait(timeout_s))
+        except RevstoreError as exc:
+            return f"{exc}"
+
+    def stop(self) -> None:
+        self._shell.attachment.call_soon(lambda: self._inner.stop())
+
+
+class SharedStore(EmbeddedStore):
+    """A store that several processes have open, from ``open(path, shared=True)``."""
+
+    _connection: SharedConnection
+
+    def __init__(self, connection: SharedConnection) -> None:
+        Store.__init__(self, connection)
+
+    def get(self, key: Key, *, revision: int = 0) -> KeyValue | None:
+        # As in the base class, helper calls are inlined.
+        shell = self._connection.shell
+        head = shell.owned_head
+        if revision or head is None:
+            return Store.get(self, key, revision=revision)
+        raw = key if type(key) is bytes and key else to_key(key)
+        row = FALLBACK if shell.make_error is not None else head.get(raw)
+        if row is FALLBACK:
+            row = self._connection.run_job(head.fetch(raw))
+        return None if row is None else decode_pair(raw, row)
+
+    # No release has offered this method's old form on a shared store.
+    hash_kv = Store.hash_kv
+
+    @property
+    def is_owner(self) -> bool:
+        """True if this process runs the store. It then does until it closes it."""
+        return self._connection.is_owner()
+
+    @property
+    def compact_revision(self) -> int:
+        return self._connection.revisions()[1]
+
+    def run(self, work: Callable[[Replica], T]) -> T:
+        if not self.is_owner:
+            raise UsageError("run() works only in the process that owns the store")
+        return super().run(work)
