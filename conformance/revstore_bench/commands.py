@@ -20,7 +20,7 @@ from revstore_bench.subjects import EMBEDDED, LEVELS, parse_subjects
 from revstore_bench.workload import find_workload, find_workloads, to_toml
 
 SUITES = """activity against_release archive budget console disk_usage growth large
-postgres targets vs_etcd"""
+postgres sharing targets vs_etcd"""
 CALIBRATION_SLOWDOWN = 0.1
 MEASURED_FIRST = ("ycsb-a", "ycsb-c", "kubernetes", "bulk-load", "range-100")
 """The workloads that say the most, for when there is no time for all."""

@@ -76,6 +76,9 @@ class _Typed(Generic[S]):
         value: S = self._decoder.decode(data)
         return value
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        return type(self), (self.value_type,)
+
     def __repr__(self) -> str:
         name = getattr(self.value_type, "__name__", self.value_type)
         return f"{type(self).__name__}({name})"

@@ -14,7 +14,11 @@ from revstore.errors import UsageError
 from revstore_console.server import DEFAULT_PORT, open_console
 from revstore_ctl.commands import CONNECTION_OPTIONS, Flags, ctl
 from revstore_ctl.commands.signals import ending_signals
-from revstore_ctl.commands.stored import STORED_OPTIONS, flags_for_stored
+from revstore_ctl.commands.stored import (
+    STORED_OPTIONS,
+    flags_for_stored,
+    maybe_use_shared,
+)
 
 OUTPUT_OPTIONS = ("flag_output", "flag_hex")
 
@@ -50,7 +54,8 @@ def ui(
     Open the printed address in a browser; it contains a secret token. The connection
     flags and environment variables are those of 'revstore ctl'.
     """
-    if allow_writes and source["stored"] is not None:
+    is_live = maybe_use_shared(ctx.ensure_object(Flags), source["stored"])
+    if allow_writes and source["stored"] is not None and not is_live:
         raise UsageError("--allow-writes needs a server; files are only read")
 
     async def serve(flags: Flags) -> None:

@@ -117,6 +117,8 @@ class Prober:
         return time.monotonic() - start
 
     async def _scrape(self, member: Member, url: str) -> Metrics | None:
+        if url.startswith("shared:"):
+            return None  # Its member lists URLs on which it does not listen.
         urls = [
             each for each in (url, *member.client_urls) if each.startswith(HTTP_SCHEMES)
         ]

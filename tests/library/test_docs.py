@@ -53,6 +53,8 @@ store.plain.txn([Compare.version("a", "=", 0), Compare.value("a", "=", "1")], st
 store.txn([Compare.value("a", "=", 1)], [Put("a", 1), Delete("b")])
 store.plain.txn(success=[Put("a", object())])  # type: ignore[arg-type]
 store.txn([Compare.value("a", "=", "1")])  # type: ignore[arg-type]
+revstore.open("data", max_txn_op=5)  # type: ignore[call-overload]
+is_owner: bool = revstore.open("data", shared=True, max_txn_ops=5).is_owner
 for event in store.plain.history():
     if event.value is not None:
         print(event.value.decode())

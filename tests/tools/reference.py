@@ -29,6 +29,7 @@ from revstore.plugin.manager import PluginManager
 from revstore.plugin.options import is_secret
 from revstore.plugin.sources import RESTRICT_VARIABLE
 from revstore_ctl.commands import CONNECTION_OPTIONS, ctl
+from revstore_ctl.commands.stored import SHARED_OPTION
 from tests.tools.settings_tables import update_tables
 
 WIDTH = 88
@@ -117,7 +118,9 @@ def _command_sections(context: click.Context) -> Iterator[str]:
             continue
         if child is not ctl:
             child = copy.copy(child)
-            child.params = [p for p in child.params if p not in CONNECTION_OPTIONS]
+            child.params = [
+                p for p in child.params if p not in (*CONNECTION_OPTIONS, SHARED_OPTION)
+            ]
         settings = child.context_settings
         yield from _command_sections(click.Context(child, context, name, **settings))
 

@@ -57,6 +57,12 @@ def parse_endpoints(
     return tuple(dict.fromkeys(urls))
 
 
+def shared_endpoint(directory: str) -> str | None:
+    """Return the endpoint of a directory, if programs have it open as a shared store."""
+    files = SharedFiles(absolute_path(directory))
+    return files.endpoint if files.is_in_use() else None
+
+
 def preferred_urls(
     members: Iterable[Member], current: Iterable[str] = ()
 ) -> tuple[str, ...]:

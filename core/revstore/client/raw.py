@@ -13,7 +13,11 @@ from revstore.lazy import lazy_names
 if TYPE_CHECKING:
     from revstore.client.aio import connection_of, open_client
     from revstore.client.caller import Caller, CallOptions
-    from revstore.client.endpoints import parse_endpoints, preferred_urls
+    from revstore.client.endpoints import (
+        parse_endpoints,
+        preferred_urls,
+        shared_endpoint,
+    )
     from revstore.client.pool import cancel_all
     from revstore.client.progress import PROBE_REVISION
     from revstore.client.retry import TOKEN_ERRORS
@@ -51,7 +55,7 @@ __all__ = [
     "CallOptions", "Caller", "Method", "Response", "RetryPolicy", "Span", "cancel_all",
     "cancel_reason", "connection_of", "count_call", "deadline_after", "decode_status",
     "latest_revision_call", "make_pair", "make_span", "open_client", "pairs_table",
-    "parse_endpoints", "preferred_urls", "time_left", "to_key", "to_number",
+    "parse_endpoints", "preferred_urls", "shared_endpoint", "time_left", "to_key", "to_number",
     "typed_error",
 ]  # fmt: skip
 
@@ -60,7 +64,7 @@ __getattr__, __dir__ = lazy_names(
     {
         "client.aio": "connection_of open_client",
         "client.caller": "CallOptions Caller",
-        "client.endpoints": "parse_endpoints preferred_urls",
+        "client.endpoints": "parse_endpoints preferred_urls shared_endpoint",
         "client.pool": "cancel_all",
         "client.progress": "PROBE_REVISION",
         "client.retry": "TOKEN_ERRORS",

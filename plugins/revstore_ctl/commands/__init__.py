@@ -136,4 +136,5 @@ def ctl() -> None:
     Flags may come before or after the command. Endpoints are comma-separated URLs:
     http:// or https:// for gRPC, tcp:// or tcps:// for the tcp transport. Flags can
     also be set in the environment, e.g. REVSTORECTL_ENDPOINTS or ETCDCTL_ENDPOINTS.
+    After the command, --data-dir names a store that programs share.
     """

@@ -21,7 +21,12 @@ from revstore_ctl.commands.session import (
     execute,
     with_connection_options,
 )
-from revstore_ctl.commands.stored import STORED_OPTIONS, take_member_flags, warn_if_bare
+from revstore_ctl.commands.stored import (
+    STORED_OPTIONS,
+    maybe_use_shared,
+    take_member_flags,
+    warn_if_bare,
+)
 from revstore_ctl.commands.values import format_size
 from revstore_ctl.queries.usage import measure_usage
 from revstore_ctl.queries.usage_tree import Node, Shape, Usage
@@ -87,7 +92,7 @@ def du(flags: Flags, /, prefix: bytes, stored: str | None, **options: Any) -> in
             )
         _print(usage, flags)
 
-    if stored is None:
+    if stored is None or maybe_use_shared(flags, stored):
         return execute(measure, unbounded=True)
     if since or not history:
         raise UsageError("--since and --no-history work only with a server")

@@ -21,7 +21,11 @@ from revstore.interfaces.plugin_tools import absolute_path, escape
 from revstore.proto import rpc_pb2
 from revstore_ctl.commands import CONNECTION_OPTIONS, Flags, simple
 from revstore_ctl.commands.session import Session, command, display, execute
-from revstore_ctl.commands.stored import MEMBER_OPTIONS, take_member_flags
+from revstore_ctl.commands.stored import (
+    MEMBER_OPTIONS,
+    maybe_use_shared,
+    take_member_flags,
+)
 from revstore_ctl.commands.values import format_size
 
 Report = dict[str, Any]
@@ -216,12 +220,14 @@ def _print_alarms(session: Session, alarms: tuple[Alarm, ...]) -> None:
 
 @click.command(params=[*CONNECTION_OPTIONS, *MEMBER_OPTIONS])
 @click.option("--cluster", is_flag=True, help="Defragment all members, one at a time.")
-@click.option("--data-dir", metavar="PATH", help="Defragment a stopped member's data.")
+@click.option(
+    "--data-dir", metavar="PATH", help="Defragment a stopped member or a shared store."
+)
 @click.make_pass_decorator(Flags, ensure=True)
 def defrag(flags: Flags, /, cluster: bool, data_dir: str | None, **member: Any) -> int:
     """Reclaim unused disk space, one member at a time."""
     given = take_member_flags(member, data_dir)
-    if data_dir is None:
+    if data_dir is None or maybe_use_shared(flags, data_dir):
         return execute(lambda session: _defrag_online(session, cluster))
     if cluster:
         raise UsageError("--data-dir and --cluster are mutually exclusive")

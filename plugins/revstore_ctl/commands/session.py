@@ -29,7 +29,7 @@ from revstore.errors import ApiError, RevstoreError, Unavailable, UsageError
 from revstore.interfaces.channel import ChannelTls
 from revstore.interfaces.plugin_tools import escape
 from revstore_ctl.commands import CONNECTION_OPTIONS, DEFAULT_ENDPOINT, Flags
-from revstore_ctl.commands.stored import STORED_OPTIONS, flags_for_stored
+from revstore_ctl.commands.stored import SHARED_OPTION, STORED_OPTIONS, flags_for_stored
 
 Line = str | bytes
 
@@ -194,6 +194,8 @@ def command(
 
 def with_connection_options(callback: click.Command) -> click.Command:
     """Add the connection flags after a command's own options."""
+    if not any("--data-dir" in option.opts for option in callback.params):
+        callback.params.append(SHARED_OPTION)
     callback.params += CONNECTION_OPTIONS
     return callback
 

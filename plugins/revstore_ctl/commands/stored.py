@@ -11,6 +11,7 @@ from typing import Any
 import click
 
 from revstore.cli import output
+from revstore.client.raw import shared_endpoint
 from revstore.errors import UsageError
 from revstore.interfaces.plugin_tools import escape, split_url
 from revstore_ctl.commands import Flags
@@ -32,10 +33,38 @@ STORED_OPTIONS = (
     click.Option(
         ["--file", "--data-dir", "stored"],
         metavar="PATH",
-        help="Read a backup or a stopped member's directory instead of a server.",
+        help="Read a backup, a stopped member or a shared store instead of a server.",
     ),
     *MEMBER_OPTIONS,
 )
+
+
+def maybe_use_shared(flags: Flags, source: str | None) -> bool:
+    """If the source is a shared store that is open, point the flags at it."""
+    endpoint = shared_endpoint(source) if source else None
+    if endpoint is not None:
+        flags.endpoints = endpoint
+        flags.user = ""  # A user from the environment is meant for some server.
+        flags.password = None
+    return endpoint is not None
+
+
+def _require_shared(ctx: click.Context, _: click.Parameter, path: str | None) -> None:
+    if path is not None and not maybe_use_shared(ctx.ensure_object(Flags), path):
+        raise UsageError(
+            f"no program has {escape(path)} open with shared=True; start one, or run "
+            "'revstore serve' on the directory and omit --data-dir"
+        )
+
+
+SHARED_OPTION = click.Option(
+    ["--data-dir"],
+    metavar="PATH",
+    help="Use the shared store that programs have open in this directory.",
+    callback=_require_shared,
+    expose_value=False,
+)
+"""For the commands that cannot work on files."""
 
 
 def take_member_flags(
@@ -80,7 +109,7 @@ def flags_for_stored(arguments: dict[str, Any], flags: Flags) -> Iterator[Flags]
     """Remove the values of ``STORED_OPTIONS``; yield the flags that reach the data."""
     source = arguments.pop("stored")
     member = take_member_flags(arguments, source)
-    if source is None:
+    if source is None or maybe_use_shared(flags, source):
         yield flags
         return
     if split_url(source) is not None:

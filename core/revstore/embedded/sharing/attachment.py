@@ -1,16 +1,18 @@
 """Reaches a shared store's owner, whichever process that is.
 
 The ordinary client does that on its own thread: it retries calls, resumes watches and
-renews leases. A thread that would block anyway first tries a ``BlockingLink``, which
-saves two thread switches, and leaves every difficulty to that client.
+renews leases. A thread that would block anyway uses a ``BlockingLink`` if one is free,
+which saves two thread switches.
 """
 
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
+from math import inf
 from random import SystemRandom
 from typing import Any, TypeVar
 
@@ -20,9 +22,9 @@ from revstore.client.caller import Caller, CallOptions
 from revstore.client.connection import ClientResources
 from revstore.client.lease import LeaseRenewer
 from revstore.client.loopthread import LoopThread
-from revstore.client.owner_channel import OwnerChannel, was_refused
+from revstore.client.owner_channel import RECONNECT_S, OwnerChannel, was_refused
 from revstore.client.pool import Pool, cancel_all
-from revstore.client.retry import OutcomeUnknown, final_error
+from revstore.client.retry import OutcomeUnknown, RetryAction, decide_retry, final_error
 from revstore.client.watch import StreamFeed, WatchStream
 from revstore.common.clock import MonotonicClock
 from revstore.common.paths import AnyPath
@@ -34,7 +36,6 @@ from revstore.interfaces.channel import BlockingLink
 from revstore.interfaces.transport import Transport
 from revstore.library.aio.connection import AsyncRenewal
 from revstore.library.calls import Call
-from revstore.library.methods import RetryPolicy
 from revstore.proto import rpc_pb2
 
 T = TypeVar("T")
@@ -78,19 +79,19 @@ class Attachment:
         method = call.method
         if method.path in LONG_PATHS or method.already_done:
             return None
-        started_at = self._now()
-        try:
-            body = self._use_link(method.path, call.request.SerializeToString())
-        except ApiError as error:
-            if was_refused(error):
-                if self.timeout_s and self._now() - started_at >= self.timeout_s:
-                    raise Unavailable(self.describe_silence()) from None
-                return None
-            is_safe = method.policy is RetryPolicy.REPEATABLE
-            if is_safe and error.code == Code.UNAVAILABLE:
-                return None
-            raise self._explain(final_error(method.policy, error)) from None
-        return None if body is None else method.response.FromString(body)
+        message = call.request.SerializeToString()
+        deadline = self._now() + (self.timeout_s or inf)
+        while True:
+            try:
+                body = self._use_link(method.path, message)
+                return None if body is None else method.response.FromString(body)
+            except ApiError as error:
+                action = decide_retry(method.policy, error, False, 1)
+                if action is not RetryAction.RETRY and not was_refused(error):
+                    raise self._explain(final_error(method.policy, error)) from None
+            if self._now() >= deadline:
+                raise Unavailable(self.describe_silence())
+            time.sleep(RECONNECT_S)
 
     def _use_link(self, path: str, message: bytes) -> bytes | None:
         try:

@@ -1,0 +1,1 @@
+"""Stores that several processes have open."""

@@ -1,0 +1,72 @@
+"""examples/visit_counter.py under real web servers, while they replace their workers."""
+
+import json
+import os
+import shutil
+import signal
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
+from http.client import HTTPConnection
+
+import pytest
+
+import revstore
+from tests.support.process import free_ports, wait_for
+from tests.tidy.files import REPOSITORY
+
+GUNICORN = "gunicorn -w4 -b 127.0.0.1:{port} --timeout 120 visit_counter:app"
+SERVERS = {
+    "max-requests": f"{GUNICORN} --max-requests 30 --max-requests-jitter 10",
+    "preload": f"{GUNICORN} --preload --max-requests 30",
+    "reload": GUNICORN,
+    "uvicorn": "uvicorn --workers 4 --port {port} --timeout-worker-healthcheck 120 "
+    "visit_counter:asgi_app",
+    "flask": "flask --app visit_counter run --debug --port {port}",
+}
+VISITS = 200
+
+
+def request(port, method):
+    with closing(HTTPConnection("127.0.0.1", port, timeout=120)) as connection:
+        connection.request(method, "/visits")
+        response = connection.getresponse()
+        return response.status, response.read()
+
+
+def is_serving(port):
+    with suppress(ConnectionRefusedError):
+        return request(port, "GET")[0] == 405
+    return False
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize("name", SERVERS)
+def test_counter_is_exact(name, tmp_path):
+    """No request fails, and each gets its own number."""
+    shutil.copy(REPOSITORY / "examples" / "visit_counter.py", tmp_path)
+    (port,) = free_ports(1)
+    command = [sys.executable, "-m", *SERVERS[name].format(port=port).split()]
+    environment = os.environ | {"HOME": f"{tmp_path}", "XDG_RUNTIME_DIR": f"{tmp_path}"}
+
+    def visit(number):
+        if name == "reload" and number == VISITS // 2:
+            server.send_signal(signal.SIGHUP)
+        status, body = request(port, "POST")
+        assert status == 200, body
+        return json.loads(body)["count"]
+
+    with subprocess.Popen(
+        command, cwd=tmp_path, env=environment, start_new_session=True
+    ) as server:
+        try:
+            wait_for(lambda: is_serving(port), "the web server")
+            with ThreadPoolExecutor(6) as pool:
+                counts = sorted(pool.map(visit, range(VISITS)))
+        finally:
+            os.killpg(server.pid, signal.SIGKILL)
+    assert counts == list(range(1, VISITS + 1))
+    with revstore.open(tmp_path / "visits", timeout_s=60) as store:
+        assert store.get("count").value == b"%d" % VISITS
