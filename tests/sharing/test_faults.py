@@ -10,6 +10,7 @@ from contextlib import suppress
 from itertools import count
 from random import Random
 
+import psutil
 import pytest
 
 import revstore
@@ -20,6 +21,8 @@ from tests.support.process import wait_for
 
 PROCESSES = 8
 FAULTS = ("kill", "exit", "freeze", "freeze kill")
+WORK_BYTES = (0, 1000, 30_000, 100_000)
+"""How much the processes record before a fault. With 0, it may hit a takeover."""
 
 
 class Trial:
@@ -52,10 +55,11 @@ class Trial:
 
     def strike(self, fault, random):
         owner = wait_for(self.owner, "an owner")
-        time.sleep(random.uniform(0, 1))
+        goal = self.recorded_bytes() + random.choice(WORK_BYTES)
+        wait_for(lambda: self.recorded_bytes() >= goal, "more calls")
         if "freeze" in fault:
             os.kill(owner.pid, signal.SIGSTOP)
-            time.sleep(random.uniform(0.1, 1))
+            self.await_timeout(owner, random.uniform(0.1, 1))
             assert self.owner() is owner
         if fault == "freeze":
             os.kill(owner.pid, signal.SIGCONT)
@@ -67,6 +71,14 @@ class Trial:
             owner.kill()
             self.reap(owner, -signal.SIGKILL)
             self.kills.append((before, time.monotonic()))
+
+    def recorded_bytes(self):
+        return sum(path.stat().st_size for path in self.root.glob("*.record"))
+
+    def await_timeout(self, owner, timeout_s):
+        wait_for(lambda: psutil.Process(owner.pid).status() == "stopped", "the freeze")
+        with pytest.raises(revstore.errors.Unavailable, match=f"pid {owner.pid}"):
+            revstore.connect(f"shared://{self.root}/data", connect_timeout_s=timeout_s)
 
     def reap(self, process, exit_code):
         process.join()

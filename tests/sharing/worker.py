@@ -47,7 +47,7 @@ def run(root, name, seed):
             watching.start()
             while watching.is_alive() and not signals:
                 call(store, requests, record)
-                time.sleep(random.expovariate(1 / PAUSE_S))
+                watching.join(random.expovariate(1 / PAUSE_S))
         watching.join()
         assert lease.keep_alive()
         assert not lease.lost

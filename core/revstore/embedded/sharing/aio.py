@@ -12,6 +12,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any, TypeVar
 
+from revstore.client.lease import LeaseRenewal
+from revstore.client.watch import StreamFeed
 from revstore.common.closing import caller_location
 from revstore.common.paths import AnyPath, absolute_path
 from revstore.embedded.aio import AsyncEmbeddedStore, AsyncMemberConnection
@@ -177,7 +179,7 @@ class AsyncAttachedFeed(AsyncFeed):
 
     def __init__(self, shell: SharedShell, request: rpc_pb2.WatchCreateRequest) -> None:
         self._shell = shell
-        self._inner: Any = None
+        self._inner: StreamFeed
 
         def create() -> None:
             self._inner = shell.attachment.watch(request)
@@ -209,7 +211,7 @@ class AsyncAttachedRenewal(AsyncRenewal):
         self, shell: SharedShell, lease_id: int, ttl_s: int, alive_at: float
     ) -> None:
         self._shell = shell
-        self._inner: Any = None
+        self._inner: LeaseRenewal
 
         def create() -> None:
             self._inner = shell.attachment.keep(lease_id, ttl_s, alive_at)
@@ -220,7 +222,7 @@ class AsyncAttachedRenewal(AsyncRenewal):
     def loss(self) -> str:
         if self._shell.make_error is not None:
             return f"{self._shell.make_error()}"
-        return "" if self._inner is None else str(self._inner.loss)
+        return self._inner.loss if hasattr(self, "_inner") else ""
 
     async def wait(self, timeout_s: float | None) -> str:
         try:

@@ -20,7 +20,7 @@ from revstore import errors
 from revstore.client.admin import Maintenance
 from revstore.client.caller import Caller, CallOptions
 from revstore.client.connection import ClientResources
-from revstore.client.lease import LeaseRenewer
+from revstore.client.lease import LeaseRenewal, LeaseRenewer
 from revstore.client.loopthread import LoopThread
 from revstore.client.owner_channel import RECONNECT_S, OwnerChannel, was_refused
 from revstore.client.pool import Pool, cancel_all
@@ -34,7 +34,6 @@ from revstore.embedded.sharing.methods import LONG_PATHS, REVISIONS
 from revstore.errors import ApiError, Code, Unavailable, UsageError
 from revstore.interfaces.channel import BlockingLink
 from revstore.interfaces.transport import Transport
-from revstore.library.aio.connection import AsyncRenewal
 from revstore.library.calls import Call
 from revstore.proto import rpc_pb2
 
@@ -214,7 +213,7 @@ class Attachment:
     async def renew(self, lease_id: int) -> int:
         return await self._client().renewer.renew_once(lease_id, self._options)
 
-    def keep(self, lease_id: int, ttl_s: int, alive_at: float) -> AsyncRenewal:
+    def keep(self, lease_id: int, ttl_s: int, alive_at: float) -> LeaseRenewal:
         return self._client().renewer.keep(lease_id, ttl_s, alive_at)
 
     def watch(self, request: rpc_pb2.WatchCreateRequest) -> StreamFeed:

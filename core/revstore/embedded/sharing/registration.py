@@ -76,7 +76,7 @@ class Registration:
 
 def _describe(settings: MemberSettings) -> dict[str, Any]:
     """Return the settings by the names of ``open``'s arguments, without secrets."""
-    described = {}
+    described: dict[str, Any] = {}
     for name, value in msgspec.structs.asdict(settings).items():
         if isinstance(value, PluginChoice):
             described[name] = value.name
