@@ -13,7 +13,8 @@ from http.client import HTTPConnection
 import pytest
 
 import revstore
-from tests.support.process import free_ports, wait_for
+from tests.support.etcd import free_ports
+from tests.support.process import wait_for
 from tests.tidy.files import REPOSITORY
 
 GUNICORN = "gunicorn -w4 -b 127.0.0.1:{port} --timeout 120 visit_counter:app"
