@@ -8,7 +8,7 @@ Invariants:
    one seeks first. Scans keep no reference to the iterator between blocks, so that
    closing the read view always releases the database.
 3. Until the next write, a read view matches the latest data, so it can use multi-get,
-   which RocksDB's snapshots lack.
+   which RocksDB's snapshots lack. A multi-get that overlaps a write is discarded.
 4. An exhausted iterator's status is checked, because corruption also ends it. It must
    not be moved afterwards: RocksDB would crash.
 """

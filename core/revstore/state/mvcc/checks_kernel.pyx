@@ -1,7 +1,7 @@
 """Verifies the rows that an engine returns or lends; see ``checked_view``.
 
-Each function returns False for damage. While rows are borrowed, nothing allocates a
-container, which could run a destructor that closes the backend.
+Each function for rows returns False for damage. While they are borrowed, nothing allocates
+a container, which could run a destructor that closes the backend.
 """
 
 from revstore.common.spans cimport *

@@ -16,6 +16,7 @@ Invariants:
    compacted.
 4. A pass restarts after a crash; deleting a missing row has no effect. If the
    compaction had already started deleting, no hash is kept for it.
+5. A hash reads the whole store, so it is computed only if configured or requested.
 """
 
 from __future__ import annotations

@@ -135,7 +135,7 @@ def next_indexed(snapshot: Snapshot, key: bytes, revision: int) -> int:
 def find_written_rows(snapshot: Snapshot, changes: Sequence[Change]) -> list[Version]:
     """Return the row written by each consecutive change, and the key's next change.
 
-    For a deletion the row is None.
+    For a deletion the row is None. The kernel is ``history_kernel.Join``.
 
     Raises:
         CorruptionError: a put's row is missing.
