@@ -28,6 +28,7 @@ from revstore.state.auth.state import AuthState
 from revstore.state.mvcc.batches import RowBatch
 from revstore.state.mvcc.log_loader import LogLoader
 from revstore.state.mvcc.meta_row import StoreState
+from revstore.state.mvcc.options import StoreOptions
 from revstore.state.mvcc.store import Store
 from revstore.state.mvcc.tables import LEASE, lease_key_prefix, log_key, split_log_key
 from revstore.types import ConfState
@@ -90,7 +91,7 @@ def load_history(
                 state, compact_revision=new, pending=((old, new),), deleting=True
             )
         loader.finish(state)
-    return Store(backend)
+    return Store(backend, StoreOptions(compaction_hashes=False))
 
 
 def load_store(
