@@ -11,8 +11,8 @@ from unittest.mock import patch
 
 import pytest
 from tests.kernels.comparisons import needs_kernels
-from tests.mvcc.damaged import change, key_of
-from tests.support.store import compact, memory_store, outcome, put, put_keys
+from tests.mvcc.damaged import change, key_of, set_row
+from tests.support.store import compact, delete, memory_store, outcome, put, put_keys
 
 from revstore import errors
 from revstore.common.steps import finish
@@ -65,6 +65,24 @@ def test_jobs_adapt_to_the_disk(row_s, rows):
         job.seconds = job.result() * row_s
         last = finish(steps)
     assert last == pytest.approx(rows, abs=1)
+
+
+@pytest.mark.parametrize("lost", [1, 2])
+def test_a_lost_change_falsifies_no_other(lost):
+    """Regression: a put whose deletion was lost came back without its value."""
+    store = memory_store()
+    for write in (put, delete, put, put):
+        write(store, b"key")
+    store.flush()
+    events, _ = store.events(2, 9, 999)
+    (rows,) = store.layers.snapshot.scan(CHANGES, b"", None)
+    set_row(store.backend.engine, CHANGES, rows[lost][0], None)
+    store.renew_snapshot()
+    if events.pop(lost).deleted:
+        assert store.events(2, 9, 999)[0] == events
+    else:
+        with pytest.raises(errors.CorruptionError):
+            store.events(2, 9, 999)
 
 
 def test_installation_ends_a_hash(store):

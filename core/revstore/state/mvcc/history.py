@@ -145,12 +145,11 @@ def find_written_rows(snapshot: Snapshot, changes: Sequence[Change]) -> list[Ver
     searches: dict[int, Search] = {}
     newest: dict[bytes, int] = {}
     for index, change in enumerate(changes):
-        if change.replaced:
-            earlier = newest.get(change.key)
-            if earlier is not None:
-                # This change replaced the row that the earlier one wrote.
-                main = changes[earlier].main
-                searches[earlier] = change.key, main, change.main
+        earlier = newest.get(change.key)
+        # This change replaced the row that the earlier one wrote. If only one of them
+        # says so, a change between them is lost, and the search finds the row or fails.
+        if earlier is not None and (change.replaced or not changes[earlier].deleted):
+            searches[earlier] = change.key, changes[earlier].main, change.main
         newest[change.key] = index
     rows = snapshot.get_many(CURRENT, list(newest))
     for (key, index), row in zip(newest.items(), rows, strict=True):

@@ -18,6 +18,7 @@ cimport cython
 from cpython.buffer cimport PyBuffer_Release
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport calloc, free, qsort
+from libc.string cimport memset
 
 from revstore.common.spans cimport (
     Buffer, Span, Writer, big_endian, blank, borrow, byte_at, bytes_of,
@@ -183,6 +184,8 @@ cdef class Join:
     cdef uint64_t previous_after
     cdef size_t rows_max, bytes_max
     cdef Search* searches
+    cdef Search** newest  # A hash table of each key's newest search, never full.
+    cdef size_t newest_slots
     cdef size_t count, done  # The selected changes, and those that are in the page.
     cdef Buffer rows, keys  # The rows that were found, and the keys of one round.
     cdef bint is_lent
@@ -205,12 +208,15 @@ cdef class Join:
         self.rows_max = limits.rows
         self.bytes_max = limits.bytes_max
         self.searches = <Search*>calloc(self.change_keys.count + 1, sizeof(Search))
-        if self.searches == NULL:
+        self.newest_slots = 3 * self.change_keys.count + 1
+        self.newest = <Search**>calloc(self.newest_slots, sizeof(Search*))
+        if self.searches == NULL or self.newest == NULL:
             raise MemoryError
         hints.grow_if_crowded()
 
     def __dealloc__(self):
         free(self.searches)
+        free(self.newest)
         free_buffer(&self.rows)
         free_buffer(&self.keys)
 
@@ -275,11 +281,33 @@ cdef class Join:
                 continue
             if compare(change.key, self.lo) < 0 or not is_below(change.key, self.hi):
                 continue
-            if change.replaced and change.replaced >= self.start.main:
-                self.hints.add(change.key, change.replaced, change.at.main)
             self.searches[self.count] = Search(change, NOTHING, 0, False, Slice(0, 0), Slice(0, 0))
             self.count += 1
-        return sort_revisions(self.searches, self.count)
+        return sort_revisions(self.searches, self.count) and self.link_changes()
+
+    cdef bint link_changes(self) noexcept nogil:
+        """Note each put's next change in this page; return False if one is lost between."""
+        cdef size_t index
+        cdef Search** slot
+        memset(self.newest, 0, self.newest_slots * sizeof(Search*))
+        for index in range(self.count):
+            change = &self.searches[index].change
+            slot = self.slot_of(change.key)
+            earlier = slot[0]
+            slot[0] = &self.searches[index]
+            if earlier == NULL:
+                continue
+            if change.replaced != (0 if earlier.change.is_deletion else earlier.change.at.main):
+                return False
+            if change.replaced:
+                earlier.end = change.at.main
+        return True
+
+    cdef inline Search** slot_of(self, Span key) noexcept nogil:
+        cdef uint64_t index = <uint64_t>crc32c(0, key) * self.newest_slots >> 32
+        while self.newest[index] != NULL and not equals(self.newest[index].change.key, key):
+            index = index + 1 if index + 1 < self.newest_slots else 0
+        return &self.newest[index]
 
     cdef int search_group(self, Search* group, size_t count) except -1 nogil:
         """Search for the first change of each revision, and then for its siblings."""
@@ -425,7 +453,8 @@ cdef class Join:
         if search.change.is_deletion:
             self.on_found(search, missing())
             return
-        search.end = self.hints.pop(search.change.key, search.change.at.main)
+        cdef uint64_t hint = self.hints.pop(search.change.key, search.change.at.main)
+        search.end = search.end or hint
         search.lookup = OLDER_ROW
         if not search.end:
             search.end = guess
