@@ -72,6 +72,8 @@ JOBS_PER_ITERATION = 1_000
 class EmbeddedShell:
     """One open store; see the invariants above."""
 
+    mode = EMBEDDED
+
     def __init__(
         self,
         settings: MemberSettings,
@@ -314,7 +316,7 @@ class EmbeddedShell:
                     self._plugins or PluginManager(),
                     self,
                     threaded=True,
-                    mode=EMBEDDED,
+                    mode=self.mode,
                     random=SystemRandom(),
                     unix_time=time.time(),
                 )

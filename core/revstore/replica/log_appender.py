@@ -37,6 +37,7 @@ class LogAppender:
         self.bytes = 0
         """Total payload bytes appended since the log was opened."""
         self._loop_sync_max_s = mode.loop_sync_max_s
+        self._loop_sync_entries_max = mode.loop_sync_entries_max
         self.durable_changed = False
         """True if the result of ``durable`` has changed since it was last called."""
         self.synced_on_loop = False
@@ -89,7 +90,7 @@ class LogAppender:
             is_sole_request
             and self._loop_sync_max_s > 0
             and self._appended == self._durable
-            and len(entries) == 1
+            and 0 < len(entries) <= self._loop_sync_entries_max
             and now >= self._loop_sync_paused_until
         )
         self.synced_on_loop = on_loop

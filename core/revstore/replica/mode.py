@@ -20,6 +20,8 @@ class Mode(msgspec.Struct, frozen=True, kw_only=True):
     """The log wakes the shell after a sync, so proposals can wait for that."""
     loop_sync_max_s: float = 0.0
     """A lone request is synced on the loop while syncs are faster than this."""
+    loop_sync_entries_max: int = 1
+    """A batch of up to this many requests counts as a lone one."""
     calls_arrive_singly: bool = False
     """Concurrent calls reach the loop one at a time, through another thread (see
     ``TransportCapabilities.groups_calls``)."""
@@ -33,6 +35,12 @@ MANUAL = Mode()
 EMBEDDED = Mode(wakes_shell=True, loop_sync_max_s=inf)
 """Reads do not need the store's thread, and other writes wait for the disk anyway, so
 that thread syncs no matter how slow the disk is."""
+
+SHARED = Mode(
+    wakes_shell=True, loop_sync_max_s=LOOP_SYNC_MAX_S, loop_sync_entries_max=16
+)
+"""Other processes' reads do need that thread. Their writes come one at a time, so a
+small batch leaves it nothing else to do during a sync."""
 
 
 def server_mode(

@@ -31,6 +31,7 @@ from revstore.embedded.lock_free_reads import HeadReader
 from revstore.embedded.promises import Promise, ThreadPromise
 from revstore.embedded.sharing import inherited_sockets
 from revstore.embedded.sharing.attachment import Attachment
+from revstore.embedded.sharing.gathering import Gathering
 from revstore.embedded.sharing.registration import Registration
 from revstore.embedded.sharing.service import OwnerService
 from revstore.embedded.sharing.waking_queue import Pipe, WakingQueue
@@ -39,6 +40,7 @@ from revstore.errors import ClosedError, LockedError, RevstoreError, Unavailable
 from revstore.interfaces.channel import NotSent
 from revstore.library.calls import Call
 from revstore.plugin.manager import PluginManager
+from revstore.replica.mode import SHARED
 from revstore.replica.replica import Replica
 from revstore.replica.settings import MemberSettings
 
@@ -54,6 +56,8 @@ TIMER_SLACK_S = 0.001
 
 class SharedShell(EmbeddedShell):
     """One process's part in a shared store; see the invariants above."""
+
+    mode = SHARED
 
     def __init__(
         self,
@@ -77,6 +81,7 @@ class SharedShell(EmbeddedShell):
         self._loop: asyncio.AbstractEventLoop | None = None
         self._has_turn = False
         """True while a turn is scheduled or running."""
+        self._gathering = Gathering(self.clock)
         self._timer: asyncio.TimerHandle | None = None
         guard_forks(self)
         _close_at_worker_exit()
@@ -243,6 +248,10 @@ class SharedShell(EmbeddedShell):
     def _turn(self) -> None:
         replica = self._replica
         self._has_turn = True
+        if self._gathering.should_wait(replica.queued_proposals, self._jobs.qsize()):
+            self._has_turn = False
+            self._request_turn()
+            return
         try:
             if not replica.stopped:
                 self._wait_s = 0.0  # The event loop does the waiting.
