@@ -25,7 +25,8 @@ class FakeLoop:
         self.scheduled: deque[Callable[[], None]] = deque()
         self.jobs: deque[Callable[[], None]] = deque()
         self.clock = ManualClock()
-        self.scheduler = LongReads(Scheduler(self))
+        self.tasks = Scheduler(self)
+        self.scheduler = LongReads(self.tasks)
         self.steps: list[str] = []
         self.closed: list[str] = []
         self.results: list[object] = []
@@ -120,6 +121,19 @@ def test_failing_read(loop: FakeLoop, raised: Exception, error: Exception) -> No
     loop.read("b", 2)
     loop.drain()
     assert loop.results == [error, "b"]
+
+
+def test_only_a_long_lone_read_waits_for_writes(loop: FakeLoop) -> None:
+    """A short read runs beside writes, even if it arrives behind a waiting one."""
+    loop.tasks.has_writes = lambda: True
+    loop.read("long", 100 * TURN_STEPS)
+    for _ in range(TURN_STEPS):
+        loop.iterate()
+    assert 2 < len(loop.steps) < TURN_STEPS / 2
+    loop.read("short", 2)
+    for _ in range(TURN_STEPS):
+        loop.iterate()
+    assert loop.results == ["short"]
 
 
 def test_reads_pass_a_job(loop: FakeLoop) -> None:

@@ -304,3 +304,14 @@ def test_failed_tick_stops_replica(shell: VirtualShell) -> None:
     with patch.object(shell.serve().space, "tick", side_effect=ZeroDivisionError):
         shell.replica.tick()
     assert isinstance(shell.replica.failure, ZeroDivisionError)
+
+
+def test_members_flush_at_different_times(cluster) -> None:
+    """A quorum is then free of flushes, and none exceeds the interval of 2 seconds."""
+    cluster.advance(2.5)
+    cluster["a"].write(b"key")
+    unflushed = set()
+    for _ in range(22):
+        cluster.advance(0.1)
+        unflushed.add(sum(m.replica.store.layers.active.dirty for m in cluster.up))
+    assert unflushed == {3, 2, 1, 0}

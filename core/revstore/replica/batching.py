@@ -22,6 +22,8 @@ from revstore.replica.shell_interface import Shell
 QUIET_ITERATIONS = 4
 """Stop waiting after this many loop iterations without a new proposal."""
 DELAY_MAX_S = 0.004
+FAST_WRITE_S = 0.003
+"""Patient tasks wait this long for a write. On a slow disk, one is always in progress."""
 
 SLEEP_S = 0.001
 """Sleep interval when calls arrive one at a time (``calls_arrive_singly``)."""
@@ -130,6 +132,7 @@ class Pump:
         self._shell = shell
         self._clock = shell.clock
         self._scheduled = False
+        self._pumped_at = 0.0
         self._sleeping = False
         """True while sleeping to fill a batch. All other work continues."""
         self._busy_wait = BusyWait(shell)
@@ -138,6 +141,11 @@ class Pump:
         """Set the replica, before the loop serves the first request."""
         self.replica = replica
         self._give_way = replica.scheduler.give_way
+        replica.scheduler.has_writes = self._has_fast_writes
+
+    def _has_fast_writes(self) -> bool:
+        is_recent = self._clock.now() - self._pumped_at < FAST_WRITE_S
+        return is_recent and self.replica.pending_proposals > 0
 
     def request(self) -> None:
         """Pump on the next loop iteration; see ``Shell.request_pump``."""
@@ -191,6 +199,7 @@ class Pump:
         replica = self.replica
         # Reset the flag first: later requests need another iteration.
         self._scheduled = False
+        self._pumped_at = self._clock.now()
         # Send the responses before the background work.
         replica.pump(background=False, propose=not self._sleeping)
         self._give_way()  # The transport writes the responses in the next iteration.

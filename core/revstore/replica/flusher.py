@@ -51,6 +51,7 @@ class Flusher:
         self._job_bytes = 0
         """``LogAppender.bytes`` at the start of the latest flush."""
         self._sync_soon = False
+        self._interval_share = 1.0
         self.commits = Histogram(DISK_BOUNDS_S)
         """Backend commit latency."""
         self.started = 0
@@ -61,10 +62,21 @@ class Flusher:
     def running(self) -> bool:
         return self._job is not None
 
+    def stagger(self) -> None:
+        """Give each member its own flush interval, down to half of the configured one.
+
+        A flush slows the log's syncs down. Members apply the same entries, so with equal
+        intervals they would all flush at once, and leave no fast quorum.
+        """
+        members = self._replica.member_ids
+        rank = sum(member < self._replica.member_id for member in members)
+        self._interval_share = 1 - rank / (2 * len(members)) if rank else 1.0
+
     def start_if_due(self) -> None:
         """Start a flush if one was requested or is due."""
+        now = self._replica.clock.now()
         requested = self._sync_soon or bool(self._waiting)
-        if requested or self._store.needs_flush(self._replica.clock.now()):
+        if requested or self._store.needs_flush(now, self._interval_share):
             self._start()
 
     def _start(self) -> None:

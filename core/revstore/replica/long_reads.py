@@ -27,6 +27,9 @@ from revstore.replica.scheduler import Scheduler, Task
 LOG = logs.get(__name__)
 
 TURN_S = 0.03
+PATIENT_AFTER_S = 0.004
+"""A lone read that has run this long lets writes finish first. For shorter or queued
+reads, an idle loop would cost more than it saves."""
 STARTED_MAX = 64
 
 T = TypeVar("T")
@@ -37,6 +40,8 @@ class _Read:
     steps: Steps[Any]
     done: Callable[[Any], None]
     is_cancelled: Callable[[], bool]
+    queued_at_s: float
+    """The value of ``Scheduler.busy_s`` when the read arrived."""
 
 
 class LongReads:
@@ -63,7 +68,8 @@ class LongReads:
         ``done`` receives the result or the error. It is not called if ``is_cancelled``
         returns True before the read is complete.
         """
-        self._reads.append(_Read(steps, done, is_cancelled))
+        self._reads.append(_Read(steps, done, is_cancelled, self._scheduler.busy_s))
+        self._task.is_patient = False
         self._task.start_now()
 
     def _step(self) -> bool:
@@ -74,7 +80,10 @@ class LongReads:
             self._requeue(self._end_turn())
         if self._turn_ends_s is None:
             self._turn_ends_s = busy_s + TURN_S
-        self._advance(self._reads[0])
+        read = self._reads[0]
+        is_long = busy_s - read.queued_at_s > PATIENT_AFTER_S
+        self._task.is_patient = is_long and len(self._reads) == 1
+        self._advance(read)
         return bool(self._reads)
 
     def _end_turn(self) -> _Read:

@@ -103,7 +103,7 @@ class Replica(ReplicaView):
         self.compaction = Compaction(self, self.proposer, self.flusher)
         self.leases = Leases(self, self.proposer, self.reads, self.long_reads)
         self.lessor.clock.gap_max_s = outage_min_s(settings)
-        self.watches = self.make_chore(self.hub.step)
+        self.watches = self.make_chore(self.hub.step, is_patient=True)
         self.hub.on_work = self.watches.start
         if self.mode.uses_steps:
             self.hub.on_pause = self.make_chore(self.hub.end_pause).start_after
@@ -448,6 +448,7 @@ class Replica(ReplicaView):
         self.is_learner = self.member_id in cluster.learners()
         self.member_ids = [member.ID for member in cluster.members()]
         self.is_only_member = len(self.member_ids) < 2
+        self.flusher.stagger()
         if self.on_membership_changed is not None:
             self.on_membership_changed()
         if self.on_members is not None:

@@ -7,9 +7,9 @@ Invariants:
 1. A loop iteration runs one slice: the steps of one task, for about ``SLICE_S``.
    Tasks take turns.
 2. Requests go first. A write needs several iterations, and no slice runs between them
-   (``give_way``). Slices do run while a request waits for the disk or for a peer.
-3. No task starves. If requests keep the loop for ``WAIT_MAX_S``, slices run anyway,
-   in proportion to the time that they have waited.
+   (``give_way``). While it waits for the disk or a peer, only patient tasks wait too.
+3. No task starves. Tasks earn credit while they wait, and spend it in their slices.
+   Once they have ``CREDIT_DUE_S``, they spend all of it, ahead of any request.
 4. All decisions depend only on the shell's clock, so a simulation is repeatable.
 """
 
@@ -24,11 +24,13 @@ from revstore.interfaces.ports import Clock
 
 SLICE_S = 0.0002
 """A slice starts no step after this long. A new request waits for the current slice."""
-WAIT_MAX_S = 0.003
-SATURATED_RATIO = 0.5
-"""On a saturated loop, the time for tasks per second that requests have taken."""
-SHARE_MAX_S = 0.1
-"""Limits that time in one iteration, because the process may have been suspended."""
+CREDIT_RATE = 0.5
+"""The credit per second of waiting. Tasks thus get a third of a saturated loop."""
+CREDIT_DUE_S = 0.003
+CREDIT_MAX_S = 0.1
+"""A very long wait may only mean that the process was suspended."""
+PATIENCE_S = 0.001
+"""How often patient tasks check whether the writes have finished."""
 
 Step = Callable[[], bool | Job[Any] | None]
 """Does one step, and returns whether more follow, or a job that must run first."""
@@ -53,9 +55,13 @@ class Loop(Protocol):
 class Task:
     """Work that calls ``step`` until it returns False, and can be started again."""
 
-    def __init__(self, scheduler: Scheduler, step: Step) -> None:
+    def __init__(
+        self, scheduler: Scheduler, step: Step, *, is_patient: bool = False
+    ) -> None:
         self._scheduler = scheduler
         self.step = step
+        self.is_patient = is_patient
+        """True if the task leaves the processor and the GIL to writes in progress."""
         self._is_delayed = False
 
     def start(self) -> None:
@@ -96,6 +102,9 @@ class Scheduler:
         self._may_offload = True
         self._gives_way = False
         self._waiting_since = 0.0
+        self._credit_s = 0.0
+        self.has_writes: Callable[[], bool] = lambda: False
+        """Returns whether writes are in progress; set by a shell that serves clients."""
 
     def give_way(self) -> None:
         """Leave the next iteration to a request that is on its way through the loop."""
@@ -132,27 +141,34 @@ class Scheduler:
         self._may_offload = False
 
     def _on_iteration(self) -> None:
-        waited_s = self._now() - self._waiting_since
+        now = self._now()
+        earned_s = (now - self._waiting_since) * CREDIT_RATE
+        self._credit_s = min(self._credit_s + earned_s, CREDIT_MAX_S)
+        self._waiting_since = now
         if not self._ready:
             self._is_idle = True
-        elif waited_s >= WAIT_MAX_S:
-            self._run_slices(min(waited_s * SATURATED_RATIO, SHARE_MAX_S))
+            self._credit_s = 0.0
+        elif self._credit_s >= CREDIT_DUE_S:
+            self._run_slices(self._credit_s)
         elif self._gives_way:
             self._gives_way = False
             self.loop.schedule(self._on_iteration)
+        elif all(task.is_patient for task in self._ready) and self.has_writes():
+            self.loop.schedule(self._on_iteration, PATIENCE_S)
         else:
             self._run_slices(0.0)
 
-    def _run_slices(self, share_s: float) -> None:
-        """Run one slice, and more until ``share_s`` is used up."""
-        end_s = self.busy_s + share_s
+    def _run_slices(self, duration_s: float) -> None:
+        """Run one slice, and more until ``duration_s`` is used up."""
+        start_s = self.busy_s
         try:
             self._run_slice()
-            while self._ready and self.busy_s < end_s:
+            while self._ready and self.busy_s - start_s < duration_s:
                 self._run_slice()
         finally:
-            # An exception in one read's callback must not strand all other work.
+            self._credit_s = max(self._credit_s - (self.busy_s - start_s), 0.0)
             self._waiting_since = self._now()
+            # An exception in one read's callback must not strand all other work.
             self.loop.schedule(self._on_iteration)
 
     def _run_slice(self) -> None:

@@ -41,7 +41,7 @@ class Scrubber:
         self._steps: Steps[None] | None = None
         self._job: Job[Any] | None = None
         self._due_at = replica.clock.now()
-        self._task = replica.make_chore(self._step_if_due)
+        self._task = replica.make_chore(self._step_if_due, is_patient=True)
         self.passes = 0
         self.bytes = 0
         """Completed passes and verified bytes since the member started."""

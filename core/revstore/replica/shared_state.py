@@ -129,7 +129,7 @@ class ReplicaView(ABC):
 
     # ----- methods that components call
 
-    def make_chore(self, step: Step) -> Task:
+    def make_chore(self, step: Step, *, is_patient: bool = False) -> Task:
         """Return a task that works on the store.
 
         It ends if the member stops or installs a snapshot. An exception stops the member.
@@ -145,7 +145,7 @@ class ReplicaView(ABC):
                 self.fail(exc)
                 return False
 
-        return Task(self.scheduler, run)
+        return Task(self.scheduler, run, is_patient=is_patient)
 
     @abstractmethod
     def fail(self, error: Exception) -> None:

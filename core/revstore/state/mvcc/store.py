@@ -503,7 +503,7 @@ class Store:
         self._flush_events = options.flush_events or self.backend.batch_rows(CURRENT)
         self._events_max = max(self._flush_events, options.overlay_events_max)
 
-    def needs_flush(self, now: float) -> bool:
+    def needs_flush(self, now: float, interval_share: float = 1.0) -> bool:
         """Return whether a flush is due; ``now`` is a monotonic time in seconds."""
         overlay = self._layers.active
         if not overlay.dirty or not self.can_flush:
@@ -514,7 +514,8 @@ class Store:
             self._compactor.wants_flush()
             or len(overlay.events) >= self._flush_events
             or overlay.size + overlay.moved >= self._flush_bytes
-            or now - self._dirty_since >= self._options.flush_interval_s
+            or now - self._dirty_since
+            >= self._options.flush_interval_s * interval_share
         )
 
     def overloaded(self) -> bool:

@@ -52,7 +52,7 @@ class WatchOptions(msgspec.Struct, frozen=True, kw_only=True):
     """Size at which a response is split, if the watcher allows fragments."""
     chunk_revisions: int = 256
     """Revisions of history read per step."""
-    chunk_bytes: int = 256 << 10
+    chunk_bytes: int = 128 << 10
     chunk_watchers: int = 512
     """Watchers served per step."""
     step_events: int = 2048
