@@ -9,7 +9,8 @@ RevstoreError
 │   ├── CompactedError         the revision was compacted
 │   ├── FutureRevisionError    the store has not reached the revision yet
 │   ├── LeaseNotFoundError     the lease has expired or was revoked
-│   └── LimitError             the request exceeds a configured limit
+│   ├── LimitError             the request exceeds a configured limit
+│   └── OutcomeUnknown         a write was sent but not acknowledged
 ├── JobLostError               a worker lost its claim on a queued job
 ├── Unavailable                try again later (no leader, stopped, overloaded)
 │   └── ClosedError            the program has closed the store
@@ -104,6 +105,13 @@ class LeaseNotFoundError(ApiError):
 
 class LimitError(ApiError):
     """The request or the store exceeds a limit; the message names the setting."""
+
+
+class OutcomeUnknown(ApiError):  # noqa: N818 - reads better than OutcomeUnknownError
+    """A write was sent but not acknowledged: it may or may not take effect.
+
+    ``code`` and ``message`` describe the failure. Read the keys back before retrying.
+    """
 
 
 class Unavailable(RevstoreError):  # noqa: N818 - gRPC's term

@@ -13,6 +13,7 @@ from revstore.client.lease import LeaseRenewer
 from revstore.client.watch import StreamFeed, WatchStream
 from revstore.common.closing import caller_location, warn_unclosed
 from revstore.common.paths import AnyPath
+from revstore.common.shared_files import SHARED_SCHEME
 from revstore.errors import ApiError
 from revstore.library.aio.connection import AsyncConnection, AsyncFeed, AsyncRenewal
 from revstore.library.api_errors import typed_error
@@ -96,6 +97,10 @@ class AsyncClusterConnection(AsyncConnection):
     @property
     def revision(self) -> int:
         return self.caller.revision
+
+    @property
+    def keeps_deadlines(self) -> bool:
+        return any(url.startswith(SHARED_SCHEME) for url in self.caller.pool.urls)
 
     def clock(self) -> float:
         return self.caller.clock()

@@ -19,6 +19,7 @@ from random import Random
 from revstore import errors
 from revstore.client.balancer import Health
 from revstore.errors import ApiError, Code
+from revstore.errors import OutcomeUnknown as OutcomeUnknown
 from revstore.interfaces.channel import NotSent
 from revstore.library.methods import RetryPolicy
 
@@ -39,13 +40,6 @@ class RetryAction(StrEnum):
     RAISE = "raise"
     RETRY = "retry"
     RENEW_TOKEN = "renew token"
-
-
-class OutcomeUnknown(ApiError):  # noqa: N818 - reads better than OutcomeUnknownError
-    """A write was sent but not acknowledged: it may or may not take effect.
-
-    ``code`` and ``message`` describe the failure. Read the keys back before retrying.
-    """
 
 
 def decide_retry(

@@ -65,6 +65,10 @@ class ClusterConnection(Connection):
     def revision(self) -> int:
         return self.inner.revision
 
+    @property
+    def keeps_deadlines(self) -> bool:
+        return self.inner.keeps_deadlines
+
     def clock(self) -> float:
         return self.inner.clock()
 

@@ -77,6 +77,10 @@ class AsyncMemberConnection(AsyncConnection):
         self.shell.check_open()
         return self.head.revision
 
+    @property
+    def keeps_deadlines(self) -> bool:
+        return True
+
     def clock(self) -> float:
         return time.monotonic()
 

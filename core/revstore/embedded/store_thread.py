@@ -39,6 +39,7 @@ from revstore.common.clock import MonotonicClock
 from revstore.common.fork import guard_forks, make_immortal
 from revstore.common.queues import get_within
 from revstore.embedded import open_stores
+from revstore.embedded.deadlines import Deadlines
 from revstore.embedded.jobs import JobFunction
 from revstore.embedded.lock_free_reads import HeadReader
 from revstore.embedded.promises import Promise
@@ -331,6 +332,7 @@ class EmbeddedShell:
 
             start_listeners(member.replica)
         self.head = HeadReader(member.replica)
+        self._deadlines = Deadlines(member.replica)
         return member.replica
 
     def _on_first_read(self, error: ApiError | None) -> None:
@@ -338,7 +340,7 @@ class EmbeddedShell:
         assert self._member is not None
         replica = self._member.replica
         if error is None:
-            self._on_ready()
+            self._deadlines.start(self._on_ready)
         elif not replica.stopped:
             interval = replica.settings.heartbeat_s
             self.schedule(partial(replica.read, self._on_first_read), interval)
@@ -383,6 +385,7 @@ class EmbeddedShell:
         if now >= self._next_tick:
             self._next_tick = now + replica.settings.heartbeat_s
             replica.tick()
+            self._deadlines.tick()
             assert self.head is not None
             self.head.refresh()
         until = (

@@ -78,6 +78,10 @@ class MemberConnection(Connection):
         self.shell.check_open()
         return self.head.revision
 
+    @property
+    def keeps_deadlines(self) -> bool:
+        return True
+
     def clock(self) -> float:
         return time.monotonic()
 

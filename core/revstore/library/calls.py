@@ -14,9 +14,9 @@ from revstore.errors import UsageError
 from revstore.library import methods
 from revstore.library import txn as transactions
 from revstore.library.arguments import INT64_MAX, Span, to_number
-from revstore.library.conversion import Converter
+from revstore.library.conversion import BYTES, Converter
 from revstore.library.methods import Method
-from revstore.library.txn import Compare, Get, Operation, Txn
+from revstore.library.txn import Compare, Get, Operation, Put, Txn
 from revstore.library.values import (
     DeleteResult,
     HashResult,
@@ -52,6 +52,24 @@ def get(key: Key, revision: int, converter: Converter[T]) -> Call[KeyValue[T] | 
         rpc_pb2.RangeRequest(key=to_key(key), revision=to_number(revision, "revision")),
         lambda response: converter.pair(response.kvs[0]) if response.kvs else None,
     )
+
+
+def get_all(
+    keys: Sequence[bytes], revision: int, converter: Converter[T]
+) -> Call[tuple[int, list[KeyValue[T] | None]]]:
+    """Read keys in one transaction; the result starts with the revision it has read."""
+    request = rpc_pb2.TxnRequest()
+    for key in keys:
+        read = request.success.add().request_range
+        read.key = key
+        read.revision = revision
+
+    def decode(response: rpc_pb2.TxnResponse) -> tuple[int, list[KeyValue[T] | None]]:
+        found = (op.response_range.kvs for op in response.responses)
+        pairs = [converter.pair(kvs[0]) if kvs else None for kvs in found]
+        return revision or response.header.revision, pairs
+
+    return Call(methods.READ_TXN, request, decode)
 
 
 def count(span: Span, revision: int) -> Call[int]:
@@ -110,6 +128,12 @@ def put(
     return Call(methods.PUT, request, partial(transactions.put_result, converter))
 
 
+def put_all(items: Sequence[tuple[bytes, bytes, int]], lease_id: int) -> Call[int]:
+    """Put (key, value, 0) tuples in one transaction; the result is its revision."""
+    call = txn((), [Put(key, value, lease_id) for key, value, _ in items], (), BYTES)
+    return Call(call.method, call.request, lambda response: response.header.revision)
+
+
 def delete(span: Span, prev_kv: bool, converter: Converter[T]) -> Call[DeleteResult[T]]:
     key, end = span
     request = rpc_pb2.DeleteRangeRequest(key=key, range_end=end, prev_kv=prev_kv)
@@ -145,6 +169,11 @@ def grant(ttl_s: int, lease_id: int) -> Call[tuple[int, int]]:
     )
     method = methods.GRANT_ID if lease_id else methods.GRANT
     return Call(method, request, lambda response: (response.ID, response.TTL))
+
+
+def repeatable_grant(ttl_s: int, lease_id: int) -> Call[None]:
+    """Grant a lease for a caller that accepts LEASE_EXIST, so that retries are safe."""
+    return Call(methods.GRANT, grant(ttl_s, lease_id).request, lambda _: None)
 
 
 def revoke(lease: SupportsIndex) -> Call[None]:

@@ -9,8 +9,6 @@ from typing import TypeVar
 from revstore.common.paths import AnyPath
 from revstore.library import calls
 from revstore.library.calls import Call
-from revstore.library.conversion import BYTES
-from revstore.library.txn import Put
 from revstore.library.values import KeyValue
 from revstore.library.watch_cursor import WatchItem
 from revstore.proto import rpc_pb2
@@ -72,6 +70,18 @@ class AsyncConnection(ABC):
     def revision(self) -> int:
         """The highest revision seen in a response."""
 
+    @property
+    def keeps_deadlines(self) -> bool:
+        """True if the store is on this machine and ends ``DEADLINE_IDS`` on time."""
+        return False
+
+    @property
+    def ttl_leases(self) -> dict[int, int]:
+        """The IDs of the leases that were recently granted for ``ttl_s``, by deadline."""
+        # ``cached_property`` takes a lock, which a forked child may inherit as held.
+        leases: dict[int, int] = vars(self).setdefault("_ttl_leases", {})
+        return leases
+
     @abstractmethod
     def clock(self) -> float:
         """Return the current monotonic time in seconds."""
@@ -88,8 +98,7 @@ class AsyncConnection(ABC):
 
     async def put_all(self, items: list[tuple[bytes, bytes, int]]) -> int:
         """Put (key, value, 0) tuples in one transaction; return its revision."""
-        puts = [Put(key, value) for key, value, _ in items]
-        return (await self.call(calls.txn((), puts, (), BYTES))).revision
+        return await self.call(calls.put_all(items, 0))
 
     async def read(
         self, request: rpc_pb2.RangeRequest

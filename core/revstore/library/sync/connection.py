@@ -10,8 +10,6 @@ from typing import TypeVar
 from revstore.common.paths import AnyPath
 from revstore.library import calls
 from revstore.library.calls import Call
-from revstore.library.conversion import BYTES
-from revstore.library.txn import Put
 from revstore.library.values import KeyValue
 from revstore.library.watch_cursor import WatchItem
 from revstore.proto import rpc_pb2
@@ -71,6 +69,18 @@ class Connection(ABC):
     def revision(self) -> int:
         """The highest revision seen in a response."""
 
+    @property
+    def keeps_deadlines(self) -> bool:
+        """True if the store is on this machine and ends ``DEADLINE_IDS`` on time."""
+        return False
+
+    @property
+    def ttl_leases(self) -> dict[int, int]:
+        """The IDs of the leases that were recently granted for ``ttl_s``, by deadline."""
+        # ``cached_property`` takes a lock, which a forked child may inherit as held.
+        leases: dict[int, int] = vars(self).setdefault("_ttl_leases", {})
+        return leases
+
     @abstractmethod
     def clock(self) -> float:
         """Return the current monotonic time in seconds."""
@@ -87,8 +97,7 @@ class Connection(ABC):
 
     def put_all(self, items: list[tuple[bytes, bytes, int]]) -> int:
         """Put (key, value, 0) tuples in one transaction; return its revision."""
-        puts = [Put(key, value) for key, value, _ in items]
-        return (self.call(calls.txn((), puts, (), BYTES))).revision
+        return self.call(calls.put_all(items, 0))
 
     def read(self, request: rpc_pb2.RangeRequest) -> Iterator[Sequence[KeyValue]]:
         """Yield the pairs in a range in blocks, all read at the same revision."""

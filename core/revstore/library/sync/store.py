@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, Generic, SupportsIndex
 
 from revstore import errors
@@ -19,6 +20,7 @@ from revstore.library.arguments import Span, make_explicit_span, make_span, to_n
 from revstore.library.conversion import BYTES, CodecConverter, Converter
 from revstore.library.rows import Rows
 from revstore.library.sync.connection import Connection
+from revstore.library.sync.expiry import write_with_ttl
 from revstore.library.sync.lease import Lease
 from revstore.library.sync.watch import Watcher
 from revstore.library.txn import Compare, Operation, Put
@@ -37,11 +39,15 @@ from revstore.library.values import (
     WatchCanceled,
     WatchEvent,
     to_bytes,
+    to_key,
 )
 from revstore.proto import rpc_pb2
 
 PROGRESS_RETRY_S = 0.05
 """Interval between progress requests; etcd ignores them until a watch catches up."""
+BATCH_KEYS_MAX = 128
+"""Keys in each request of ``get_many``; the default of ``max_txn_ops``."""
+COMPACTION_RETRIES = 5
 
 
 @old_reads
@@ -67,6 +73,45 @@ class View(Generic[V]):
         """
         call = calls.get(key, revision or self._revision, self._converter)
         return self._connection.call(call)
+
+    def get_many(
+        self, keys: Iterable[Key], *, revision: int = 0
+    ) -> list[KeyValue[V] | None]:
+        """Return what ``get`` would for each key, in order, all at the same revision.
+
+        The number of keys is not limited.
+        """
+        if isinstance(keys, str | bytes) or not isinstance(keys, Iterable):
+            raise UsageError("get_many expects a list of keys; use get for one key")
+        raw_keys = list(map(to_key, keys))
+        revision = to_number(revision or self._revision, "revision")
+        if not revision:
+            for _ in range(COMPACTION_RETRIES):
+                with suppress(errors.CompactedError):  # Between two batches.
+                    return self._get_in_batches(raw_keys, 0)
+        return self._get_in_batches(raw_keys, revision)
+
+    def _get_in_batches(
+        self, keys: list[bytes], revision: int
+    ) -> list[KeyValue[V] | None]:
+        pairs: list[KeyValue[V] | None] = []
+        size = BATCH_KEYS_MAX
+        while batch := keys[len(pairs) : len(pairs) + size]:
+            call = calls.get_all(batch, revision, self._converter)
+            try:
+                revision, found = self._connection.call(call)
+            except errors.ApiError as error:
+                # A client cannot ask for the limits of the server or the transport.
+                is_too_large = (
+                    isinstance(error, errors.LimitError)
+                    or error.code == errors.Code.RESOURCE_EXHAUSTED
+                )
+                if not is_too_large or len(batch) == 1:
+                    raise
+                size = len(batch) // 2
+            else:
+                pairs += found
+        return pairs
 
     def range(
         self,
@@ -201,9 +246,18 @@ class BaseStore(View[V], Closing, Generic[V, W]):
         return Store(self._connection)
 
     def put(
-        self, key: Key, value: W, *, lease: SupportsIndex = 0, prev_kv: bool = False
+        self,
+        key: Key,
+        value: W,
+        *,
+        lease: SupportsIndex = 0,
+        prev_kv: bool = False,
+        ttl_s: float | None = None,
     ) -> PutResult[V]:
         """Set the value of a key. The change is durable when this returns.
+
+        With ``ttl_s``, the key is deleted after that many seconds, unless it is written
+        again. An embedded store also counts the time for which it is closed.
 
         If ``lease`` (a lease or its ID) is given, the key is deleted when the lease
         expires or is revoked. With ``prev_kv``, the result includes the previous pair.
@@ -212,25 +266,49 @@ class BaseStore(View[V], Closing, Generic[V, W]):
             LeaseNotFoundError: the lease has expired or was revoked.
             LimitError: the pair is too large, or the store is full.
         """
+        if ttl_s is not None:
+            put = partial(
+                calls.put, key, value, prev_kv=prev_kv, converter=self._converter
+            )
+            return write_with_ttl(self._connection, ttl_s, lease, put)
         call = calls.put(key, value, lease, prev_kv, self._converter)
         return self._connection.call(call)
 
     def replace(
-        self, key: Key, value: W, *, if_revision: int, lease: SupportsIndex = 0
+        self,
+        key: Key,
+        value: W,
+        *,
+        if_revision: int,
+        lease: SupportsIndex = 0,
+        ttl_s: float | None = None,
     ) -> PutResult[V] | None:
         """Set a key only if it has not changed; return None if it has.
 
         ``if_revision`` is the key's expected ``mod_revision``, or 0 if the key must not
-        exist yet. Raises the same errors as ``put``.
+        exist yet. The other arguments and the errors are those of ``put``.
         """
         unchanged = Compare.mod(key, "=", if_revision)
-        result = self.txn([unchanged], [Put(key, value, lease)])
+
+        def make_call(lease: SupportsIndex) -> calls.Call[TxnResult[V]]:
+            return calls.txn([unchanged], [Put(key, value, lease)], (), self._converter)
+
+        if ttl_s is None:
+            result = self._connection.call(make_call(lease))
+        else:
+            result = write_with_ttl(self._connection, ttl_s, lease, make_call)
         return PutResult(result.revision) if result.succeeded else None
 
     def put_many(
-        self, pairs: Mapping[str, W] | Mapping[bytes, W] | Iterable[tuple[Key, W]], /
+        self,
+        pairs: Mapping[str, W] | Mapping[bytes, W] | Iterable[tuple[Key, W]],
+        /,
+        *,
+        ttl_s: float | None = None,
     ) -> PutResult[V]:
         """Set several keys in one transaction, given a dict or (key, value) tuples.
+
+        With ``ttl_s``, they expire together; see ``put``.
 
         Raises:
             ApiError: the same key appears more than once.
@@ -248,6 +326,9 @@ class BaseStore(View[V], Closing, Generic[V, W]):
             )
             for key, value in tuples
         ]
+        if ttl_s is not None:
+            put_all = partial(calls.put_all, items)
+            return PutResult(write_with_ttl(self._connection, ttl_s, 0, put_all))
         return PutResult(self._connection.put_all(items))
 
     def delete(

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import heapq
 import math
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from operator import attrgetter
 from random import Random
@@ -161,6 +161,8 @@ class Lessor:
         self._round_end = -NEVER
         self._round_count = 0
         self.counts = LeaseCounts()
+        self._reserved_ids = range(0)
+        self._on_reserved: Callable[[int], None] = lambda _: None
         self.reload()
 
     def __len__(self) -> int:
@@ -233,11 +235,20 @@ class Lessor:
         if self._checkpoints and lease.ttl > CHECKPOINT_INTERVAL_S:
             self._checkpoint_queue.push(now + CHECKPOINT_INTERVAL_S, lease)
 
+    def reserve(self, ids: range, on_lease: Callable[[int], None]) -> None:
+        """Never assign these IDs, and report each present or later lease with one."""
+        self._reserved_ids = ids
+        self._on_reserved = on_lease
+        for lease_id in self._leases:
+            if lease_id in ids:
+                on_lease(lease_id)
+
     def make_id(self) -> int:
         """Return an unused positive ID."""
         while True:
             lease_id = self._random.getrandbits(63)
-            if lease_id and lease_id not in self._leases:
+            is_taken = lease_id in self._leases or lease_id in self._reserved_ids
+            if lease_id and not is_taken:
                 return lease_id
 
     def renew(self, lease_id: int, now: float | None = None) -> int:
@@ -368,6 +379,8 @@ class Lessor:
             now = self.clock.now()
             lease.deadline = now + ttl
             self._arm(lease, now)
+        if lease_id in self._reserved_ids:
+            self._on_reserved(lease_id)
 
     def revoked(self, lease_id: int) -> None:
         lease = self._leases.pop(lease_id, None)

@@ -1,0 +1,69 @@
+"""Ends the leases of ``put(..., ttl_s=)`` by the wall clock.
+
+The lessor counts only the time in which the store works, and starts over at each open.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Callable
+
+from revstore.library import ttl_leases
+from revstore.proto import rpc_pb2
+from revstore.replica.replica import Replica
+from revstore.requests import Tag
+
+BATCH_LEASES_MAX = 1_000
+
+
+class Deadlines:
+    """Revokes each lease at the time that its ID encodes; runs on the store's thread."""
+
+    def __init__(self, replica: Replica) -> None:
+        self._replica = replica
+        self._lease_ids: list[int] = []
+        """A heap. The IDs sort by their deadlines."""
+        self._in_flight = 0
+        self._is_started = False
+        self._on_caught_up: Callable[[], None] | None = None
+        replica.lessor.reserve(ttl_leases.DEADLINE_IDS, self._add)
+
+    def start(self, on_caught_up: Callable[[], None]) -> None:
+        """Call back once no expired key is left. The log must have been replayed."""
+        self._is_started = True
+        self._on_caught_up = on_caught_up
+        self.tick()
+
+    def tick(self) -> None:
+        """Revoke the next batch of leases that are due."""
+        if not self._is_started or self._in_flight or self._replica.stopped:
+            return
+        due = self._pop_due()
+        self._in_flight = len(due)
+        propose = self._replica.proposer.propose_as_leader
+        for lease_id in due:
+            request = rpc_pb2.LeaseRevokeRequest(ID=lease_id)
+            propose(Tag.LEASE_REVOKE, request, self._on_revoked)
+        if not due and self._on_caught_up is not None:
+            on_caught_up, self._on_caught_up = self._on_caught_up, None
+            on_caught_up()
+
+    def _add(self, lease_id: int) -> None:
+        heapq.heappush(self._lease_ids, lease_id)
+
+    def _pop_due(self) -> list[int]:
+        now_ticks = int(ttl_leases.unix_time() * ttl_leases.TICKS_PER_S)
+        last_id = ttl_leases.DEADLINE_IDS.start + now_ticks
+        heap = self._lease_ids
+        due: list[int] = []
+        while heap and heap[0] <= last_id and len(due) < BATCH_LEASES_MAX:
+            lease_id = heapq.heappop(heap)
+            if lease_id in self._replica.lessor:
+                due.append(lease_id)
+        return due
+
+    def _on_revoked(self, _: object) -> None:
+        # After a failure, the lessor ends the lease by its TTL, with retries.
+        self._in_flight -= 1
+        if not self._in_flight:
+            self._replica.shell.schedule(self.tick)

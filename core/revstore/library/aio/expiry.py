@@ -1,0 +1,64 @@
+"""Writes with a TTL. Keys with the same deadline share a lease."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from random import SystemRandom
+from typing import SupportsIndex, TypeVar
+
+from revstore import errors
+from revstore.errors import LeaseNotFoundError, UsageError
+from revstore.library import calls, ttl_leases
+from revstore.library.aio.connection import AsyncConnection
+from revstore.library.arguments import to_number
+from revstore.library.calls import Call
+
+T = TypeVar("T")
+
+REMEMBERED_LEASES_MAX = 4096
+
+
+async def write_with_ttl(
+    connection: AsyncConnection,
+    ttl_s: float,
+    lease: SupportsIndex,
+    make_call: Callable[[int], Call[T]],
+) -> T:
+    """Execute ``make_call(lease_id)`` with a lease that lasts for at least ``ttl_s``.
+
+    Raises UsageError if the application has also passed a ``lease``.
+    """
+    ttl_leases.check_ttl(ttl_s)
+    if to_number(lease, "lease"):
+        raise UsageError("pass either ttl_s= or lease=, not both")
+    while True:
+        now = ttl_leases.unix_time()
+        tick = ttl_leases.deadline_tick(now, ttl_s)
+        lease_id = connection.ttl_leases.get(tick) or await _grant(
+            connection, tick, now
+        )
+        try:
+            return await connection.call(make_call(lease_id))
+        except LeaseNotFoundError:
+            # It was revoked, or the write took longer than the TTL.
+            connection.ttl_leases.pop(tick, None)
+            ttl_s = max(ttl_s, 2 * (ttl_leases.unix_time() - now))
+
+
+async def _grant(connection: AsyncConnection, tick: int, now: float) -> int:
+    if connection.keeps_deadlines:
+        lease_id = ttl_leases.DEADLINE_IDS[tick]
+    else:
+        # Clients cannot share a lease: their clocks and their permissions differ.
+        lease_id = SystemRandom().choice(ttl_leases.SERVER_IDS)
+    ttl_s = max(math.ceil(tick / ttl_leases.TICKS_PER_S - now), 1)
+    try:
+        await connection.call(calls.repeatable_grant(ttl_s, lease_id))
+    except errors.ApiError as error:
+        if error != errors.LEASE_EXIST:
+            raise
+    if len(connection.ttl_leases) >= REMEMBERED_LEASES_MAX:
+        connection.ttl_leases.clear()
+    connection.ttl_leases[tick] = lease_id
+    return lease_id
