@@ -34,7 +34,7 @@ from revstore.state.mvcc.checksums import (
     seed_of,
 )
 from revstore.state.mvcc.findings import tally_finding
-from revstore.state.mvcc.tables import CHANGES, META
+from revstore.state.mvcc.tables import META
 
 T = TypeVar("T")
 
@@ -48,7 +48,6 @@ _UNCONFIRMED = -2
 """The kernel's code for a miss that only the view can confirm."""
 _CHUNK_ROWS = 64
 """Rows that an engine returns at a time; about 100 MB with maximum-size values."""
-_CHANGES_CHUNK_ROWS = 512
 
 
 class Column(msgspec.Struct, frozen=True, gc=False):
@@ -127,8 +126,7 @@ def read_batch(
     keys: list[bytes] = []
     values: list[bytes] = []
     size = 0
-    chunk = _CHANGES_CHUNK_ROWS if keyspace == CHANGES else _CHUNK_ROWS
-    parts = view.scan_range(keyspace, lo, hi, rows, min(rows, chunk))
+    parts = view.scan_range(keyspace, lo, hi, rows, min(rows, _CHUNK_ROWS))
     for more_keys, more_values in parts:
         keys += more_keys
         values += more_values
