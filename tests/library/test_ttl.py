@@ -83,9 +83,10 @@ def test_deadlines_survive_closing(tmp_path, clock, monkeypatch, shared):
         store.put("leased", "", lease=store.lease(HOUR))
         for hours in range(1, 8):
             store.put(f"{hours}", "", ttl_s=hours * HOUR)
-    clock.now += 6 * HOUR - 0.01
+    clock.now += 6 * HOUR - 300
     with revstore.open(tmp_path, shared=shared) as store, store.watch() as watcher:
         assert keys(store) == ["6", "7", "leased"]
+        assert store.time_to_live(store.get("6").lease).ttl_s < 330
         store.put("7", "", ttl_s=600)
         clock.now += 601
         assert [next(watcher).key for _ in range(3)] == [b"7", b"6", b"7"]

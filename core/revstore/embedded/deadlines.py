@@ -32,6 +32,12 @@ class Deadlines:
         """Call back once no expired key is left. The log must have been replayed."""
         self._is_started = True
         self._on_caught_up = on_caught_up
+        lessor = self._replica.lessor
+        if self._lease_ids and lessor.is_primary:
+            # The lessor answers ``time_to_live``, and has restarted every TTL.
+            now = ttl_leases.unix_time()
+            left = {lease: _deadline(lease) - now for lease in self._lease_ids}
+            lessor.shorten({lease: s for lease, s in left.items() if s > 0})
         self.tick()
 
     def tick(self) -> None:
@@ -52,11 +58,10 @@ class Deadlines:
         heapq.heappush(self._lease_ids, lease_id)
 
     def _pop_due(self) -> list[int]:
-        now_ticks = int(ttl_leases.unix_time() * ttl_leases.TICKS_PER_S)
-        last_id = ttl_leases.DEADLINE_IDS.start + now_ticks
+        now = ttl_leases.unix_time()
         heap = self._lease_ids
         due: list[int] = []
-        while heap and heap[0] <= last_id and len(due) < BATCH_LEASES_MAX:
+        while heap and _deadline(heap[0]) <= now and len(due) < BATCH_LEASES_MAX:
             lease_id = heapq.heappop(heap)
             if lease_id in self._replica.lessor:
                 due.append(lease_id)
@@ -67,3 +72,7 @@ class Deadlines:
         self._in_flight -= 1
         if not self._in_flight:
             self._replica.shell.schedule(self.tick)
+
+
+def _deadline(lease_id: int) -> float:
+    return ttl_leases.DEADLINE_IDS.index(lease_id) / ttl_leases.TICKS_PER_S
