@@ -9,7 +9,10 @@ from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol, TypeVar, ove
 
 import msgspec
 
-from revstore.errors import UsageError
+from revstore.common.pydantic_values import PydanticJson, PydanticMsgPack, has_model
+from revstore.common.round_trip import RoundTrip
+from revstore.deprecated.warn import warn
+from revstore.errors import CodecError, UsageError
 
 T = TypeVar("T")
 if TYPE_CHECKING:
@@ -46,38 +49,63 @@ class Text:
 
 
 class _Typed(Generic[S]):
-    """Supports dataclasses, ``msgspec.Struct``, ``TypedDict`` and built-in types.
+    """Supports built-in types, dataclasses, Structs, TypedDicts and Pydantic models.
 
     Values are validated when they are written and read, unless the type is omitted.
+    A value that would come back changed is refused, unless ``lossy`` is true.
     Type checkers cannot infer a union: write ``Json[int | str](int | str)``.
     """
 
     _format: Any
+    _pydantic_format: type[PydanticJson]
 
     @overload
-    def __init__(self) -> None: ...
+    def __init__(self, *, lossy: bool = False) -> None: ...
     @overload
-    def __init__(self, type: type[S]) -> None: ...
+    def __init__(self, type: type[S], *, lossy: bool = False) -> None: ...
     @overload
-    def __init__(self, type: object) -> None: ...
-    def __init__(self, type: Any = Any) -> None:
+    def __init__(self, type: object, *, lossy: bool = False) -> None: ...
+    def __init__(self, type: Any = Any, *, lossy: bool = False) -> None:
         self.value_type = type
-        self._encoder = self._format.Encoder()
-        self._decoder = self._format.Decoder(type)
+        self._lossy = lossy
+        self._has_model = has_model(type)
+        self._compile()
+
+    def _compile(self) -> None:
+        if self._has_model:
+            self._encoder = self._decoder = self._pydantic_format(self.value_type)
+        else:
+            self._encoder = self._format.Encoder()
+            self._decoder = self._format.Decoder(self.value_type)
 
     def encode(self, value: S, /) -> bytes:
-        data: bytes = self._encoder.encode(value)
-        if self.value_type is not Any:
-            # Fail now rather than store a value that readers cannot decode.
-            self._decoder.decode(data)
+        data = self._encoder.encode(value)
+        # Fail now rather than store a value that readers cannot decode.
+        loaded = self._decoder.decode(data)
+        if not self._lossy and value != loaded:
+            self._check_unchanged(value, loaded)
         return data
+
+    def _check_unchanged(self, value: object, loaded: object) -> None:
+        # Released programs rely on msgspec's conversions; none relies on Pydantic's.
+        trip = RoundTrip(converts=not self._has_model)
+        change = trip.difference(value, loaded)
+        advice = "give the codec a type that fits, or lossy=True to accept the change"
+        if change or (trip.lost_type and self._has_model):
+            raise CodecError(f"{change or trip.lost_type}; {advice}")
+        if trip.lost_type:
+            warn(f"a write in which {trip.lost_type}", advice)
 
     def decode(self, data: bytes, /) -> S:
         value: S = self._decoder.decode(data)
         return value
 
-    def __reduce__(self) -> tuple[Any, ...]:
-        return type(self), (self.value_type,)
+    def __getstate__(self) -> dict[str, Any]:
+        return vars(self) | {"_encoder": None, "_decoder": None}
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        vars(self).update(state)
+        self._compile()
 
     def __repr__(self) -> str:
         name = getattr(self.value_type, "__name__", self.value_type)
@@ -88,12 +116,14 @@ class Json(_Typed[S]):
     """Stores values as JSON, which other languages can read."""
 
     _format = msgspec.json
+    _pydantic_format = PydanticJson
 
 
 class MsgPack(_Typed[S]):
     """Stores values as MessagePack: smaller than JSON, and supports bytes."""
 
     _format = msgspec.msgpack
+    _pydantic_format = PydanticMsgPack
 
 
 class Pickle:

@@ -10,6 +10,7 @@ import msgspec
 from msgspec import inspect as types
 
 from revstore.common.extras import install_hint
+from revstore.common.pydantic_values import has_model, to_plain
 from revstore.errors import CodecError, PluginError
 from revstore.library.values import KeyValue, WatchEvent
 
@@ -57,12 +58,15 @@ def _columns(pairs: Sequence[KeyValue[Any]], codec: object) -> dict[str, Any]:
 def _value_column(values: list[Any], codec: object) -> Any:
     if codec is None:
         return arrow.array(values, arrow.binary())
+    declared = getattr(codec, "value_type", Any)
     builtins = msgspec.to_builtins(
-        values, builtin_types=(bytes, date, datetime, timedelta)
+        values,
+        builtin_types=(bytes, date, datetime, timedelta),
+        enc_hook=to_plain if has_model(declared) else None,
     )
     try:
-        arrow_type = _arrow_type(types.type_info(getattr(codec, "value_type", Any)))
-    except (KeyError, RecursionError):
+        arrow_type = _arrow_type(types.type_info(declared))
+    except (KeyError, RecursionError, TypeError):
         arrow_type = None  # Arrow infers it from the values.
     try:
         return arrow.array(builtins, arrow_type)

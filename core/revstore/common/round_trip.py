@@ -1,0 +1,118 @@
+"""Decides whether a decoded value is the one that was encoded.
+
+docs/library.md states the rules for users.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Collection, Mapping
+from datetime import UTC, date, datetime, time, timedelta
+from decimal import Decimal
+from enum import Enum
+from typing import Any
+from uuid import UUID
+
+import msgspec
+
+_SETS = (set, frozenset)
+_COLLECTIONS = (list, tuple, *_SETS)
+_PARSED = (Enum, date, time, timedelta, UUID, Decimal)
+"""A decoder returns these for a text or a number only if they were declared."""
+
+
+class RoundTrip:
+    """One comparison. Messages name types and places, since values may be secret."""
+
+    def __init__(self, *, converts: bool) -> None:
+        """With ``converts``, plain data may come back as the type that was declared."""
+        self._converts = converts
+        self.lost_type = ""
+        """Describes a container that keeps its contents, but not its type."""
+
+    def difference(self, stored: Any, loaded: Any, path: str = "value") -> str:
+        """Describe the first change of the contents; return "" if there is none."""
+        if stored == loaded or self._is_same_scalar(stored, loaded):
+            return ""
+        before, after = type(stored).__name__, type(loaded).__name__
+        change = f"{path} ({before}) would come back as {after}"
+        if isinstance(stored, _COLLECTIONS) and isinstance(loaded, _COLLECTIONS):
+            loses_set = isinstance(stored, _SETS) and not isinstance(loaded, _SETS)
+            loses_names = hasattr(stored, "_fields") and not hasattr(loaded, "_fields")
+            if loses_set or loses_names:
+                self.lost_type = change
+            return self._items_difference(stored, loaded, path)
+        stored_fields, loaded_fields = _fields(stored), _fields(loaded)
+        if stored_fields is None or loaded_fields is None:
+            return f"{path} ({before}) would change" if before == after else change
+        is_conversion = self._converts and isinstance(stored, Mapping)
+        if type(stored) is not type(loaded) and not is_conversion:
+            self.lost_type = change
+        return self._fields_difference(stored_fields, loaded_fields, path)
+
+    def _is_same_scalar(self, stored: Any, loaded: Any) -> bool:
+        if isinstance(stored, datetime) and isinstance(loaded, datetime):
+            # In the hour that repeats in autumn, ``==`` is false between time zones.
+            is_aware = stored.tzinfo is not None and loaded.tzinfo is not None
+            return is_aware and stored.astimezone(UTC) == loaded.astimezone(UTC)
+        if isinstance(stored, str | int | float) and isinstance(loaded, _PARSED):
+            return self._converts
+        if isinstance(stored, float | Decimal):
+            return bool(stored != stored and loaded != loaded)  # Both are NaN.
+        return isinstance(stored, msgspec.Raw)  # The program has encoded it.
+
+    def _items_difference(
+        self, stored: Collection[Any], loaded: Collection[Any], path: str
+    ) -> str:
+        if len(stored) != len(loaded):
+            return f"{path} would come back with {len(loaded)} of {len(stored)} items"
+        if isinstance(loaded, _SETS):
+            for item in stored:
+                if self._find(item, loaded) is msgspec.UNSET:
+                    return f"an item of {path} ({type(item).__name__}) would change"
+            return ""
+        for index, (item, copy) in enumerate(zip(stored, loaded, strict=True)):
+            if change := self.difference(item, copy, f"{path}[{index}]"):
+                return change
+        return ""
+
+    def _fields_difference(
+        self, stored: Mapping[Any, Any], loaded: Mapping[Any, Any], path: str
+    ) -> str:
+        for name, value in stored.items():
+            if value is msgspec.UNSET:
+                continue
+            if (found := self._find(name, loaded)) is msgspec.UNSET:
+                return f"{path} would come back without the key {name!r}"
+            if change := self.difference(value, loaded[found], f"{path}[{name!r}]"):
+                return change
+        return ""
+
+    def _find(self, key: Any, keys: Collection[Any]) -> Any:
+        """Return the counterpart of a key or of a set's item, or ``UNSET``."""
+        try:
+            if key in keys:
+                return key
+        except TypeError:
+            pass  # A list may have come back as a tuple.
+        matches = (other for other in keys if not self.difference(key, other))
+        return next(matches, msgspec.UNSET)
+
+
+def _fields(value: Any) -> Mapping[Any, Any] | None:
+    """Return a record's fields by their stored names, or None for any other value."""
+    if isinstance(value, Mapping):
+        return value
+    if isinstance(value, msgspec.Struct):
+        stored_names = value.__struct_encode_fields__
+        return dict(zip(stored_names, msgspec.structs.astuple(value), strict=True))
+    if dataclasses.is_dataclass(value):
+        names = [field.name for field in dataclasses.fields(value)]
+    elif hasattr(value, "__attrs_attrs__"):
+        names = [field.name for field in value.__attrs_attrs__]
+    elif hasattr(value, "__pydantic_extra__"):
+        names = [*type(value).model_fields, *(value.model_extra or ())]
+    else:
+        return None
+    public = (name for name in names if not name.startswith("_"))
+    return {name: getattr(value, name, msgspec.UNSET) for name in public}

@@ -1,0 +1,154 @@
+"""A codec returns what was stored, or refuses the write."""
+
+import math
+import pickle
+from dataclasses import dataclass
+from datetime import date, datetime
+from typing import Any
+from zoneinfo import ZoneInfo
+
+import pydantic
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from revstore.codecs import Json, MsgPack, Text
+from revstore.errors import CodecError
+from revstore.library.conversion import CodecConverter
+
+
+@dataclass
+class Box:
+    content: Any
+
+
+@dataclass
+class LabelledBox(Box):
+    label: str
+
+
+@dataclass(eq=False)
+class Visit:
+    day: date
+    guests: int = 1
+
+
+class Model(pydantic.BaseModel):
+    content: Any
+
+
+class User(pydantic.BaseModel, strict=True):
+    name: str = pydantic.Field(alias="userName")
+    born: date
+    home: pydantic.HttpUrl
+    password: pydantic.SecretStr | None = None
+
+
+@dataclass
+class Team:
+    lead: User
+
+
+ADA = User(userName="Ada", born=date(1815, 12, 10), home="http://localhost/")
+KEYS = st.text(max_size=2) | st.integers() | st.booleans() | st.none()
+VALUES = st.recursive(
+    KEYS | st.floats() | st.binary() | st.datetimes() | st.uuids(),
+    lambda inner: st.lists(inner) | st.tuples(inner) | st.dictionaries(KEYS, inner),
+    max_leaves=4,
+)
+TYPES = [Any, float | None, bytes, str, list[float], dict[int, Any], dict[str, Any]]
+formats = pytest.mark.parametrize("make", [Json, MsgPack])
+
+
+def normal(value):
+    """Make ``==`` treat tuples as lists, and NaN as equal to itself."""
+    if isinstance(value, list | tuple):
+        return list(map(normal, value))
+    if isinstance(value, dict):
+        return {key: normal(item) for key, item in value.items()}
+    if isinstance(value, Box | Model):
+        return type(value), normal(value.content)
+    return value if value == value else ...
+
+
+def copy(codec, value):
+    return codec.decode(CodecConverter(codec).dump(value))
+
+
+@formats
+@given(content=VALUES)
+def test_exactly_the_changed_values_are_refused(make, content):
+    """An unchecked codec shows what would have come back."""
+    cases = [(declared, content) for declared in TYPES]
+    for declared, value in [
+        *cases,
+        (Box, Box(content)),
+        (Model, Model(content=content)),
+    ]:
+        try:
+            survives = normal(copy(make(declared, lossy=True), value)) == normal(value)
+        except CodecError:
+            survives = False
+        if survives:
+            assert normal(copy(make(declared), value)) == normal(value)
+        else:
+            with pytest.raises(CodecError):
+                copy(make(declared), value)
+
+
+@pytest.mark.parametrize(
+    ("declared", "value", "message"),
+    [
+        (Any, {"a": [math.nan]}, r"value\['a'\]\[0\] \(float\) .* NoneType"),
+        (Any, {1: 2}, "without the key 1"),
+        (Box, LabelledBox(1, "x"), "without the key 'label'"),
+        (set[int], [1, 1], "1 of 2 items"),
+        (Model, Model(content={1}), "as list"),
+        (
+            User,
+            ADA.model_copy(update={"password": pydantic.SecretStr("x")}),
+            "password",
+        ),
+    ],
+)
+def test_refusals_name_the_place(declared, value, message):
+    """They also name the way out."""
+    with pytest.raises(CodecError, match=f"{message}.*lossy=True"):
+        copy(Json(declared), value)
+
+
+@formats
+def test_writes_that_lose_no_contents_keep_working(make):
+    """Only a container that loses its type gives a warning."""
+    day = date(2020, 1, 2)
+    assert copy(make(Visit), Visit(day)).day == day
+    assert copy(make(Visit), {"day": "2020-01-02"}).day == day
+    assert copy(make(set[date]), ["2020-01-02"]) == {day}
+    twice = datetime(2020, 10, 25, 2, 30, fold=1, tzinfo=ZoneInfo("Europe/Berlin"))
+    assert copy(make(datetime), twice).timestamp() == twice.timestamp()
+    for value, loaded in (({1}, [1]), (Box(1), {"content": 1})):
+        with pytest.warns(DeprecationWarning, match="would come back as"):
+            assert copy(make(), value) == loaded
+
+
+@formats
+def test_models(make, revstore_store):
+    """Models may be strict, have aliases, and be part of other types."""
+    for declared, value in [
+        (Team, Team(ADA)),
+        (list[Model | User], [ADA]),
+        (User, ADA),
+    ]:
+        store = revstore_store.with_codec(pickle.loads(pickle.dumps(make(declared))))
+        store.put("a", value)
+        assert store.get("a").value == value
+    assert store.to_arrow()["value"][0].as_py()["born"] == ADA.born
+    with pytest.raises(CodecError):
+        store.put("a", User.model_construct(name=1))
+
+
+def test_codecs_can_be_pickled():
+    """They keep their options."""
+    for codec in (Text(), Json[int | str](int | str), MsgPack()):
+        assert copy(pickle.loads(pickle.dumps(codec)), "a") == "a"
+    assert copy(pickle.loads(pickle.dumps(Json(lossy=True))), math.nan) is None
