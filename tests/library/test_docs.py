@@ -89,22 +89,29 @@ def run_example(folder: Path, *arguments: str, **env: str) -> str:
 
 
 @pytest.mark.slow
-def test_library_page(tmp_path: Path) -> None:
-    """The examples in docs/library.md run."""
-    first, second, rest = examples("library")
-    rest = f"import revstore\n{SETUP['library']}\n{rest}store.close()"
-    for code in (first, second, rest):
+@pytest.mark.parametrize(
+    "page", ["library", "embedding", "locks", "sharing", "../README"]
+)
+def test_examples_run_twice(tmp_path: Path, page: str) -> None:
+    """Each example also runs on the directory that the page's examples have left."""
+    programs = examples(page)
+    assert programs
+    if page == "library":
+        opening = "import revstore\nstore = revstore.open('data')\n"
+        programs[-1] = f"{opening}{programs[-1]}store.close()"
+    for code in programs * 2:
         run_python("-c", code, cwd=tmp_path)
 
 
 def test_client_page(server_urls: dict[str, str]) -> None:
-    """Each example in docs/client.md runs on its own, given a connected client."""
+    """Each example in docs/client.md runs twice, given a connected client."""
     assert len(examples("client")) >= 6
-    for code in examples("client"):
+    for code in examples("client") * 2:
         with revstore.connect(server_urls["http"]) as client:
             names: dict[str, Any] = {"client": client, "revstore": revstore}
             exec(code.replace("http://127.0.0.1:2379", server_urls["http"]), names)
             if put_once := names.get("put_once"):
+                client.delete("once")
                 assert put_once(client, "once", b"v", 0)
                 assert not put_once(client, "once", b"w", 0)
                 assert get_value(client.get("once")) == b"v"

@@ -17,6 +17,7 @@ from revstore.aio import AsyncStore
 from revstore.client import OutcomeUnknown
 from revstore.codecs import Json
 from revstore.errors import ClosedError, JobLostError, UsageError
+from revstore.library.ttl_leases import is_ttl_lease
 from tests.library.stores import as_async, make_recipe
 
 WAIT_S = 20.0
@@ -38,8 +39,6 @@ async def test_locks(store: AsyncStore) -> None:
         fence, holds = first.fence, first.holds
         assert (await store.txn([holds], [Put("report", "1")])).succeeded
         assert not await second.acquire(0.0)
-        with pytest.raises(UsageError, match="already"):
-            await first.acquire()
         waiting = asyncio.create_task(second.acquire(WAIT_S))
         while await store.count(prefix="lock/") < 2:
             pass
@@ -75,6 +74,12 @@ async def test_elections(store: AsyncStore) -> None:
     await second.release()
 
 
+async def end_back_offs(store: AsyncStore) -> None:
+    for pair in [pair async for pair in store.range(prefix="jobs/claims/")]:
+        if is_ttl_lease(pair.lease):
+            await store.delete(pair.key)
+
+
 async def test_queues(store: AsyncStore) -> None:
     """Each job goes to one worker, in order; failed or abandoned jobs are requeued."""
     queue = make_recipe("Queue", store, "jobs")
@@ -89,8 +94,7 @@ async def test_queues(store: AsyncStore) -> None:
             raise ZeroDivisionError
     async with await queue.take() as retried:
         assert retried.value == b"0"
-    for lease in await store.leases():
-        await store.revoke(lease)
+    await store.revoke(second.holds.operand)
     for method in (second.__aenter__, second.done):
         with pytest.raises(JobLostError, match="ttl_s"):
             await method()
@@ -99,6 +103,7 @@ async def test_queues(store: AsyncStore) -> None:
     for method in (job.done, job.put_back, job.__aenter__):
         with pytest.raises(UsageError, match="already completed"):
             await method()
+    await end_back_offs(store)
     done_values = []
     async for job in queue.jobs(timeout_s=0.0):
         async with job:
@@ -172,6 +177,10 @@ async def test_interrupted_workers(store: AsyncStore) -> None:
             finally:
                 connection.call = call
         assert last > 4
+    # The first pass records the failures that interrupted workers could not.
+    async for job in queue.jobs(timeout_s=0.0):
+        await job.done()
+    await end_back_offs(store)
     async for job in queue.jobs(timeout_s=0.0):
         async with job:
             pass

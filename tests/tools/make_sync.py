@@ -27,6 +27,7 @@ REPLACEMENTS = {
     r"\banext\b": "next",
     r"\baio\b": "sync",
     r"\bLoopPromise\b": "ThreadPromise",
+    r"\bcalling_task\b": "calling_thread",
     r"\bloop_promises\b": "promises",
     r"\[(\w+) for \1 in (\w+)\]": r"list(\2)",
     r"\basyncio API": "synchronous API",
@@ -35,7 +36,7 @@ REPLACEMENTS = {
 
 def sources() -> list[Path]:
     """Return the asyncio modules to convert."""
-    patterns = ("embedded/**/*aio.py", "library/aio/*.py", "recipes/aio.py")
+    patterns = ("embedded/**/*aio.py", "library/aio/*.py", "recipes/aio/*.py")
     return [file for pattern in patterns for file in CORE.glob(pattern)]
 
 

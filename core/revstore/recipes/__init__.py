@@ -1,6 +1,6 @@
 """Counters, locks, elections and queues for any store; use ``Async...`` with asyncio.
 
-They are built on the public ``Store`` API, so you can write your own the same way.
+They are built on transactions, leases and watches, so they also work on etcd.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from revstore.recipes.aio import (
     AsyncLock,
     AsyncQueue,
 )
+from revstore.recipes.attempts import DeadJob
 from revstore.recipes.sync import Counter, Election, Job, Lock, Queue
 
 __all__ = [
@@ -21,6 +22,7 @@ __all__ = [
     "AsyncLock",
     "AsyncQueue",
     "Counter",
+    "DeadJob",
     "Election",
     "Job",
     "Lock",

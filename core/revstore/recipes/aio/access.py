@@ -1,0 +1,51 @@
+"""The ways in which all recipes use a store."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Any
+
+from revstore import errors
+from revstore.errors import (
+    OutcomeUnknown,
+    UsageError,
+)
+from revstore.library.aio.store import AsyncBaseStore, AsyncStore
+from revstore.library.txn import Compare, Operation
+from revstore.library.values import TxnResult, WatchCanceled
+
+
+def plain_store(recipe: object, store: AsyncBaseStore[Any, Any]) -> AsyncStore:
+    """Strip the store's codec; raise UsageError on a sync/async mismatch."""
+    if isinstance(store, AsyncBaseStore):
+        return store.plain
+    name = type(recipe).__name__
+    other = name[5:] if name.startswith("Async") else f"Async{name}"
+    raise UsageError(f"{name} cannot use {store!r}; use revstore.recipes.{other}")
+
+
+async def write_once(
+    store: AsyncStore, compare: Sequence[Compare], writes: Sequence[Operation]
+) -> TxnResult:
+    """Run a transaction whose writes make ``compare`` false, so it is safe to repeat.
+
+    Raises:
+        OutcomeUnknown: a response was lost, and repeating did not settle the outcome.
+    """
+    try:
+        return await store.txn(compare, writes)
+    except OutcomeUnknown as unknown:
+        if unknown.code != errors.Code.DEADLINE_EXCEEDED:
+            # Any other error would tell the caller that nothing was written.
+            with suppress(errors.RevstoreError):
+                result = await store.txn(compare, writes)
+                if result.succeeded:
+                    return result
+        raise
+
+
+def raise_unless_compacted(canceled: WatchCanceled) -> None:
+    """Raise the cause, because the watch is an implementation detail of the recipe."""
+    if not canceled.compact_revision:
+        raise canceled.__cause__ or canceled

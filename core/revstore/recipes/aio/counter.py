@@ -1,0 +1,33 @@
+"""Counters."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from revstore.library.aio.store import AsyncBaseStore
+from revstore.library.txn import Compare, Put
+from revstore.recipes.aio.access import plain_store, write_once
+
+
+class AsyncCounter:
+    """A counter that multiple processes can safely update."""
+
+    def __init__(self, store: AsyncBaseStore[Any, Any], key: str) -> None:
+        self._store = plain_store(self, store)
+        self._key = key
+
+    async def get(self) -> int:
+        """Return the current value; 0 before the first ``add``."""
+        pair = await self._store.get(self._key)
+        return int(pair.value) if pair else 0
+
+    async def add(self, amount: int = 1) -> int:
+        """Add to the counter and return the new value. Raises: OutcomeUnknown."""
+        while True:
+            pair = await self._store.get(self._key)
+            revision = pair.mod_revision if pair else 0
+            number = (int(pair.value) if pair else 0) + amount
+            unchanged = Compare.mod(self._key, "=", revision)
+            put = Put(self._key, str(number))
+            if (await write_once(self._store, [unchanged], [put])).succeeded:
+                return number

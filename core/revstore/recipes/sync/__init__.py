@@ -1,0 +1,11 @@
+# Generated from revstore/recipes/aio/__init__.py by tests.tools.make_sync; do not edit.
+"""Counters, locks, elections and queues (synchronous API)."""
+
+from __future__ import annotations
+
+from revstore.recipes.sync.counter import Counter
+from revstore.recipes.sync.job import Job
+from revstore.recipes.sync.lock import Election, Lock
+from revstore.recipes.sync.queue import Queue
+
+__all__ = ["Counter", "Election", "Job", "Lock", "Queue"]

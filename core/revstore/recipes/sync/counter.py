@@ -1,0 +1,34 @@
+# Generated from revstore/recipes/aio/counter.py by tests.tools.make_sync; do not edit.
+"""Counters."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from revstore.library.sync.store import BaseStore
+from revstore.library.txn import Compare, Put
+from revstore.recipes.sync.access import plain_store, write_once
+
+
+class Counter:
+    """A counter that multiple processes can safely update."""
+
+    def __init__(self, store: BaseStore[Any, Any], key: str) -> None:
+        self._store = plain_store(self, store)
+        self._key = key
+
+    def get(self) -> int:
+        """Return the current value; 0 before the first ``add``."""
+        pair = self._store.get(self._key)
+        return int(pair.value) if pair else 0
+
+    def add(self, amount: int = 1) -> int:
+        """Add to the counter and return the new value. Raises: OutcomeUnknown."""
+        while True:
+            pair = self._store.get(self._key)
+            revision = pair.mod_revision if pair else 0
+            number = (int(pair.value) if pair else 0) + amount
+            unchanged = Compare.mod(self._key, "=", revision)
+            put = Put(self._key, str(number))
+            if (write_once(self._store, [unchanged], [put])).succeeded:
+                return number
