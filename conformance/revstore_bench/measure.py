@@ -44,7 +44,7 @@ SPIN_S = 0.0002
 QUANTILES = {"p50_us": 0.5, "p99_us": 0.99, "p999_us": 0.999, "max_us": 1.0}
 TAIL_MIN = 5
 """A high percentile needs this many latencies above it; otherwise it is an outlier."""
-STEADY_SETTINGS = {"compaction_hashes": False, "scrub_interval_s": 0}
+STEADY_SETTINGS = {"scrub_interval_s": 0}
 """Hashes and scrubs read the whole store, at intervals that are longer than a run."""
 FLUSH_WAIT_S = FLUSH_INTERVAL_S + 0.5
 """How long it takes a server to flush the last writes of a sample."""
