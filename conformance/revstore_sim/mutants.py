@@ -29,11 +29,11 @@ from revstore.requests import OnFinished, OnResponse, Tag
 from revstore.state.apply.cluster import CONF, ClusterState
 from revstore.state.lease.clock import LeaseClock
 from revstore.state.lease.lessor import Lessor
+from revstore.state.mvcc import refill
 from revstore.state.mvcc.flush import FlushJob
 from revstore.state.mvcc.meta_row import STATE_KEY, decode_state, encode_state
 from revstore.state.mvcc.store import Store
 from revstore.state.mvcc.tables import CLUSTER, KEYSPACES, META
-from revstore.state.snapshot import install
 from revstore.state.snapshot.install import Installation
 from revstore.state.watch.delivery_and_catchup import WatchHub
 from revstore.state.watch.watcher import Watcher
@@ -363,7 +363,7 @@ def snapshot_without_compaction() -> Sequence[Patch]:
 @mutant()
 def snapshot_keeps_old_data() -> Sequence[Patch]:
     """Old data is kept when a snapshot is installed."""
-    return [(install, "KEYSPACES", (META,))]
+    return [(refill, "ROW_KEYSPACES", ())]
 
 
 @mutant()
