@@ -381,6 +381,7 @@ def test_space(
     for number in range(20):
         cluster["a"].write(b"%d" % number, random.randbytes(50_000))
     cluster["a"].replica.flusher.flush_at_close()
+    cluster["a"].replica.space.measure()  # As after every flush of a running member.
     cluster.advance(0.2)
     settings = close(member)
 
