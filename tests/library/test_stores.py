@@ -575,7 +575,7 @@ def test_invalid_settings_are_rejected(tmp_path: Path) -> None:
             options: dict[str, Any] = {name: invalid}
             with pytest.raises(UsageError, match=name):
                 revstore.open(tmp_path / "data", **options)
-    with pytest.raises(UsageError, match="no read-only mode.*shared=True"):
+    with pytest.raises(UsageError, match=r"no read-only mode.*shared=True"):
         revstore.open(tmp_path / "data", read_only=True)
     assert not any(tmp_path.iterdir())
     with pytest.raises(UsageError, match=r"^timeout_s must be"):
