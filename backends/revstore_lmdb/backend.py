@@ -19,7 +19,6 @@ from __future__ import annotations
 
 import mmap
 import shutil
-import threading
 from collections.abc import Generator, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from functools import partial
@@ -54,6 +53,7 @@ from revstore.interfaces.plugin_tools import (
     advance,
     check_room_for_copy,
     get_logger,
+    native,
     run_detached,
 )
 from revstore_lmdb.batch_size import rows_per_batch
@@ -125,7 +125,7 @@ class LmdbBackend(Backend):
         self._copy_numbers = count(1)
         self._rewrite: Rewrite | None = None
         self.views = Views()
-        self._write_lock = threading.RLock()
+        self._write_lock = native.RLock()
         self._lock = DirectoryLock(directory / LOCK_FILE)
         try:
             for stale in directory.glob(COPY_PREFIX + "*"):
@@ -597,7 +597,7 @@ class LmdbBackend(Backend):
         """Reject further use in a forked child (B-13); the parent is unaffected."""
         if not self._closed_reason:
             self._closed_reason = FORKED
-        self._write_lock = threading.RLock()
+        self._write_lock = native.RLock()
         self.views.disown(FORKED)
 
     def _check_open(self) -> None:

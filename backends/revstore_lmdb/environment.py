@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import os
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -20,6 +21,7 @@ ENGINES = {"0.9": 0, "1.0": 1}
 MAP_BYTES_MIN = 1 << 20
 ENGINE_LOCK_FILE = "lock.mdb"
 _READER_BYTES = 64
+_IMPORTER_PID = os.getpid()
 SPARE_READERS = 16
 """Reader slots beyond ``readers_max``, for statistics, writes and closing views."""
 
@@ -68,6 +70,7 @@ def open_environment(
             reserve(file.fileno(), _READER_BYTES * (readers + 2))
     except OSError as exc:
         raise storage_error(directory, "cannot be opened", exc) from exc
+    may_be_inherited = os.getpid() != _IMPORTER_PID
     while True:
         try:
             env = lmdb.open(
@@ -80,6 +83,12 @@ def open_environment(
                 lib_version=ENGINES[options.engine],
             )
         except lmdb.Error as exc:
+            if may_be_inherited and "already open in this process" in f"{exc}":
+                from revstore_lmdb.inherited import disown_file
+
+                disown_file(directory / DATA_FILE)
+                may_be_inherited = False
+                continue
             if not _is_out_of_memory(exc) or map_bytes <= MAP_BYTES_MIN:
                 raise
             map_bytes = max(map_bytes // 4, MAP_BYTES_MIN)

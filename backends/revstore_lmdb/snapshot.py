@@ -17,7 +17,6 @@ Invariants:
 from __future__ import annotations
 
 import sys
-from _thread import RLock
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
@@ -30,6 +29,7 @@ import lmdb
 
 from revstore.errors import StorageError, UsageError
 from revstore.interfaces.backend import Pair, Snapshot
+from revstore.interfaces.plugin_tools import native
 from revstore_lmdb import long_keys
 from revstore_lmdb.long_keys import (
     DIRECT_BYTES_MAX,
@@ -107,7 +107,7 @@ class LmdbSnapshot(Snapshot):
         self.old_file: OldFile | None = None
         """The file that this view reads, unless it is the current one."""
         self.number = next(_numbers)
-        self.lock = RLock()
+        self.lock = native.RLock()
         self.bind(txn, spaces, mapped)
 
     def bind(

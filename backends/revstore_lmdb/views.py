@@ -11,8 +11,6 @@ Invariants:
 from __future__ import annotations
 
 import shutil
-import threading
-import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from operator import attrgetter
@@ -23,7 +21,7 @@ from weakref import WeakSet
 import lmdb
 
 from revstore.errors import StorageError
-from revstore.interfaces.plugin_tools import free_in_background
+from revstore.interfaces.plugin_tools import free_in_background, native
 from revstore_lmdb.page_map import PageMap
 from revstore_lmdb.snapshot import LmdbSnapshot
 
@@ -56,7 +54,7 @@ class Views:
     """The read views of one backend. A view that is garbage collected has ended."""
 
     def __init__(self) -> None:
-        self.lock = threading.RLock()
+        self.lock = native.RLock()
         """Held to open a view, and to resize or replace the current file."""
         self._views: WeakSet[LmdbSnapshot] = WeakSet()
         self._old_files: list[OldFile] = []
@@ -124,22 +122,22 @@ class Views:
                     self.collect()
                     yield self.current()
                     return
-            time.sleep(POLL_S)
+            native.sleep(POLL_S)
 
     def end_all(self, reason: str, timeout_s: float) -> bool:
         """Close every view; return False if a read is still running after this long."""
-        deadline, pause_s = time.monotonic() + timeout_s, POLL_S
+        deadline, pause_s = native.monotonic() + timeout_s, POLL_S
         while sum(not view.end(reason) for view in self.all()):
-            if time.monotonic() >= deadline:
+            if native.monotonic() >= deadline:
                 return False
-            time.sleep(pause_s)
+            native.sleep(pause_s)
             pause_s = min(2 * pause_s, READ_WAIT_S)
         self.collect()
         return True
 
     def disown(self, reason: str) -> None:
         """Reject further use in a forked child; the parent is unaffected."""
-        self.lock = threading.RLock()
+        self.lock = native.RLock()
         for view in self._views:
             view.disown(reason)
 

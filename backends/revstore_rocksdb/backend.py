@@ -20,8 +20,6 @@ from __future__ import annotations
 
 import os
 import shutil
-import threading
-import time
 import weakref
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
@@ -54,10 +52,11 @@ from revstore.interfaces.backend_tools import (
     paced,
     survey,
 )
-from revstore.interfaces.plugin_tools import damaged, pause_if_due
+from revstore.interfaces.plugin_tools import damaged, native, pause_if_due
 from revstore_rocksdb import compaction, deleted_runs
 from revstore_rocksdb.cutoff import Cutoff
 from revstore_rocksdb.engine import (
+    check_threads,
     engine_options,
     is_damage,
     is_stall,
@@ -124,9 +123,9 @@ class RocksdbBackend(Backend):
         self._closed_reason = ""
         self._poison_reason = ""
         self._snapshots: weakref.WeakSet[RocksdbSnapshot] = weakref.WeakSet()
-        self._write_lock = threading.RLock()
-        self._view_lock = threading.RLock()
-        self._read_locks: weakref.WeakSet[threading.RLock] = weakref.WeakSet()
+        self._write_lock = native.RLock()
+        self._view_lock = native.RLock()
+        self._read_locks: weakref.WeakSet[native.RLock] = weakref.WeakSet()
         """The views' locks; a multi-get can outlast the closing of its view."""
         self._cutoff = Cutoff(self._open_views, self.stats)
         self._stalls = 0
@@ -141,6 +140,7 @@ class RocksdbBackend(Backend):
             # RocksDB's own lock does not cover the validation.
             self._lock = DirectoryLock(directory / LOCK_FILE)
             on_error.callback(self._lock.release)
+            check_threads(directory)
             validate(directory, options)
             self._db = open_database(directory, options)
             on_error.callback(self._abandon)
@@ -350,7 +350,7 @@ class RocksdbBackend(Backend):
         pause = STALL_WAIT_MIN_S
         waited = 0.0
         while True:
-            time.sleep(pause)
+            native.sleep(pause)
             waited += pause
             if not self._db.property_int_value("rocksdb.is-write-stopped"):
                 return waited
@@ -558,8 +558,8 @@ class RocksdbBackend(Backend):
         make_immortal(self._db)
         if not self._closed_reason:
             self._closed_reason = FORKED
-        self._write_lock = threading.RLock()
-        self._view_lock = threading.RLock()
+        self._write_lock = native.RLock()
+        self._view_lock = native.RLock()
         for snapshot in list(self._snapshots):
             snapshot.disown(FORKED)
 

@@ -65,6 +65,25 @@ _LOCKED = re.compile(
     f"({os.strerror(errno.EAGAIN)}|{os.strerror(errno.EACCES)})$)"
 )
 
+_threads_pid: int | None = None
+"""The process in which RocksDB has started its background threads."""
+
+
+def check_threads(directory: Path) -> None:
+    """Call this before opening a database for writing. Raises: StorageError.
+
+    RocksDB starts its threads once. A forked child would wait for them at the first
+    flush, and cannot replace them, because it has inherited their locks.
+    """
+    global _threads_pid
+    _threads_pid = _threads_pid or os.getpid()
+    if _threads_pid != os.getpid():
+        raise StorageError(
+            f"{directory} cannot be opened: process {_threads_pid} used RocksDB before "
+            "it forked this one, and RocksDB's threads do not survive a fork; open the "
+            "store only after the fork, start this process with 'spawn', or use LMDB"
+        )
+
 
 def open_database(
     directory: Path, options: RocksdbOptions, *, read_only: bool = False

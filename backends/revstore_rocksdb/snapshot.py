@@ -17,13 +17,12 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator, Sequence
-from threading import RLock
 from typing import TYPE_CHECKING, Any
 
 from revstore.errors import StorageError, UsageError
 from revstore.interfaces.backend import Pair, Snapshot
 from revstore.interfaces.backend_tools import make_immortal
-from revstore.interfaces.plugin_tools import Kernel
+from revstore.interfaces.plugin_tools import Kernel, native
 from revstore_rocksdb.engine import is_not_found, storage_error
 
 if TYPE_CHECKING:
@@ -72,7 +71,7 @@ class RocksdbSnapshot(Snapshot):
         self._cursor_owner: _Scan | None = None
         self._gaps: dict[int, tuple[bytes, bytes]] = {}
         """A range without rows, by the prefix that it starts with."""
-        self.lock = RLock()
+        self.lock = native.RLock()
         """Held during a multi-get, which releases the GIL."""
         self.closed_reason = ""
         self.may_be_cut_off = False

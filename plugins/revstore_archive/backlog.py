@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterator, Sequence
 from itertools import takewhile
-from threading import Lock
 from typing import NamedTuple
 
 from google.protobuf.message import DecodeError
 
 from revstore.interfaces.listener import CommittedBatch, LogPosition
+from revstore.interfaces.plugin_tools import native
 from revstore.proto.raft_internal_pb2 import InternalRaftRequest
 from revstore.types import Entry, EntryType
 from revstore_archive.objects import (
@@ -43,7 +43,7 @@ class Backlog:
     """Consecutive entries; the oldest are dropped above ``BYTES_MAX``. Thread-safe."""
 
     def __init__(self, start: LogPosition) -> None:
-        self._lock = Lock()
+        self._lock = native.Lock()
         self._batches: deque[tuple[CommittedBatch, int]] = deque()
         self._start: LogPosition | None = start
         """The position before the first entry, if it is known."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
@@ -10,7 +9,7 @@ from math import inf
 
 from revstore.errors import Unavailable
 from revstore.interfaces.listener import BackupStream, Feed
-from revstore.interfaces.plugin_tools import get_logger
+from revstore.interfaces.plugin_tools import get_logger, native
 from revstore_archive import catalog
 from revstore_archive.buckets import ConflictError
 from revstore_archive.catalog import Tail
@@ -90,7 +89,7 @@ class Bases:
             is_due = not tenure.is_overtaken
         else:  # A periodic base can wait for the next start.
             is_due = not self.is_closing and self._is_due(tenure.tail, tenure.base)
-        if not is_due or time.monotonic() < self._not_before:
+        if not is_due or native.monotonic() < self._not_before:
             return False
         tail, backup = tenure.tail, open_backup(self._feed)
         with closing(backup.stream), suppress(_TenureEndedError):
@@ -141,7 +140,7 @@ class Bases:
             self.uploading = ""
             self.abandoned += self._uploaded is None
             if sizes:
-                self._not_before = time.monotonic() + self._delay_s
+                self._not_before = native.monotonic() + self._delay_s
                 self._delay_s = min(2 * self._delay_s or 1, DELAY_MAX_S)
         LOG.info(
             "archived a base backup",

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from datetime import timedelta
@@ -13,7 +12,7 @@ from obstore.exceptions import AlreadyExistsError, BaseError, NotFoundError
 from obstore.store import from_url
 
 from revstore.errors import ConfigError, StorageError
-from revstore.interfaces.plugin_tools import SplitUrl
+from revstore.interfaces.plugin_tools import SplitUrl, native
 from revstore_archive.buckets import (
     PAGE_NAMES,
     Bucket,
@@ -87,17 +86,17 @@ class CloudBucket(Bucket):
                     raise
 
     def put(self, name: str, data: bytes, *, replace: bool = False) -> bool:
-        silence_s, started_at = SILENCE_S, time.monotonic()
+        silence_s, started_at = SILENCE_S, native.monotonic()
         while silence_s < SILENCE_S / 2 + len(data) / self._upload_rate:
             silence_s *= 2
         try:
             is_written = self._put(self._open(silence_s), name, data, replace)
         except TransientError:
             is_large = len(data) > SILENCE_S * UPLOAD_BYTES_PER_S_MIN
-            if is_large and time.monotonic() - started_at >= silence_s:
+            if is_large and native.monotonic() - started_at >= silence_s:
                 self._upload_rate = max(self._upload_rate / 2, UPLOAD_BYTES_PER_S_MIN)
             raise
-        rate = len(data) / (time.monotonic() - started_at + 1e-6) / 2
+        rate = len(data) / (native.monotonic() - started_at + 1e-6) / 2
         self._upload_rate = min(max(self._upload_rate, rate), UPLOAD_BYTES_PER_S)
         return is_written
 

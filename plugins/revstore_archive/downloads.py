@@ -8,11 +8,12 @@ import shutil
 import stat
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from concurrent.futures import Future
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
-from threading import Thread
 from typing import TypeVar
+
+from revstore.interfaces.plugin_tools import NativeFuture, run_detached
 
 K = TypeVar("K")
 T = TypeVar("T")
@@ -24,23 +25,19 @@ PREFIX = ".revstore-download-"
 def prefetch(fetch: Callable[[K], T], keys: Iterable[K]) -> Iterator[T]:
     """Like ``map``, with a few calls running ahead."""
 
-    def run(key: K, future: Future[T]) -> None:
-        try:
-            future.set_result(fetch(key))
-        except BaseException as exc:
-            future.set_exception(exc)
+    def take() -> T:
+        future = running.popleft()
+        future.wait_done(None)
+        return future.result()
 
-    running: deque[Future[T]] = deque()
+    running: deque[NativeFuture[T]] = deque()
     for key in keys:
-        future: Future[T] = Future()
-        running.append(future)
         # An executor's threads would delay the exit until a slow download has ended.
-        name = "revstore-download"
-        Thread(target=run, args=(key, future), name=name, daemon=True).start()
+        running.append(run_detached(partial(fetch, key), "download"))
         if len(running) == DOWNLOADS:
-            yield running.popleft().result()
+            yield take()
     while running:
-        yield running.popleft().result()
+        yield take()
 
 
 class Downloads:

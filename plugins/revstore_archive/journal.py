@@ -13,10 +13,10 @@ from collections.abc import Iterator
 from contextlib import suppress
 from itertools import groupby
 from pathlib import Path
-from threading import Lock
 from typing import NamedTuple
 
 from revstore.interfaces.listener import CommittedBatch, LogPosition
+from revstore.interfaces.plugin_tools import native
 from revstore_archive.backlog import UNKNOWN, Backlog
 
 FILE = "archive.times"
@@ -45,7 +45,7 @@ class Journal:
     def __init__(self, directory: Path | None, backlog: Backlog) -> None:
         self._path = directory and directory / FILE
         self._backlog = backlog
-        self._lock = Lock()
+        self._lock = native.Lock()
         self._marks: list[Mark] = []
         with suppress(OSError):
             self._marks = list(_decode(self._path.read_bytes())) if self._path else []

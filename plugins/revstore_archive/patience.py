@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import random
-import time
 from collections.abc import Callable, Collection, Sequence
 from threading import current_thread, main_thread
 from typing import TypeVar
 
-from revstore.interfaces.plugin_tools import get_logger
+from revstore.interfaces.plugin_tools import get_logger, native
 from revstore_archive.buckets import Bucket, Stat, TransientError
 from revstore_archive.downloads import prefetch
 
@@ -29,18 +28,18 @@ def patiently(
     is_hurried: Callable[[], bool] = lambda: False,
 ) -> T:
     """Retry with back-off. ``on_wait`` can raise to give up. Raises: StorageError."""
-    started_at, delay_s = time.monotonic(), DELAY_MIN_S
+    started_at, delay_s = native.monotonic(), DELAY_MIN_S
     while True:
         try:
             return call()
         except TransientError as exc:
-            if time.monotonic() - started_at >= PATIENCE_S:
+            if native.monotonic() - started_at >= PATIENCE_S:
                 text = f"{exc}; gave up after {PATIENCE_S / 60:.0f} minutes"
                 raise TransientError(text, exc.cause, is_response=False) from None
             on_wait(exc)
         left_s = delay_s * random.uniform(0.5, 1)
         while left_s > 0:
-            time.sleep(min(left_s, POLL_S))
+            native.sleep(min(left_s, POLL_S))
             left_s = 0 if is_hurried() else left_s - POLL_S
         delay_s = min(2 * delay_s, DELAY_MAX_S)
 
@@ -51,7 +50,7 @@ class PatientBucket(Bucket):
     def __init__(self, bucket: Bucket, report: Callable[[str], None]) -> None:
         """``report`` gets the reason for each wait, and "" when the wait is over."""
         self._bucket = bucket
-        self._created_at = time.monotonic()
+        self._created_at = native.monotonic()
         self._has_responded = False
         self._is_waiting = False
         self._report = report
@@ -70,7 +69,7 @@ class PatientBucket(Bucket):
 
     def _on_wait(self, error: TransientError) -> None:
         self._has_responded |= error.is_response
-        waited_s = time.monotonic() - self._created_at
+        waited_s = native.monotonic() - self._created_at
         if not self._has_responded and waited_s >= FIRST_CONTACT_S:
             raise error
         self._is_waiting = True

@@ -11,10 +11,10 @@ Invariants:
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from math import inf
 
+from revstore.interfaces.plugin_tools import native
 from revstore_archive import catalog
 from revstore_archive.catalog import Span
 from revstore_archive.clocks import Stopwatch
@@ -45,9 +45,11 @@ class Retention:
         has_expired = any(_is_old(base, *cutoffs) for base in self._young)
         if not kept_us or (newest is self._applied_to and not has_expired):
             return
-        if time.monotonic() < self._retry_at:
+        if native.monotonic() < self._retry_at:
             return
-        self._retry_at = time.monotonic() + CHECKS_PER_RETRY * options.check_interval_s
+        self._retry_at = (
+            native.monotonic() + CHECKS_PER_RETRY * options.check_interval_s
+        )
         self._young = expire(options.archive, span.partition("/")[0], *cutoffs)
         self._applied_to, self._retry_at = newest, -inf
 

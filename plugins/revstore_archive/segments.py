@@ -11,17 +11,15 @@ Invariants:
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from math import inf
-from threading import Lock
 
 import msgspec
 
 from revstore.errors import StorageError
 from revstore.interfaces.listener import Feed
-from revstore.interfaces.plugin_tools import get_logger
+from revstore.interfaces.plugin_tools import get_logger, native
 from revstore_archive import catalog
 from revstore_archive.backlog import Backlog, Changes, is_request
 from revstore_archive.buckets import ConflictError, TransientError
@@ -65,7 +63,7 @@ class Segments:
         self._backlog = backlog
         self._stopwatch = stopwatch
         self._on_takeover = on_takeover
-        self._lock = Lock()
+        self._lock = native.Lock()
         """Held for each step, and for ``upload_to``."""
         self.receipt = Receipt(feed.directory)
         self.takeover = Takeover(
@@ -77,7 +75,7 @@ class Segments:
         self.seeking_since_us = now_us()
         """Since when nothing has been proved, for a leader without a tenure."""
         self.last_upload_us = 0
-        self._started_at = time.monotonic()
+        self._started_at = native.monotonic()
         self._uploaded_at = -inf
         self._takeovers = 0
         self._refused_head: Tail | None = None
@@ -89,7 +87,7 @@ class Segments:
 
     def _advance(self, is_draining: bool) -> bool:
         feed, tenure = self._feed, self.tenure
-        if time.monotonic() - self._started_at > STARTUP_VIEW_S:
+        if native.monotonic() - self._started_at > STARTUP_VIEW_S:
             self.takeover.close_startup_view()
         if feed.is_damaged() or (tenure is not None and tenure.is_overtaken):
             self._end_tenure()
@@ -108,7 +106,7 @@ class Segments:
 
     def _upload_deposed(self, tenure: Tenure, is_draining: bool) -> bool:
         """Upload once more and end the tenure: the successor may be stopping too."""
-        now, will_retry = time.monotonic(), False
+        now, will_retry = native.monotonic(), False
         tenure.deposed_at = min(tenure.deposed_at, now)
         try:
             return self._maybe_upload(tenure, is_last_chance=True)
@@ -153,7 +151,7 @@ class Segments:
     def _maybe_upload(self, tenure: Tenure, is_last_chance: bool) -> bool:
         """Upload a segment or the head if that is due; return whether more may be."""
         backlog = self._backlog
-        intervals = (time.monotonic() - self._uploaded_at) / self._options.interval_s
+        intervals = (native.monotonic() - self._uploaded_at) / self._options.interval_s
         # Elections alone are not worth an upload, if the log will still have them.
         is_forced = is_last_chance and not self._feed.has_local_log
         # --restore-if-empty must learn of a second member, even in an idle store.
@@ -198,7 +196,7 @@ class Segments:
 
     def _upload(self, tenure: Tenure) -> bool:
         """Upload the next segment; return False if there are no entries for it."""
-        tail, now = tenure.tail, time.monotonic()
+        tail, now = tenure.tail, native.monotonic()
         changes = self._backlog.after(tail.header.end.index, SEGMENT_BYTES)
         if changes is None:
             self._end_tenure()  # The next takeover records the gap.

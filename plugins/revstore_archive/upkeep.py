@@ -5,12 +5,11 @@ It has its own thread, so nothing that it does can delay an upload.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from math import inf
 
 from revstore.errors import ConfigError, StorageError
-from revstore.interfaces.plugin_tools import get_logger
+from revstore.interfaces.plugin_tools import get_logger, native
 from revstore_archive import catalog
 from revstore_archive.bases import Bases
 from revstore_archive.chain import Chain
@@ -74,7 +73,7 @@ class Upkeep:
             while tenure.sizes:
                 number, size = tenure.sizes.popleft()
                 chain.sizes[single(number).path] = size
-            is_due = time.monotonic() >= self._check_at
+            is_due = native.monotonic() >= self._check_at
             if is_due and not self._check(tenure, chain):
                 return False
         except BaseException:
@@ -98,7 +97,7 @@ class Upkeep:
             LOG.warn(
                 "the archive restores again, from a new base backup", span=chain.span
             )
-        self._check_at = time.monotonic() + self._options.check_interval_s
+        self._check_at = native.monotonic() + self._options.check_interval_s
         self.checked_us = now_us()
         tenure.broken = tenure.unproved_since_us = None
         return True
@@ -143,7 +142,7 @@ class Upkeep:
         try:
             delete()
         except StorageError as exc:
-            if (now := time.monotonic()) - self._warned_at >= WARNING_INTERVAL_S:
+            if (now := native.monotonic()) - self._warned_at >= WARNING_INTERVAL_S:
                 self._warned_at = now
                 LOG.warn(
                     "cannot delete unneeded objects, so the archive grows; backups "

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
-from threading import Event, Thread
 
 from revstore.errors import RevstoreError
-from revstore.interfaces.plugin_tools import get_logger, use_long_pauses
+from revstore.interfaces.plugin_tools import get_logger, native, use_long_pauses
 from revstore_archive.buckets import TransientError
 
 LOG = get_logger(__name__)
@@ -28,7 +26,7 @@ class Worker:
         self._name = name
         self._slowness = slowness
         self.step = step
-        self._wake = Event()
+        self._wake = native.Event()
         self._is_hurried = False
         self._is_draining = False
         self._warned_at: float | None = None
@@ -40,7 +38,9 @@ class Worker:
 
     def start(self) -> None:
         # A request to the bucket cannot be interrupted, and must not delay the exit.
-        Thread(target=self._run, name=f"revstore-{self._name}", daemon=True).start()
+        native.Thread(
+            target=self._run, name=f"revstore-{self._name}", daemon=True
+        ).start()
 
     def wake(self) -> None:
         self._wake.set()
@@ -86,7 +86,7 @@ class Worker:
 
     def _report(self, exc: BaseException) -> None:
         self.failures += 1
-        now, last = time.monotonic(), self._warned_at
+        now, last = native.monotonic(), self._warned_at
         if not self.is_closed and (last is None or now - last >= WARNING_INTERVAL_S):
             self._warned_at = now
             log = LOG.warn if isinstance(exc, RevstoreError) else LOG.exception

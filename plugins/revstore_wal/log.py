@@ -19,7 +19,6 @@ Invariants:
 from __future__ import annotations
 
 import errno
-import threading
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
@@ -30,7 +29,7 @@ from revstore.errors import (
     StorageError,
     UsageError,
 )
-from revstore.interfaces.plugin_tools import damaged
+from revstore.interfaces.plugin_tools import damaged, native
 from revstore.interfaces.wal import (
     OnDurable,
     Wal,
@@ -85,9 +84,9 @@ class SegmentWal(Wal):
         unsafe = self._options.unsafe_no_fsync
         self._files = files or (UnsyncedFiles() if unsafe else OsFiles())
         self._directory = directory
-        self._lock = threading.Lock()
-        self._read_lock = threading.Lock()
-        self._drain_lock = threading.Lock()
+        self._lock = native.Lock()
+        self._read_lock = native.Lock()
+        self._drain_lock = native.Lock()
         self._index = LogIndex(self._options.tail_bytes_max)
         self._reader = Reader(self._files, directory)
         self._queue: list[Item] = []
@@ -96,11 +95,11 @@ class SegmentWal(Wal):
         self._syncer = make_syncer(self._files, threaded=threaded)
         with self._storage_errors("open"):
             self._open(metadata)
-        self._thread: threading.Thread | None = None
+        self._thread: native.Thread | None = None
         self._closing = False
         self._busy = False
         if threaded:
-            self._thread = threading.Thread(
+            self._thread = native.Thread(
                 target=self._run, name=f"wal-{directory.name}", daemon=True
             )
             self._thread.start()
@@ -334,7 +333,7 @@ class SegmentWal(Wal):
                 # The last write may have failed since the check above.
                 if not self._queue and not self._busy and self._poison is None:
                     return
-                done = threading.Event()
+                done = native.Event()
                 self._queue.append(Item(on_durable=lambda _error: done.set()))
             self._syncer.wake()
             done.wait()

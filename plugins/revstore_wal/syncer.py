@@ -8,10 +8,8 @@ from __future__ import annotations
 
 import os
 import sys
-import threading
-from time import perf_counter
 
-from revstore.interfaces.plugin_tools import Kernel
+from revstore.interfaces.plugin_tools import Kernel, native
 from revstore_wal.files import Files, OsFiles
 
 _KERNEL = Kernel("revstore_wal", "syncer")
@@ -29,7 +27,7 @@ class Syncer:
     def __init__(self, files: Files) -> None:
         self._files = files
         self._write: tuple[int, bytes, int, int, bytes] | None = None
-        self._wake_lock = threading.Lock()
+        self._wake_lock = native.Lock()
         self._wake_lock.acquire()
 
     def post(
@@ -43,9 +41,9 @@ class Syncer:
         assert self._write is not None
         (handle, data, offset, witness_handle, witness), self._write = self._write, None
         self._files.pwrite(handle, data, offset)
-        started_at = perf_counter()
+        started_at = native.perf_counter()
         self._files.fdatasync(handle)
-        sync_s = perf_counter() - started_at
+        sync_s = native.perf_counter() - started_at
         self._files.pwrite(witness_handle, witness, 0)
         return sync_s
 

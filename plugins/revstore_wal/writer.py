@@ -6,7 +6,6 @@ after one.
 
 from __future__ import annotations
 
-import threading
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -19,6 +18,7 @@ from revstore.interfaces.plugin_tools import (
     WITNESS_NAME,
     Histogram,
     encode_witness,
+    native,
 )
 from revstore.interfaces.wal import OnDurable
 from revstore_wal.creation import create_segment, preallocate_segment
@@ -55,7 +55,7 @@ class BatchWriter:
 
     _writer: SegmentWriter
     _index: LogIndex
-    _lock: threading.Lock
+    _lock: native.Lock
     _sample_bytes: int
     _sampled_at: int | None = None
     _early_offset: int | None = None

@@ -164,7 +164,7 @@ def test_reentrant_close(url: str) -> None:
 
 
 def test_fork(url: str) -> None:
-    """Every call fails immediately in the child, and the parent is unaffected."""
+    """A child reconnects, and leaves its parent's leases and watches alone."""
     run_python("-m", "tests.client.fork_program", url)
 
 

@@ -5,7 +5,7 @@ from queue import Empty, SimpleQueue
 import pytest
 
 import revstore
-from revstore.common.queues import get_within
+from revstore.common.native import get_within
 
 
 @pytest.mark.slow

@@ -25,6 +25,7 @@ def time_out(monkeypatch):
     class Lock:
         def __init__(self):
             self.lock = threading.Lock()
+            self.lock.acquire()
             self.release, self.locked = self.lock.release, self.lock.locked
 
         def acquire(self, blocking=True, timeout=-1):
@@ -34,7 +35,7 @@ def time_out(monkeypatch):
             return self.lock.acquire(blocking, timeout)
 
     for module in promises, loopthread:
-        monkeypatch.setattr(module, "allocate_lock", Lock)
+        monkeypatch.setattr(module, "make_waiter", Lock)
     yield actions.append
     assert not actions
 

@@ -22,6 +22,92 @@ if __name__ == "__main__":
             assert len(set(pool.map(write, [store] * 20))) == 20
         print(store.get("key").version)
 """
+ORPHAN = """
+import os, signal, sys
+import revstore
+
+store = revstore.open("data", shared=True, backend=sys.argv[1])
+store.put("key", "parent")
+store.sync()
+reading, writing = os.pipe()
+if os.fork():
+    os.read(reading, 1)
+    sys.exit() if sys.argv[2] == "exit" else os.execv("/bin/sh", ["sh", "-c", ":"])
+signal.alarm(60)
+with store:
+    store.put("key", "child")
+    os.write(writing, b".")
+    while not store.is_owner:
+        store.get("key")
+    store.put("key", "heir")
+    store.sync()
+    print(store.get("key").version)
+"""
+BUSY = """
+import os, signal, sys, threading
+from contextlib import suppress
+import revstore
+
+def work(started):
+    with suppress(revstore.errors.ClosedError):
+        while True:
+            store.put_many({f"row/{number}": "x" * 1000 for number in range(50)})
+            store.sync()
+            assert len(list(store.range(prefix="row/"))) == 50
+            started.set()
+
+def on_import():
+    if os.getpid() == first:
+        importing.set()
+        forked.wait()
+
+first, importing, forked = os.getpid(), threading.Event(), threading.Event()
+store = revstore.open("data", shared=True)
+for generation in range(int(sys.argv[1])):
+    for _ in range(2):
+        started = threading.Event()
+        threading.Thread(target=work, args=[started]).start()
+        started.wait()
+    with store.lease(600, keep=True) as lease:
+        if not generation:
+            threading.Thread(target=store.run, args=[lambda _: __import__("slow")]).start()
+            importing.wait()
+        if os.fork():
+            forked.set()
+            store.close()
+            os._exit(0)
+    signal.alarm(60)
+    from slow import done
+    while not store.is_owner:
+        store.get("key")
+    store.put("key", "", lease=lease)
+print(store.get("key").version)
+"""
+ROCKSDB = """
+import os, signal, subprocess, sys
+import revstore
+
+store = revstore.open("data", shared=True, backend="rocksdb", call_timeout_s=1)
+store.put("key", "parent")
+if os.fork():
+    sys.exit()
+signal.alarm(60)
+
+def read():
+    try:
+        return store.get("key").value.decode()
+    except revstore.RevstoreError as error:
+        return f"{error}"
+
+while "fork" not in (reason := read()):
+    pass
+other = "import revstore; s = revstore.open('data', shared=True, backend='rocksdb'); input()"
+with subprocess.Popen([sys.executable, "-c", other], stdin=subprocess.PIPE) as owner:
+    while read() != "parent":
+        pass
+    owner.communicate(b".")
+print(reason)
+"""
 
 
 @pytest.mark.parametrize("method", ["fork", "spawn"])
@@ -29,3 +115,25 @@ def test_pool_gets_the_store(tmp_path, method):
     """It arrives with its codec."""
     (tmp_path / "program.py").write_text(POOL)
     assert run_python("program.py", method, cwd=tmp_path).strip() == "20"
+
+
+@pytest.mark.parametrize("end", ["exit", "vanish"])
+@pytest.mark.parametrize("backend", ["lmdb", "memory"])
+def test_child_takes_over_from_its_parent(tmp_path, backend, end):
+    """It has inherited the parent's sockets and an open engine, as a daemon does."""
+    assert run_python("-c", ORPHAN, backend, end, cwd=tmp_path).strip() == "3"
+
+
+def test_children_of_a_busy_owner_take_over(tmp_path, long_run):
+    """Each generation is forked amid reads, flushes and an import, and keeps no lease."""
+    (tmp_path / "slow.py").write_text("import __main__\n__main__.on_import()\ndone = 1")
+    generations = f"{100 if long_run else 5}"
+    output = run_python(
+        "-Wignore", "-c", BUSY, generations, cwd=tmp_path, check_stderr=True
+    )
+    assert output.strip() == generations
+
+
+def test_child_cannot_take_rocksdb_over(tmp_path):
+    """Its calls say why, until another process owns the store."""
+    assert "RocksDB's threads" in run_python("-c", ROCKSDB, cwd=tmp_path)

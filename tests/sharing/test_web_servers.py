@@ -21,6 +21,8 @@ GUNICORN = "gunicorn -w4 -b 127.0.0.1:{port} --timeout 120 visit_counter:app"
 SERVERS = {
     "max-requests": f"{GUNICORN} --max-requests 30 --max-requests-jitter 10",
     "preload": f"{GUNICORN} --preload --max-requests 30",
+    "gevent": f"{GUNICORN} -k gevent --max-requests 30 --max-requests-jitter 10",
+    "gevent-preload": f"{GUNICORN} -k gevent --preload --max-requests 30",
     "reload": GUNICORN,
     "uvicorn": "uvicorn --workers 4 --port {port} --timeout-worker-healthcheck 120 "
     "visit_counter:asgi_app",

@@ -37,7 +37,7 @@ def test_every_plugin_has_an_entry_point() -> None:
     }
     groups = _project()["project"]["entry-points"].values()
     registered = {module for group in groups for module in group.values()}
-    assert registered == modules
+    assert registered == modules | {"revstore.plugin.pyinstaller:hook_dirs"}
 
 
 def test_plugins_may_import_what_the_manual_lists() -> None:

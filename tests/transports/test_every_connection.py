@@ -60,8 +60,8 @@ def skip_days(monkeypatch):
 
     def skip(days):
         clock = SimpleNamespace(time=lambda: time.time() + days * DAY_S)
-        for module in (net_tls, callers):
-            monkeypatch.setattr(module, "time", clock)
+        monkeypatch.setattr(net_tls, "native", clock)
+        monkeypatch.setattr(callers, "time", clock)
 
     return skip
 

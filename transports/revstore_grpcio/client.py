@@ -7,15 +7,16 @@ connection before starting a call, so that any earlier failure is known to be No
 from __future__ import annotations
 
 import asyncio
-import time
+import os
 from collections.abc import Mapping, Sequence
 from math import inf
 from typing import Any
+from weakref import WeakSet
 
 import grpc
 import grpc.aio
 
-from revstore.errors import ApiError, Code, ConfigError
+from revstore.errors import ApiError, Code, ConfigError, UsageError
 from revstore.interfaces.channel import (
     NO_METADATA,
     Channel,
@@ -24,7 +25,7 @@ from revstore.interfaces.channel import (
     ChannelTls,
     NotSent,
 )
-from revstore.interfaces.plugin_tools import socket_path
+from revstore.interfaces.plugin_tools import native, socket_path
 from revstore_net import deadlines
 from revstore_net.addresses import parse_http_url
 from revstore_net.channels import CHANNEL_CLOSED
@@ -50,7 +51,7 @@ _CONNECTION_LOST_DETAILS = "Internal error from Core"
 
 def _api_error(error: grpc.aio.AioRpcError, deadline: float = inf) -> ApiError:
     # etcd resets a stream at its deadline, which can beat grpcio's coarse timer.
-    if error.code() is grpc.StatusCode.CANCELLED and time.monotonic() >= deadline:
+    if error.code() is grpc.StatusCode.CANCELLED and native.monotonic() >= deadline:
         return deadlines.PASSED.fresh()
     details = error.details() or ""
     if details == _CONNECTION_LOST_DETAILS:
@@ -103,6 +104,19 @@ class GrpcioClientStream(ChannelStream):
         return ApiError(code.value[0], await self._call.details() or "")
 
 
+_channels_by_pid: dict[int, WeakSet[Channel]] = {}
+"""The open channels of this process and its ancestors."""
+
+
+def _check_process() -> None:
+    """Raise UsageError if grpcio's polling thread would never run."""
+    advice = 'use the default transport, "grpc"'
+    if native.is_green():
+        raise UsageError(f"the grpcio transport does not work under gevent; {advice}")
+    if any(_channels_by_pid[pid] for pid in set(_channels_by_pid) - {os.getpid()}):
+        raise UsageError(f"grpcio was in use before a fork, and has stopped; {advice}")
+
+
 class GrpcioClient(Channel):
     """A channel to one server; see ``Channel``."""
 
@@ -113,6 +127,9 @@ class GrpcioClient(Channel):
         options: Sequence[tuple[str, Any]] = (),
         connect_timeout_s: float = CONNECT_TIMEOUT_S,
     ) -> None:
+        _check_process()
+        self._siblings = _channels_by_pid.setdefault(os.getpid(), WeakSet())
+        self._siblings.add(self)
         path = socket_path(url)
         target = url.partition("://")[2] if path is None else f"unix:{short_path(path)}"
         settings = (*_UNBOUNDED, *options)
@@ -163,6 +180,7 @@ class GrpcioClient(Channel):
 
     async def close(self) -> None:
         self._closed = True
+        self._siblings.discard(self)
         await self._channel.close()
 
     async def unary(
@@ -172,7 +190,7 @@ class GrpcioClient(Channel):
         metadata: Mapping[str, str] = NO_METADATA,
         timeout_s: float | None = None,
     ) -> bytes:
-        deadline = inf if timeout_s is None else time.monotonic() + timeout_s
+        deadline = inf if timeout_s is None else native.monotonic() + timeout_s
         if self._closed or self._channel.get_state() is not _READY:
             try:
                 async with asyncio.timeout(timeout_s):
@@ -180,7 +198,7 @@ class GrpcioClient(Channel):
             except TimeoutError:
                 raise deadlines.PASSED.fresh() from None
             if timeout_s is not None:
-                timeout_s = max(deadline - time.monotonic(), 0.001)
+                timeout_s = max(deadline - native.monotonic(), 0.001)
         method: Any = self._channel.unary_unary(path)
         try:
             call = method(message, metadata=tuple(metadata.items()), timeout=timeout_s)

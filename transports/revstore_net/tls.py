@@ -16,8 +16,8 @@ Invariants:
 
 from __future__ import annotations
 
+import _ssl
 import ssl
-import time
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, NoReturn
@@ -25,7 +25,7 @@ from typing import Any, NoReturn
 from revstore.errors import ConfigError
 from revstore.interfaces.channel import ChannelTls
 from revstore.interfaces.peers import PeerTls
-from revstore.interfaces.plugin_tools import DEFAULT_CIPHERS, openssl_ciphers
+from revstore.interfaces.plugin_tools import DEFAULT_CIPHERS, native, openssl_ciphers
 from revstore.interfaces.transport import TlsLimits, TlsOptions
 from revstore_net.name_and_crl_checks import (
     Certificate,
@@ -76,6 +76,13 @@ class _Context(ssl.SSLContext):
     is_spent = False
     """True if it has sessions that must not be resumed. Only a new context has none."""
 
+    # The base class's properties recurse forever if gevent patches ``ssl`` later.
+    maximum_version = vars(_ssl._SSLContext)["maximum_version"]
+    minimum_version = vars(_ssl._SSLContext)["minimum_version"]
+    options = vars(_ssl._SSLContext)["options"]
+    verify_flags = vars(_ssl._SSLContext)["verify_flags"]
+    verify_mode = vars(_ssl._SSLContext)["verify_mode"]
+
     def remember(self, sent: Chain, path: Chain) -> None:
         self.paths[sent] = path
         if len(self.paths) > PATHS_MAX:
@@ -85,7 +92,7 @@ class _Context(ssl.SSLContext):
     def path_error(self, path: Chain, purpose: str) -> str:
         """Check a path. Like Go, try each trusted certificate of its last CA."""
         *lower, last = map(parse_certificate, path)
-        reason = path_error([*lower, last], purpose, now := time.time())
+        reason = path_error([*lower, last], purpose, now := native.time())
         for encoded in self.trusted if reason and lower else ():
             if last.key_info in encoded:
                 other = parse_certificate(encoded)

@@ -10,12 +10,11 @@ from __future__ import annotations
 import base64
 import re
 import ssl
-import time
 from pathlib import Path
 from typing import Any
 
 from revstore.errors import ConfigError
-from revstore.interfaces.plugin_tools import get_logger, read_file
+from revstore.interfaces.plugin_tools import get_logger, native, read_file
 from revstore_net.x509.certificate import parse_certificate
 from revstore_net.x509.revocation import check_revocation_list
 
@@ -87,7 +86,7 @@ def trusted_pem(certificates: list[bytes]) -> bytes:
     """Return a CA file that every TLS library reads as exactly these certificates."""
     # grpcio tries only the first certificate of a CA, even if it has expired.
     ordered = sorted(
-        certificates, key=lambda der: parse_certificate(der).not_after < time.time()
+        certificates, key=lambda der: parse_certificate(der).not_after < native.time()
     )
     return "".join(map(ssl.DER_cert_to_PEM_cert, ordered)).encode()
 

@@ -13,11 +13,15 @@ import asyncio
 import os
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future, wait
-from time import monotonic
 from typing import Generic, TypeVar
 
 from revstore.errors import ConfigError
-from revstore.interfaces.plugin_tools import get_logger, run_detached, wait_for_files
+from revstore.interfaces.plugin_tools import (
+    get_logger,
+    native,
+    run_detached,
+    wait_for_files,
+)
 
 _log = get_logger(__name__)
 
@@ -67,15 +71,15 @@ class WatchedFiles(Generic[T]):
 
     def refresh_soon(self) -> None:
         """Start a check without waiting for it, unless there was one just now."""
-        if monotonic() - self._started_at > CHECK_TIMEOUT_S:
+        if native.monotonic() - self._started_at > CHECK_TIMEOUT_S:
             self._start_check()
 
     def _start_check(self) -> tuple[Future[None], float]:
         """Return the current check, and the time that is left to wait for it."""
         if self._check is None or self._check.done():
-            self._started_at, self._is_overdue = monotonic(), False
+            self._started_at, self._is_overdue = native.monotonic(), False
             self._check = run_detached(self._reload, "files")
-        return self._check, self._started_at + CHECK_TIMEOUT_S - monotonic()
+        return self._check, self._started_at + CHECK_TIMEOUT_S - native.monotonic()
 
     def _report_overdue(self, check: Future[None]) -> None:
         if not check.done() and not self._is_overdue:

@@ -11,15 +11,15 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterator
-from concurrent.futures import Future, wait
 from functools import partial
 from pathlib import Path
-from threading import Lock
 from typing import Any
 
 from revstore.backup.hashes import hash_state
 from revstore.backup.save import Backup
+from revstore.common.detached import NativeFuture
 from revstore.common.gil import pause_if_due
+from revstore.common.native import Lock
 from revstore.errors import ApiError, CorruptionError, StorageError, Unavailable
 from revstore.interfaces.backend import Snapshot
 from revstore.interfaces.listener import BackupStream, Feed, LogPosition
@@ -180,12 +180,12 @@ class MemberFeed(Feed):
         """Run ``begin`` on the member's thread, and wait for its result."""
         replica = self._replica
         while not self._closed and replica.failure is None:
-            future: Future[Any] = Future()
+            future: NativeFuture[Any] = NativeFuture()
             had_stopped = replica.stopped
             replica.listeners.requests.put(partial(begin, future.set_result))
             # A replica that stops abandons its requests, so these are made again.
             while not self._closed and replica.stopped == had_stopped:
-                if wait([future], POLL_S).done:
+                if future.wait_done(POLL_S):
                     if isinstance(result := future.result(), Exception):
                         raise Unavailable(f"{result}")
                     return result

@@ -6,7 +6,7 @@ import asyncio
 import hashlib
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Protocol
 
 from google.protobuf.message import Message
 
@@ -39,10 +39,20 @@ DIGEST_BYTES = 32
 BACKUP_BUFFER_BYTES = 1 << 20
 
 
+class CallerSource(Protocol):
+    @property
+    def caller(self) -> Caller:
+        """The current process's caller."""
+
+
 @dataclass
 class _AdminService:
-    _caller: Caller
+    _source: CallerSource
     _options: CallOptions
+
+    @property
+    def _caller(self) -> Caller:
+        return self._source.caller
 
     async def _call(
         self, method: Method[Response], request: Message, endpoint: str | None = None

@@ -13,17 +13,15 @@ from revstore.client.admin import AuthAdmin, Cluster, Maintenance
 from revstore.client.caller import Caller, CallOptions
 from revstore.client.connection import (
     AsyncClusterConnection,
-    ClientResources,
     ResourceOwner,
 )
+from revstore.client.dialing import DialSettings
 from revstore.client.endpoints import (
-    channel_opener,
     parse_endpoints,
     preferred_urls,
     with_absolute_paths,
 )
-from revstore.client.lease import LeaseRenewer
-from revstore.client.pool import OpenChannel, Pool
+from revstore.client.pool import OpenChannel
 from revstore.codecs import Codec, check_codec
 from revstore.common.closing import AsyncOpening
 from revstore.deprecated.stores import old_client
@@ -52,10 +50,9 @@ class AsyncClient(AsyncStore):
 
     def __init__(self, connection: AsyncClusterConnection) -> None:
         super().__init__(connection)
-        caller, options = connection.caller, connection.options
-        self.cluster = Cluster(caller, options)
-        self.maintenance = Maintenance(caller, options)
-        self.auth = AuthAdmin(caller, options)
+        self.cluster = Cluster(connection, connection.options)
+        self.maintenance = Maintenance(connection, connection.options)
+        self.auth = AuthAdmin(connection, connection.options)
 
     def with_options(
         self,
@@ -79,7 +76,7 @@ class AsyncClient(AsyncStore):
     @property
     def endpoints(self) -> tuple[str, ...]:
         """The endpoints in use."""
-        return self._connection.caller.pool.urls
+        return self._connection.owner.urls
 
     async def sync_endpoints(self) -> tuple[str, ...]:
         """Replace the endpoints with the voting members' client URLs, if any.
@@ -169,32 +166,29 @@ async def open_client(
     wait: bool = True,
 ) -> AsyncClient:
     """Open a client; see ``connect``."""
+    if not all(isinstance(text or "", str | bytes) for text in (user, password)):
+        raise UsageError("user and password must be strings")
     if user and not password:
         raise UsageError(f"user {user!r} needs a password")
     urls = parse_endpoints(endpoints, secure=tls is not None)
     deadline_after(connect_timeout_s, "connect_timeout_s")
     call_options = CallOptions(timeout_s=timeout_s, require_leader=require_leader)
-    random = random or SystemRandom()
-    tls = None if tls is None else with_absolute_paths(tls)
-    if open_channel is None:
-        options = ChannelOptions(
-            tls=tls,
-            connect_timeout_s=connect_timeout_s,
-            keepalive_s=KEEPALIVE_S,
-            keepalive_timeout_s=KEEPALIVE_TIMEOUT_S,
-        )
-        open_channel = channel_opener(plugins or PluginManager(), options, transport)
-    pool = Pool(urls, open_channel, random)
+    channel = ChannelOptions(
+        tls=None if tls is None else with_absolute_paths(tls),
+        connect_timeout_s=connect_timeout_s,
+        keepalive_s=KEEPALIVE_S,
+        keepalive_timeout_s=KEEPALIVE_TIMEOUT_S,
+    )
+    settings = DialSettings(user, password, channel, transport, plugins, open_channel)
+    caller = settings.make_caller(urls, random or SystemRandom())
     try:
-        caller = Caller(pool, random, user, password)
-        caller.cert_file = tls.cert_file if tls else ""
         if wait:
-            await pool.pick((), caller.deadline(connect_timeout_s))
+            await caller.pool.pick((), caller.deadline(connect_timeout_s))
             await caller.log_in(caller.deadline(timeout_s))
     except BaseException:
-        await pool.close()
+        await caller.pool.close()
         raise
-    return client_for(caller, call_options)
+    return client_for(caller, call_options, settings)
 
 
 def connection_of(client: AsyncClient) -> AsyncClusterConnection:
@@ -202,7 +196,10 @@ def connection_of(client: AsyncClient) -> AsyncClusterConnection:
     return client._connection
 
 
-def client_for(caller: Caller, options: CallOptions) -> AsyncClient:
+def client_for(
+    caller: Caller, options: CallOptions, settings: DialSettings | None = None
+) -> AsyncClient:
     """Return a client that owns ``caller`` and closes it."""
-    owner = ResourceOwner(ClientResources(caller, LeaseRenewer(caller, options)))
+    owner = ResourceOwner(settings, options)
+    owner.adopt(caller)
     return AsyncClient(AsyncClusterConnection(owner, options))

@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from dataclasses import dataclass, field
-from typing import TypeVar
+from random import SystemRandom
+from typing import Any, TypeVar
 
 from revstore.client.admin import Maintenance
 from revstore.client.caller import Caller, CallOptions
+from revstore.client.dialing import DialSettings
 from revstore.client.lease import LeaseRenewer
+from revstore.client.pool import CLOSED, FORKED
 from revstore.client.watch import StreamFeed, WatchStream
 from revstore.common.closing import caller_location, warn_unclosed
 from revstore.common.paths import AnyPath
 from revstore.common.shared_files import SHARED_SCHEME
-from revstore.errors import ApiError
+from revstore.errors import ApiError, ClosedError, Unavailable
 from revstore.library.aio.connection import AsyncConnection, AsyncFeed, AsyncRenewal
 from revstore.library.api_errors import typed_error
 from revstore.library.calls import Call
@@ -23,23 +25,89 @@ from revstore.proto import rpc_pb2
 
 T = TypeVar("T")
 
+INHERITED_LOOP = (
+    "this event loop was created before a fork, and shares its sockets with the "
+    "parent; use a new one in the child, as asyncio.run does"
+)
 
-@dataclass
+
 class ResourceOwner:
-    """Closes a client's resources when the client is garbage-collected.
+    """Holds a client's resources, and closes them when it is garbage-collected.
 
     Shared by the copies that ``with_options`` returns. Background tasks must not hold a
-    reference to it.
+    reference to it. After a fork or unpickling, it connects at the first call.
     """
 
-    resources: ClientResources
-    opened_at: str = field(default_factory=caller_location)
+    _resources: ClientResources | None = None
+
+    def __init__(
+        self,
+        settings: DialSettings | None,
+        options: CallOptions,
+        urls: tuple[str, ...] = (),
+        revision: int = 0,
+    ) -> None:
+        self._settings = settings
+        self._options = options
+        self._first_urls = urls
+        self._first_revision = revision
+        self._opened_at = caller_location()
+        self._is_copy = False
+        """True if another process has opened the client."""
+        self.is_closed = False
+
+    def adopt(self, caller: Caller) -> ClientResources:
+        self._resources = ClientResources(caller, LeaseRenewer(caller, self._options))
+        return self._resources
+
+    @property
+    def resources(self) -> ClientResources:
+        """This process's resources. Raises: ClosedError, or as ``connect``."""
+        resources = self._resources
+        if resources is None or resources.pool.forked:
+            return self._reconnect()
+        # A pool's worker runs each task on a new loop.
+        if self._is_copy and resources.pool.loop.is_closed():
+            return self._reconnect()
+        return resources
+
+    def _reconnect(self) -> ClientResources:
+        if self.is_closed:
+            raise ClosedError(CLOSED)
+        if self._settings is None:
+            raise Unavailable(FORKED)
+        old = self._resources
+        if old is not None and old.pool.loop is asyncio.get_running_loop():
+            raise Unavailable(INHERITED_LOOP)
+        caller = self._settings.make_caller(self.urls, SystemRandom())
+        caller.revision = self.revision
+        self._is_copy = True
+        return self.adopt(caller)
+
+    @property
+    def urls(self) -> tuple[str, ...]:
+        resources = self._resources
+        return self._first_urls if resources is None else resources.pool.urls
+
+    @property
+    def revision(self) -> int:
+        resources = self._resources
+        return self._first_revision if resources is None else resources.caller.revision
+
+    async def close(self) -> None:
+        self.is_closed = True
+        if self._resources is not None:
+            await self._resources.close()
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        if self.is_closed:
+            raise ClosedError(CLOSED)
+        return ResourceOwner, (self._settings, self._options, self.urls, self.revision)
 
     def __del__(self) -> None:
-        # The attribute is missing if __init__ was interrupted.
-        if hasattr(self, "opened_at") and self.resources.close_soon():
-            urls = ", ".join(self.resources.pool.urls)
-            warn_unclosed(f"client for {urls}", self.opened_at, self)
+        was_open = self._resources is not None and self._resources.close_soon()
+        if was_open and not self._is_copy:
+            warn_unclosed(f"client for {', '.join(self.urls)}", self._opened_at, self)
 
 
 class ClientResources:
@@ -92,15 +160,18 @@ class AsyncClusterConnection(AsyncConnection):
     def __init__(self, owner: ResourceOwner, options: CallOptions) -> None:
         self.owner = owner
         self.options = options
-        self.caller = owner.resources.caller
+
+    @property
+    def caller(self) -> Caller:
+        return self.owner.resources.caller
 
     @property
     def revision(self) -> int:
-        return self.caller.revision
+        return self.owner.revision
 
     @property
     def keeps_deadlines(self) -> bool:
-        return any(url.startswith(SHARED_SCHEME) for url in self.caller.pool.urls)
+        return any(url.startswith(SHARED_SCHEME) for url in self.owner.urls)
 
     def clock(self) -> float:
         return self.caller.clock()
@@ -128,10 +199,10 @@ class AsyncClusterConnection(AsyncConnection):
         return self.owner.resources.renewer.keep(lease_id, ttl_s, alive_at)
 
     async def backup(self, path: AnyPath) -> int:
-        return await Maintenance(self.caller, self.options).backup(path)
+        return await Maintenance(self, self.options).backup(path)
 
     async def close(self) -> None:
-        await self.owner.resources.close()
+        await self.owner.close()
 
     def __repr__(self) -> str:
-        return ",".join(self.caller.pool.urls)
+        return ",".join(self.owner.urls)

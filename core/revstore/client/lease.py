@@ -105,7 +105,8 @@ class LeaseRenewer(ReconnectingStream):
             return None
 
     async def _renew_loop(self) -> None:
-        while self._leases:
+        # A forked child may run its parent's loop.
+        while self._leases and not self._caller.pool.forked:
             now = self._caller.clock()
             for lease_id in self._schedule.expired(now):
                 self.release(lease_id, "no member responded in time")

@@ -14,16 +14,17 @@ from __future__ import annotations
 
 import asyncio
 import sys
-import threading
-from _thread import LockType, allocate_lock
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from functools import partial
 from typing import Any, Generic, ParamSpec, TypeVar
 
 from revstore.client.pool import CLOSED, FORKED, cancel_all
+from revstore.common import native
 from revstore.common.closing import caller_location, warn_unclosed
 from revstore.common.fork import guard_forks, make_immortal
+from revstore.common.native import make_waiter
+from revstore.common.native_loop import NativeLoop
 from revstore.errors import ClosedError, Unavailable, UsageError
 
 Result = TypeVar("Result")
@@ -33,12 +34,6 @@ LIVENESS_CHECK_S = 1.0
 """How often a waiting caller checks that the loop is still running."""
 
 
-def _acquired_lock() -> LockType:
-    lock = allocate_lock()
-    lock.acquire()
-    return lock
-
-
 class _Call(Generic[Result]):
     """A coroutine function that runs on the loop while a caller waits."""
 
@@ -46,7 +41,7 @@ class _Call(Generic[Result]):
         self._function = function
         self.task: asyncio.Task[None] | None = None
         self._abandoned = False
-        self.done = _acquired_lock()
+        self.done = make_waiter()
         self.result: Result
         self.error: BaseException | None = None
 
@@ -75,17 +70,19 @@ class _Call(Generic[Result]):
 class _LoopState:
     def __init__(self) -> None:
         self.loop: asyncio.AbstractEventLoop | None = None
-        self.ready = _acquired_lock()
+        self.ready = make_waiter()
         self.calls: set[_Call[Any]] = set()
         self.cleanup: Callable[[], Awaitable[None]] | None = None
         self.closing = False
         self._stopped = False
         self.exited = False
-        self.exit_waiters: list[LockType] = []
+        self.on_exit: list[Callable[[], None]] = []
+        self.thread_id: int | None = None
 
     def run(self) -> None:
         # Create the loop here so that an interrupted caller cannot leak it.
-        self.loop = loop = asyncio.new_event_loop()
+        self.loop = loop = NativeLoop()
+        self.thread_id = native.get_ident()
         self.ready.release()
         try:
             if not self.closing:
@@ -95,8 +92,9 @@ class _LoopState:
         finally:
             loop.close()
             self.exited = True
-            for lock in self.exit_waiters:
-                lock.release()
+            self.thread_id = None  # Another thread may get it.
+            for wake in self.on_exit:
+                wake()
 
     async def _finish(self) -> None:
         if self.cleanup is None:
@@ -133,12 +131,14 @@ class LoopThread:
     """An event loop on its own thread; must be closed."""
 
     def __init__(self, description: str) -> None:
-        self._forked = False
+        """Dropping it unclosed gives a warning, unless ``description`` is empty."""
+        native.check_threads()
+        self.forked = False
         self._description = description
         self._opened_at = caller_location()
         self._state = state = _LoopState()
         guard_forks(self)
-        self._thread = threading.Thread(
+        self._thread = native.Thread(
             target=state.run, name="revstore-client", daemon=True
         )
         self._thread.start()
@@ -147,7 +147,7 @@ class LoopThread:
     @property
     def is_current(self) -> bool:
         """True on the loop's own thread."""
-        return threading.current_thread() is self._thread
+        return native.get_ident() == self._state.thread_id and not self.forked
 
     def set_cleanup(self, cleanup: Callable[[], Awaitable[None]]) -> None:
         """Register a function for the loop to await before it exits."""
@@ -175,7 +175,7 @@ class LoopThread:
             if not state.call_soon(partial(call.start, state.calls)):
                 raise ClosedError(CLOSED)
             while not call.done.acquire(True, LIVENESS_CHECK_S):
-                if self._forked:
+                if self.forked:
                     raise Unavailable(FORKED)
                 if state.exited and call.done.locked():  # It may have just finished.
                     raise ClosedError(CLOSED)
@@ -191,7 +191,7 @@ class LoopThread:
         raise call.error
 
     def _check_open(self) -> None:
-        if self._forked:
+        if self.forked:
             raise Unavailable(FORKED)
         if self._state.closing or sys.is_finalizing():
             raise ClosedError(CLOSED)
@@ -199,15 +199,15 @@ class LoopThread:
     def close(self) -> None:
         """Stop the thread and wait for it. Idempotent, and safe from any thread."""
         state = self._state
-        if self._forked:
+        if self.forked:
             return
         state.close_soon()
         # Daemon threads no longer run once the interpreter is shutting down.
         if sys.is_finalizing() or self.is_current:
             return
-        waiter = _acquired_lock()
-        state.exit_waiters.append(waiter)
-        while not (state.exited or self._forked):
+        waiter = make_waiter()
+        state.on_exit.append(waiter.release)
+        while not (state.exited or self.forked):
             waiter.acquire(True, LIVENESS_CHECK_S)
         # The thread is about to return. Use a timeout, since a signal handler that
         # interrupts this call may wait here, too.
@@ -215,11 +215,12 @@ class LoopThread:
 
     def after_fork_in_child(self) -> None:
         """Reject further use: the sockets and selector are shared with the parent."""
-        self._forked = True
+        self.forked = True
         make_immortal(self._state)
 
     def __del__(self) -> None:
         state = getattr(self, "_state", None)
-        if state is not None and not state.closing and not self._forked:
+        if state is not None and not state.closing and not self.forked:
             state.close_soon()
-            warn_unclosed(self._description, self._opened_at, self)
+            if self._description:
+                warn_unclosed(self._description, self._opened_at, self)

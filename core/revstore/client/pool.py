@@ -20,7 +20,7 @@ OpenChannel = Callable[[str], Channel]
 
 PROBE_TIMEOUT_S = 2.0
 CLOSED = "the client is closed"
-FORKED = "the client was opened before a fork; open a new one in the child"
+FORKED = "this watch or call began before a fork; start a new one in the child"
 OTHER_LOOP = (
     "the client belongs to another event loop; open one on each loop, or use "
     "revstore.connect"

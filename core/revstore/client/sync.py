@@ -14,9 +14,12 @@ from functools import partial
 from typing import Any, TypeVar, overload
 
 from revstore.client.aio import AsyncClient, open_client
+from revstore.client.caller import CallOptions
 from revstore.client.connection import AsyncClusterConnection
 from revstore.client.loopthread import LoopThread
+from revstore.client.process_thread import ProcessThread
 from revstore.codecs import Codec, check_codec
+from revstore.common import native
 from revstore.common.paths import AnyPath
 from revstore.deprecated.arguments import translate_here
 from revstore.deprecated.stores import old_client
@@ -36,7 +39,7 @@ T = TypeVar("T")
 class BlockingProxy:
     """Exposes an object's coroutine methods as blocking methods."""
 
-    _thread: LoopThread
+    _thread: ProcessThread
     _target: Any
 
     def __getattr__(self, name: str) -> Any:
@@ -45,8 +48,8 @@ class BlockingProxy:
         def call(*args: Any, **kwargs: Any) -> Any:
             args = translate_here(method, args, kwargs)
             if inspect.isasyncgenfunction(method):
-                return _iterate(self._thread, method(*args, **kwargs))
-            return self._thread.run(method, *args, **kwargs)
+                return _iterate(self._thread.get(), method(*args, **kwargs))
+            return self._thread.get().run(method, *args, **kwargs)
 
         return call
 
@@ -54,12 +57,15 @@ class BlockingProxy:
         return [name for name in dir(self._target) if not name.startswith("_")]
 
 
-@dataclass
 class ClusterConnection(Connection):
     """Blocking wrapper around an asyncio connection."""
 
-    thread: LoopThread
-    inner: AsyncClusterConnection
+    def __init__(self, thread: ProcessThread, options: CallOptions) -> None:
+        self.thread = thread
+        self.inner = AsyncClusterConnection(thread.owner, options)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return ClusterConnection, (self.thread, self.inner.options)
 
     @property
     def revision(self) -> int:
@@ -70,10 +76,10 @@ class ClusterConnection(Connection):
         return self.inner.keeps_deadlines
 
     def clock(self) -> float:
-        return self.inner.clock()
+        return native.monotonic()
 
     def call(self, call: Call[T]) -> T:
-        return self.thread.run(self.inner.call, call)
+        return self.thread.get().run(self.inner.call, call)
 
     def watch(self, request: rpc_pb2.WatchCreateRequest) -> Feed:
         async def start() -> AsyncFeed:
@@ -85,17 +91,19 @@ class ClusterConnection(Connection):
                 raise
             return feed
 
-        return ThreadFeed(self.thread, self.thread.run(start))
+        thread = self.thread.get()
+        return ThreadFeed(thread, thread.run(start))
 
     def renew(self, lease_id: int) -> int:
-        return self.thread.run(self.inner.renew, lease_id)
+        return self.thread.get().run(self.inner.renew, lease_id)
 
     def keep(self, lease_id: int, ttl_s: int, alive_at: float) -> Renewal:
         keep = partial(self.inner.keep, lease_id, ttl_s, alive_at)
-        return ThreadRenewal(self.thread, self.thread.run(_call, keep))
+        thread = self.thread.get()
+        return ThreadRenewal(thread, thread.run(_call, keep))
 
     def backup(self, path: AnyPath) -> int:
-        return self.thread.run(self.inner.backup, path)
+        return self.thread.get().run(self.inner.backup, path)
 
     def close(self) -> None:
         self.thread.close()
@@ -155,10 +163,13 @@ class Client(Store):
         self.maintenance: Any = BlockingProxy(thread, client.maintenance)
         self.auth: Any = BlockingProxy(thread, client.auth)
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        return type(self), (self._connection,)
+
     def with_options(self, **options: Any) -> Client:
         """Return a client with different options; see ``AsyncClient.with_options``."""
         inner = self._client.with_options(**options)._connection
-        return Client(ClusterConnection(self._connection.thread, inner))
+        return Client(ClusterConnection(self._connection.thread, inner.options))
 
     @property
     def endpoints(self) -> tuple[str, ...]:
@@ -167,7 +178,7 @@ class Client(Store):
 
     def sync_endpoints(self) -> tuple[str, ...]:
         """Replace the endpoints with the voting members' client URLs."""
-        return self._connection.thread.run(self._client.sync_endpoints)
+        return self._connection.thread.get().run(self._client.sync_endpoints)
 
 
 @overload
@@ -201,7 +212,11 @@ def connect(
         return client
 
     try:
-        client = Client(ClusterConnection(thread, thread.run(open_on_loop)._connection))
+        inner = thread.run(open_on_loop)._connection
+        connection = ClusterConnection(
+            ProcessThread(inner.owner, thread), inner.options
+        )
+        client = Client(connection)
     except BaseException:
         thread.close()
         raise

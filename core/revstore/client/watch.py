@@ -8,6 +8,7 @@ from contextlib import suppress
 from copy import copy
 
 from revstore.client.caller import Caller, CallOptions
+from revstore.client.pool import FORKED
 from revstore.client.progress import ProgressFilter
 from revstore.client.reconnecting_stream import ReconnectingStream, StreamTask
 from revstore.client.watch_session import ClientWatch, WatchSession
@@ -43,6 +44,11 @@ class WatchStream(ReconnectingStream):
         """Cancel a watch from any thread, even if the loop is closed."""
         with suppress(RuntimeError):
             self._caller.pool.loop.call_soon_threadsafe(self.remove, watch)
+
+    def check_process(self) -> None:
+        """Raise Unavailable in a forked child."""
+        if self._caller.pool.forked:
+            raise Unavailable(FORKED)
 
     def describe_failures(self) -> str:
         if self._current is not None:
@@ -130,6 +136,7 @@ class StreamFeed(AsyncFeed):
 
     async def _wait(self, ready: Callable[[], object], timeout_s: float | None) -> bool:
         """Wait for ``ready()`` or for the feed to close; return False on timeout."""
+        self._stream.check_process()
         try:
             async with asyncio.timeout(timeout_s):
                 while not ready() and not self._closed and self._watch.error is None:

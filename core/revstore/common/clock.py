@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import time
+from revstore.common import native
 
 
 class MonotonicClock:
     """The system's monotonic clock."""
 
-    now = staticmethod(time.monotonic)
+    now = staticmethod(native.original("time", "monotonic"))

@@ -9,9 +9,11 @@ from __future__ import annotations
 import errno
 import threading
 from collections.abc import Callable
-from concurrent.futures import Future, wait
+from concurrent.futures import Future
 from pathlib import Path
 from typing import TypeVar
+
+from revstore.common import native
 
 T = TypeVar("T")
 
@@ -19,19 +21,33 @@ FILE_TIMEOUT_S = 10.0
 """How long startup waits for a certificate or key file."""
 
 
-def run_detached(work: Callable[[], T], name: str) -> Future[T]:
+class NativeFuture(Future[T]):
+    """A future that threads can share under gevent, if they wait with ``wait_done``."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._condition = threading.Condition(native.RLock())
+        self._finished = finished = native.Event()
+        self.add_done_callback(lambda _: finished.set())
+
+    def wait_done(self, timeout_s: float | None) -> bool:
+        """Return False on timeout."""
+        return self._finished.wait(timeout_s)
+
+
+def run_detached(work: Callable[[], T], name: str) -> NativeFuture[T]:
     """Start ``work`` on a new thread. The future cannot be cancelled."""
-    future: Future[T] = Future()
+    future: NativeFuture[T] = NativeFuture()
     future.set_running_or_notify_cancel()
 
     def run() -> None:
         try:
             future.set_result(work())
-        except Exception as error:
+        except BaseException as error:  # A panic in a library is no Exception.
             future.set_exception(error)
 
     try:
-        threading.Thread(target=run, name=f"revstore-{name}", daemon=True).start()
+        native.Thread(target=run, name=f"revstore-{name}", daemon=True).start()
     except RuntimeError as error:
         future.set_exception(OSError(errno.EAGAIN, str(error)))
     return future
@@ -40,7 +56,7 @@ def run_detached(work: Callable[[], T], name: str) -> Future[T]:
 def wait_for_files(work: Callable[[], T]) -> T:
     """Return the result of ``work``, which reads files. Raises: TimeoutError."""
     future = run_detached(work, "files")
-    if not wait([future], FILE_TIMEOUT_S).done:
+    if not future.wait_done(FILE_TIMEOUT_S):
         reason = f"no response from the file system within {FILE_TIMEOUT_S:g} s"
         raise TimeoutError(errno.ETIMEDOUT, reason)
     return future.result()

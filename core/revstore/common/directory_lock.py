@@ -7,9 +7,9 @@ close the inherited file. The pid in the file is only used for error messages.
 from __future__ import annotations
 
 import os
-import threading
 from pathlib import Path
 
+from revstore.common import native
 from revstore.common.fork import guard_forks, no_fork
 from revstore.common.platform import check_platform, try_lock, unlock
 from revstore.errors import LockedError
@@ -36,7 +36,7 @@ class DirectoryLock:
         self._file = file
         self._acquired = False
         self._handle = -1
-        self._release_mutex = threading.Lock()
+        self._release_mutex = native.Lock()
         is_new = not file.exists()
         guard_forks(self)
         try:
@@ -100,7 +100,7 @@ class DirectoryLock:
     def after_fork_in_child(self) -> None:
         """Close the inherited file; the parent keeps the lock."""
         _held_locks.clear()
-        self._release_mutex = threading.Lock()
+        self._release_mutex = native.Lock()
         handle, self._handle = self._handle, -1
         if handle >= 0:
             os.close(handle)

@@ -9,10 +9,13 @@ from __future__ import annotations
 
 import ctypes
 import os
+import sys
 import threading
 import weakref
 from contextlib import suppress
 from typing import Protocol
+
+from revstore.common import native
 
 
 class Forkable(Protocol):
@@ -22,7 +25,7 @@ class Forkable(Protocol):
 
 _forkables: weakref.WeakSet[Forkable] = weakref.WeakSet()
 
-no_fork = threading.RLock()
+no_fork = native.RLock()
 """Held to block forks between opening a descriptor and storing it."""
 
 
@@ -47,7 +50,21 @@ def _disable_all_in_child() -> None:
             target.after_fork_in_child()
 
 
+def _abandon_imports() -> None:
+    """Forget the imports that our threads had begun, or the child would wait for them."""
+    lost_threads = native.running - {threading.get_ident()}
+    native.running.clear()
+    locks = getattr(sys.modules["_frozen_importlib"], "_module_locks", {})
+    for name, lock in list(locks.items()):
+        if getattr(lock(), "owner", None) in lost_threads:
+            locks.pop(name, None)
+            spec = getattr(sys.modules.get(name), "__spec__", None)
+            if getattr(spec, "_initializing", False):
+                del sys.modules[name]
+
+
 if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_abandon_imports)
     os.register_at_fork(after_in_child=_disable_all_in_child)
     # Register these separately, because servers written in C may only call the child's
     # hooks.

@@ -8,11 +8,12 @@ thread, which may then never force a switch. Sleeping avoids both.
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable, Iterator, Sequence
 from itertools import chain
-from time import perf_counter, sleep
 from typing import TypeVar
+
+from revstore.common import native
+from revstore.common.native import perf_counter, sleep
 
 T = TypeVar("T")
 
@@ -24,7 +25,7 @@ SHORT_PAUSE_S = 0.00001
 BACKGROUND_PAUSE_S = 0.0005
 
 
-class _Turn(threading.local):
+class _Turn(native.local):
     ends_at = 0.0
     pause_s = SHORT_PAUSE_S
     is_urgent: Callable[[], bool] | None = None

@@ -7,11 +7,11 @@ from __future__ import annotations
 
 import errno
 import os
-import threading
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
+from revstore.common import native
 from revstore.errors import ConfigError
 
 try:
@@ -113,7 +113,7 @@ def remove_file(path: Path) -> None:
 def free_in_background(close: Callable[[], None]) -> None:
     """Run a function that closes a removed file on a new thread, if possible."""
     try:
-        threading.Thread(target=close, name="revstore-free").start()
+        native.Thread(target=close, name="revstore-free").start()
     except RuntimeError:  # Python is exiting, or there are too many threads.
         close()
 

@@ -17,9 +17,10 @@ from concurrent.futures import Future, wait
 from dataclasses import dataclass, field
 from ipaddress import ip_address
 from math import inf
-from time import monotonic
 
+from revstore.common import native
 from revstore.common.detached import run_detached
+from revstore.common.native import monotonic
 
 LOOKUP_TIMEOUT_S = 10.0
 """The limit for callers that have no timeout of their own."""
@@ -106,7 +107,9 @@ def _start(query: _Query, subject: str) -> Answer:
 
 
 def _addresses(host: str) -> tuple[str, ...]:
-    infos = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+    infos = native.original("socket", "getaddrinfo")(
+        host, None, type=socket.SOCK_STREAM
+    )
     return tuple(dict.fromkeys(str(info[4][0]) for info in infos))
 
 

@@ -13,10 +13,10 @@ The store's thread may modify the data during a read. Reads stay consistent beca
 
 from __future__ import annotations
 
-from _thread import get_ident
 from typing import Any
 from weakref import ref
 
+from revstore.common.native import get_ident
 from revstore.embedded.jobs import Job, JobFunction, identity
 from revstore.embedded.promises import Promise
 from revstore.errors import InvariantViolation, StorageError

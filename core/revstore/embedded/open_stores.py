@@ -10,10 +10,9 @@ Invariants:
 from __future__ import annotations
 
 import gc
-import time
 from typing import TYPE_CHECKING
 
-from revstore.common import logs
+from revstore.common import logs, native
 from revstore.embedded.promises import ThreadPromise
 from revstore.errors import LockedError
 
@@ -54,7 +53,7 @@ def close_all() -> None:
     unclosed = list(stores)
     for store in unclosed:
         store.close_soon()
-    deadline = time.monotonic() + EXIT_WAIT_S
+    deadline = native.monotonic() + EXIT_WAIT_S
     for store in unclosed:
         if not _wait(store, deadline):
             LOG.warn("exiting with a store still open", path=store.directory)
@@ -76,4 +75,4 @@ def _wait(store: EmbeddedShell, deadline: float | None) -> bool:
     if deadline is None:
         promise.wait()
         return True
-    return promise.wait_done(max(0.0, deadline - time.monotonic()))
+    return promise.wait_done(max(0.0, deadline - native.monotonic()))

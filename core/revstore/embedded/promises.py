@@ -9,12 +9,12 @@ Invariants:
 
 from __future__ import annotations
 
-from _thread import allocate_lock
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, Protocol
 
+from revstore.common.native import make_waiter
 from revstore.errors import ApiError
 
 PENDING: Any = object()
@@ -90,8 +90,7 @@ class ThreadPromise(Promise):
 
     def __init__(self, producer: Producer) -> None:
         super().__init__(producer)
-        self._done = allocate_lock()
-        self._done.acquire()
+        self._done = make_waiter()
 
     def notify(self) -> None:
         self._done.release()

@@ -22,22 +22,25 @@ import heapq
 import logging
 import os
 import shutil
-import time
-from _thread import get_ident, start_new_thread
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from math import inf
-from queue import Empty, SimpleQueue
+from queue import Empty
 from random import SystemRandom
-from threading import Thread
 from typing import Any, TypeVar
 from weakref import ref
 
-from revstore.common import logs
+from revstore.common import logs, native
 from revstore.common.clock import MonotonicClock
 from revstore.common.fork import guard_forks, make_immortal
-from revstore.common.queues import get_within
+from revstore.common.native import (
+    SimpleQueue,
+    Thread,
+    get_ident,
+    get_within,
+    start_new_thread,
+)
 from revstore.embedded import open_stores
 from revstore.embedded.deadlines import Deadlines
 from revstore.embedded.jobs import JobFunction
@@ -48,6 +51,7 @@ from revstore.errors import (
     ClosedError,
     Code,
     LockedError,
+    PluginError,
     PoisonedError,
     RevstoreError,
     Unavailable,
@@ -82,6 +86,7 @@ class EmbeddedShell:
         opened_at: str,
         lock_deadline: float | None = 0.0,
     ) -> None:
+        native.check_threads()
         self.clock = MonotonicClock()
         self.settings = settings
         self.directory = os.path.realpath(settings.data_dir)
@@ -319,18 +324,22 @@ class EmbeddedShell:
                     threaded=True,
                     mode=self.mode,
                     random=SystemRandom(),
-                    unix_time=time.time(),
+                    unix_time=native.time(),
                 )
                 break
             except LockedError as exc:
                 if self.closing or self.clock.now() >= until:
                     raise open_stores.add_advice(exc, self) from exc
-                time.sleep(LOCK_POLL_S)
+                native.sleep(LOCK_POLL_S)
         self._member = member
         if self.settings.listener_flags:  # Most programs never need these modules.
             from revstore.backup.feed import start_listeners
 
             start_listeners(member.replica)
+        if native.is_green():
+            from revstore.common.greenlets import check_no_green_threads
+
+            check_no_green_threads()
         self.head = HeadReader(member.replica)
         self._deadlines = Deadlines(member.replica)
         return member.replica
@@ -523,6 +532,8 @@ def _failure_error(failure: Exception) -> RevstoreError:
 
 
 def _replay_error(failure: Exception) -> RevstoreError:
+    if isinstance(failure, PluginError):
+        return failure  # The log is not at fault.
     return _poisoned_error(f"the log cannot be replayed: {failure}", failure)
 
 

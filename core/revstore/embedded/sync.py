@@ -8,11 +8,11 @@ affect it.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Any, TypeVar
 
+from revstore.common import native
 from revstore.common.closing import warn_unclosed
 from revstore.common.paths import AnyPath
 from revstore.deprecated.stores import old_embedded_store
@@ -83,7 +83,7 @@ class MemberConnection(Connection):
         return True
 
     def clock(self) -> float:
-        return time.monotonic()
+        return native.monotonic()
 
     def run_job(self, job: Job[T]) -> T:
         """Run a job on the store's thread and wait for its result."""

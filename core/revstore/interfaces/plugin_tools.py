@@ -10,11 +10,16 @@ from typing import TYPE_CHECKING
 from revstore.lazy import lazy_names
 
 if TYPE_CHECKING:
-    from revstore.common import open_file_limit
+    from revstore.common import native, open_file_limit
     from revstore.common.ciphers import DEFAULT_CIPHERS, openssl_ciphers
     from revstore.common.closing import Closing
     from revstore.common.damage import ADVICE, damaged
-    from revstore.common.detached import read_file, run_detached, wait_for_files
+    from revstore.common.detached import (
+        NativeFuture,
+        read_file,
+        run_detached,
+        wait_for_files,
+    )
     from revstore.common.disk_space import check_room_for_copy
     from revstore.common.durations import (
         NANOSECONDS,
@@ -72,17 +77,17 @@ if TYPE_CHECKING:
 __all__ = [
     "ADVICE", "CHUNK_ITEMS", "DEFAULT_CIPHERS", "DISK_BOUNDS_S", "NANOSECONDS",
     "NETWORK_BOUNDS_S", "TEXT_KIND", "UNIX_SCHEMES", "UNKNOWN_KIND", "WITNESS_BYTES",
-    "WITNESS_NAME", "Closing", "Fault", "Histogram", "Kernel", "SplitUrl",
-    "absolute_path", "advance", "catch_faults", "check_room_for_copy", "chunks",
-    "content_kind", "damaged", "decode_witness", "detect_encoding", "did_you_mean",
-    "encode_witness", "escape", "file_kind", "format_decimal_size", "format_duration",
-    "format_seconds", "free_in_background", "get_logger", "import_x509", "install_hint",
-    "lookalike_hint", "lookup", "make_durable", "normalize_ip", "open_file_limit",
-    "openssl_ciphers", "parse_boolean", "parse_duration", "parse_seconds",
-    "parse_whole_seconds", "pause_if_due", "read_file", "read_text", "remove_file",
-    "reserve", "resolve_all", "reverse_lookup", "run_detached", "socket_path",
-    "split_url", "sync_directory", "sync_file", "unescape", "use_long_pauses",
-    "wait_for_files", "wrong_kind",
+    "WITNESS_NAME", "Closing", "Fault", "Histogram", "Kernel", "NativeFuture",
+    "SplitUrl", "absolute_path", "advance", "catch_faults", "check_room_for_copy",
+    "chunks", "content_kind", "damaged", "decode_witness", "detect_encoding",
+    "did_you_mean", "encode_witness", "escape", "file_kind", "format_decimal_size",
+    "format_duration", "format_seconds", "free_in_background", "get_logger",
+    "import_x509", "install_hint", "lookalike_hint", "lookup", "make_durable", "native",
+    "normalize_ip", "open_file_limit", "openssl_ciphers", "parse_boolean",
+    "parse_duration", "parse_seconds", "parse_whole_seconds", "pause_if_due",
+    "read_file", "read_text", "remove_file", "reserve", "resolve_all", "reverse_lookup",
+    "run_detached", "socket_path", "split_url", "sync_directory", "sync_file",
+    "unescape", "use_long_pauses", "wait_for_files", "wrong_kind",
 ]  # fmt: skip
 
 __getattr__, __dir__ = lazy_names(
@@ -91,7 +96,7 @@ __getattr__, __dir__ = lazy_names(
         "common.ciphers": "DEFAULT_CIPHERS openssl_ciphers",
         "common.closing": "Closing",
         "common.damage": "ADVICE damaged",
-        "common.detached": "read_file run_detached wait_for_files",
+        "common.detached": "NativeFuture read_file run_detached wait_for_files",
         "common.disk_space": "check_room_for_copy",
         "common.durations": "NANOSECONDS format_duration format_seconds"
         " parse_duration parse_seconds",
@@ -101,6 +106,7 @@ __getattr__, __dir__ = lazy_names(
         "common.histogram": "DISK_BOUNDS_S NETWORK_BOUNDS_S Histogram",
         "common.kernels": "Kernel",
         "common.logs": "get_logger=get",
+        "common.native": "native=",
         "common.native_faults": "Fault catch_faults",
         "common.open_file_limit": "open_file_limit=",
         "common.paths": "absolute_path",

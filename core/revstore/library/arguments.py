@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import time
 from operator import index
 from threading import TIMEOUT_MAX
 from typing import SupportsIndex
 
+from revstore.common import native
 from revstore.common.prefixes import prefix_end
 from revstore.errors import UsageError
 from revstore.library.values import Key, to_bytes, to_key
@@ -40,12 +40,12 @@ def deadline_after(timeout_s: float | None, name: str = "timeout_s") -> float | 
         is_valid = False
     if not is_valid:
         raise UsageError(f"{name} must be a non-negative number, got {timeout_s!r}")
-    return None if timeout_s > TIMEOUT_MAX else time.monotonic() + timeout_s
+    return None if timeout_s > TIMEOUT_MAX else native.monotonic() + timeout_s
 
 
 def time_left(deadline: float | None) -> float | None:
     """Return the seconds left until a deadline, or 0 if it has passed."""
-    return None if deadline is None else max(0.0, deadline - time.monotonic())
+    return None if deadline is None else max(0.0, deadline - native.monotonic())
 
 
 def make_span(

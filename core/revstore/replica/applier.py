@@ -16,11 +16,11 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Sequence
 from itertools import islice
-from time import perf_counter
 from typing import Any
 
 from revstore import errors
 from revstore.common import logs
+from revstore.common.native import perf_counter
 from revstore.errors import ApiError
 from revstore.proto.rpc_pb2 import AlarmRequest
 from revstore.replica.long_reads import LongReads

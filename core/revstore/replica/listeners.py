@@ -7,10 +7,10 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Sequence
-from queue import Empty, SimpleQueue
+from queue import Empty
 
-from revstore.common import logs
-from revstore.common.queues import get_within
+from revstore.common import logs, native
+from revstore.common.native import SimpleQueue, get_within
 from revstore.interfaces.listener import CommittedBatch, Listener, LogPosition
 from revstore.replica.shared_state import ReplicaView
 from revstore.types import Entry
@@ -92,13 +92,13 @@ class Listeners:
 
     def close(self) -> None:
         """Let the listeners finish, and close them. The replica must have stopped."""
-        started_at = time.monotonic()
+        started_at = native.monotonic()
         self.tick()
         listeners, self.attached = self.attached, []
         try:
             for listener in listeners:
                 deadline = started_at + listener.drain_timeout_s
-                while not listener.drain() and time.monotonic() < deadline:
+                while not listener.drain() and native.monotonic() < deadline:
                     try:
                         get_within(self.requests, DRAIN_POLL_S)()
                     except Empty:

@@ -8,13 +8,13 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from math import inf
-from time import monotonic
 from typing import Any
 
 from google.protobuf.message import DecodeError
 
 from revstore.common import logs
 from revstore.common.durations import format_seconds
+from revstore.common.native import monotonic
 from revstore.proto.raft_internal_pb2 import InternalRaftRequest
 from revstore.replica.pending import Proposal, ProposalGroup, Proposals
 from revstore.replica.reads import Reads

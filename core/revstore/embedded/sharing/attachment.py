@@ -8,7 +8,6 @@ which saves two thread switches.
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
@@ -26,6 +25,7 @@ from revstore.client.owner_channel import RECONNECT_S, OwnerChannel, was_refused
 from revstore.client.pool import Pool, cancel_all
 from revstore.client.retry import OutcomeUnknown, RetryAction, decide_retry, final_error
 from revstore.client.watch import StreamFeed, WatchStream
+from revstore.common import native
 from revstore.common.clock import MonotonicClock
 from revstore.common.paths import AnyPath
 from revstore.common.shared_files import SharedFiles
@@ -78,6 +78,8 @@ class Attachment:
         method = call.method
         if method.path in LONG_PATHS or method.already_done:
             return None
+        if native.is_green():
+            return None  # A link would block all greenlets, or belong to one thread.
         message = call.request.SerializeToString()
         deadline = self._now() + (self.timeout_s or inf)
         while True:
@@ -90,7 +92,7 @@ class Attachment:
                     raise self._explain(final_error(method.policy, error)) from None
             if self._now() >= deadline:
                 raise Unavailable(self.describe_silence())
-            time.sleep(RECONNECT_S)
+            native.sleep(RECONNECT_S)
 
     def _use_link(self, path: str, message: bytes) -> bytes | None:
         try:
@@ -201,7 +203,7 @@ class Attachment:
             await cancel_all([task])
 
     async def backup(self, path: AnyPath) -> int:
-        maintenance = Maintenance(self._client().caller, self._options)
+        maintenance = Maintenance(self._client(), self._options)
         while True:
             try:
                 return await self._while_owner_responds(maintenance.backup(path))

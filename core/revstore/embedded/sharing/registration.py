@@ -9,11 +9,11 @@ from __future__ import annotations
 import hashlib
 import json
 import os
-import time
 from typing import Any
 
 import msgspec
 
+from revstore.common import native
 from revstore.common.fork import guard_forks, no_fork
 from revstore.common.platform import make_durable, try_lock
 from revstore.common.shared_files import SharedFiles
@@ -61,7 +61,7 @@ class Registration:
                     return dict(json.loads(file.readall()))
                 except ValueError:
                     pass  # The first process was killed while it wrote them.
-            time.sleep(RETRY_S)
+            native.sleep(RETRY_S)
         raise LockedError(
             f"{files.settings} is locked or damaged; close the store in all processes"
         )

@@ -15,16 +15,16 @@ from __future__ import annotations
 import asyncio
 import os
 import sys
-import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from math import inf
 from typing import Any
 
-from revstore.common import logs
+from revstore.common import logs, native
 from revstore.common.directory_lock import DirectoryLock
 from revstore.common.fork import guard_forks
+from revstore.common.native_loop import NativeLoop
 from revstore.common.shared_files import TRANSPORT, SharedFiles
 from revstore.embedded import open_stores
 from revstore.embedded.lock_free_reads import HeadReader
@@ -141,7 +141,8 @@ class SharedShell(EmbeddedShell):
                 next_attempt = self.clock.now() + RETRY_S
             if self._opening is not None:
                 self._try_attach(self._opening, deadline)
-            time.sleep(POLL_S)
+            native.finish_closes()
+            native.sleep(POLL_S)
         raise ClosedError("the store is closed")
 
     def _try_lock(self) -> bool:
@@ -189,8 +190,7 @@ class SharedShell(EmbeddedShell):
         self._service = OwnerService(replica, self._files, self._opening is None)
         self._is_ready = asyncio.Event()
         self._is_leaving = asyncio.Event()
-        # The application's policy may create loops that cannot survive its forks.
-        loop = self._loop = asyncio.SelectorEventLoop()
+        loop = self._loop = NativeLoop()
         try:
             loop.run_until_complete(self._serve(loop))
         finally:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import os
-from queue import SimpleQueue
 from typing import Any
+
+from revstore.common.native import SimpleQueue
 
 
 class Pipe:

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Sequence
-from functools import cache, cached_property
+from functools import cache
 
 from revstore.common.steps import Steps
 from revstore.errors import ApiError
@@ -141,10 +141,14 @@ class _Execution:
         self._ops = 0
         self._deferring = False
         """True once a range read has needed more than one step."""
+        self._changes_keys_once: bool | None = None
 
-    @cached_property
+    @property
     def _can_use_tombstone(self) -> bool:
-        return changes_keys_once(self._plan)
+        # Python 3.11's cached_property has a lock, which a forked child may find held.
+        if self._changes_keys_once is None:
+            self._changes_keys_once = changes_keys_once(self._plan)
+        return self._changes_keys_once
 
     def apply(self, store: Store) -> Steps[Applied]:
         """Compare, check and execute (invariant 1)."""

@@ -12,7 +12,6 @@ Invariants:
 
 from __future__ import annotations
 
-import threading
 from bisect import bisect_left
 from collections.abc import Generator, Iterator, Mapping, Sequence
 from itertools import filterfalse
@@ -22,6 +21,7 @@ from typing import Protocol
 
 from msgspec.structs import replace
 
+from revstore.common import native
 from revstore.common.gil import chunks, paced, pause_if_due
 from revstore.common.steps import clear
 from revstore.errors import CorruptionError
@@ -107,9 +107,9 @@ class CheckedBackend(Backend):
         """The first damage that any reader or writer found."""
         self.on_damage: Report | None = None
         """Called once, when ``damage`` is set, on the thread that found it."""
-        self.lock = threading.Lock()
+        self.lock = native.Lock()
         self.followers: list[Follower] = []
-        self._damage_lock = threading.Lock()
+        self._damage_lock = native.Lock()
         self._audited: set[str] = set()
         self._key_filter = KeyFilter()
         self._unfinished: Ledger | None = None

@@ -16,10 +16,10 @@ from __future__ import annotations
 from bisect import bisect
 from collections.abc import Iterator
 from operator import itemgetter
-from time import perf_counter
 from typing import Any
 
 from revstore.common.gil import paced, pause_if_due
+from revstore.common.native import perf_counter
 from revstore.common.steps import clear
 from revstore.errors import CorruptionError, StorageError, UsageError
 from revstore.interfaces.backend import Durability, KeyspaceBatch, Pair, WriteBatch

@@ -12,12 +12,12 @@ Invariants:
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Collection
 from itertools import combinations, cycle, islice
 
 from google_crc32c import value as crc
 
+from revstore.common import native
 from revstore.state.mvcc.checksums import FLUSH
 
 BYTES_MIN = 1 << 20
@@ -42,7 +42,7 @@ class KeyFilter:
         self._last = 0
         self._keys = 0
         """The number of keys added, including repeats."""
-        self._lock = threading.Lock()
+        self._lock = native.Lock()
 
     def excludes(self, key: bytes) -> bool:
         """Return True if the key certainly does not exist."""
