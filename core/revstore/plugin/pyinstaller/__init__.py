@@ -5,7 +5,11 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable
 
+from revstore.common import kernels
 from revstore.plugin.sources import CORE_DISTRIBUTION, installed_sources
+
+BASE_PACKAGES = ("revstore", "revstore_http2", "revstore_net")
+"""No entry point names these."""
 
 
 def hook_dirs() -> list[str]:
@@ -27,7 +31,9 @@ def collect(
     def is_used(module: str) -> bool:
         return not f"{module}.".startswith(prefixes)
 
-    modules = hooks.collect_submodules("revstore", is_used)
+    modules: list[str] = []
+    for package in BASE_PACKAGES:
+        modules += hooks.collect_submodules(package, is_used)
     files = hooks.copy_metadata(CORE_DISTRIBUTION)
     for group in groups:
         for source in installed_sources(os.environ, group):
@@ -37,4 +43,8 @@ def collect(
             if package and is_used(package):
                 modules += hooks.collect_submodules(package)
                 files += hooks.collect_data_files(package, excludes=["**/*.pyx"])
+    if kernels.status() != kernels.IN_USE:
+        # A bundle cannot tell that its kernels are outdated. It loads none of them
+        # if this one is missing.
+        prefixes += ("revstore.common.spans_kernel.",)
     return list(filter(is_used, modules)), files
