@@ -58,6 +58,7 @@ from revstore_rocksdb.cutoff import Cutoff
 from revstore_rocksdb.engine import (
     check_threads,
     engine_options,
+    inherited_directories,
     is_damage,
     is_stall,
     open_database,
@@ -558,6 +559,7 @@ class RocksdbBackend(Backend):
         make_immortal(self._db)
         if not self._closed_reason:
             self._closed_reason = FORKED
+            inherited_directories.add(self.directory)
         self._write_lock = native.RLock()
         self._view_lock = native.RLock()
         for snapshot in list(self._snapshots):

@@ -28,7 +28,7 @@ from pathlib import Path
 import rocksdict
 
 from revstore.errors import LockedError, StorageError
-from revstore.interfaces.plugin_tools import damaged
+from revstore.interfaces.plugin_tools import damaged, get_logger
 from revstore_rocksdb.plugin import RocksdbOptions
 
 COMPRESSIONS = {
@@ -67,6 +67,10 @@ _LOCKED = re.compile(
 
 _threads_pid: int | None = None
 """The process in which RocksDB has started its background threads."""
+inherited_directories: set[Path] = set()
+"""Those that were open at a fork. RocksDB considers them locked by this process."""
+
+LOG = get_logger(__name__)
 
 
 def check_threads(directory: Path) -> None:
@@ -77,12 +81,17 @@ def check_threads(directory: Path) -> None:
     """
     global _threads_pid
     _threads_pid = _threads_pid or os.getpid()
-    if _threads_pid != os.getpid():
-        raise StorageError(
-            f"{directory} cannot be opened: process {_threads_pid} used RocksDB before "
-            "it forked this one, and RocksDB's threads do not survive a fork; open the "
-            "store only after the fork, start this process with 'spawn', or use LMDB"
-        )
+    if _threads_pid == os.getpid():
+        return
+    problem = (
+        f"process {_threads_pid} used RocksDB before it forked this one, and RocksDB's "
+        "threads do not survive a fork; open the store only after the fork, start this "
+        "process with 'spawn', or use LMDB"
+    )
+    if directory in inherited_directories:
+        raise StorageError(f"{directory} cannot be opened: {problem}")
+    # A short-lived child that writes little never needs them.
+    LOG.error(f"closing {directory}, or writing much to it, will hang: {problem}")
 
 
 def open_database(

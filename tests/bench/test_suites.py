@@ -44,8 +44,9 @@ def test_released_modules_keep_their_options(module):
         ("console --keys 1500", "seconds during a search"),
         ("du --keys 300", "max_us during du"),
         (f"against-release {sys.executable} embedded 1", "cpu_s during put_many"),
+        ("sharing --only owner --small --minutes 0.01", "rate during puts"),
     ],
-    ids=["archive", "console", "du", "against-release"],
+    ids=["archive", "console", "du", "against-release", "sharing"],
 )
 def test_suite_saves_its_samples(arguments, metric, tmp_path):
     """Both subjects are measured, into the common result file."""

@@ -64,8 +64,6 @@ def open_and_die(path: Path, backend: str, at: int) -> str:
                 os.kill(os.getpid(), signal.SIGKILL)
             return trace
 
-        if engine := sys.modules.get("revstore_rocksdb.engine"):
-            engine._threads_pid = None  # This child dies before it needs those threads.
         sys.settrace(trace)
         VirtualShell().open(
             path / "data", backend=backend, wal_dir=path / "log", wal=LOG
