@@ -10,6 +10,7 @@ from bisect import bisect_right
 from collections import Counter
 from random import Random
 
+from revstore.common import native
 from revstore.errors import RevstoreError, StorageError
 from revstore.interfaces.listener import BackupStream, CommittedBatch, Feed, LogPosition
 from revstore.offline import replay
@@ -219,8 +220,8 @@ class World:
         random, patch = self.random, monkeypatch.setattr
         patch(time, "time_ns", lambda: self.now_us * 1000)
         patch(time, "monotonic_ns", lambda: self.now_us * 1000)
-        patch(time, "monotonic", lambda: (self.now_us - START_US) / 1e6)
-        patch(time, "sleep", self.sleep)
+        patch(native, "monotonic", lambda: (self.now_us - START_US) / 1e6)
+        patch(native, "sleep", self.sleep)
         patch("random.uniform", random.uniform)
         patch(secrets, "token_hex", lambda size: random.randbytes(size).hex())
         patch(worker.Worker, "start", lambda self: None)

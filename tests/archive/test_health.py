@@ -181,7 +181,7 @@ def test_logins_are_not_archived(url, tmp_path):
     first_lines = {
         data.partition(b"\n")[0] for data in files(tmp_path / "archive").values()
     }
-    assert b"revstore-archive 2" in first_lines
+    assert b"revstore-archive 3" in first_lines
 
 
 def test_stores_without_a_base_restore_from_their_parents(url, tmp_path):

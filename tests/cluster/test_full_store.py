@@ -26,7 +26,8 @@ def test_full_store_recovers(tmp_path: Path, backends: tuple[str, ...]) -> None:
         cluster.start()
         value = "v" * 100_000
         cluster.ctl("put", "kept", "value")
-        keys = (f"large/{number}" for number in range(QUOTA // len(value) + 1))
+        # RocksDB compresses the values, so its member may accept more than the others.
+        keys = (f"large/{number}" for number in range(2 * QUOTA // len(value)))
         with pytest.raises(AssertionError, match="database space exceeded"):
             all(cluster.ctl("put", key, value) for key in keys)
         assert "NOSPACE" in cluster.ctl("alarm", "list")
