@@ -69,10 +69,12 @@ def test_fragmentation(run_on_both: RunOnBoth, fragment: bool) -> None:
     async def scenario(side: Side) -> Any:
         value = b"v" * 60_000
         revisions = [await put(side, b"k%d" % n, value=value) for n in range(24)]
+        # revstore splits the puts between responses, but cannot split one revision.
+        await side.call("DeleteRange", rpc.DeleteRangeRequest(key=b"k", range_end=b"l"))
         stream = await side.watch(0)
         span = {"key": b"\0", "range_end": b"\0", "start_revision": revisions[0]}
-        record = await create(stream, **span, fragment=fragment)
-        await until(lambda: len(record.events) == 24, "all history", stream)
+        record = await create(stream, **span, prev_kv=True, fragment=fragment)
+        await until(lambda: len(record.events) == 48, "all history", stream)
         assert not record.problems
         assert bool(stream.fragments) == fragment, side.name
         if fragment:
