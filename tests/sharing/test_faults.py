@@ -18,6 +18,7 @@ from revstore_sim.linearizability import check, partitions
 from tests.differential.harness import SEED_VARIABLE, get_seed
 from tests.sharing import worker
 from tests.support.process import wait_for
+from tests.tidy.files import REPOSITORY
 
 PROCESSES = 8
 FAULTS = ("kill", "exit", "freeze", "freeze kill")
@@ -98,8 +99,10 @@ def read_record(path):
 
 @pytest.mark.slow
 @pytest.mark.timeout(3600)
-def test_history_is_linearizable(tmp_path, long_run):
+def test_history_is_linearizable(tmp_path, long_run, monkeypatch):
     """No write is lost or doubled, no watch has a gap, and only a kill fails a call."""
+    # Another test may have started the fork server, in another directory.
+    monkeypatch.syspath_prepend(REPOSITORY)
     seed = get_seed(1)
     print(f"{SEED_VARIABLE}={seed}")  # noqa: T201
     random = Random(seed)
