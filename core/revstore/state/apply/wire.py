@@ -5,9 +5,9 @@ the *canonical* encoding, which is what a serializer writes for the known fields
 disagree on padded tags, oversized varints and unknown fields. Therefore:
 
 1. A member proposes only canonical requests (``encode``).
-2. Any other encoding in the log is from etcd or an earlier release. If the native parser
-   rejects it, or the member lacks that parser, this module reads it. It gives what etcd's
-   parser gives, and also accepts the oversized varints that those releases could propose.
+2. Any other encoding in the log is from etcd or an earlier release. This module reads it
+   if it is a transaction, or if no native parser accepts it. It gives what etcd's parser
+   gives, and also accepts the oversized varints that those releases could propose.
 3. Those releases parsed a transaction that the native parser rejects one level at a time.
    Then the last occurrence of a nested transaction replaces the earlier ones, instead of
    being merged with them. etcd never logs a second occurrence.
@@ -71,8 +71,9 @@ def parse(kind: type[M], library: Callable[[bytes], M], data: bytes) -> M:
     try:
         message = library(data)
         message.DiscardUnknownFields()
-        # What the native library reads is what earlier releases have applied.
-        if _IS_NATIVE or message.SerializeToString() == data:
+        # The native parser's limits differ between its versions, and rule 3 uses them.
+        is_trusted = _IS_NATIVE and kind.DESCRIPTOR.name != "TxnRequest"
+        if is_trusted or message.SerializeToString() == data:
             return message
     except (DecodeError, ValueError) as exc:
         if is_out_of_memory(exc):
