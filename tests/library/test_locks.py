@@ -9,6 +9,7 @@ import pytest
 import revstore
 from revstore.aio import AsyncStore
 from revstore.errors import UsageError
+from revstore.library.ttl_leases import DEADLINE_IDS, SERVER_IDS
 from revstore.recipes import AsyncLock, Lock
 from tests.library.stores import make_recipe
 
@@ -96,3 +97,11 @@ def test_a_thread_that_lost_the_lock_leaves_its_successor_alone(revstore_store):
         assert other.submit(lock.acquire).result()
     lock.release()  # On behalf of the other thread.
     assert store.count() == 0
+
+
+@pytest.mark.parametrize("lease_id", [1, DEADLINE_IDS[-1], SERVER_IDS[0], 2**63 - 1])
+def test_a_holder_may_have_any_lease_id(revstore_store, lease_id):
+    """One in 32,768 random IDs looks like that of a key with ``ttl_s``."""
+    lease = revstore_store.lease(600, lease_id=lease_id)
+    revstore_store.put(f"job/{lease_id:x}", "", lease=lease)
+    assert not Lock(revstore_store, "job").acquire(0)

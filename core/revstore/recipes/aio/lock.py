@@ -208,4 +208,5 @@ def _is_contender(pair: KeyValue) -> bool:
 
 
 def _is_data(pair: KeyValue) -> bool:
-    return not pair.lease or is_ttl_lease(pair.lease)
+    # A server may assign any ID to a contender's lease, also one that ``ttl_s`` uses.
+    return not pair.lease or (is_ttl_lease(pair.lease) and not _is_contender(pair))
