@@ -9,7 +9,9 @@ from __future__ import annotations
 import asyncio
 import sys
 import threading
+from collections.abc import Mapping
 from dataclasses import dataclass, field
+from types import FrameType
 from typing import Any, Generic, TypeVar
 from weakref import WeakSet
 
@@ -18,6 +20,9 @@ from revstore.errors import UsageError
 from revstore.library.txn import Compare
 
 L = TypeVar("L")
+
+_dedicated_threads: WeakSet[threading.Thread] = WeakSet()
+"""Remembered, because a program may drop an executor whose thread still works."""
 
 
 def calling_task() -> object:
@@ -29,11 +34,36 @@ def calling_task() -> object:
 
 
 def calling_thread() -> object:
-    """Return the running greenlet or thread."""
+    """Return the running greenlet or thread, or the call that a thread pool runs."""
     greenlet = sys.modules.get("greenlet")
     if greenlet is not None and greenlet.getcurrent().parent is not None:
         return greenlet.getcurrent()
-    return threading.current_thread()
+    return _pool_call() or threading.current_thread()
+
+
+def _pool_call() -> object | None:
+    """A pool runs a call on any thread, so the thread says nothing about the caller.
+
+    No pool publishes its current call, so this reads it from the worker's frame.
+    """
+    frame: FrameType | None = sys._getframe(1)
+    while frame is not None:
+        function = frame.f_globals.get("__name__"), frame.f_code.co_qualname
+        if function == ("anyio._backends._asyncio", "WorkerThread.run"):
+            return frame.f_locals.get("future")
+        if function == ("concurrent.futures.thread", "_worker"):
+            return _executor_call(frame.f_locals)
+        frame = frame.f_back
+    return None
+
+
+def _executor_call(worker: Mapping[str, Any]) -> object | None:
+    """An executor with one thread counts as that thread, which cannot wait for itself."""
+    executor = worker.get("executor_reference", lambda: None)()
+    if getattr(executor, "_max_workers", 0) == 1:
+        _dedicated_threads.add(threading.current_thread())
+    is_dedicated = threading.current_thread() in _dedicated_threads
+    return None if is_dedicated else worker.get("work_item")
 
 
 @dataclass(eq=False)

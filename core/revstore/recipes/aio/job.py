@@ -46,6 +46,7 @@ class AsyncJob(Generic[V]):
         self._store = store
         self._claim = claim
         self._lease = lease
+        self._holds: Compare = Compare.lease(claim, "=", lease.id)
         self._attempts = attempts or Attempts().started()
         self._policy = policy or JobPolicy()
         self._pid = os.getpid()
@@ -61,7 +62,12 @@ class AsyncJob(Generic[V]):
     def holds(self) -> Compare:
         """A transaction condition that is true while this worker owns the job."""
         self._check_process()
-        return Compare.lease(self._claim, "=", self._lease.id)
+        return self._holds
+
+    @holds.setter
+    def holds(self, condition: Compare) -> None:
+        # Up to release 0.4 it was a plain attribute, which programs may assign.
+        self._holds = condition
 
     async def done(self, *writes: Operation[bytes | str]) -> None:
         """Remove the job from the queue before the block ends.

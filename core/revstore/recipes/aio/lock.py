@@ -154,6 +154,13 @@ class AsyncLock:
         turn = self._turns.find(calling_task())
         return self._turns.last_fence if turn is None else turn.fence
 
+    @fence.setter
+    def fence(self, value: int) -> None:
+        # Up to release 0.4 it was a plain attribute, which programs may assign.
+        self._turns.last_fence = value
+        if (turn := self._turns.find(calling_task())) is not None:
+            turn.fence = value
+
     @property
     def lost(self) -> bool:
         """True if the caller is known not to hold the lock."""
