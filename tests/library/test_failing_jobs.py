@@ -1,10 +1,12 @@
 """Attempts, back-off and dead jobs."""
 
+from contextlib import suppress
+
 import pytest
 
 import revstore
 from revstore.codecs import Json
-from revstore.errors import UsageError
+from revstore.errors import LimitError, UsageError
 from revstore.recipes import Queue
 from revstore.recipes.attempts import Attempts, JobPolicy
 from tests.library.stores import make_recipe
@@ -71,14 +73,26 @@ def test_undecodable_jobs(revstore_store, limit):
     assert queue.dead_jobs() == []
 
 
-def test_a_job_that_is_too_large_to_move_stays():
-    """It backs off instead."""
+def test_a_job_of_any_size_can_die():
+    """That includes the largest, which no request could move."""
     with revstore.open(":memory:", max_request_bytes=4096) as store:
-        queue = Queue(store, "jobs", max_attempts=1, backoff_s=600)
-        queue.put(bytes(3950))
-        for job in queue.jobs(0):
-            job.put_back()
-        assert (queue.count(), queue.dead_jobs()) == (1, [])
+        queue = Queue(store, "jobs", max_attempts=1)
+        values = []
+        for size in range(4096, 3700, -16):
+            with suppress(LimitError):
+                queue.put(bytes(size))
+                values.append(bytes(size))
+        for settle in queue.retry, queue.discard:
+            assert queue.count() == len(values)
+            for job in queue.jobs(0):
+                job.put_back()
+            dead = queue.dead_jobs()
+            assert [job.value for job in dead] == values
+            assert {job.attempts for job in dead} == {1}
+            assert queue.count() == 0
+            assert all(map(settle, dead))
+            assert not any(map(settle, dead))
+        assert [pair.key for pair in store.range()] == [b"jobs/last"]
 
 
 @pytest.mark.parametrize("name", ["max_attempts", "backoff_s"])

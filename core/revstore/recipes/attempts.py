@@ -8,6 +8,8 @@ Under the queue's name, for the job with the number N::
     claims/N/attempts  its ``Attempts``, from the first claim on
     .dead/N            the value of a job that has used up its attempts
     .dead/N/attempts   its ``Attempts``
+    .parked/N          the ``Attempts`` of a dead job that was too large to move; it
+                       stays in ``items``, under a claim without a lease
 
 Releases up to 0.4 know the first three, so their workers also respect a back-off.
 """
@@ -28,7 +30,7 @@ DOUBLINGS_MAX = 6
 
 
 class JobKeys:
-    """The keys of one job, given its key in ``items`` or ``.dead``."""
+    """The keys of one job, given its key in any of the folders above."""
 
     def __init__(self, key: bytes) -> None:
         name, _, number = key.rsplit(b"/", 2)
@@ -37,6 +39,7 @@ class JobKeys:
         self.attempts = self.claim + ATTEMPTS
         self.dead = b"%s/.dead/%s" % (name, number)
         self.dead_attempts = self.dead + ATTEMPTS
+        self.parked = b"%s/.parked/%s" % (name, number)
 
 
 class Attempts(msgspec.Struct, frozen=True):

@@ -6,6 +6,8 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
 from typing import Generic, overload
 
+from msgspec.structs import replace
+
 from revstore import errors
 from revstore.common import logs
 from revstore.errors import (
@@ -179,40 +181,52 @@ class AsyncQueue(Generic[V, W]):
 
     async def count(self) -> int:
         """Return the number of jobs that wait, run or back off."""
-        return await self._store.count(prefix=f"{self._name}/items/")
+        while True:
+            view = self._store.at((await self._store.txn([])).revision)
+            with suppress(errors.CompactedError):
+                items = await view.count(prefix=f"{self._name}/items/")
+                return items - await view.count(prefix=f"{self._name}/.parked/")
 
     async def dead_jobs(self) -> list[DeadJob[V]]:
         """Return the jobs that have used up their attempts, in the queue's order."""
         rows = self._store.range(prefix=f"{self._name}/.dead/")
         pairs = {pair.key: pair async for pair in rows}
-        jobs = []
-        for key, item in pairs.items():
-            if not key.endswith(ATTEMPTS):
-                attempts = Attempts.decode(pairs.get(key + ATTEMPTS))
-                jobs.append(
-                    DeadJob(item, attempts.count, attempts.last_error, self._converter)
-                )
-        return jobs
+        jobs = [
+            self._dead_job(item, pairs.get(key + ATTEMPTS))
+            for key, item in pairs.items()
+            if not key.endswith(ATTEMPTS)
+        ]
+        async for record in self._store.range(prefix=f"{self._name}/.parked/"):
+            if item := await self._store.get(JobKeys(record.key).item):
+                jobs.append(self._dead_job(replace(record, value=item.value), record))
+        return sorted(jobs, key=lambda job: JobKeys(job.item.key).item)
+
+    def _dead_job(self, item: KeyValue, record: KeyValue | None) -> DeadJob[V]:
+        attempts = Attempts.decode(record)
+        return DeadJob(item, attempts.count, attempts.last_error, self._converter)
 
     async def retry(self, job: DeadJob[V]) -> bool:
         """Return a dead job to its old place in the queue, with no attempts.
 
         Returns False if it was retried or discarded in the meantime.
         """
-        self._check_dead(job)
-        return await self._remove_dead(
-            job, Put(JobKeys(job.item.key).item, job.item.value)
-        )
+        keys = self._dead_keys(job)
+        if job.item.key == keys.parked:
+            return await self._remove_dead(job, Delete(keys.claim))
+        return await self._remove_dead(job, Put(keys.item, job.item.value))
 
     async def discard(self, job: DeadJob[V]) -> bool:
         """Delete a dead job; return False if it was retried or discarded already."""
-        self._check_dead(job)
+        keys = self._dead_keys(job)
+        if job.item.key == keys.parked:
+            return await self._remove_dead(job, Delete(keys.claim), Delete(keys.item))
         return await self._remove_dead(job)
 
-    def _check_dead(self, job: object) -> None:
-        prefix = f"{self._name}/.dead/".encode()
-        if not isinstance(job, DeadJob) or not job.item.key.startswith(prefix):
+    def _dead_keys(self, job: object) -> JobKeys:
+        folders = f"{self._name}/.dead/".encode(), f"{self._name}/.parked/".encode()
+        if not isinstance(job, DeadJob) or not job.item.key.startswith(folders):
             raise UsageError(f"expected one of this queue's dead_jobs(), got {job!r}")
+        return JobKeys(job.item.key)
 
     async def _remove_dead(self, job: DeadJob[V], *writes: Operation) -> bool:
         unchanged = Compare.mod(job.item.key, "=", job.item.mod_revision)

@@ -173,10 +173,16 @@ def record_failure(
             Put(keys.dead, item.value),
             Put(keys.dead_attempts, attempts.encode()),
         ]
-        # A job that is too large to move stays in the queue, and backs off.
-        with suppress(errors.LimitError):
+        park: list[Operation] = [
+            Put(keys.claim, b""),
+            Delete(keys.attempts),
+            Put(keys.parked, attempts.encode()),
+        ]
+        try:
             store.txn([*guard, unchanged], move)
-            return
+        except errors.LimitError:
+            store.txn([*guard, unchanged], park)
+        return
     record = Put(keys.attempts, attempts.encode())
 
     def back_off(lease_id: int) -> calls.Call[TxnResult]:
