@@ -11,6 +11,7 @@ import revstore
 from revstore.errors import UsageError
 from revstore.library import ttl_leases
 from revstore.library.ttl_leases import DEADLINE_IDS, TICKS_PER_S, deadline_tick
+from revstore.recipes import Lock, Queue
 from tests.support.sharer import Sharer
 
 HOUR = 3600
@@ -46,6 +47,7 @@ def test_pending_deadlines_are_bounded(ttl_s):
 def test_stored_ids_keep_their_meaning():
     """Data directories hold these numbers."""
     assert DEADLINE_IDS[deadline_tick(0x6000_0000, 1)] == 0x7D3A_5C46_0000_0010
+    assert ttl_leases.CLAIM_IDS[-1] == 0x7D3A_5C60_FFFF_FFFF
 
 
 async def test_writes_share_a_lease(store, clock):
@@ -106,3 +108,20 @@ def test_deadlines_survive_a_takeover(tmp_path, clock, end):
         clock.now += 2 * HOUR
         end(owner)
         assert keys(store) == ["later"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("end", "shared"), [(Sharer.exit, False), (Sharer.kill, True)])
+def test_claims_end_with_the_last_process(tmp_path, end, shared):
+    """A short program gets a dead one's lock and job. A client may still be alive."""
+    recipes = "__import__('revstore.recipes').recipes"
+    with Sharer(tmp_path) as owner, revstore.connect(f"shared://{tmp_path}") as client:
+        Queue(client, "jobs").put("")
+        assert Lock(client, "alive", ttl_s=HOUR).acquire()
+        owner.evaluate(f"{recipes}.Lock(store, 'dead', ttl_s={HOUR}).acquire()")
+        owner.evaluate(f"{recipes}.Queue(store, 'jobs', ttl_s={HOUR}).take().value")
+        end(owner)
+        with revstore.open(tmp_path, shared=shared) as store:
+            assert Lock(store, "dead").acquire(0)
+            assert Queue(store, "jobs").take(0).attempts == 2
+            assert not Lock(store, "alive").acquire(0)

@@ -26,6 +26,8 @@ class SharedFiles:
         self.owner = self.folder / "owner"
         """The owner holds an exclusive lock on it, and writes its pid there."""
         self.leases = self.folder / "leases"
+        self.reopened = self.folder / "reopened"
+        """Exists from the first process's arrival until an owner serves the store."""
         self.socket_url = f"unix://{self.folder / SOCKET_NAME}"
         self.endpoint = SHARED_SCHEME + quote(os.fsencode(self.directory))
         """The URL with which a client reaches whichever process is the owner."""

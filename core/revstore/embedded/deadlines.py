@@ -1,4 +1,4 @@
-"""Ends the leases of ``put(..., ttl_s=)`` by the wall clock.
+"""Ends the leases of ``put(..., ttl_s=)`` by the wall clock, and abandoned claims.
 
 The lessor counts only the time in which the store works, and starts over at each open.
 """
@@ -19,14 +19,17 @@ BATCH_LEASES_MAX = 1_000
 class Deadlines:
     """Revokes each lease at the time that its ID encodes; runs on the store's thread."""
 
-    def __init__(self, replica: Replica) -> None:
+    def __init__(self, replica: Replica, was_closed: bool) -> None:
+        """``was_closed`` says that no earlier user of the store still has it open."""
+        self._was_closed = was_closed
+        self._abandoned: list[int] = []
         self._replica = replica
         self._lease_ids: list[int] = []
         """A heap. The IDs sort by their deadlines."""
         self._in_flight = 0
         self._is_started = False
         self._on_caught_up: Callable[[], None] | None = None
-        replica.lessor.reserve(ttl_leases.DEADLINE_IDS, self._add)
+        replica.lessor.reserve(ttl_leases.RESERVED_IDS, self._add)
 
     def start(self, on_caught_up: Callable[[], None]) -> None:
         """Call back once no expired key is left. The log must have been replayed."""
@@ -55,14 +58,22 @@ class Deadlines:
             on_caught_up()
 
     def _add(self, lease_id: int) -> None:
-        heapq.heappush(self._lease_ids, lease_id)
+        if lease_id in ttl_leases.DEADLINE_IDS:
+            heapq.heappush(self._lease_ids, lease_id)
+        elif self._was_closed and not self._is_started:
+            self._abandoned.append(lease_id)
 
     def _pop_due(self) -> list[int]:
         now = ttl_leases.unix_time()
         heap = self._lease_ids
         due: list[int] = []
-        while heap and _deadline(heap[0]) <= now and len(due) < BATCH_LEASES_MAX:
-            lease_id = heapq.heappop(heap)
+        while len(due) < BATCH_LEASES_MAX:
+            if self._abandoned:
+                lease_id = self._abandoned.pop()
+            elif heap and _deadline(heap[0]) <= now:
+                lease_id = heapq.heappop(heap)
+            else:
+                break
             if lease_id in self._replica.lessor:
                 due.append(lease_id)
         return due

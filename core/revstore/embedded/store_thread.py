@@ -341,8 +341,12 @@ class EmbeddedShell:
 
             check_no_green_threads()
         self.head = HeadReader(member.replica)
-        self._deadlines = Deadlines(member.replica)
+        self._deadlines = Deadlines(member.replica, self._was_closed())
         return member.replica
+
+    def _was_closed(self) -> bool:
+        """Return False if processes that have used the store still have it open."""
+        return True
 
     def _on_first_read(self, error: ApiError | None) -> None:
         """Finish opening if the first read succeeded; otherwise retry it."""

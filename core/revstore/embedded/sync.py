@@ -82,6 +82,11 @@ class MemberConnection(Connection):
     def keeps_deadlines(self) -> bool:
         return True
 
+    @property
+    def ends_claims(self) -> bool:
+        # With another consensus, the store may live on in other members.
+        return self.shell.settings.consensus.name == "solo"
+
     def clock(self) -> float:
         return native.monotonic()
 

@@ -171,9 +171,10 @@ def grant(ttl_s: int, lease_id: int) -> Call[tuple[int, int]]:
     return Call(method, request, lambda response: (response.ID, response.TTL))
 
 
-def repeatable_grant(ttl_s: int, lease_id: int) -> Call[None]:
+def repeatable_grant(ttl_s: int, lease_id: int) -> Call[tuple[int, int]]:
     """Grant a lease for a caller that accepts LEASE_EXIST, so that retries are safe."""
-    return Call(methods.GRANT, grant(ttl_s, lease_id).request, lambda _: None)
+    call = grant(ttl_s, lease_id)
+    return Call(methods.GRANT, call.request, call.decode)
 
 
 def revoke(lease: SupportsIndex) -> Call[None]:

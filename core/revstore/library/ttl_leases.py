@@ -13,6 +13,10 @@ from revstore.errors import UsageError
 TICKS_PER_S = 16
 DEADLINE_IDS = range(0x7D3A_5C40 << 32, 0x7D3A_5C60 << 32)
 """In an embedded store, the lease ``DEADLINE_IDS[tick]`` ends at this Unix time."""
+CLAIM_IDS = range(DEADLINE_IDS.stop, DEADLINE_IDS.stop + (1 << 32))
+"""For locks and jobs. They end once no process has the embedded store open."""
+RESERVED_IDS = range(DEADLINE_IDS.start, CLAIM_IDS.stop)
+"""An embedded store never assigns these."""
 SERVER_IDS = range(0x7D3B << 48, 0x7D3C << 48)
 """A client draws from these. To the server they are ordinary leases."""
 

@@ -53,6 +53,7 @@ class Registration:
             if try_lock(file.fileno()):
                 # All had closed the store, so leases start over, as in any other store.
                 files.leases.unlink(missing_ok=True)
+                files.reopened.touch()
                 file.truncate(0)
                 os.pwrite(file.fileno(), json.dumps(ours).encode(), 0)
             if try_lock(file.fileno(), shared=True):

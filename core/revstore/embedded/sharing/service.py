@@ -57,6 +57,7 @@ class OwnerService:
     async def start(self, transport: Transport) -> None:
         """Listen. The member must be the leader. Raises: ConfigError, OSError."""
         self._inherit_lease_deadlines()
+        self._files.reopened.unlink(missing_ok=True)
         options = ServeOptions(
             [self._files.socket_url],
             request_bytes_max=REQUEST_BYTES_MAX,

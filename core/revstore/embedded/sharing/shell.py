@@ -164,6 +164,9 @@ class SharedShell(EmbeddedShell):
             self._release_ownership()
             return None
 
+    def _was_closed(self) -> bool:
+        return self._files.reopened.exists()
+
     def _note_obstacle(self, error: Exception) -> None:
         obstacle = f"this process cannot take the store over: {error}"
         if obstacle != self.attachment.obstacle:

@@ -75,6 +75,11 @@ class Connection(ABC):
         return False
 
     @property
+    def ends_claims(self) -> bool:
+        """True if ``CLAIM_IDS`` end with the store, and this connection keeps it open."""
+        return False
+
+    @property
     def ttl_leases(self) -> dict[int, int]:
         """The IDs of the leases that were recently granted for ``ttl_s``, by deadline."""
         # ``cached_property`` takes a lock, which a forked child may inherit as held.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
+from random import SystemRandom
 from typing import Any
 
 from revstore import errors
@@ -11,7 +12,10 @@ from revstore.errors import (
     OutcomeUnknown,
     UsageError,
 )
+from revstore.library import calls
+from revstore.library.aio.lease import AsyncLease
 from revstore.library.aio.store import AsyncBaseStore, AsyncStore
+from revstore.library.ttl_leases import CLAIM_IDS
 from revstore.library.txn import Compare, Operation
 from revstore.library.values import TxnResult, WatchCanceled
 
@@ -23,6 +27,25 @@ def plain_store(recipe: object, store: AsyncBaseStore[Any, Any]) -> AsyncStore:
     name = type(recipe).__name__
     other = name[5:] if name.startswith("Async") else f"Async{name}"
     raise UsageError(f"{name} cannot use {store!r}; use revstore.recipes.{other}")
+
+
+async def claim_lease(store: AsyncStore, ttl_s: int) -> AsyncLease:
+    """Grant the lease for a lock or a job.
+
+    An ordinary lease starts over whenever a store is opened, so programs that run for
+    less than ``ttl_s`` would never get what a dead process has left claimed.
+    """
+    connection = store._connection
+    if not connection.ends_claims:
+        return await store.lease(ttl_s)
+    while True:
+        grant = calls.repeatable_grant(ttl_s, SystemRandom().choice(CLAIM_IDS))
+        sent_at = connection.clock()
+        try:
+            return AsyncLease(connection, *await connection.call(grant), sent_at)
+        except errors.ApiError as error:
+            if error != errors.LEASE_EXIST:
+                raise
 
 
 async def write_once(

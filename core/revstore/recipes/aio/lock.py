@@ -17,7 +17,12 @@ from revstore.library.arguments import deadline_after, time_left, to_number
 from revstore.library.ttl_leases import is_ttl_lease
 from revstore.library.txn import Compare, Put
 from revstore.library.values import KeyValue, WatchCanceled
-from revstore.recipes.aio.access import plain_store, raise_unless_compacted, write_once
+from revstore.recipes.aio.access import (
+    claim_lease,
+    plain_store,
+    raise_unless_compacted,
+    write_once,
+)
 from revstore.recipes.turns import Turn, Turns, calling_task
 
 
@@ -55,7 +60,7 @@ class AsyncLock:
         turn: Turn[AsyncLease] = Turn(calling_task())
         try:
             self._turns.begin(turn)
-            turn.lease = await self._store.lease(self._ttl_s)
+            turn.lease = await claim_lease(self._store, self._ttl_s)
             self._check_waiting(turn)
             turn.lease.keep()
             key = f"{self._prefix}{turn.lease.id:x}"

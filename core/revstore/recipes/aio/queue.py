@@ -20,7 +20,12 @@ from revstore.library.aio.store import AsyncBaseStore
 from revstore.library.arguments import deadline_after, time_left, to_number
 from revstore.library.txn import Compare, Delete, Operation, Put
 from revstore.library.values import KeyValue, V, W, WatchCanceled
-from revstore.recipes.aio.access import plain_store, raise_unless_compacted, write_once
+from revstore.recipes.aio.access import (
+    claim_lease,
+    plain_store,
+    raise_unless_compacted,
+    write_once,
+)
 from revstore.recipes.aio.job import AsyncJob, describe_error, record_failure
 from revstore.recipes.attempts import ATTEMPTS, Attempts, DeadJob, JobKeys, JobPolicy
 
@@ -165,7 +170,7 @@ class AsyncQueue(Generic[V, W]):
     ) -> AsyncJob[V] | None:
         keys = JobKeys(item.key)
         # Don't renew the lease yet: the claim must expire if the caller is interrupted.
-        lease = await self._store.lease(self._ttl_s)
+        lease = await claim_lease(self._store, self._ttl_s)
         job = AsyncJob(self._store, item, keys.claim, lease, attempts, self._policy)
         # The attempt is counted first, because the job may kill its worker.
         writes = [Put(keys.claim, b"", lease), Put(keys.attempts, attempts.encode())]

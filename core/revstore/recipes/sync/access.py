@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
+from random import SystemRandom
 from typing import Any
 
 from revstore import errors
@@ -12,7 +13,10 @@ from revstore.errors import (
     OutcomeUnknown,
     UsageError,
 )
+from revstore.library import calls
+from revstore.library.sync.lease import Lease
 from revstore.library.sync.store import BaseStore, Store
+from revstore.library.ttl_leases import CLAIM_IDS
 from revstore.library.txn import Compare, Operation
 from revstore.library.values import TxnResult, WatchCanceled
 
@@ -24,6 +28,25 @@ def plain_store(recipe: object, store: BaseStore[Any, Any]) -> Store:
     name = type(recipe).__name__
     other = name[5:] if name.startswith("Async") else f"Async{name}"
     raise UsageError(f"{name} cannot use {store!r}; use revstore.recipes.{other}")
+
+
+def claim_lease(store: Store, ttl_s: int) -> Lease:
+    """Grant the lease for a lock or a job.
+
+    An ordinary lease starts over whenever a store is opened, so programs that run for
+    less than ``ttl_s`` would never get what a dead process has left claimed.
+    """
+    connection = store._connection
+    if not connection.ends_claims:
+        return store.lease(ttl_s)
+    while True:
+        grant = calls.repeatable_grant(ttl_s, SystemRandom().choice(CLAIM_IDS))
+        sent_at = connection.clock()
+        try:
+            return Lease(connection, *connection.call(grant), sent_at)
+        except errors.ApiError as error:
+            if error != errors.LEASE_EXIST:
+                raise
 
 
 def write_once(

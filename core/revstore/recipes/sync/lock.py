@@ -18,7 +18,12 @@ from revstore.library.sync.store import BaseStore
 from revstore.library.ttl_leases import is_ttl_lease
 from revstore.library.txn import Compare, Put
 from revstore.library.values import KeyValue, WatchCanceled
-from revstore.recipes.sync.access import plain_store, raise_unless_compacted, write_once
+from revstore.recipes.sync.access import (
+    claim_lease,
+    plain_store,
+    raise_unless_compacted,
+    write_once,
+)
 from revstore.recipes.turns import Turn, Turns, calling_thread
 
 
@@ -56,7 +61,7 @@ class Lock:
         turn: Turn[Lease] = Turn(calling_thread())
         try:
             self._turns.begin(turn)
-            turn.lease = self._store.lease(self._ttl_s)
+            turn.lease = claim_lease(self._store, self._ttl_s)
             self._check_waiting(turn)
             turn.lease.keep()
             key = f"{self._prefix}{turn.lease.id:x}"

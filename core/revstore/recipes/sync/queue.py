@@ -22,7 +22,12 @@ from revstore.library.sync.store import BaseStore
 from revstore.library.txn import Compare, Delete, Operation, Put
 from revstore.library.values import KeyValue, V, W, WatchCanceled
 from revstore.recipes.attempts import ATTEMPTS, Attempts, DeadJob, JobKeys, JobPolicy
-from revstore.recipes.sync.access import plain_store, raise_unless_compacted, write_once
+from revstore.recipes.sync.access import (
+    claim_lease,
+    plain_store,
+    raise_unless_compacted,
+    write_once,
+)
 from revstore.recipes.sync.job import Job, describe_error, record_failure
 
 LOG = logs.get(__name__)
@@ -166,7 +171,7 @@ class Queue(Generic[V, W]):
     ) -> Job[V] | None:
         keys = JobKeys(item.key)
         # Don't renew the lease yet: the claim must expire if the caller is interrupted.
-        lease = self._store.lease(self._ttl_s)
+        lease = claim_lease(self._store, self._ttl_s)
         job = Job(self._store, item, keys.claim, lease, attempts, self._policy)
         # The attempt is counted first, because the job may kill its worker.
         writes = [Put(keys.claim, b"", lease), Put(keys.attempts, attempts.encode())]
