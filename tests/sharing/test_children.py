@@ -83,6 +83,59 @@ for generation in range(int(sys.argv[1])):
     store.put("key", "", lease=lease)
 print(store.get("key").version)
 """
+WORKER = """
+import multiprocessing, os, sys, threading
+import revstore
+
+def write_late(store):
+    threading.main_thread().join()
+    while not store.is_owner:
+        store.get("key")
+    store.put("key", "late")
+
+def work(store, attached):
+    store.get("key")
+    attached.set()
+    threading.Thread(target=write_late, args=[store]).start()
+
+if __name__ == "__main__":
+    context = multiprocessing.get_context(sys.argv[1])
+    with revstore.open("data", shared=True) as store:
+        attached = context.Event()
+        worker = context.Process(target=work, args=[store, attached])
+        worker.start()
+        attached.wait()
+    worker.join()
+    assert not os.path.exists("data/shared/owner")
+    with revstore.open("data") as store:
+        print(store.get("key").value.decode())
+"""
+CELERY = """
+import os, sys, types, revstore
+
+receivers = {}
+signal = types.SimpleNamespace(
+    connect=receivers.setdefault, disconnect=lambda each: receivers.pop(each, None)
+)
+sys.modules["celery.signals"] = types.SimpleNamespace(worker_process_shutdown=signal)
+store = revstore.open("data", shared=True)
+for receiver in receivers:
+    receiver(sender=None, pid=os.getpid(), exitcode=0)
+os._exit(0)
+"""
+COPIES = """
+import pickle, signal, time, unittest, revstore
+from revstore.client.process_thread import UNPICKLED_MAX
+from revstore.embedded.open_stores import stores
+
+signal.alarm(60)
+for _ in range(UNPICKLED_MAX + 3):
+    with revstore.open("data", shared=True) as store:
+        pickle.loads(pickle.dumps(store)).get("key")
+while len(stores) > UNPICKLED_MAX:
+    time.sleep(0.01)
+unittest.TestCase().assertRaises(revstore.errors.ClosedError, pickle.dumps, store)
+"""
 ROCKSDB = """
 import os, signal, subprocess, sys
 import revstore
@@ -137,3 +190,21 @@ def test_children_of_a_busy_owner_take_over(tmp_path, long_run):
 def test_child_cannot_take_rocksdb_over(tmp_path):
     """Its calls say why, until another process owns the store."""
     assert "RocksDB's threads" in run_python("-c", ROCKSDB, cwd=tmp_path)
+
+
+@pytest.mark.parametrize("method", ["fork", "forkserver"])
+def test_worker_hands_over_after_its_threads(tmp_path, method):
+    """These workers run no exit handlers."""
+    (tmp_path / "program.py").write_text(WORKER)
+    assert run_python("program.py", method, cwd=tmp_path).strip() == "late"
+
+
+def test_celery_worker_hands_over(tmp_path):
+    """It sends a signal, which the test imitates, and then calls ``os._exit``."""
+    run_python("-c", CELERY, cwd=tmp_path)
+    assert not (tmp_path / "data/shared/owner").exists()
+
+
+def test_unused_copies_are_closed(tmp_path):
+    """A worker that gets a newly opened store with each task does not collect them."""
+    run_python("-Werror", "-c", COPIES, cwd=tmp_path, check_stderr=True)

@@ -13,6 +13,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from revstore.client.lease import LeaseRenewal
+from revstore.client.process_thread import UNPICKLED_MAX
 from revstore.client.watch import StreamFeed
 from revstore.common.closing import caller_location
 from revstore.common.paths import AnyPath, absolute_path
@@ -23,7 +24,7 @@ from revstore.embedded.loop_promises import LoopPromise
 from revstore.embedded.rows import decode_pair
 from revstore.embedded.sharing.methods import REVISIONS, SYNC
 from revstore.embedded.sharing.shell import SharedShell
-from revstore.errors import ApiError, RevstoreError, UsageError
+from revstore.errors import ApiError, ClosedError, RevstoreError, UsageError
 from revstore.library.aio.connection import AsyncConnection, AsyncFeed, AsyncRenewal
 from revstore.library.aio.store import AsyncStore
 from revstore.library.api_errors import typed_error
@@ -44,6 +45,7 @@ class AsyncSharedConnection(AsyncMemberConnection):
     shell: SharedShell
 
     def __init__(self, shell: SharedShell, token: str = "") -> None:
+        self._is_copy = bool(token)
         super().__init__(shell)
         self._token = token or secrets.token_hex(8)
         """The same in all copies that pickle has made."""
@@ -143,6 +145,8 @@ class AsyncSharedConnection(AsyncMemberConnection):
 
     def __reduce__(self) -> tuple[Any, ...]:
         shell = self.shell
+        if shell.closing:
+            raise ClosedError("the store is closed")
         return _unpickle, (self._token, shell.settings, shell.attachment.timeout_s)
 
     def __repr__(self) -> str:
@@ -150,19 +154,26 @@ class AsyncSharedConnection(AsyncMemberConnection):
         role = "attached" if shell.owned_head is None else "owner"
         return f"{shell.directory} {'closed' if shell.closing else role}"
 
+    def __del__(self) -> None:
+        if not self._is_copy:  # A task need not close its argument.
+            super().__del__()
+
 
 _unpickled: dict[str, AsyncSharedConnection] = {}
-"""They stay open, so that a pool's worker does not open the store for each task."""
+"""The latest stay open, so that a pool's worker does not open one for each task."""
 
 
 def _unpickle(
     token: str, settings: MemberSettings, timeout_s: float | None
 ) -> AsyncSharedConnection:
-    connection = _unpickled.get(token)
+    connection = _unpickled.pop(token, None)
     if connection is None or connection.shell.closing:
         shell = SharedShell(settings, None, caller_location(), 0.0, timeout_s)
-        connection = _unpickled[token] = AsyncSharedConnection(shell, token)
+        connection = AsyncSharedConnection(shell, token)
         shell.open(None)
+    _unpickled[token] = connection
+    for old in list(_unpickled)[:-UNPICKLED_MAX]:
+        _unpickled.pop(old, None)
     return connection
 
 

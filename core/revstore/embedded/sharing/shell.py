@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import sys
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -26,7 +25,6 @@ from revstore.common.directory_lock import DirectoryLock
 from revstore.common.fork import guard_forks
 from revstore.common.native_loop import NativeLoop
 from revstore.common.shared_files import TRANSPORT, SharedFiles
-from revstore.embedded import open_stores
 from revstore.embedded.lock_free_reads import HeadReader
 from revstore.embedded.promises import Promise, ThreadPromise
 from revstore.embedded.sharing import inherited_sockets
@@ -35,6 +33,7 @@ from revstore.embedded.sharing.gathering import Gathering
 from revstore.embedded.sharing.registration import Registration
 from revstore.embedded.sharing.service import OwnerService
 from revstore.embedded.sharing.waking_queue import Pipe, WakingQueue
+from revstore.embedded.sharing.worker_exit import close_at_worker_exit
 from revstore.embedded.store_thread import EmbeddedShell
 from revstore.errors import ClosedError, LockedError, RevstoreError, Unavailable
 from revstore.interfaces.channel import NotSent
@@ -84,7 +83,7 @@ class SharedShell(EmbeddedShell):
         self._gathering = Gathering(self.clock)
         self._timer: asyncio.TimerHandle | None = None
         guard_forks(self)
-        _close_at_worker_exit()
+        close_at_worker_exit()
 
     def after_fork_in_child(self) -> None:
         """See ``Forkable``."""
@@ -303,12 +302,3 @@ class SharedShell(EmbeddedShell):
         self.attachment.close(self.make_error)
         self._registration.close()
         super()._shut_down()
-
-
-def _close_at_worker_exit() -> None:
-    """Hand the store over when a process of ``multiprocessing`` ends without atexit."""
-    multiprocessing = sys.modules.get("multiprocessing")
-    if multiprocessing is not None and multiprocessing.parent_process() is not None:
-        from multiprocessing.util import Finalize
-
-        Finalize(None, open_stores.close_all, exitpriority=-1)
