@@ -1,5 +1,7 @@
 """Who may open a shared store, with which settings, and by which ways."""
 
+import os
+import shutil
 import stat
 from typing import get_type_hints
 
@@ -13,6 +15,7 @@ from revstore.embedded.options import OpenOptions
 from revstore.embedded.settings import TUNABLE
 from revstore.plugin.listeners import listener_flags
 from revstore_net import unix_paths
+from tests.support.process import wait_for
 from tests.support.sharer import Sharer
 
 
@@ -94,3 +97,46 @@ def test_options_are_typed():
     """A type checker knows every setting."""
     flags = {flag.replace("-", "_") for flag in listener_flags()} - {"restore_if_empty"}
     assert {*TUNABLE, *flags} <= get_type_hints(OpenOptions).keys()
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+def test_root_cannot_join_another_users_store(tmp_path):
+    """After a takeover, its files would lock that user out."""
+    shared(tmp_path).close()
+    os.chown(tmp_path / "shared", 12345, -1)
+    with pytest.raises(errors.ConfigError, match=r"user 12345.*shared://"):
+        shared(tmp_path)
+
+
+@pytest.mark.slow
+def test_deleted_socket_comes_back(tmp_path):
+    """Old and new connections work, and survive the handover."""
+    with shared(tmp_path) as owner, shared(tmp_path) as old, old.watch("a") as watcher:
+        (tmp_path / "shared/revstore.socket").unlink()
+        with shared(tmp_path) as new:
+            new.put("a", "1")
+            owner.close()
+            new.put("a", "2")
+        assert [next(watcher).value for _ in range(2)] == [b"1", b"2"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_replaced_directory_is_another_store(tmp_path, is_deleted):
+    """The old one's processes fail, and neither use nor disturb the new one."""
+    path, moved = tmp_path / "data", tmp_path / "moved"
+    with shared(path) as owner, shared(path) as attached:
+        attached.put("a", "old")
+        path.rename(moved)
+        if is_deleted:
+            shutil.rmtree(moved)
+        with shared(path) as new:
+            for store in owner, attached:
+                wait_for(lambda store=store: "closed" in repr(store), "the failure")
+                with pytest.raises(errors.StorageError, match="replaced while"):
+                    store.put("a", "lost")
+            with shared(path) as other:
+                assert new.count() == other.count() == 0
+    if not is_deleted:
+        with shared(moved) as store:
+            assert store.get("a").value == b"old"

@@ -55,16 +55,19 @@ class DirectoryLock:
             self._handle = os.open(self._file, os.O_RDWR | os.O_CREAT, 0o600)
         if not try_lock(self._handle):
             raise LockedError(self._error_message())
-        try:
-            if _file_id(os.stat(self._file)) != _file_id(os.fstat(self._handle)):
-                return False
-        except FileNotFoundError:
+        if not self._is_in_place(self._handle):
             return False
         self._acquired = True
         _held_locks.add(_file_id(os.fstat(self._handle)))
         os.truncate(self._handle, 0)
         os.write(self._handle, b"%d\n" % os.getpid())
         return True
+
+    def _is_in_place(self, handle: int) -> bool:
+        try:
+            return _file_id(os.stat(self._file)) == _file_id(os.fstat(handle))
+        except FileNotFoundError:
+            return False
 
     def _error_message(self) -> str:
         directory = self._file.parent
@@ -88,7 +91,7 @@ class DirectoryLock:
         try:
             if self._acquired:
                 _held_locks.discard(_file_id(os.fstat(handle)))
-            if remove:
+            if remove and self._is_in_place(handle):
                 self._file.unlink(missing_ok=True)
             # Unlock explicitly, since a child forked by C code may have the file open.
             unlock(handle)

@@ -28,7 +28,8 @@ class SharedFiles:
         self.leases = self.folder / "leases"
         self.reopened = self.folder / "reopened"
         """Exists from the first process's arrival until an owner serves the store."""
-        self.socket_url = f"unix://{self.folder / SOCKET_NAME}"
+        self.socket = self.folder / SOCKET_NAME
+        self.socket_url = f"unix://{self.socket}"
         self.endpoint = SHARED_SCHEME + quote(os.fsencode(self.directory))
         """The URL with which a client reaches whichever process is the owner."""
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import hashlib
 import json
 import os
+import tempfile
 from typing import Any
 
 import msgspec
@@ -23,16 +24,21 @@ from revstore.replica.settings import MemberSettings, PluginChoice
 ATTEMPTS_MAX = 2000
 RETRY_S = 0.005
 DIGEST = "sha256:"
+ONE_USER = (
+    "all processes must run as the store's user, so open it only after changing users"
+)
 
 
 class Registration:
     """Marks the store as in use by this process, until ``close``."""
 
     def __init__(self, files: SharedFiles, settings: MemberSettings) -> None:
-        """Raises ConfigError for conflicting settings, or StorageError."""
+        """Raises ConfigError for another user or other settings, or StorageError."""
+        self._files = files
         ours = _describe(settings)
         try:
             make_durable(files.folder)
+            _check_user(files)
             # The socket gives full access, and not every system checks its own mode.
             files.folder.chmod(0o700)
             with no_fork:
@@ -43,7 +49,10 @@ class Registration:
         except BaseException as exc:
             self.close()
             if isinstance(exc, OSError):
-                raise StorageError(f"data directory {files.directory}: {exc}") from exc
+                advice = f"; {ONE_USER}" if isinstance(exc, PermissionError) else ""
+                raise StorageError(
+                    f"data directory {files.directory}: {exc}{advice}"
+                ) from exc
             raise
 
     def _join(self, files: SharedFiles, ours: dict[str, Any]) -> dict[str, Any]:
@@ -67,12 +76,41 @@ class Registration:
             f"{files.settings} is locked or damaged; close the store in all processes"
         )
 
+    def check_in_place(self) -> None:
+        """Raise StorageError if the path no longer leads to the store that we joined."""
+        try:
+            found = self._files.settings.stat()
+            if os.path.samestat(found, os.fstat(self._file.fileno())):
+                return
+        except (FileNotFoundError, NotADirectoryError):
+            pass
+        except OSError:
+            return  # That proves nothing.
+        raise StorageError(
+            f"{self._files.settings} was deleted, moved or replaced while the store was "
+            "open; open the store again"
+        )
+
     def close(self) -> None:
         """Leave. In a forked child, the parent stays registered."""
         if hasattr(self, "_file"):
             self._file.close()
 
     after_fork_in_child = __del__ = close
+
+
+def _check_user(files: SharedFiles) -> None:
+    """Even root must stay out: as the owner, it would create files that only it can use."""
+    user = files.folder.stat().st_uid
+    if user == os.geteuid():
+        return
+    # Some file systems give all files to one user, whoever creates them.
+    with tempfile.TemporaryFile(dir=files.folder) as probe:
+        if os.fstat(probe.fileno()).st_uid != user:
+            raise ConfigError(
+                f"{files.folder} belongs to user {user}; {ONE_USER}, or use "
+                f"revstore.connect({files.endpoint!r})"
+            )
 
 
 def _describe(settings: MemberSettings) -> dict[str, Any]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from contextlib import suppress
 from functools import partial
 
@@ -10,7 +11,7 @@ import msgspec
 from revstore.api.service import build_table
 from revstore.common.shared_files import SharedFiles
 from revstore.embedded.sharing.methods import REVISIONS, SYNC
-from revstore.errors import ApiError
+from revstore.errors import ApiError, ConfigError
 from revstore.interfaces.transport import (
     Call,
     ClientServer,
@@ -39,7 +40,8 @@ class OwnerService:
     def __init__(self, replica: Replica, files: SharedFiles, is_takeover: bool) -> None:
         self._replica = replica
         self._files = files
-        self._server: ClientServer | None = None
+        self._servers: list[ClientServer] = []
+        """One for each time that the socket was created."""
         self._compact_revision = replica.store.compact_revision
         self._resumed_at = replica.clock.now() + (RESUME_S if is_takeover else 0)
         # Whoever reaches the socket could also open the directory.
@@ -58,18 +60,26 @@ class OwnerService:
         """Listen. The member must be the leader. Raises: ConfigError, OSError."""
         self._inherit_lease_deadlines()
         self._files.reopened.unlink(missing_ok=True)
+        await self._listen(transport)
+
+    async def restore_socket(self, transport: Transport) -> None:
+        """Listen again if the socket's file was deleted."""
+        with suppress(ConfigError, OSError):  # The next check tries again.
+            if not self._files.socket.exists():
+                await self._listen(transport)
+
+    async def _listen(self, transport: Transport) -> None:
         options = ServeOptions(
             [self._files.socket_url],
             request_bytes_max=REQUEST_BYTES_MAX,
             keepalive_interval_s=NEVER_S,  # The kernel reports a process that is gone.
         )
-        self._server = await transport.serve_clients(self._table, options)
+        self._servers.append(await transport.serve_clients(self._table, options))
 
     async def stop(self) -> None:
         """Answer the calls that have started, and refuse the others."""
-        if self._server is not None:
-            self._report_progress()
-            await self._server.drain(DRAIN_S)
+        self._report_progress()
+        await asyncio.gather(*(server.drain(DRAIN_S) for server in self._servers))
 
     def check_compaction(self) -> None:
         """Move idle watches past a compaction, or they could not resume after it."""

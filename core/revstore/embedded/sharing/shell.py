@@ -35,7 +35,13 @@ from revstore.embedded.sharing.service import OwnerService
 from revstore.embedded.sharing.waking_queue import Pipe, WakingQueue
 from revstore.embedded.sharing.worker_exit import close_at_worker_exit
 from revstore.embedded.store_thread import EmbeddedShell
-from revstore.errors import ClosedError, LockedError, RevstoreError, Unavailable
+from revstore.errors import (
+    ClosedError,
+    LockedError,
+    RevstoreError,
+    StorageError,
+    Unavailable,
+)
 from revstore.interfaces.channel import NotSent
 from revstore.library.calls import Call
 from revstore.plugin.manager import PluginManager
@@ -49,6 +55,7 @@ POLL_S = 0.025
 """How often a process that stands by tries the owner's lock."""
 RETRY_S = 0.5
 """The pause after a failed takeover, in which other processes can try."""
+FILE_CHECK_S = 0.25
 PROBE_TIMEOUT_S = 1.0
 TIMER_SLACK_S = 0.001
 
@@ -134,6 +141,7 @@ class SharedShell(EmbeddedShell):
         deadline = max(lock_deadline, self.clock.now() + patience_s)
         next_attempt = -inf
         while not self.will_close:
+            self._registration.check_in_place()
             if self.clock.now() >= next_attempt and self._try_lock():
                 if (replica := self._try_open()) is not None:
                     return replica
@@ -216,8 +224,22 @@ class SharedShell(EmbeddedShell):
         self.attachment.obstacle = ""
         super()._on_ready()
         self._request_turn()
-        await self._is_leaving.wait()
+        await self._watch_files()
         await self._service.stop()
+
+    async def _watch_files(self) -> None:
+        """Until the owner leaves, react to files that were deleted or moved."""
+        while not self._is_leaving.is_set():
+            with suppress(TimeoutError):
+                async with asyncio.timeout(FILE_CHECK_S):
+                    await self._is_leaving.wait()
+            try:
+                self._registration.check_in_place()
+            except StorageError as error:
+                # Another store may appear at this path, and we would change its files.
+                self._fail(error)
+                return
+            await self._service.restore_socket(self._transport)
 
     def _on_ready(self) -> None:
         self._is_ready.set()
