@@ -4,6 +4,7 @@ import os
 import shutil
 import stat
 from typing import get_type_hints
+from unittest.mock import patch
 
 import psutil
 import pytest
@@ -15,6 +16,7 @@ from revstore.embedded.options import OpenOptions
 from revstore.embedded.settings import TUNABLE
 from revstore.plugin.listeners import listener_flags
 from revstore_net import unix_paths
+from revstore_tcp.blocking import TcpBlockingLink
 from tests.support.process import wait_for
 from tests.support.sharer import Sharer
 
@@ -140,3 +142,16 @@ def test_replaced_directory_is_another_store(tmp_path, is_deleted):
     if not is_deleted:
         with shared(moved) as store:
             assert store.get("a").value == b"old"
+
+
+@pytest.mark.parametrize("step", ["_send", "_next_record"])
+@pytest.mark.parametrize("is_connected", [False, True])
+def test_a_signal_handlers_timeout_is_passed_on(tmp_path, step, is_connected):
+    """It is an OSError, but no reason to try again."""
+    with shared(tmp_path), shared(tmp_path) as store:
+        if is_connected:
+            store.get("a")
+        alarm = patch.object(TcpBlockingLink, step, side_effect=TimeoutError("alarm"))
+        with alarm, pytest.raises(TimeoutError, match="alarm"):
+            store.get("a")
+        assert store.get("a") is None

@@ -59,6 +59,7 @@ class TcpBlockingLink(BlockingLink):
                 raise ProtocolError("the server is stopping")
         except (OSError, ProtocolError) as error:
             self.close()
+            _raise_if_interrupt(error)
             raise NotSent(f"cannot connect to {path}: {error}") from None
 
     def unary(self, path: str, message: bytes) -> bytes:
