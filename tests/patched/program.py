@@ -52,6 +52,28 @@ def check_greenlets(store):
         writers = [gevent.spawn(store.put, "green", "") for _ in range(20)]
         seen = [watcher.next_event().revision for _ in writers]
     assert seen == sorted(writer.get().revision for writer in writers)
+    check_recipes(store)
+
+
+def check_recipes(store):
+    """Greenlets that share an election and a queue take turns."""
+    import gevent
+
+    from revstore.recipes import Election, Queue
+
+    election, queue = Election(store, "election"), Queue(store, "jobs")
+
+    def work():
+        with queue.take() as job:
+            election.campaign(job.value)
+            assert election.leader().value == job.value
+            election.release()
+        return job.value
+
+    workers = [gevent.spawn(work) for _ in range(2)]
+    queue.put("a")
+    queue.put("b")
+    assert {worker.get() for worker in workers} == {b"a", b"b"}
 
 
 def check_leases(stores):

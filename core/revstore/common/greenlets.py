@@ -64,5 +64,6 @@ def check_no_green_threads() -> None:
         if is_here and not isinstance(thread, (native.Thread, threading._DummyThread)):
             raise PluginError(
                 f"gevent has made a plugin's thread {thread.name!r} a greenlet, which "
-                "would never run; the plugin must use plugin_tools.native.Thread"
+                "would never run; use the shipped backends and log under gevent, or "
+                "change the plugin to use plugin_tools.native.Thread"
             )
