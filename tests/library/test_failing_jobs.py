@@ -9,6 +9,7 @@ from revstore.codecs import Json
 from revstore.errors import LimitError, UsageError
 from revstore.recipes import Queue
 from revstore.recipes.attempts import Attempts, JobPolicy
+from revstore.recipes.sync.queue import CANDIDATES
 from tests.library.stores import make_recipe
 
 CLAIM = f"jobs/claims/{1:016}"
@@ -101,3 +102,11 @@ def test_bad_options(revstore_store, name):
     for value in (0, -1, "3", float("nan")):
         with pytest.raises(UsageError, match=name):
             Queue(revstore_store, "jobs", **{name: value})
+
+
+def test_a_job_behind_pages_of_undecodable_ones(revstore_store):
+    """One ``take`` reaches it."""
+    for value in ["broken"] * 2 * CANDIDATES + ["1"]:
+        Queue(revstore_store, "jobs").put(value)
+    queue = Queue(revstore_store.with_codec(Json(int)), "jobs", backoff_s=600)
+    assert queue.take(0).value == 1

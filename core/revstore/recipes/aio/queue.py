@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from revstore import errors
 from revstore.common import logs
+from revstore.common.prefixes import prefix_end
 from revstore.errors import (
     ClosedError,
     CodecError,
@@ -32,6 +33,8 @@ from revstore.recipes.attempts import ATTEMPTS, Attempts, DeadJob, JobKeys, JobP
 LOG = logs.get(__name__)
 
 BACKOFF_MAX_S = 365 * 86400
+CANDIDATES = 16
+"""The free jobs that a worker reads at a time, however long the queue is."""
 ABANDONED = "the worker died, or lost its claim"
 
 
@@ -120,15 +123,21 @@ class AsyncQueue(Generic[V, W]):
         records = sorted(
             (key for key in claims if key.endswith(ATTEMPTS)), reverse=True
         )
-        prefix = f"{self._name}/items/"
-        async with self._store.range(prefix=prefix, keys_only=True) as items:
-            async for item in items:
-                keys = JobKeys(item.key)
+        start = f"{self._name}/items/".encode()
+        end = prefix_end(start)
+        limit = len(claims) + CANDIDATES
+        while True:
+            rows = self._store.range(start=start, end=end, limit=limit, keys_only=True)
+            page = [item.key async for item in rows]
+            for keys in map(JobKeys, page):
                 while records and records[-1] <= keys.attempts:
                     if (record := records.pop()) != keys.attempts:
                         await self._remove_orphan(record)
                 if keys.claim not in claims and (job := await self._try_job(keys)):
                     return job
+            if len(page) < limit:
+                break
+            start = page[-1] + b"\0"
         for record in records:
             await self._remove_orphan(record)
         return None
@@ -201,9 +210,11 @@ class AsyncQueue(Generic[V, W]):
             for key, item in pairs.items()
             if not key.endswith(ATTEMPTS)
         ]
-        async for record in self._store.range(prefix=f"{self._name}/.parked/"):
-            if item := await self._store.get(JobKeys(record.key).item):
-                jobs.append(self._dead_job(replace(record, value=item.value), record))
+        jobs += [
+            self._dead_job(replace(record, value=item.value), record)
+            async for record in self._store.range(prefix=f"{self._name}/.parked/")
+            if (item := await self._store.get(JobKeys(record.key).item))
+        ]
         return sorted(jobs, key=lambda job: JobKeys(job.item.key).item)
 
     def _dead_job(self, item: KeyValue, record: KeyValue | None) -> DeadJob[V]:
