@@ -1,25 +1,38 @@
-"""Closes the read views that would make the store outgrow its quota (B-25).
+"""Keeps slow read views from making the store outgrow its quota (B-25).
 
-A view keeps every row that it can see, and these rows count as used bytes even after
-they are deleted. It also keeps the table files from the time when it was opened.
+A view's snapshot keeps every row that it can see, and these rows count as used bytes
+even after they are deleted. Its iterator keeps only the table files from the time when
+it was opened, and these do not count. So a view first loses its snapshot, which only
+slows it down. It is closed if its reader pauses, or if old files pile up.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from dataclasses import dataclass
 from weakref import WeakKeyDictionary
 
 from revstore.interfaces.backend import BackendStats
+from revstore.interfaces.plugin_tools import native
 from revstore_rocksdb.snapshot import RocksdbSnapshot
 
-FILE_QUOTAS_MAX = 1.5
-"""Size of the files, as a multiple of the quota, at which views are closed."""
 GROWTH_QUOTAS_MIN = 1 / 32
-"""Less growth never closes a view, so that a full store can still be backed up."""
+"""Less growth has no effect on a view, even in a full store."""
+PAUSE_S = 30.0
+"""A reader has paused if it reads nothing for this long."""
+FILE_QUOTAS_MAX = 4
+"""Leaves room for one view's old files, while a full store is rewritten and merged."""
 STALLED = (
     "the read took so long that the database nearly outgrew its quota; read faster, or "
     "raise --quota-backend-bytes"
 )
+
+
+@dataclass(slots=True)
+class _Progress:
+    start: BackendStats
+    """The sizes before the first write that the view does not see."""
+    read_at: float
 
 
 class Cutoff:
@@ -33,26 +46,31 @@ class Cutoff:
         self.quota_bytes = 0
         self._views = views
         self._stats = stats
-        self._starts: WeakKeyDictionary[RocksdbSnapshot, BackendStats]
-        self._starts = WeakKeyDictionary()
-        """The sizes before the first write that each view does not see."""
+        self._outdated: WeakKeyDictionary[RocksdbSnapshot, _Progress]
+        self._outdated = WeakKeyDictionary()
 
     def before_write(self, sizes: Iterable[int]) -> None:
-        """Close the views for which rows of these sizes leave no room."""
+        """Make room for rows of these sizes."""
         if not (views := self._willing()):
             return
-        now = self._stats()
+        stats = self._stats()
         added = sum(sizes)
+        now = native.monotonic()
         for view in views:
-            if self._has_outgrown(self._starts.setdefault(view, now), now, added):
+            progress = self._outdated.setdefault(view, _Progress(stats, now))
+            if view.was_read:
+                view.was_read = False
+                progress.read_at = now
+            if self._has_outgrown(progress.start, stats, added):
+                view.release_rows()
+            if not view.holds_rows and self._must_close(progress, stats, now):
                 view.end(STALLED)
 
     def before_merge(self) -> None:
-        """Close outdated views if a defragmentation has to free space."""
-        outdated = [view for view in self._willing() if view in self._starts]
-        if outdated and 2 * self._stats().size_in_use_bytes > self.quota_bytes:
-            for view in outdated:
-                view.end(STALLED)
+        """Let a defragmentation drop all deleted rows."""
+        for view in self._willing():
+            view.release_rows()
+        self.before_write(())
 
     def _willing(self) -> list[RocksdbSnapshot]:
         views = self._views() if self.quota_bytes > 0 else ()
@@ -64,10 +82,15 @@ class Cutoff:
         quota = self.quota_bytes
         # Half of the room is left for the time that RocksDB takes to drop the rows.
         used_growth_max = (quota - start.size_in_use_bytes) / 2
-        file_growth_max = max(quota * FILE_QUOTAS_MAX - start.size_bytes, quota / 2)
         used_growth = now.size_in_use_bytes + added - start.size_in_use_bytes
         file_growth = now.size_bytes + added - start.size_bytes
         return (
             used_growth > max(used_growth_max, quota * GROWTH_QUOTAS_MIN)
-            or file_growth > file_growth_max
+            or file_growth > quota / 2
         )
+
+    def _must_close(self, progress: _Progress, stats: BackendStats, now: float) -> bool:
+        # A store that is over its quota can still be backed up.
+        full_bytes = max(self.quota_bytes, stats.size_in_use_bytes)
+        has_paused = now - progress.read_at > PAUSE_S
+        return stats.size_bytes > full_bytes * (1 if has_paused else FILE_QUOTAS_MAX)

@@ -3,7 +3,8 @@
 Invariants:
 
 1. Point reads use the snapshot; scans use an iterator created at the same time. Both
-   see the same sequence number (``engine`` explains why both are needed).
+   see the same sequence number (``engine`` explains why both are needed). After
+   ``release_rows``, point reads use the iterator too.
 2. All scans on a read view share that iterator. A scan that was interrupted by another
    one seeks first. Scans keep no reference to the iterator between blocks, so that
    closing the read view always releases the database.
@@ -75,15 +76,27 @@ class RocksdbSnapshot(Snapshot):
         """Held during a multi-get, which releases the GIL."""
         self.closed_reason = ""
         self.may_be_cut_off = False
+        self.was_read = False
+        """Set by scans and multi-gets, and cleared by ``Cutoff``."""
 
     def get(self, keyspace: str, key: bytes) -> bytes | None:
         """See ``Snapshot.get``."""
         try:
-            return self._reader[self._prefixes[keyspace] + key]  # type: ignore[no-any-return] # rocksdict has no types
+            row = self._prefixes[keyspace] + key
+            if (reader := self._reader) is None:
+                return self._get_by_seek(row)
+            return reader[row]  # type: ignore[no-any-return] # rocksdict has no types
         except Exception as exc:
             if is_not_found(exc):
                 return None
             raise self._translate_error(keyspace, exc) from exc
+
+    def _get_by_seek(self, row: bytes) -> bytes | None:
+        self._cursor_owner = None
+        self._seek(row)
+        if (found := self._cursor.key()) is None:
+            self._cursor.status()
+        return self._cursor.value() if found == row else None
 
     def get_many(self, keyspace: str, keys: Sequence[bytes]) -> list[bytes | None]:
         """See ``Snapshot.get_many``."""
@@ -291,6 +304,7 @@ class RocksdbSnapshot(Snapshot):
     def _prefix(self, keyspace: str) -> bytes:
         if self.closed_reason:
             raise StorageError(self.closed_reason)
+        self.was_read = True
         prefix = self._prefixes.get(keyspace)
         if prefix is None:
             raise UsageError(
@@ -312,6 +326,15 @@ class RocksdbSnapshot(Snapshot):
     def allow_cutoff(self) -> None:
         """See ``Snapshot.allow_cutoff``."""
         self.may_be_cut_off = True
+
+    @property
+    def holds_rows(self) -> bool:
+        """True while merges must keep the rows that this view sees."""
+        return self._reader is not None
+
+    def release_rows(self) -> None:
+        """Let merges drop this view's rows; its iterator keeps their old files."""
+        self._reader = None
 
     def close(self) -> None:
         """See ``Snapshot.close``."""

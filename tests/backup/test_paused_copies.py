@@ -1,7 +1,8 @@
 """No paused backup, snapshot or upload makes a store run out of its quota."""
 
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 
@@ -11,7 +12,9 @@ from revstore.errors import ApiError, StorageError, Unavailable
 from revstore.interfaces.consensus import Message, MessageType
 from revstore.proto import rpc_pb2 as r
 from revstore.server.external.transfers import snapshot_to_save
+from revstore_rocksdb import cutoff
 from tests.replica.cluster import VirtualCluster
+from tests.support.clock import ManualClock
 
 pytestmark = pytest.mark.slow
 
@@ -76,6 +79,14 @@ def compact(member):
     member.request("KV/Compact", r.CompactionRequest(revision=revision, physical=True))
 
 
+@pytest.fixture(autouse=True)
+def clock(monkeypatch):
+    """The clock by which RocksDB tells that a reader has paused."""
+    clock = ManualClock()
+    monkeypatch.setattr(cutoff, "native", SimpleNamespace(monotonic=clock.now))
+    return clock
+
+
 @pytest.fixture(params=["lmdb", "rocksdb"])
 def member(request, tmp_path):
     """A member whose keys take 60% of its quota."""
@@ -88,7 +99,7 @@ def member(request, tmp_path):
 @pytest.mark.parametrize(
     "copy", [backup_stream, peer_snapshot, archive_base, external_log_snapshot]
 )
-def test_paused_copy_is_cut_off(member, copy):
+def test_paused_copy_is_cut_off(member, copy, clock):
     """The store reuses the space of what the copy still needs; only the copy fails."""
     random = Random(1)
     with copy(member) as (read, error):
@@ -99,6 +110,7 @@ def test_paused_copy_is_cut_off(member, copy):
         write(member, random, b"new", 24)
         for _ in range(5):
             write(member, random, b"new", 6)
+            clock.time += cutoff.PAUSE_S / 2
         assert not member.replica.alarms.members()
         assert member.replica.store.size_bytes < 2 * QUOTA_BYTES
         with pytest.raises(error, match="outgrew its quota"):
@@ -113,3 +125,37 @@ def test_copy_survives_moderate_writes(member):
             member.write(b"key", Random(number).randbytes(VALUE_BYTES))
             member.cluster.advance(2.5)
         assert sum(map(len, iter(read, None))) > 24 * VALUE_BYTES
+
+
+@pytest.mark.parametrize("member", ["rocksdb"], indirect=True)
+@pytest.mark.parametrize("copy", [backup_stream, peer_snapshot, archive_base])
+def test_running_copy_survives_merges(member, copy, clock):
+    """Its bytes are unchanged, although its rows stop counting toward the quota."""
+    for value in b"1", b"2", b"3":
+        member.write(b"key", value)
+        member.request("KV/DeleteRange", r.DeleteRangeRequest(key=b"old" + value))
+    with copy(member) as (read, _):
+        expected = list(iter(read, None))
+    with copy(member) as (read, _):
+        chunks = [read()]
+        member.request("KV/DeleteRange", r.DeleteRangeRequest(key=b"k", range_end=b"p"))
+        compact(member)
+        assert member.replica.space.flushed_bytes < VALUE_BYTES
+        write(member, Random(1), b"new", 24)
+        for _ in range(3):
+            chunks += [read() for _ in range(len(expected) // 5)]
+            clock.time += cutoff.PAUSE_S * 0.9
+            member.write(b"key", b"")
+            member.request("Maintenance/Defragment", r.DefragmentRequest())
+        assert [*chunks, *iter(read, None)] == expected
+
+
+@pytest.mark.parametrize("member", ["rocksdb"], indirect=True)
+def test_old_files_are_bounded(member):
+    """Each copy keeps other files, and none has paused for long."""
+    with ExitStack() as copies:
+        for _ in range(9):
+            copies.enter_context(archive_base(member))
+            write(member, Random(1), b"key", 1)
+            size = member.replica.store.size_bytes
+            assert size < (cutoff.FILE_QUOTAS_MAX + 1) * QUOTA_BYTES
