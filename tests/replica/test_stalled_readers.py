@@ -79,6 +79,31 @@ def test_stalled_streams_do_not_delay_compaction(make_cluster, backend):
     member.cluster.settle()
 
 
+@pytest.mark.parametrize("backend", ["memory", "lmdb", "rocksdb"])
+def test_catch_up_waits_for_the_disk_off_the_loop(make_cluster, monkeypatch, backend):
+    """Writes and a compaction go on meanwhile, and leave the watcher's rows intact."""
+    member = make_cluster(count=1, backends={"a": backend})["a"]
+    for value in b"1", b"2", b"3":
+        member.write(b"key", value)
+    member.request("Maintenance/Defragment", r.DefragmentRequest())
+    path = "/etcdserverpb.Watch/Watch"
+    jobs = []
+    with monkeypatch.context() as patch:
+        patch.setattr(member, "run_in_reader", lambda *job: jobs.append(job))
+        stream, messages = stall(member, path, STREAMS[path][1].SerializeToString(), 9)
+        assert len(messages) == 1
+        member.write(b"key", b"4")
+        member.request("KV/Compact", r.CompactionRequest(revision=5))
+        member.request("Maintenance/Defragment", r.DefragmentRequest())
+    for job in jobs:
+        member.run_in_reader(*job)
+    responses = map(r.WatchResponse.FromString, read(member, stream, 9))
+    events = [event for response in responses for event in response.events]
+    assert [e.prev_kv.value + e.kv.value for e in events] == [b"1", b"12", b"23", b"4"]
+    member.cluster.advance(1)
+    assert member.replica.store.removed_revision == 5
+
+
 @pytest.mark.parametrize("messages", range(4))
 @pytest.mark.parametrize("is_overtaken", [False, True])
 def test_resumed_range_stream_is_never_wrong(make_cluster, messages, is_overtaken):

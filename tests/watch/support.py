@@ -15,7 +15,6 @@ from revstore.state.watch.stream import WatchStream
 from revstore.types import Event
 from revstore_memory.backend import MemoryBackend
 from tests.support.clock import ManualClock
-from tests.support.store import finish_compaction
 
 Op = tuple[bytes, bytes | None]
 """A key and its new value, or None to delete it."""
@@ -53,7 +52,11 @@ class RecordingStore(Store):
 
     def compact(self, revision: int) -> None:
         super().compact(revision)
-        finish_compaction(self)
+        # A watcher's read may hold a pin, so the rest is left to the next compaction.
+        self.flush()
+        while self.compaction_step():
+            pass
+        self.flush()
 
 
 class Sink:
@@ -95,10 +98,22 @@ class Member:
         settings = WatchOptions(**options)
         self.hub = WatchHub(self.store, self.clock, settings, random=Random(seed))
         self.wakeups = 0
+        self.jobs = []
         self.hub.on_work = self._wake
         self.pauses: list[float] = []
         if "pause_responses" in options:
             self.hub.on_pause = self.pauses.append
+
+    def use_jobs(self) -> None:
+        """Let reads of the flushed history wait for ``run_job``."""
+        self.hub.offload = lambda job, done: self.jobs.extend((job.run, done))
+
+    def run_job(self) -> bool:
+        """Run a job or report its end; return False if there is none."""
+        if not self.jobs:
+            return False
+        self.jobs.pop(0)()
+        return True
 
     def _wake(self) -> None:
         self.wakeups += 1
@@ -123,7 +138,7 @@ class Member:
         """Let the hub catch up, and return the number of steps it took."""
         steps = 1
         self.hub.end_pause()
-        while self.hub.step():
+        while self.hub.step() or self.run_job():
             steps += 1
             assert steps < 10_000, "the hub did not finish"
         return steps

@@ -183,6 +183,8 @@ class Scenario:
             pause_responses=(1, 3, 200)[seed % 3],
             queued_events_max=4 if seed % 5 == 4 else 1000,
         )
+        if seed % 4 > 1:
+            self.member.use_jobs()
         self.clients: list[Client] = []
         self.repeated: set[int] = set()
         """Revisions that may change a key more than once."""
@@ -277,7 +279,7 @@ class Scenario:
 
     def run(self, steps: int) -> None:
         actions: list[Callable[[], object]] = [self.write] * 8
-        actions += [self.member.hub.step, self.read] * 6
+        actions += [self.member.hub.step, self.member.run_job, self.read] * 6
         actions += [self.create] * 3 + [self.progress, self.member.hub.end_pause] * 2
         actions += [self.open, self.cancel, self.close]
         actions += [self.compact, self.jump, self.tick]

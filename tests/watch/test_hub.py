@@ -343,6 +343,40 @@ def test_catch_up_runs_in_bounded_steps() -> None:
     assert [event.kv.mod_revision for event in events] == list(range(2, 102))
 
 
+def test_live_watchers_do_not_wait_for_a_job() -> None:
+    """A large batch is delivered while another watcher waits for the disk."""
+    member = Member(step_events=1)
+    member.use_jobs()
+    member.put(b"a")
+    member.store.flush()
+    _, sink = member.open(create(b"a", start=2), create(b"b", b"d"))
+    sink.take()
+    assert not member.hub.step()
+    member.write((b"b", b""), (b"c", b""))
+    while member.hub.step():
+        pass
+    assert sink.read() == ["#1 b@3 c@3"]
+    member.run()
+    assert sink.read() == ["a@2"]
+
+
+@pytest.mark.parametrize("keys", [1, 50, 700])
+def test_slow_jobs_end_early(keys) -> None:
+    """On a slow disk the responses get shorter, and still have whole revisions."""
+    member = Member()
+    member.use_jobs()
+    member.clock.now = iter(range(10_000)).__next__
+    for _ in range(700 // keys + 1):
+        member.write(*[(b"%d" % number, b"") for number in range(keys)])
+    member.store.flush()
+    _, sink = member.open(create(b"0", b"a", start=2))
+    member.run()
+    sizes = [len(response.events) for response in sink.responses[1:]]
+    assert all(size % keys == 0 and size <= 128 + keys for size in sizes)
+    events = [e.kv for response in sink.responses for e in response.events]
+    assert [kv.SerializeToString() for kv in events] == [e.kv for e in member.store.log]
+
+
 def test_watchers_share_history_reads() -> None:
     """Any number of watchers that need the same history share one read."""
     member = Member(chunk_watchers=16)

@@ -107,6 +107,7 @@ class Replica(ReplicaView):
         self.hub.on_work = self.watches.start
         if self.mode.uses_steps:
             self.hub.on_pause = self.make_chore(self.hub.end_pause).start_after
+            self.hub.offload = self.scheduler.offload
         self.membership = Membership(
             self, self.flusher.sync_soon, self.update_membership
         )
@@ -344,6 +345,7 @@ class Replica(ReplicaView):
         self.installing = True
         # The snapshot contains the effects of these entries, but not their results.
         self.applier.drop(errors.TIMEOUT)
+        self.hub.abandon_read()
         self.store.suspend()
 
         def on_installed(error: Exception | None) -> None:

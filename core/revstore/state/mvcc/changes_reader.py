@@ -5,16 +5,21 @@ Invariants:
 1. Revisions up to ``layers.base`` are in the backend (``log_pages``).
 2. A step is bounded by row count and size. ``read_events`` may exceed its own limits,
    to complete a revision.
+3. A job has a read view of its own and never uses the layers, so the store may change
+   meanwhile. The caller protects the rows with a pin.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import NamedTuple
 
 from revstore.common.gil import pause_if_due
-from revstore.common.steps import Steps
-from revstore.state.mvcc.batches import BATCH_BYTES, BATCH_ROWS, RowBatch
+from revstore.common.steps import Steps, off_loop
+from revstore.interfaces.ports import Clock
+from revstore.state.mvcc.batches import BATCH_BYTES, BATCH_ROWS, JOB_S, RowBatch
 from revstore.state.mvcc.changes import Position
 from revstore.state.mvcc.checked_view import CheckedView, damaged
 from revstore.state.mvcc.findings import Finding
@@ -67,6 +72,13 @@ def log_batches(
         raise damaged(view, Finding(CHANGES, problem))
 
 
+class Offloading(NamedTuple):
+    """The means to read the backend in jobs."""
+
+    open_view: Callable[[], CheckedView]
+    clock: Clock
+
+
 def read_events(
     layers: Layers,
     first: int,
@@ -74,40 +86,81 @@ def read_events(
     limit_revisions: int,
     limit_bytes: int,
     selection: Selection = EVERYTHING,
+    offloading: Offloading | None = None,
 ) -> Steps[tuple[list[Event], int]]:
     """Incrementally read events starting at ``first``, never splitting a revision."""
     first = max(first, FIRST_CHANGE)
     upto = min(head, first + max(limit_revisions, 1) - 1)
-    events: list[Event] = []
-    size = 0
-    position = (first, 0)
-    reader = LogReader(selection)
-    while position[0] <= upto:
-        if position[0] > layers.base:
-            more, position = unflushed_events(
-                layers, position, upto, _UNFLUSHED_STEP_ROWS
-            )
-            if selection.span != ALL_KEYS:
-                more = [event for event in more if selection.has_key(event.key)]
+    read = _EventRead(first, upto, limit_bytes, selection)
+    while read.needs(upto):
+        if not read.needs(layers.base):
+            read.add_unflushed(layers)
+        elif offloading is None:
+            read.add_page(layers.checked_view(), layers.base)
         else:
-            flushed = min(upto, layers.base)
-            page, position = reader.read(
-                layers.checked_view(), position, flushed, _STEP_ROWS, _STEP_BYTES
-            )
-            more = page.events()
-        for event in more:
-            if event.revision > upto:
-                break
-            events.append(event)
-            size += len(event.kv)
-            if event.revision > selection.previous_after:
-                size += len(event.prev or b"")
-            if size >= limit_bytes:
-                upto = event.revision
+            layers.checked_view()  # It fails once a snapshot replaces the contents.
+            with offloading.open_view() as view:
+                work = partial(read.add_pages, view, layers.base, offloading.clock)
+                yield from off_loop(work)
         # Going on from the backend to the overlays is not worth another step.
-        if position[0] <= upto and position != (layers.base + 1, 0):
+        if read.needs(upto) and read.position != (layers.base + 1, 0):
             yield
-    return events, max(first, upto + 1)
+    return read.events, max(first, read.upto + 1)
+
+
+class _EventRead:
+    """Collects events through revision ``upto``, which a limit may lower."""
+
+    def __init__(
+        self, first: int, upto: int, limit_bytes: int, selection: Selection
+    ) -> None:
+        self.events: list[Event] = []
+        self.position: Position = (first, 0)
+        self.upto = upto
+        self._bytes_left = limit_bytes
+        self._selection = selection
+        self._reader = LogReader(selection)
+
+    def needs(self, revision: int) -> bool:
+        """Return whether changes up to a revision remain to be read."""
+        return self.position[0] <= min(self.upto, revision)
+
+    def add_unflushed(self, layers: Layers) -> None:
+        events, self.position = unflushed_events(
+            layers, self.position, self.upto, _UNFLUSHED_STEP_ROWS
+        )
+        if self._selection.span != ALL_KEYS:
+            events = [event for event in events if self._selection.has_key(event.key)]
+        self._add(events)
+
+    def add_page(self, view: CheckedView, base: int) -> None:
+        page, self.position = self._reader.read(
+            view, self.position, min(self.upto, base), _STEP_ROWS, _STEP_BYTES
+        )
+        self._add(page.events())
+
+    def add_pages(self, view: CheckedView, base: int, clock: Clock) -> None:
+        """Add pages for about ``JOB_S``. A read that takes longer ends early."""
+        deadline = clock.now() + JOB_S
+        self.add_page(view, base)
+        while self.needs(base):
+            if clock.now() > deadline:
+                # Other watchers are waiting for their turn.
+                self.upto = self.position[0]
+                return
+            self.add_page(view, base)
+
+    def _add(self, events: list[Event]) -> None:
+        previous_after = self._selection.previous_after
+        for event in events:
+            if event.revision > self.upto:
+                break
+            self.events.append(event)
+            self._bytes_left -= len(event.kv)
+            if event.revision > previous_after:
+                self._bytes_left -= len(event.prev or b"")
+            if self._bytes_left <= 0:
+                self.upto = event.revision
 
 
 def unflushed_events(

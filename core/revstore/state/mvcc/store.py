@@ -23,7 +23,7 @@ from revstore.common.steps import Job, Steps, finish, finished, within
 from revstore.errors import PoisonedError, UsageError
 from revstore.interfaces.backend import Backend, Durability, Pair
 from revstore.state.mvcc.batches import BATCH_ROWS
-from revstore.state.mvcc.changes_reader import read_events
+from revstore.state.mvcc.changes_reader import Offloading, read_events
 from revstore.state.mvcc.checked import checked
 from revstore.state.mvcc.compaction import Compactor
 from revstore.state.mvcc.flush import FlushJob
@@ -383,6 +383,7 @@ class Store:
         *,
         previous: bool = False,
         span: KeyRange = ALL_KEYS,
+        jobs: Offloading | None = None,
     ) -> Steps[tuple[list[Event], int]]:
         """Return events from ``first_revision`` onward, never splitting a revision.
 
@@ -398,7 +399,7 @@ class Store:
             raise errors.COMPACTED.fresh()
         limits = self.history_revision, limit_revisions, limit_bytes
         selection = Selection(span, self.compact_revision if previous else NO_PREVIOUS)
-        steps = read_events(self._layers, first_revision, *limits, selection)
+        steps = read_events(self._layers, first_revision, *limits, selection, jobs)
         return self._pinned(first_revision - 1, steps)
 
     def drain_events(self) -> list[Event]:

@@ -11,6 +11,8 @@ Invariants:
 4. Progress is reported for a revision only after all events up to it have been sent.
 5. A delivery of many responses starts a short pause. The events that arrive during it
    share one response per watcher, which costs both sides far less than one each.
+6. With ``offload``, another thread reads the flushed history. Only lagging watchers wait
+   for it.
 """
 
 from __future__ import annotations
@@ -19,11 +21,13 @@ import heapq
 from bisect import bisect_left
 from collections.abc import Callable, Sequence
 from random import Random
+from typing import Any
 
 import msgspec
 
-from revstore.common.steps import Steps, advance, finish
+from revstore.common.steps import Job, Steps, advance, finish
 from revstore.interfaces.ports import Clock
+from revstore.state.mvcc.changes_reader import Offloading
 from revstore.state.mvcc.store import Store
 from revstore.state.watch.encode import FRAGMENT, NO_WATCH_ID, Batch, Piece
 from revstore.state.watch.lag_queue import CatchUpQueue, Chunk, Demand
@@ -50,9 +54,9 @@ class WatchOptions(msgspec.Struct, frozen=True, kw_only=True):
     """Once a response reaches this size, it ends at the next revision boundary."""
     fragment_bytes: int = 1_572_864 + 524_288
     """Size at which a response is split, if the watcher allows fragments."""
-    chunk_revisions: int = 256
-    """Revisions of history read per step."""
-    chunk_bytes: int = 128 << 10
+    chunk_revisions: int = 1000
+    """Revisions of history read at a time."""
+    chunk_bytes: int = 512 << 10
     chunk_watchers: int = 512
     """Watchers served per step."""
     step_events: int = 2048
@@ -89,6 +93,8 @@ class WatchHub:
         self._future_starts: list[int] = []
         self._chunk: Chunk | None = None
         self._catching_up: Steps[None] | None = None
+        self._is_reading = False
+        """True while another thread runs a job of ``_catching_up``."""
         self._delivery: Steps[None] | None = None
         """Delivers a large batch, followed by ``_queued``."""
         self._queued: list[Event] = []
@@ -104,6 +110,8 @@ class WatchHub:
         """Called when there is new work for ``step``."""
         self.on_pause: Callable[[float], None] | None = None
         """Must call ``end_pause`` within this many seconds. If None, there is no pause."""
+        self.offload: Callable[[Job[Any], Callable[[], None]], None] | None = None
+        """Runs a job on another thread, then calls back. If None, ``step`` reads."""
 
     @property
     def delivering(self) -> bool:
@@ -369,7 +377,8 @@ class WatchHub:
 
     def resync(self) -> None:
         """Catch live watchers up from history after a snapshot or other gap."""
-        self._chunk = self._catching_up = self._delivery = None
+        self.abandon_read()
+        self._delivery = None
         self._queued, self._is_paused = [], False
         for watcher in self._live.watchers():
             self._detach(watcher)
@@ -384,14 +393,31 @@ class WatchHub:
         """Do a bounded amount of work. Return True if there is more."""
         if self._delivery is not None:
             advance(self._delivery)
-        if self._behind:
-            steps = self._catching_up or self._catch_up()
-            self._catching_up = steps if advance(steps) else None
-        if not self._behind:
-            self._chunk = self._catching_up = None
+        if not self._is_reading:
+            self._step_catch_up()
         if self._progress:
             self._report_progress()
-        return bool(self._behind) or self._delivery is not None
+        can_catch_up = bool(self._behind) and not self._is_reading
+        return can_catch_up or self._delivery is not None
+
+    def _step_catch_up(self) -> None:
+        if self._behind:
+            steps = self._catching_up or self._catch_up()
+            outcome = next(steps, False)
+            self._catching_up = None if outcome is False else steps
+            if isinstance(outcome, Job) and self.offload is not None:
+                self._is_reading = True
+                self.offload(outcome, self._on_read)
+        if not self._behind:
+            self.abandon_read()
+
+    def _on_read(self) -> None:
+        self._is_reading = False
+        self._wake()
+
+    def abandon_read(self) -> None:
+        """Drop the history being read, with its pin and read view; ``step`` restarts."""
+        self._chunk = self._catching_up = None
 
     def _catch_up(self) -> Steps[None]:
         """Serve the next watchers in line; only a large chunk takes several steps."""
@@ -438,12 +464,14 @@ class WatchHub:
             or chunk.batch.floor != floor
         ):
             options = self._options
+            jobs = Offloading(self.store.backend.snapshot, self._clock)
             events, next_revision = yield from self.store.read_events(
                 first,
                 options.chunk_revisions,
                 options.chunk_bytes,
                 previous=demand.previous,
                 span=demand.span,
+                jobs=None if self.offload is None else jobs,
             )
             chunk = Chunk(
                 first, next_revision, demand, Batch(events, self.store, floor)
