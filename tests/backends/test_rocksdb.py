@@ -109,9 +109,30 @@ def test_scans_raise_on_corruption(tmp_path: Path) -> None:
             list(snapshot.scan_values("rows", b"", None, chunk=100))
         with pytest.raises(CorruptionError):
             snapshot.get_many("rows", [key for key, _ in pairs])
+        snapshot.release_rows()
+        with pytest.raises(CorruptionError):
+            snapshot.get_many("rows", [key for key, _ in pairs])
     assert "checksum" in " ".join(backend.verify())
     backend.close()
     RocksdbBackend(tmp_path, ROWS, options).close()
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+def test_view_outlives_its_snapshot(store: RocksdbBackend, reverse: bool) -> None:
+    """Lookups through the iterator find the old rows, and do not disturb a scan."""
+    keys = [b"%02d" % number for number in range(40)]
+    old = {key: key[: int(key) % 2] for key in keys[1::3]}
+    write_pairs(store, "rows", list(old.items()))
+    with store.snapshot() as view:
+        view.release_rows()
+        write_pairs(store, "rows", [(key, b"new") for key in keys])
+        list(store.compact())
+        scanned = []
+        for pairs in view.scan("rows", b"", None, reverse=reverse, chunk=3):
+            scanned += pairs
+            keys.reverse()
+            assert view.get_many("rows", keys) == list(map(old.get, keys))
+    assert scanned == sorted(old.items(), reverse=reverse)
 
 
 @pytest.mark.parametrize("bytes_max", [20, 1 << 20])
