@@ -119,6 +119,11 @@ async def test_any_pool_thread_acquires_and_releases(revstore_store, in_pool):
             fences.append(await in_pool(lambda: lock.fence))
             await in_pool(lock.release)
 
+    assert await in_pool(lock.acquire)
+    for _ in range(5):  # The holder's thread is idle, and gets some of these calls.
+        assert not await in_pool(lock.acquire, 0)
+    await in_pool(lock.release)
+    assert revstore_store.count() == 0
     await asyncio.gather(work(), work(), work())
     assert fences == sorted(set(fences))
     assert revstore_store.leases() == []
