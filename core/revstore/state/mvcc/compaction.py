@@ -31,7 +31,7 @@ from revstore.state.mvcc.batches import RowBatch, read_batch
 from revstore.state.mvcc.changes import decode_change
 from revstore.state.mvcc.hashing import HashResult, OpenView, hash_kv
 from revstore.state.mvcc.layers import Layers
-from revstore.state.mvcc.log_pages import HISTORY
+from revstore.state.mvcc.log_pages import PAGES
 from revstore.state.mvcc.meta_row import StoreState
 from revstore.state.mvcc.system import system_scan
 from revstore.state.mvcc.tables import (
@@ -222,11 +222,11 @@ class Compactor:
 def obsolete_keys(changes: RowBatch, finished: int, goal: int) -> list[list[bytes]]:
     """Return the keys to delete from CHANGES, REPLACED and VERSIONS for these changes.
 
-    The kernel is ``history_kernel.obsolete_keys``; see tests/kernels/compare_history.py.
+    The kernel is ``pages_kernel.obsolete_keys``; see tests/kernels/compare_history.py.
     """
-    if HISTORY.code is not None:
+    if PAGES.code is not None:
         keys: list[list[bytes]] | None
-        keys = HISTORY.accept(HISTORY.code.obsolete_keys(changes, finished, goal))
+        keys = PAGES.accept(PAGES.code.obsolete_keys(changes, finished, goal))
         if keys is not None:
             return keys
     in_changes: list[bytes] = []

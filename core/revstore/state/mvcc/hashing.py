@@ -38,7 +38,7 @@ from revstore.state.mvcc.changes import Position
 from revstore.state.mvcc.changes_reader import unflushed_events
 from revstore.state.mvcc.checked_view import CheckedView, checked_view
 from revstore.state.mvcc.layers import Layers
-from revstore.state.mvcc.log_pages import HISTORY, LogPage, LogReader
+from revstore.state.mvcc.log_pages import PAGES, LogPage, LogReader
 from revstore.state.mvcc.records import decode_key
 from revstore.state.mvcc.tables import ROW_KEYSPACES, split_log_key
 
@@ -149,10 +149,10 @@ class _HashPass:
 def hash_page(running: RunningHash, page: LogPage, rule: HashRule) -> RunningHash:
     """Add a page's changes to a hash.
 
-    The kernel is ``history_kernel.hash_page``; see tests/kernels/compare_history.py.
+    The kernel is ``pages_kernel.hash_page``; see tests/kernels/compare_history.py.
     """
-    if HISTORY.code is not None:
-        return RunningHash(*HISTORY.code.hash_page(running, page, rule))
+    if PAGES.code is not None:
+        return RunningHash(*PAGES.code.hash_page(running, page, rule))
     crc, has_live_row = running
     hashed: list[bytes] = []
     for pair, end in zip(page.rows.pairs(), array("Q", page.ends), strict=True):

@@ -1,4 +1,4 @@
-"""Joins changes with their rows, and consumes the result; see ``log_pages``.
+"""Joins changes with their rows; see ``log_pages``.
 
 A join finds each put's row by the walk that ``history`` describes. The searches of a
 group advance together, one lookup each per round. The lookups go to lent trees, without
@@ -21,34 +21,24 @@ from libc.stdlib cimport calloc, free, qsort
 from libc.string cimport memset
 
 from revstore.common.spans cimport (
-    Buffer, Span, Writer, big_endian, blank, borrow, byte_at, bytes_of,
-    compare, contents, crc32c, equals, extend, field_size, finish,
-    free_buffer, is_missing, little_endian, missing, part, put_big_endian, put_byte,
-    put_field, put_little_endian, put_span, put_zeros, rest, span_of, take_field,
-    take_number, take_varint, written_since,
+    Buffer, Span, Writer, blank, borrow, bytes_of, compare, contents, crc32c, equals,
+    extend, field_size, finish, free_buffer, is_missing, missing, part, put_field,
+    put_little_endian, put_span, put_zeros, span_of, written_since,
 )
 from revstore.common.trees cimport (
     DOUBT, FIND_KEYS_MAX, FOUND, Outcome, TreeCalls, calls_of, has_declined, reason_of,
 )
 from revstore.state.mvcc.columns cimport OFFSET_BYTES, Items, item, items_of
+from revstore.state.mvcc.formats cimport (
+    KEY_TAG, LOG_KEY_BYTES, NUMBER_BYTES, Change, Position, Stored, decode_change,
+    decode_row, indexed_revision, put_log_key, put_prefix, put_version_key,
+    version_key_size,
+)
 from revstore.state.mvcc.runs cimport (
     PLACE_BYTES, Row, Run, begin, is_below, is_intact, unsealed,
 )
 
-from revstore.state.mvcc.records import decode_key
-from revstore.types import Event
-
 cdef enum:
-    # The tags of a KeyValue.
-    KEY_TAG = 0x0A
-    CREATE_TAG = 0x10
-    MOD_TAG = 0x18
-    VERSION_TAG = 0x20
-    # The layouts of ``tables``.
-    NUMBER_BYTES = 8
-    LOG_SUB_AT = 9
-    LOG_KEY_BYTES = 17
-    TERMINATOR_BYTES = 2
     # As in ``changes`` and ``log_pages``.
     INDEX_EVERY = 16
     FIRST_GROUP_ROWS = 4
@@ -74,15 +64,6 @@ cdef enum Lookup:  # What a search does next.
     PREVIOUS_ROW  # Get the row that the change itself replaced.
     NOTHING
 
-cdef struct Position:
-    uint64_t main, sub
-
-cdef struct Change:  # See ``changes.Change``.
-    Position at
-    uint64_t replaced
-    Span key
-    bint is_deletion, is_indexed
-
 cdef struct Slice:  # A part of a buffer that may still move.
     size_t offset, size
 
@@ -92,10 +73,6 @@ cdef struct Search:
     uint64_t end  # A later change of the key, and finally its next one; 0 for none.
     bint has_used_index
     Slice row, previous
-
-cdef struct Stored:  # The fields of a KeyValue.
-    Span key
-    uint64_t mod, version
 
 cdef struct Hint:
     uint32_t tag, distance
@@ -539,7 +516,8 @@ cdef class Join:
             put_little_endian(&writer, size, OFFSET_BYTES)
         data = blank(size, &writer)
         for index in range(self.done):
-            put_log_key(&writer, &self.searches[index].change)
+            change = &self.searches[index].change
+            put_log_key(&writer, change.at.main, change.at.sub, change.is_deletion)
         finish(&writer)
         return offsets, data
 
@@ -606,180 +584,3 @@ cdef inline int by_position(const void* a, const void* b) noexcept nogil:
 
 cdef inline bint is_before(Position a, Position b) noexcept nogil:
     return a.main < b.main or (a.main == b.main and a.sub < b.sub)
-
-
-# ----- consumers
-
-def events(page):
-    """See ``LogPage.events``."""
-    cdef Items keys = items_of(page.rows.keys), rows = items_of(page.rows.values)
-    cdef Items previous = items_of(page.previous)
-    cdef list result = []
-    cdef size_t index
-    for index in range(keys.count):
-        log_key = item(&keys, index)
-        row = item(&rows, index)
-        replaced = item(&previous, index)
-        event = Event(
-            big_endian(log_key, 0, NUMBER_BYTES),
-            big_endian(log_key, LOG_SUB_AT, NUMBER_BYTES),
-            key_of(row),
-            bytes_of(row),
-            log_key.size > LOG_KEY_BYTES,
-            bytes_of(replaced) if replaced.size else None,
-        )
-        result.append(event)
-    return result
-
-
-def hash_page(running, page, rule):
-    """See ``hashing.hash_page``."""
-    cdef Items keys = items_of(page.rows.keys), rows = items_of(page.rows.values)
-    cdef Span ends = span_of(page.ends)
-    cdef uint32_t crc = running.crc
-    cdef bint has_live_row = running.has_live_row, is_hashed
-    cdef uint64_t end, bound = rule.bound, first_uncompacted = rule.compact_revision + 1
-    cdef dict unflushed = rule.unflushed
-    cdef size_t index
-    for index in range(keys.count):
-        log_key = item(&keys, index)
-        row = item(&rows, index)
-        is_hashed = big_endian(log_key, 0, NUMBER_BYTES) >= first_uncompacted
-        if log_key.size == LOG_KEY_BYTES and not (is_hashed and has_live_row):
-            end = little_endian(ends, index * NUMBER_BYTES, NUMBER_BYTES)
-            if not end and unflushed:
-                end = unflushed.get(key_of(row), 0)
-            if not end or end > bound:
-                is_hashed = has_live_row = True
-        if is_hashed:
-            crc = crc32c(crc32c(crc, log_key), row)
-    return crc, has_live_row
-
-
-def obsolete_keys(changes, finished, uint64_t goal):
-    """See ``compaction.obsolete_keys``."""
-    cdef Items keys = items_of(changes.keys), values = items_of(changes.values)
-    cdef list in_changes = [], in_replaced = [], in_versions = []
-    cdef uint64_t first_unfinished = finished + 1
-    cdef Change change
-    cdef size_t index
-    for index in range(keys.count):
-        row = Row(item(&keys, index), item(&values, index))
-        if not decode_change(row, &change):
-            return "damage"
-        if change.is_deletion and change.at.main < goal:
-            in_changes.append(bytes_of(row.key))
-        if change.at.main < first_unfinished:
-            continue
-        if change.replaced:
-            in_changes.append(put_key(change.replaced, change.key))
-            in_replaced.append(put_key(change.at.main, change.key))
-        if change.is_indexed:
-            in_versions.append(version_key(change.key, change.at.main))
-    return [in_changes, in_replaced, in_versions]
-
-
-# ----- the formats of ``changes``, ``records`` and ``tables``
-
-cdef bint decode_change(Row row, Change* change) noexcept nogil:
-    cdef size_t size = byte_at(row.key, 0)
-    cdef uint64_t packed = 0, number = big_endian(row.key, 1, size)
-    cdef Span suffix = rest(row.key, 1 + size)
-    change[0] = Change(Position(number >> 1, 0), 0, suffix, False, False)
-    if size > NUMBER_BYTES or is_missing(suffix):
-        return False
-    if not row.value.size:
-        return not number & 1
-    if not take_varint(&row.value, &change.replaced) or change.replaced >= change.at.main:
-        return False
-    if number & 1:
-        change.at.sub = big_endian(suffix, 0, NUMBER_BYTES)
-        change.key = row.value
-        change.is_deletion = change.is_indexed = True
-        return suffix.size == NUMBER_BYTES
-    if not take_varint(&row.value, &packed):
-        return False
-    change.at.sub = packed >> 1
-    change.is_indexed = packed & 1
-    return True
-
-
-cdef inline bint decode_row(Span row, Stored* stored) noexcept nogil:
-    cdef uint64_t create
-    take_field(&row, KEY_TAG, &stored.key)
-    return (
-        take_number(&row, CREATE_TAG, &create)
-        and take_number(&row, MOD_TAG, &stored.mod)
-        and take_number(&row, VERSION_TAG, &stored.version)
-        and not stored.mod >> 63
-    )
-
-
-cdef inline bytes key_of(Span row):
-    cdef Span key
-    if take_field(&row, KEY_TAG, &key):
-        return bytes_of(key)
-    return decode_key(bytes_of(row))
-
-
-cdef inline void put_log_key(Writer* writer, const Change* change) noexcept nogil:
-    put_big_endian(writer, change.at.main, NUMBER_BYTES)
-    put_byte(writer, c"_")
-    put_big_endian(writer, change.at.sub, NUMBER_BYTES)
-    if change.is_deletion:
-        put_byte(writer, c"t")
-
-
-cdef inline size_t prefix_size(uint64_t main) noexcept nogil:
-    cdef size_t size = 0
-    while size < NUMBER_BYTES and main << 1 >> 8 * size:
-        size += 1
-    return 1 + size
-
-
-cdef inline void put_prefix(Writer* writer, uint64_t main) noexcept nogil:
-    cdef size_t size = prefix_size(main) - 1
-    put_byte(writer, size)
-    put_big_endian(writer, main << 1, size)
-
-
-cdef bytes put_key(uint64_t main, Span key):
-    cdef Writer writer
-    row_key = blank(prefix_size(main) + key.size, &writer)
-    put_prefix(&writer, main)
-    put_span(&writer, key)
-    finish(&writer)
-    return row_key
-
-
-cdef size_t version_key_size(Span key) noexcept nogil:
-    cdef size_t index, size = key.size + TERMINATOR_BYTES + NUMBER_BYTES
-    for index in range(key.size):
-        size += byte_at(key, index) == 0
-    return size
-
-
-cdef void put_version_key(Writer* writer, Span key, uint64_t main) noexcept nogil:
-    cdef size_t index
-    for index in range(key.size):
-        put_byte(writer, byte_at(key, index))
-        if not byte_at(key, index):
-            put_byte(writer, 0xFF)
-    put_zeros(writer, TERMINATOR_BYTES)
-    put_big_endian(writer, main, NUMBER_BYTES)
-
-
-cdef bytes version_key(Span key, uint64_t main):
-    cdef Writer writer
-    row_key = blank(version_key_size(key), &writer)
-    put_version_key(&writer, key, main)
-    finish(&writer)
-    return row_key
-
-
-cdef inline uint64_t indexed_revision(Span found, Span sought) noexcept nogil:
-    """Return the revision in a key of VERSIONS, or 0 if it is another user key's."""
-    cdef size_t at = sought.size - NUMBER_BYTES
-    if found.size != sought.size or not equals(part(found, 0, at), part(sought, 0, at)):
-        return 0
-    return big_endian(found, at, NUMBER_BYTES)

@@ -3,7 +3,7 @@
 Each function returns None for rows that are out of order or not encoded as usual.
 """
 
-from libc.stdint cimport uint8_t, uint32_t, uint64_t
+from libc.stdint cimport uint32_t, uint64_t
 
 from revstore.common.spans cimport (
     Span, Writer, big_endian, blank, byte_at, bytes_of, compare, crc32c, equals, finish,
@@ -14,29 +14,20 @@ from revstore.state.mvcc.builders cimport (
     Builder, add_item, begin_column, end_column, end_item,
 )
 from revstore.state.mvcc.columns cimport Items, item, items_of
+from revstore.state.mvcc.formats cimport (
+    CREATE_TAG, KEY_TAG, LEASE_TAG, LOG_KEY_BYTES, LOG_SUB_AT, MOD_TAG, NUMBER_BYTES,
+    VALUE_TAG, VERSION_TAG, put_log_key, put_version_key,
+)
 
 from revstore.state.mvcc import changes, tables
 from revstore.state.mvcc.batches import Column, RowBatch
 
 cdef enum:
     CHECKSUM_BYTES = 4
-    NUMBER_BYTES = 8
-    # A key of etcd: main revision, "_", sub revision, and "t" for a deletion.
-    LOG_SUB_AT = 9
-    LOG_KEY_BYTES = 17
-    TERMINATOR_BYTES = 2
     # A sort key: the user key in groups, main revision, sub revision, deletion.
     GROUP_BYTES = 16
     POSITION_BYTES = 17
     AFTER_MAIN_BYTES = 9
-
-cdef enum:  # The tags of mvccpb.KeyValue.
-    KEY_TAG = 0x0A
-    CREATE_TAG = 0x10
-    MOD_TAG = 0x18
-    VERSION_TAG = 0x20
-    VALUE_TAG = 0x2A
-    LEASE_TAG = 0x30
 
 cdef enum:
     CURRENT, REPLACED, SUPERSEDED, CHANGES, VERSIONS, LEASE_KEY, OUTPUTS
@@ -183,7 +174,8 @@ cdef bint add_row(
     if not parse_change(sort_key, row, &change):
         return False
     if differ_only_at_end(sort_key, next_key, AFTER_MAIN_BYTES):
-        put_log_key(&outputs[SUPERSEDED].keys.data, &change)
+        writer = &outputs[SUPERSEDED].keys.data
+        put_log_key(writer, change.main, change.sub, change.is_deletion)
         end_row(&outputs[SUPERSEDED], missing(), row)
         return True
     change.is_indexed = change.is_deletion or (
@@ -284,29 +276,9 @@ cdef void put_groups(Writer* writer, Span key) noexcept nogil:
     put_byte(writer, key.size)
 
 
-cdef void put_version_key(Writer* writer, Span key, uint64_t main) noexcept nogil:
-    cdef size_t index
-    cdef uint8_t byte
-    for index in range(key.size):
-        byte = byte_at(key, index)
-        put_byte(writer, byte)
-        if not byte:
-            put_byte(writer, 0xFF)
-    put_zeros(writer, TERMINATOR_BYTES)
-    put_big_endian(writer, main, NUMBER_BYTES)
-
-
 cdef void put_revision(Writer* writer, uint64_t number) noexcept nogil:
     cdef size_t size = 0
     while size < NUMBER_BYTES and number >> 8 * size:
         size += 1
     put_byte(writer, size)
     put_big_endian(writer, number, size)
-
-
-cdef void put_log_key(Writer* writer, const Change* change) noexcept nogil:
-    put_big_endian(writer, change.main, NUMBER_BYTES)
-    put_byte(writer, b"_")
-    put_big_endian(writer, change.sub, NUMBER_BYTES)
-    if change.is_deletion:
-        put_byte(writer, b"t")

@@ -6,7 +6,8 @@ Invariants:
 2. It ends with the row that reaches a limit. Only superseded changes come on top.
 3. Rows are fetched in growing groups, so that large values overshoot a limit by little.
 
-The kernel is ``history_kernel``; tests/kernels/compare_history.py compares the two.
+The kernels are ``history_kernel`` and ``pages_kernel``;
+tests/kernels/compare_history.py compares them with this module.
 """
 
 from __future__ import annotations
@@ -46,6 +47,7 @@ from revstore.state.mvcc.tables import (
 from revstore.types import Event
 
 HISTORY = LazyKernel("revstore.state.mvcc", "history")
+PAGES = LazyKernel("revstore.state.mvcc", "pages")
 JOINED = (CURRENT, REPLACED, VERSIONS)
 
 KeyRange = tuple[bytes, bytes | None]
@@ -109,8 +111,8 @@ class LogPage(msgspec.Struct, frozen=True, gc=False):
         return len(self.rows.values.data) + len(self.previous.data)
 
     def events(self) -> list[Event]:
-        if HISTORY.code is not None:
-            events: list[Event] = HISTORY.code.events(self)
+        if PAGES.code is not None:
+            events: list[Event] = PAGES.code.events(self)
             return events
         pairs = zip(self.rows.pairs(), self.previous.items(), strict=True)
         return [decode_event(*pair, previous or None) for pair, previous in pairs]
