@@ -65,6 +65,8 @@ def recommend(
     size = workload.keys * (workload.key_bytes + workload.value_bytes)
     if (quota := size * SPACE_AMPLIFICATION) > DEFAULT_QUOTA_BYTES:
         config = config.replace("[server]", f"[server]\nquota-backend-bytes = {quota}")
+    converts = "convert-backend = true  # converts an existing store at its next start"
+    config = config.replace("[server]", f"[server]\n{converts}")
     return "\n".join([*lines, "Server configuration:", "", config])
 
 

@@ -40,9 +40,9 @@ from revstore.errors import (
 )
 from revstore.offline.check import check
 from revstore.offline.salvage import salvage
-from revstore.offline.source import SourceOptions
 from revstore.plugin.manager import PluginManager
 from revstore.replica.startup import open_marker
+from revstore.replica.startup.stopped_member import SourceOptions
 from tests.support.damage import KINDS, damage, digest, files_by_kind
 
 BACKENDS = ("lmdb", "rocksdb")

@@ -9,10 +9,12 @@ from pathlib import Path
 
 import pytest
 
+from tests.directory.converting import backends_of
 from tests.faults.load import Load
 from tests.faults.verify import verify_history
 from tests.support.cluster import Cluster, MemberProcess
 from tests.support.process import wait_for
+from tests.support.sqlite_plugin import sqlite_python_path
 
 pytestmark = [pytest.mark.etcd, pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -69,3 +71,36 @@ def test_every_member_is_replaced_under_load(tmp_path: Path) -> None:
         for text in load.failures:
             if text.startswith("Range"):
                 assert EXPECTED_READ_ERRORS.search(text), text
+
+
+def restart_with(cluster, member, backend):
+    member_id = member.member_id
+    assert member.stop() == 0
+    member.backend = backend
+    member.command = cluster.command(member)
+    member.spawn()
+    cluster.await_ready(member)
+    assert member.member_id == member_id
+    assert backends_of(member.data_dir) == {backend}
+
+
+async def convert_in_turn(cluster, backends):
+    load = Load([member.tcp_url for member in cluster.members.values()], seed=1)
+    load.start()
+    try:
+        for backend in backends:
+            for member in cluster.members.values():
+                await load.wait_for_successes(50)
+                await asyncio.to_thread(restart_with, cluster, member, backend)
+        await verify_history(load)
+    finally:
+        await load.close()
+
+
+def test_rolling_restarts_convert_the_backends(tmp_path, monkeypatch, long_run):
+    """No write is lost, and the members end with equal hashes."""
+    backends = ("rocksdb", "sqlite", "lmdb") if long_run else ("sqlite",)
+    monkeypatch.setenv("PYTHONPATH", sqlite_python_path(tmp_path / "site"))
+    with Cluster(tmp_path, ("lmdb",) * 3, ["--convert-backend"]) as cluster:
+        cluster.start()
+        asyncio.run(convert_in_turn(cluster, backends))

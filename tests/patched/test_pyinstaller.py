@@ -8,7 +8,7 @@ import pytest
 
 from revstore.common import kernels
 from tests.library.programs import run_program, run_python
-from tests.tidy.files import REPOSITORY
+from tests.support.sqlite_plugin import sqlite_python_path
 
 PROGRAM = """
 import os, revstore
@@ -43,14 +43,8 @@ def test_bundle_has_all_plugins(tmp_path, long_run):
     """That includes another distribution's, and the kernels."""
     if not long_run:
         pytest.skip("needs --long")
-    info = tmp_path / "site" / "revstore_sqlite-1.dist-info"
-    info.mkdir(parents=True)
-    (info / "METADATA").write_text("Name: revstore-sqlite\nVersion: 1\n")
-    (info / "entry_points.txt").write_text(
-        "[revstore]\nsqlite = revstore_sqlite.plugin\n"
-    )
     (tmp_path / "app.py").write_text(PROGRAM)
-    path = f"{info.parent}:{REPOSITORY}/examples/revstore-sqlite/src"
+    path = sqlite_python_path(tmp_path / "site")
     environment = os.environ | {
         "PYTHONPATH": path,
         "PYINSTALLER_CONFIG_DIR": f"{tmp_path}",

@@ -59,6 +59,16 @@ def test_embedded_directory_opens(archive, tmp_path):
     check_embedded(stored.unpack(archive, tmp_path), expected(archive))
 
 
+@pytest.mark.parametrize("archive", files("embedded-*.tar.gz"))
+def test_directory_changes_its_backend(archive, tmp_path):
+    """The upgrade and the conversion can be the same start."""
+    directory = stored.unpack(archive, tmp_path)
+    backend = "rocksdb" if "lmdb" in archive.name else "lmdb"
+    revstore.open(directory, backend=backend, convert_backend=True).close()
+    assert (directory / "member" / backend).is_dir()
+    check_embedded(directory, expected(archive))
+
+
 @pytest.mark.parametrize("archive", files("server-*.tar.gz"))
 def test_server_directory_opens(archive, tmp_path):
     """An old member has all its data and accounts, and survives another crash."""

@@ -24,10 +24,10 @@ from revstore.offline import versions
 from revstore.offline.defragment import defragment
 from revstore.offline.readable_copy import make_copy
 from revstore.offline.replay import replayed, scratch_directory
-from revstore.offline.source import NO_OPTIONS, SourceOptions
 from revstore.offline.versions import StoredVersions
 from revstore.plugin.listeners import find_restorer, restore_flags
 from revstore.plugin.manager import PluginManager
+from revstore.replica.startup.stopped_member import NO_OPTIONS, SourceOptions
 
 __all__ = [
     "Flags", "StoredVersions", "defragment_directory", "is_bare", "open_versions",

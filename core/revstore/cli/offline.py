@@ -28,11 +28,11 @@ from revstore.offline.datadir import BuildResult
 from revstore.offline.migrate import migrate as migrate_directory
 from revstore.offline.restore import restore_snapshot
 from revstore.offline.restore_external import restore_to_external_log
-from revstore.offline.source import NO_OPTIONS, SourceOptions
 from revstore.plugin.listeners import flags_help, restore_flags
 from revstore.plugin.manager import PluginManager
 from revstore.replica.settings import MemberSettings
 from revstore.replica.startup.manifest import has_data, read_manifest
+from revstore.replica.startup.stopped_member import NO_OPTIONS, SourceOptions
 from revstore.server.server import member_settings
 
 _RESTORE_HELP = """\

@@ -57,8 +57,8 @@ Files and plugins:
 _SHOW_HELP = """\
 Usage: revstore config show [--json] [SERVE FLAGS]
 
-  Show the effective settings and where each comes from: default, profile, file,
-  environment or flag. Accepts the same flags as 'revstore serve'.
+  Show the effective settings and where each comes from: default, profile, data
+  directory, file, environment or flag. Accepts the same flags as 'revstore serve'.
 
 Options:
   --json  Print JSON."""
@@ -74,7 +74,7 @@ def serve(arguments: tuple[str, ...]) -> int:
     elif "version" in flags:
         print_version()
     else:
-        return _run_server(load_config(flags))
+        return _run_server(load_config(flags, reads_directory=True))
     return output.OK
 
 
@@ -148,7 +148,7 @@ def show(arguments: tuple[str, ...]) -> None:
     if "help" in flags:
         click.echo(_SHOW_HELP)
         return
-    loaded = load_config(flags)
+    loaded = load_config(flags, reads_directory=True)
     manager = PluginManager()
     if problems := plugin_problems(loaded, manager):
         raise ConfigProblems(problems)

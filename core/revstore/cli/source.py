@@ -7,8 +7,8 @@ from pathlib import Path
 
 from revstore.config import load_config
 from revstore.offline.member_files import inspect_manifest
-from revstore.offline.source import SourceOptions
 from revstore.replica.settings import MemberSettings
+from revstore.replica.startup.stopped_member import SourceOptions
 from revstore.server.server import member_settings
 
 Flags = Mapping[str, str | list[str]]

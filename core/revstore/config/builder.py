@@ -20,6 +20,7 @@ from revstore.plugin.listeners import is_listener_flag
 from revstore.plugin.options import OptionText
 
 DEFAULT_ORIGIN = "default"
+DIRECTORY_ORIGIN = "data directory"
 
 
 class PluginOption(NamedTuple):
@@ -41,6 +42,9 @@ class ConfigBuilder:
         self.origins = dict.fromkeys(SETTINGS, DEFAULT_ORIGIN)
         self.options: list[PluginOption] = []
         self.peer_transport_options: dict[str, Any] = {}
+        self.stored_backend = ""
+        """The backend of an existing data directory, if that was looked up."""
+        self.old_backend_options: dict[str, Any] = {}
         self.listener_flags: dict[str, Any] = {}
         self.warnings: list[str] = []
         self.unsafe: list[str] = []
@@ -133,6 +137,27 @@ class ConfigBuilder:
         else:
             self.warnings.append(f"{origin}: {name} has no effect: {flag.reason}")
 
+    def follow_directory(self, backend: str, wal: str) -> None:
+        """Keep a data directory's plugins, unless others were set explicitly.
+
+        Call this before ``apply_profile``, because the profile ranks lower.
+        """
+        self.stored_backend = backend
+        if not self.is_set("wal"):
+            self.set("wal", wal, DIRECTORY_ORIGIN)
+        if self.is_set("backend"):
+            return
+        profile = PROFILES[self["profile"]].settings if self["profile"] else {}
+        if (wanted := profile.get("backend", backend)) != backend:
+            if self["convert-backend"]:
+                return
+            self.warn(
+                "profile",
+                f"selects backend {wanted!r}, but the data directory keeps {backend!r}; "
+                "convert-backend would convert it",
+            )
+        self.set("backend", backend, DIRECTORY_ORIGIN)
+
     def apply_profile(self) -> None:
         """Use the selected profile for anything that was not set explicitly."""
         if not self["profile"]:
@@ -149,6 +174,17 @@ class ConfigBuilder:
             for name, value in options.items()
             if self[kind] == plugin
         ]
+
+    def report_unused_option(self, message: str) -> None:
+        """Report a flag or variable for a plugin that is not in use.
+
+        After a conversion, the same command line still has the old backend's options.
+        """
+        (self.warnings if self["convert-backend"] else self.problems).append(message)
+
+    def _converts_from(self, kind: str, plugin: str) -> bool:
+        is_old = plugin == self.stored_backend != self["backend"]
+        return self["convert-backend"] and is_old and kind in ("", "backend")
 
     def resolve_options(self) -> dict[Kind, dict[str, Any]]:
         """Return the selected plugins' options by kind, and record their origins.
@@ -167,10 +203,15 @@ class ConfigBuilder:
             if self["peer-transport"] == plugin and given_kind in ("", "transport"):
                 self.peer_transport_options[field] = value
                 self.origins[f"transport.{plugin}.{field}"] = origin
+            elif self._converts_from(given_kind, plugin):
+                self.old_backend_options[field] = value
             elif not kinds:
-                log = self.problems if isinstance(value, OptionText) else self.warnings
-                log.append(
+                message = (
                     f"{origin}: {name} has no effect: plugin {plugin!r} is not in use "
                     f"(using {in_use})"
                 )
+                if isinstance(value, OptionText):
+                    self.report_unused_option(message)
+                else:
+                    self.warnings.append(message)
         return options

@@ -40,6 +40,11 @@ _MUTUALLY_EXCLUSIVE = (
 )
 
 
+def default_data_dir(name: str) -> str:
+    """Return the directory of a member that has no ``data-dir``."""
+    return str(parse_value(Format.PATH, f"./{name}.revstore"))
+
+
 def derive_defaults(config: ConfigBuilder) -> None:
     """Fill in the values that depend on other settings."""
     config.values["cipher-suites"] = tuple(map(str.upper, config["cipher-suites"]))
@@ -47,8 +52,7 @@ def derive_defaults(config: ConfigBuilder) -> None:
     if "\0" in config["name"]:
         config.reject("name", "contains a NUL character")
     elif not config["data-dir"]:
-        path = parse_value(Format.PATH, f"./{config['name']}.revstore")
-        config.set("data-dir", path, f"{_DERIVED} name")
+        config.set("data-dir", default_data_dir(config["name"]), f"{_DERIVED} name")
     listen, advertise = "listen-client-urls", "advertise-client-urls"
     if config.is_set(listen) and not config.is_set(advertise):
         # etcd clients read the member list, and do not understand plugins' schemes.

@@ -156,7 +156,13 @@ class ServerConfig:
     """A server's effective settings; see ``docs/configuration.md``."""
 
     backend: str = _plugins(
-        "lmdb", "Backend plugin that stores the data.", Format.PLUGIN
+        "lmdb",
+        "Backend plugin that stores the data. Unless this is set, an existing data "
+        "directory keeps its own.",
+        Format.PLUGIN,
+    )
+    convert_backend: bool = _plugins(
+        False, "At startup, convert a data directory that has another backend."
     )
     wal: str = _plugins("segment", "Write-ahead log plugin.", Format.PLUGIN)
     consensus: str = _plugins(

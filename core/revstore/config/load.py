@@ -1,7 +1,7 @@
 """Loads the configuration from files, environment variables and flags.
 
 Precedence, from highest to lowest: flags, REVSTORE_ variables, ETCD_ variables, the
-file, the profile, the defaults.
+file, the plugins of an existing data directory, the profile, the defaults.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -18,7 +19,7 @@ from revstore.config import checks, unsupported
 from revstore.config.builder import ConfigBuilder, PluginOption
 from revstore.config.flags import PLUGIN_GROUP, SECURITY_GROUP, SETTINGS, ServerConfig
 from revstore.config.parser import COMMAND_FLAGS, KNOWN_FLAGS
-from revstore.errors import ConfigError
+from revstore.errors import ConfigError, StorageError
 from revstore.plugin.kinds import KINDS, Kind
 from revstore.plugin.listeners import is_listener_flag
 from revstore.plugin.options import OptionText
@@ -60,6 +61,8 @@ class LoadedConfig(msgspec.Struct, frozen=True):
     """The warnings about security settings that are ignored."""
     listener_flags: dict[str, Any] = {}
     """The values of the flags that listener plugins add."""
+    old_backend_options: dict[str, Any] = {}
+    """Options for the backend that ``convert-backend`` replaces."""
 
     def selected_plugins(self) -> list[tuple[str, Kind, str, dict[str, Any]]]:
         """Return the selecting flag, kind, name and options of each plugin in use."""
@@ -77,11 +80,14 @@ def load_config(
     flags: Mapping[str, str | list[str]],
     environ: Mapping[str, str] | None = None,
     file: str | os.PathLike[str] | None = None,
+    *,
+    reads_directory: bool = False,
 ) -> LoadedConfig:
     """Load and validate the configuration.
 
     ``flags`` comes from ``parse_flags``. ``environ`` defaults to ``os.environ``, and
     ``file`` to --config or REVSTORE_CONFIG. YAML and JSON files use etcd's format.
+    With ``reads_directory``, an existing data directory supplies its plugins.
 
     Raises:
         ConfigProblems: the configuration is invalid.
@@ -103,6 +109,8 @@ def load_config(
 
         read_yaml(Path(str(etcd_file)), config)
     _add_overrides(config, flags, environ, has_etcd_file=bool(etcd_file))
+    if reads_directory:
+        _add_stored_plugins(config)
     config.apply_profile()
     _add_option_variables(config, environ)
     _add_option_flags(config, flags.get("set", []))
@@ -120,6 +128,7 @@ def load_config(
         config.peer_transport_options,
         config.unsafe,
         config.listener_flags,
+        config.old_backend_options,
     )
 
 
@@ -172,8 +181,20 @@ def _add_overrides(
         config.warnings.append(f"ignored because config-file is set: {names}")
 
 
+def _add_stored_plugins(config: ConfigBuilder) -> None:
+    from revstore.replica.repair_files import find_manifest  # Slow to import.
+
+    # Opening the directory reports these errors, or repairs their cause.
+    with suppress(OSError, ValueError, StorageError):
+        path = config["data-dir"] or checks.default_data_dir(config["name"])
+        if manifest := find_manifest(Path(path)):
+            config.follow_directory(manifest["backend"], manifest["wal"])
+
+
 def _add_option_variables(config: ConfigBuilder, environ: Mapping[str, str]) -> None:
     names = [config[flag] for flag in (*KINDS, "peer-transport")]
+    if config["convert-backend"] and config.stored_backend:
+        names.append(config.stored_backend)
     plugins = {name.upper().replace("-", "_"): name for name in names}
     for variable, text in sorted(environ.items()):
         if not variable.startswith(OPTION_PREFIX):
@@ -189,7 +210,7 @@ def _add_option_variables(config: ConfigBuilder, environ: Mapping[str, str]) -> 
                 PluginOption("", plugins[prefix], name, value, origin)
             )
         else:
-            config.problems.append(
+            config.report_unused_option(
                 f"{origin}: no such plugin is in use; expected {OPTION_PREFIX}<PLUGIN>_"
                 f"<OPTION> with one of {', '.join(sorted(plugins))}"
             )

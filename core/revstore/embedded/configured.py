@@ -30,6 +30,7 @@ class Configuration:
         self._file = None if file is None else absolute_path(file)
         self._written = self._load({})
         config = self._written.config
+        self.converts_backend = config.convert_backend
         if len(config.initial_cluster) > 1 or config.initial_cluster_state != "new":
             raise ConfigError(
                 f"{self._file} describes a cluster, but an embedded store is a single "
@@ -49,6 +50,10 @@ class Configuration:
             if origins[kind] != DEFAULT_ORIGIN
             and origins[kind].startswith("profile ") == from_profile
         }
+
+    def backend_options(self, name: str) -> dict[str, Any]:
+        """Return the options that a backend would get if it were selected."""
+        return self._load({"backend": name}).plugin_options["backend"]
 
     def settings(self, plugins: Mapping[Kind, str]) -> dict[str, Any]:
         """Return the ``MemberSettings`` fields that are set, for the given plugins."""

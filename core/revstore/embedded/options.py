@@ -14,6 +14,8 @@ class _MemberOptions(TypedDict, total=False):
 
     wal_dir: AnyPath | None
     name: str
+    convert_backend: bool
+    old_backend_options: Mapping[str, Any]
     peer_urls: tuple[str, ...]
     client_urls: tuple[str, ...]
     initial_cluster: Mapping[str, tuple[str, ...]]

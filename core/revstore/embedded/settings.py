@@ -110,7 +110,8 @@ def make_settings(
     """Build the settings.
 
     Precedence, from highest to lowest: arguments, the file, the plugins that the
-    directory already uses, the profile, the defaults.
+    directory already uses, the profile, the defaults. With ``convert_backend``, the
+    profile's backend goes before the directory's.
 
     Raises:
         UsageError, ConfigError: a setting is unknown, or its value is invalid.
@@ -126,16 +127,22 @@ def make_settings(
     directory = absolute_path(path)
     defaults = TEMPORARY if path == MEMORY else DURABLE
     chosen: dict[Kind, Any] = {"backend": backend, "wal": wal, "consensus": consensus}
+    stored = _stored_plugins(directory)
+    from_profile = source.plugins(from_profile=True) if source else {}
+    converts = settings.get("convert_backend", source and source.converts_backend)
     layers: list[Mapping[Kind, Any]] = [
         chosen,
         source.plugins(from_profile=False) if source else {},
-        _stored_plugins(directory),
-        source.plugins(from_profile=True) if source else {},
+        {"backend": from_profile.get("backend")} if converts else {},
+        stored,
+        from_profile,
         defaults.plugins,
     ]
     names = {kind: next(x[kind] for x in layers if x.get(kind)) for kind in chosen}
     fields: dict[str, Any] = {"quota_bytes": 0}
     fields |= source.settings(names) if source else {}
+    if source and converts and stored["backend"]:
+        fields["old_backend_options"] = source.backend_options(stored["backend"])
     if path == MEMORY:
         fields.pop("wal_dir", None)  # That directory belongs to a durable store.
     given = {"backend": backend_options, "wal": wal_options}

@@ -314,12 +314,17 @@ class EmbeddedShell:
     def _open_member(self) -> Replica:
         open_stores.wait_until_released(self)
         check_in_place(self.settings.data_dir)
+        plugins = self._plugins or PluginManager()
         until = inf if self._lock_deadline is None else self._lock_deadline
         while True:
             try:
+                if self.settings.convert_backend:
+                    from revstore.replica.startup.conversion import convert_backend
+
+                    convert_backend(self.settings, plugins, lambda: self.will_close)
                 member = open_member(
                     self.settings,
-                    self._plugins or PluginManager(),
+                    plugins,
                     self,
                     threaded=True,
                     mode=self.mode,

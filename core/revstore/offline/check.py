@@ -15,7 +15,6 @@ from revstore.common.file_kinds import wrong_kind
 from revstore.errors import ConfigError, CorruptionError, DivergedError
 from revstore.interfaces.backend import Pair
 from revstore.offline.member_files import InspectionView, MemberFiles
-from revstore.offline.source import NO_OPTIONS, OPTIONS_HINT, SourceOptions
 from revstore.plugin.manager import PluginManager
 from revstore.replica.external.cache import is_cache
 from revstore.replica.rebuild import is_rebuilding, publishes
@@ -24,6 +23,11 @@ from revstore.replica.repair_files import DAMAGED, RepairFiles
 from revstore.replica.snapshot_inbox import FileInbox
 from revstore.replica.startup.bootstrap import MemberStorage, check_log_range
 from revstore.replica.startup.conf_entries import draft_store
+from revstore.replica.startup.stopped_member import (
+    NO_OPTIONS,
+    OPTIONS_HINT,
+    SourceOptions,
+)
 from revstore.state.apply.cluster import ClusterState
 from revstore.state.apply.entries import decode_log_id, decode_metadata
 from revstore.state.mvcc import tables

@@ -24,11 +24,11 @@ from revstore.replica.settings import MemberSettings
 from revstore.replica.snapshot_inbox import FileInbox
 from revstore.replica.startup.bootstrap import PluginFactory, read_applied_index
 from revstore.replica.startup.datadir import DataDir, has_data
+from revstore.replica.startup.stopped_member import in_use_error, save_for_startup
 from revstore.state.apply import entries
 from revstore.state.apply.cluster import ClusterState
 from revstore.state.mvcc import tables
 from revstore.state.mvcc.store import Store
-from revstore.state.snapshot.writer import describe, write_snapshot
 from revstore.types import ConfState, Entry, HardState, SnapshotMeta
 
 
@@ -105,30 +105,18 @@ class MemberBuilder:
         )
         with closing(backend):
             if read_applied_index(backend):
-                raise _in_use_error("backend", choice.name)
+                raise in_use_error("backend", choice.name)
             store = load(backend)
             store.flush(sync=True)
             conf = ClusterState(store).conf_state() or ConfState()
             store.close()
             if not backend.capabilities.persistent:
-                self._save_snapshot(backend)
+                inbox = FileInbox(self.directory.path / "member" / "snapshot.in")
+                ids = self.identity
+                save_for_startup(backend, inbox, ids.member_id, ids.cluster_id)
         return store.revision, SnapshotMeta(
             store.applied_index, store.applied_term, conf
         )
-
-    def _save_snapshot(self, backend: Backend) -> None:
-        """Save a snapshot for a non-persistent backend to load on every startup."""
-        ids = self.identity
-        spool = FileInbox(self.directory.path / "member" / "snapshot.in").spool()
-        try:
-            with backend.snapshot() as reader:
-                header = describe(reader, ids.cluster_id, ids.member_id)
-                for chunk in write_snapshot(reader, header):
-                    spool.write(chunk)
-            spool.finish()
-            spool.commit()
-        finally:
-            spool.discard()
 
     def write_log(
         self, meta: SnapshotMeta, state: HardState, batches: Iterable[list[Entry]] = ()
@@ -145,7 +133,7 @@ class MemberBuilder:
         )
         with closing(wal):
             if wal.recovery().metadata != metadata:
-                raise _in_use_error("wal", choice.name)
+                raise in_use_error("wal", choice.name)
             if meta.index:
                 wal.save_snapshot(meta)
             for batch in batches:
@@ -154,10 +142,3 @@ class MemberBuilder:
             commit = max(state.commit, meta.index)
             wal.append(msgspec.structs.replace(state, commit=commit), [])
             wal.sync()
-
-
-def _in_use_error(kind: str, name: str) -> ConfigError:
-    return ConfigError(
-        f"the options of {kind} {name!r} point to a store that already has data, which "
-        "was not changed; give the new member a store of its own"
-    )

@@ -7,15 +7,15 @@ from pathlib import Path
 
 from revstore.common.file_kinds import wrong_kind
 from revstore.errors import ConfigError
-from revstore.offline.source import (
+from revstore.replica.repair_files import check_in_place
+from revstore.replica.startup.bootstrap import PluginFactory, read_applied_index
+from revstore.replica.startup.datadir import manifest_backend
+from revstore.replica.startup.stopped_member import (
     NO_OPTIONS,
     SourceOptions,
     empty_backend_error,
     open_stopped_member,
 )
-from revstore.replica.repair_files import check_in_place
-from revstore.replica.startup.bootstrap import PluginFactory, read_applied_index
-from revstore.replica.startup.datadir import manifest_backend
 from revstore.state.mvcc.options import StoreOptions
 from revstore.state.mvcc.store import Store
 

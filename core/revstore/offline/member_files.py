@@ -15,7 +15,6 @@ from revstore.errors import ConfigError, CorruptionError, LockedError
 from revstore.interfaces.backend import Backend, Pair, Snapshot
 from revstore.interfaces.inspection import BackendInspection, Gap, LogInspection
 from revstore.interfaces.wal import Wal, WalRecovery
-from revstore.offline.source import SourceOptions, find_log
 from revstore.plugin.manager import PluginManager
 from revstore.replica.repair_files import check_in_place
 from revstore.replica.startup.datadir import ID_FILE, LOCK, MEMBER, check_ids
@@ -27,6 +26,7 @@ from revstore.replica.startup.manifest import (
     read_manifest,
 )
 from revstore.replica.startup.open_marker import check_not_copied
+from revstore.replica.startup.stopped_member import SourceOptions, find_log
 from revstore.state.mvcc import tables
 from revstore.state.mvcc.meta_row import STATE_KEY, StoreState, decode_state
 from revstore.state.snapshot.install import Installation

@@ -32,7 +32,6 @@ from revstore.backup.file import Progress, no_progress
 from revstore.backup.load import (
     conf_of_members,
     load_cluster_version,
-    load_history,
     load_member,
     load_store,
     read_state,
@@ -43,7 +42,6 @@ from revstore.interfaces.backend import Backend
 from revstore.interfaces.wal import Wal
 from revstore.offline import datadir
 from revstore.offline.etcd_tail import check_tail
-from revstore.offline.source import NO_OPTIONS, SourceOptions, open_stopped_member
 from revstore.proto.raft_internal_pb2 import InternalRaftRequest
 from revstore.replica import ids, repair
 from revstore.replica.external.cache import is_cache
@@ -51,10 +49,15 @@ from revstore.replica.repair_files import check_in_place
 from revstore.replica.settings import MemberSettings
 from revstore.replica.startup.bootstrap import PluginFactory
 from revstore.replica.startup.datadir import manifest_backend
+from revstore.replica.startup.stopped_member import (
+    NO_OPTIONS,
+    SourceOptions,
+    open_stopped_member,
+)
 from revstore.state.apply import entries
 from revstore.state.apply.cluster import ClusterState
-from revstore.state.mvcc import tables
-from revstore.state.mvcc.export_import import StoreView
+from revstore.state.mvcc.options import StoreOptions
+from revstore.state.mvcc.row_copy import copy_rows
 from revstore.state.mvcc.store import Store
 from revstore.types import Entry, EntryType
 
@@ -103,7 +106,7 @@ def migrate(
             )
             wal, load = open_etcd(source, wal_dir, plugins, Path(scratch), stack)
         else:
-            wal, load = _open_revstore(source, options, plugins, directory.path, stack)
+            wal, load = _open_revstore(source, options, plugins, stack)
         recovery = wal.recovery()
         member, cluster = entries.decode_metadata(recovery.metadata)
         # Peers check the log ID. An etcd member does not have one yet.
@@ -126,29 +129,18 @@ def migrate(
 
 
 def _open_revstore(
-    source: Path,
-    options: SourceOptions,
-    plugins: PluginFactory,
-    scratch: Path,
-    stack: ExitStack,
+    source: Path, options: SourceOptions, plugins: PluginFactory, stack: ExitStack
 ) -> tuple[Wal, Loader]:
-    old_backend, wal = open_stopped_member(source, options, plugins, stack)
+    old_backend, wal, _ = open_stopped_member(source, options, plugins, stack)
     if is_cache(wal.recovery().metadata):
         raise ConfigError(
             f"{source} is only a cache of an external log; to change its backend, start "
-            "the member with an empty data directory"
+            "the member with --convert-backend, or with an empty data directory"
         )
 
     def load(progress: Progress, backend: Backend) -> Store:
-        with old_backend.snapshot() as snapshot:
-            view = StoreView(snapshot)
-            store = load_history(
-                view.log_batches(), view.state, backend, scratch, progress
-            )
-            for keyspace in tables.SYSTEM_KEYSPACES:
-                for key, row in view.system_scan(keyspace):
-                    store.system_put(keyspace, key, row)
-        return store
+        copy_rows(old_backend, backend, progress)
+        return Store(backend, StoreOptions(compaction_hashes=False))
 
     return wal, load
 

@@ -23,10 +23,10 @@ from revstore.offline.migrate import open_etcd, read_entries
 from revstore.offline.replay import apply_entry, make_machine
 from revstore.offline.restore import build_new_cluster
 from revstore.offline.salvage import is_request, plan_salvage
-from revstore.offline.source import SourceOptions
 from revstore.offline.versions import ETCD_DATABASE, open_database
 from revstore.plugin.manager import PluginManager
 from revstore.proto.lease_pb2 import Lease
+from revstore.replica.startup.stopped_member import SourceOptions
 from revstore.state.auth.state import AuthState
 from revstore.state.mvcc import tables
 from revstore.state.mvcc.store import Store

@@ -33,12 +33,12 @@ from revstore.offline.member_files import (
     MemberFiles,
 )
 from revstore.offline.restore import build_new_cluster
-from revstore.offline.source import NO_OPTIONS, SourceOptions
 from revstore.plugin.manager import PluginManager
 from revstore.proto.lease_pb2 import Lease
 from revstore.replica.external.cache import is_cache
 from revstore.replica.settings import MemberSettings, PluginChoice
 from revstore.replica.startup.conf_entries import draft_store
+from revstore.replica.startup.stopped_member import NO_OPTIONS, SourceOptions
 from revstore.requests import Tag
 from revstore.state.apply import entries
 from revstore.state.apply.alarms import Alarms

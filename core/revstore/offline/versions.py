@@ -16,9 +16,9 @@ from revstore.common.platform import try_lock
 from revstore.errors import ConfigError, CorruptionError, LockedError
 from revstore.interfaces.backend import Pair
 from revstore.offline.member_files import InspectionView, MemberFiles
-from revstore.offline.source import SourceOptions
 from revstore.plugin.manager import PluginManager
 from revstore.proto.kv_pb2 import KeyValue
+from revstore.replica.startup.stopped_member import SourceOptions
 from revstore.state.mvcc import tables
 from revstore.state.mvcc.changes import decode_change
 from revstore.state.mvcc.meta_row import PLAIN_FORMAT

@@ -40,6 +40,7 @@ from revstore.replica.startup.datadir import (
     list_contents,
     write_file,
 )
+from revstore.replica.startup.manifest import Manifest, read_manifest
 
 DAMAGED = "damaged"
 MOVING = "damaged.tmp"
@@ -195,6 +196,14 @@ def is_set_aside(data_dir: Path) -> bool:
     if has_data(data_dir) or not (data_dir / DAMAGED).is_dir():
         return False
     return (data_dir / UNFINISHED).exists() or not _has_files(data_dir)
+
+
+def find_manifest(data_dir: Path) -> Manifest | None:
+    """Return the manifest, even in the middle of a repair. Raises: StorageError."""
+    places = [data_dir]
+    if is_set_aside(data_dir):
+        places += [data_dir / MOVING, data_dir / DAMAGED]
+    return next(map(read_manifest, filter(has_data, places)), None)
 
 
 def _has_files(data_dir: Path) -> bool:

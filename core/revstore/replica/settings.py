@@ -38,6 +38,10 @@ class MemberSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Defaults to a subdirectory of ``data_dir``."""
     name: str = "default"
     backend: PluginChoice = PluginChoice("lmdb")
+    convert_backend: bool = False
+    """Convert a directory that has another backend, instead of refusing it."""
+    old_backend_options: Mapping[str, Any] = {}
+    """The options for reading that other backend."""
     wal: PluginChoice = PluginChoice("segment")
     consensus: PluginChoice = PluginChoice("solo")
     peer_urls: tuple[str, ...] = (DEFAULT_PEER_URL,)

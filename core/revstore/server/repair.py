@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 import time
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
@@ -85,12 +86,14 @@ class Repairs:
         if (damage := damage or self.repair.before_start()) is None:
             try:
                 async with self._probes() as probes:
+                    await self._convert_backend()
                     return await self._open(on_opened=probes.on_opened)
             except (CorruptionError, OutdatedError) as exc:
                 damage = exc
         while not isinstance(damage, DivergedError):
             LOG.error("this member's data is damaged", error=f"{damage}")
             async with self._report(damage, self.repair.count):
+                await self._convert_backend()  # An outdated member was not opened.
                 ids = await self._replace_files(damage)
                 try:
                     node = await self._open(joining=ids and RejoinInfo(*ids))
@@ -101,6 +104,20 @@ class Repairs:
                 node.repairs = self.repair.count
                 return node
         raise damage
+
+    async def _convert_backend(self) -> None:
+        """Convert on a thread, so that the loop answers probes and signals."""
+        if not self._settings.convert_backend:
+            return
+        from revstore.replica.startup.conversion import convert_backend
+
+        canceled = threading.Event()
+        try:
+            await asyncio.to_thread(
+                convert_backend, self._settings, self._plugins, canceled.is_set
+            )
+        finally:
+            canceled.set()
 
     async def _replace_files(self, damage: Damage) -> tuple[int, int] | None:
         settings, repair = self._settings, self.repair

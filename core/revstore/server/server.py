@@ -69,6 +69,8 @@ def member_settings(loaded: LoadedConfig) -> MemberSettings:
         wal_dir=Path(config.wal_dir) if config.wal_dir else None,
         name=config.name,
         backend=plugin_choice(loaded, "backend", plugins),
+        convert_backend=config.convert_backend,
+        old_backend_options=loaded.old_backend_options,
         wal=plugin_choice(loaded, "wal", plugins),
         consensus=plugin_choice(loaded, "consensus", plugins),
         peer_urls=config.initial_advertise_peer_urls,

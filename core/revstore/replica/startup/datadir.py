@@ -9,6 +9,7 @@
         member/manifest.spare   see ``manifest``
         member/wal/        the write-ahead log, unless ``wal-dir`` is set
         member/<backend>/  the backend's files
+        member/converting  names both backends of a conversion, until one is deleted
 
 ``member`` and the directories in it may be symbolic links or mount points.
 The server and the embedded library share this layout. Invariants:
@@ -17,7 +18,8 @@ The server and the embedded library share this layout. Invariants:
    ``revstore.json.new``. An interrupted or failed creation is rolled back.
 2. The log and backend directories record the data directory's ID. This detects
    subdirectories copied from elsewhere, as well as an unmounted WAL disk.
-3. An existing directory is not changed before ``complete``, apart from its lock.
+3. An existing directory is not changed before ``complete``, apart from its lock
+   and a ``conversion``.
 """
 
 from __future__ import annotations
@@ -41,6 +43,7 @@ from revstore.common.platform import (
 from revstore.errors import ConfigError, StorageError
 from revstore.replica.startup.manifest import (
     MANIFEST,
+    SPARE,
     UNFINISHED,
     Manifest,
     has_data,
@@ -75,6 +78,7 @@ __all__ = [
 LOCK = "lock"
 MEMBER = "member"
 ID_FILE = "directory.id"
+CONVERTING = "member/converting"
 
 
 class DataDir:
@@ -124,10 +128,7 @@ class DataDir:
         for kind, expected in (("backend", backend), ("wal", wal)):
             actual = manifest.get(kind)
             if actual != expected:
-                raise ConfigError(
-                    f"data directory {self.path} was created with {kind} {actual!r}; "
-                    f"keep that setting, or use a new directory for {expected!r}"
-                )
+                raise _other_plugin_error(self.path, kind, actual, expected)
         check_ids(self.path, self.backend_path, self.wal_path, manifest)
         for subdir in (self.backend_path, self.wal_path):
             make_durable(subdir)
@@ -198,6 +199,8 @@ class DataDir:
                 sync_directory(self.path)
         except OSError as exc:
             raise StorageError(f"data directory {self.path}: {exc}") from exc
+        with suppress(OSError):  # The next start tries again.
+            self.drop_other_backend()
         with suppress(OSError):  # A full disk must not prevent a start.
             self._mend()
 
@@ -247,6 +250,62 @@ class DataDir:
         while self._new_directories:
             with suppress(OSError):
                 self._new_directories.pop().rmdir()
+
+    # ----- changing the backend; see ``conversion``. All raise OSError.
+
+    def add_backend(self, name: str) -> None:
+        """Prepare an empty directory for a second backend. Also raises ConfigError."""
+        place = self.path / MEMBER / name
+        if place.exists() and list_contents(place):
+            raise ConfigError(
+                f"backend {name!r} needs {place}, which is not empty; move its files away"
+            )
+        write_file(self.path / CONVERTING, f"{self.backend_path.name}\n{name}\n")
+        make_durable(place)
+        write_file(place / ID_FILE, read_manifest(self.path).get("id", ""))
+
+    def switch_backend(self, name: str) -> None:
+        """Make the second backend the store, atomically. Close the directory next."""
+        manifest = read_manifest(self.path)
+        # The spare overrides the manifest, so that must stand alone for the switch.
+        write_file(self.path / MANIFEST, json.dumps(manifest, indent=2))
+        (self.path / SPARE).unlink(missing_ok=True)
+        sync_directory(self.path / MEMBER)
+        manifest.update(backend=name, format=DATA_FORMAT, revstore=revstore_version())
+        write_file(self.path / MANIFEST, json.dumps(manifest, indent=2))
+
+    def drop_other_backend(self) -> None:
+        """Delete what a conversion has left: its unfinished copy, or the old files."""
+        record = self.path / CONVERTING
+        if not record.exists():
+            return
+        sync_directory(self.path)  # The switch must not be lost after the old files.
+        names = record.read_text(errors="replace").splitlines()
+        in_use = (self.backend_path.resolve(), self.wal_path)
+        for place in filter(Path.is_dir, list_contents(self.path / MEMBER)):
+            if place.name in names and place.resolve() not in in_use:
+                _clear_directory(place, list_contents(place))
+                with suppress(OSError):  # Links and mount points stay.
+                    place.rmdir()
+        record.unlink()
+        sync_directory(record.parent)
+
+
+def _other_plugin_error(
+    path: Path, kind: str, actual: object, expected: str
+) -> ConfigError:
+    advice = (
+        f"copy it with 'revstore migrate {path} --data-dir NEW --{kind} {expected}'"
+    )
+    if kind == "backend":
+        advice = (
+            "set convert-backend (convert_backend=True in Python) to convert it in "
+            f"place, or {advice}"
+        )
+    return ConfigError(
+        f"data directory {path} was created with {kind} {actual!r}, not {expected!r}. "
+        f"To keep that, leave the setting out. To change it, {advice}"
+    )
 
 
 def _check_separate(path: Path, wal_dir: Path) -> None:

@@ -1,4 +1,4 @@
-"""Opens a stopped member's log and backend for defragmentation or migration."""
+"""Opens a stopped member's log and backend to rewrite or copy its data."""
 
 from __future__ import annotations
 
@@ -27,6 +27,8 @@ from revstore.replica.startup.bootstrap import (
 from revstore.replica.startup.datadir import MEMBER, DataDir
 from revstore.replica.startup.manifest import Manifest, read_manifest
 from revstore.state.mvcc import tables
+from revstore.state.snapshot.writer import describe, write_snapshot
+from revstore.types import SnapshotMeta
 
 OPTIONS_HINT = (
     "if the member runs with options for this plugin, pass the same ones with --set or "
@@ -48,6 +50,7 @@ NO_OPTIONS = SourceOptions()
 class StoppedMember(NamedTuple):
     backend: Backend
     wal: Wal
+    directory: DataDir
 
 
 def find_log(path: Path, manifest: Manifest, wal_dir: Path | None) -> Path:
@@ -60,12 +63,17 @@ def find_log(path: Path, manifest: Manifest, wal_dir: Path | None) -> Path:
 
 
 def open_stopped_member(
-    path: Path, options: SourceOptions, plugins: PluginFactory, stack: ExitStack
+    path: Path,
+    options: SourceOptions,
+    plugins: PluginFactory,
+    stack: ExitStack,
+    *,
+    verify: bool = True,
 ) -> StoppedMember:
     """Lock, open and verify a member's data; ``stack`` closes it.
 
     A plugin's options may say where its data is. Without them it opens another, empty
-    store, so that is rejected.
+    store, so that is rejected. Without ``verify``, the caller must check the rows.
 
     Raises:
         ConfigError: a plugin has opened an empty store.
@@ -100,8 +108,34 @@ def open_stopped_member(
     if not is_cache(wal.recovery().metadata):
         check_log_range(storage, applied, wal.first_index(), wal.last_index())
     # A rewrite would give damaged data new checksums, or destroy what is readable.
-    verify_rows(backend)
-    return StoppedMember(backend, wal)
+    if verify:
+        verify_rows(backend)
+    return StoppedMember(backend, wal, directory)
+
+
+def save_for_startup(
+    backend: Backend, inbox: FileInbox, member_id: int, cluster_id: int
+) -> SnapshotMeta:
+    """Save the snapshot that a non-persistent backend loads at every start."""
+    spool = inbox.spool()
+    try:
+        with backend.snapshot() as reader:
+            header = describe(reader, cluster_id, member_id)
+            for chunk in write_snapshot(reader, header):
+                spool.write(chunk)
+        spool.finish()
+        spool.commit()
+    finally:
+        spool.discard()
+    return SnapshotMeta(header.index, header.term, header.conf_state)
+
+
+def in_use_error(kind: str, name: str) -> ConfigError:
+    """Return the error for a plugin that should have opened an empty store."""
+    return ConfigError(
+        f"the options of {kind} {name!r} point to a store that already has data, which "
+        "was not changed; give the new member a store of its own"
+    )
 
 
 def empty_backend_error(path: Path) -> ConfigError:
