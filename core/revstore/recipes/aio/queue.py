@@ -19,7 +19,7 @@ from revstore.errors import (
 )
 from revstore.library.aio.store import AsyncBaseStore
 from revstore.library.arguments import deadline_after, time_left, to_number
-from revstore.library.txn import Compare, Delete, Operation, Put
+from revstore.library.txn import Compare, Delete, Get, Operation, Put
 from revstore.library.values import KeyValue, V, W, WatchCanceled
 from revstore.recipes.aio.access import (
     claim_lease,
@@ -195,8 +195,10 @@ class AsyncQueue(Generic[V, W]):
 
     async def count(self) -> int:
         """Return the number of jobs that wait, run or back off."""
+        # A follower may answer an empty transaction with an old revision.
+        any_read = [Get(f"{self._name}/last")]
         while True:
-            view = self._store.at((await self._store.txn([])).revision)
+            view = self._store.at((await self._store.txn([], any_read)).revision)
             with suppress(errors.CompactedError):
                 items = await view.count(prefix=f"{self._name}/items/")
                 return items - await view.count(prefix=f"{self._name}/.parked/")

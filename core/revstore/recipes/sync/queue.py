@@ -20,7 +20,7 @@ from revstore.errors import (
 )
 from revstore.library.arguments import deadline_after, time_left, to_number
 from revstore.library.sync.store import BaseStore
-from revstore.library.txn import Compare, Delete, Operation, Put
+from revstore.library.txn import Compare, Delete, Get, Operation, Put
 from revstore.library.values import KeyValue, V, W, WatchCanceled
 from revstore.recipes.attempts import ATTEMPTS, Attempts, DeadJob, JobKeys, JobPolicy
 from revstore.recipes.sync.access import (
@@ -196,8 +196,10 @@ class Queue(Generic[V, W]):
 
     def count(self) -> int:
         """Return the number of jobs that wait, run or back off."""
+        # A follower may answer an empty transaction with an old revision.
+        any_read = [Get(f"{self._name}/last")]
         while True:
-            view = self._store.at((self._store.txn([])).revision)
+            view = self._store.at((self._store.txn([], any_read)).revision)
             with suppress(errors.CompactedError):
                 items = view.count(prefix=f"{self._name}/items/")
                 return items - view.count(prefix=f"{self._name}/.parked/")
