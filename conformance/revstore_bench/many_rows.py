@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from functools import partial
 from pathlib import Path
 from random import Random
+from threading import Event
 
 from revstore.proto import rpc_pb2
 from revstore_bench import chores, remote
@@ -26,6 +28,7 @@ VALUE_BYTES = 256
 VERSIONS = 2
 PUTS_PER_TXN = 20
 CLIENTS = 100
+PUT_INTERVAL_S = 0.5
 
 
 class ManyRowsBenchmark(LoadsBenchmark):
@@ -135,7 +138,18 @@ class _Store:
         learner = self._cluster.members[-1]
         self._pids.append(learner.pid)
         index = self._leader.status().raftAppliedIndex
-        learner.wait_until_applied(index, chores.TIMEOUT_S)
+        is_done = Event()
+        with ThreadPoolExecutor(1) as thread:
+            thread.submit(self._put_until, is_done)
+            try:
+                learner.wait_until_applied(index, chores.TIMEOUT_S)
+            finally:
+                is_done.set()
+
+    def _put_until(self, is_done: Event) -> None:
+        """etcd's learner can hang in its start until an entry follows its snapshot."""
+        while not is_done.wait(PUT_INTERVAL_S):
+            self._leader.accepts_put()
 
     def _stop_learner(self) -> None:
         learner = self._cluster.members[-1]
