@@ -39,6 +39,7 @@ def check_store(path, backend, expected):
 
 @pytest.mark.parametrize(("old", "new"), list(permutations(BACKENDS, 2)))
 def test_there_and_back(tmp_path, old, new):
+    """Identity, history and leases survive, and each backend accepts writes."""
     expected = create(tmp_path, old)
     for backend in (new, old):
         with convert(tmp_path, backend) as store:
@@ -49,6 +50,7 @@ def test_there_and_back(tmp_path, old, new):
 
 
 def test_refusal_names_both_ways(tmp_path):
+    """Without the setting, the error says how to convert, and nothing changes."""
     expected = create(tmp_path)
     with pytest.raises(ConfigError, match=r"convert-backend.*revstore migrate"):
         open_store(tmp_path, backend="rocksdb")
@@ -56,12 +58,14 @@ def test_refusal_names_both_ways(tmp_path):
 
 
 def test_open_store_is_not_converted(tmp_path):
+    """A conversion needs the directory's lock."""
     with open_store(tmp_path), pytest.raises(LockedError):
         convert(tmp_path, "rocksdb")
     assert backends_of(tmp_path) == {"lmdb"}
 
 
 def test_other_processes_attach_without_the_setting(tmp_path):
+    """It is not among the settings that the sharing processes must agree on."""
     create(tmp_path)
     with (
         convert(tmp_path, "rocksdb", shared=True) as owner,
@@ -72,6 +76,7 @@ def test_other_processes_attach_without_the_setting(tmp_path):
 
 
 def test_copy_that_lacks_rows_is_discarded(tmp_path, monkeypatch):
+    """The comparison finds a loss that the copy's own checksums do not show."""
     expected = create(tmp_path)
     add = Refill.add
 
@@ -85,6 +90,7 @@ def test_copy_that_lacks_rows_is_discarded(tmp_path, monkeypatch):
 
 
 def test_damage_is_not_copied(tmp_path):
+    """The copy would give the damaged row a valid checksum."""
     with open_store(tmp_path) as store:
         store.put("key", "precious")
     file = tmp_path / "member" / "lmdb" / "data.mdb"
@@ -95,6 +101,7 @@ def test_damage_is_not_copied(tmp_path):
 
 
 def test_copy_above_the_quota_is_discarded(tmp_path):
+    """RocksDB compresses values that LMDB stores in full."""
     with open_store(tmp_path, backend="rocksdb") as store:
         for number in range(4):
             store.put(f"{number}", bytes(500_000))
@@ -105,6 +112,7 @@ def test_copy_above_the_quota_is_discarded(tmp_path):
 
 
 def test_canceled_copy_is_discarded(tmp_path):
+    """A signal during the start ends the conversion at the next batch."""
     expected = create(tmp_path)
     settings = make_settings(tmp_path, backend="rocksdb")
     has_begun = (tmp_path / "member" / "rocksdb").exists
@@ -114,6 +122,7 @@ def test_canceled_copy_is_discarded(tmp_path):
 
 
 def test_link_places_the_copy_only_in_an_empty_directory(tmp_path):
+    """A conversion never takes over files that it would later delete."""
     path, disk = tmp_path / "data", tmp_path / "disk"
     expected = create(path)
     disk.mkdir()
@@ -130,6 +139,7 @@ def test_link_places_the_copy_only_in_an_empty_directory(tmp_path):
 @pytest.mark.parametrize("converts", [False, True])
 @pytest.mark.parametrize("profile", [{}, {"profile": "read-heavy"}])
 def test_directory_chooses_an_unset_backend(tmp_path, profile, converts):
+    """A server and a program rank the directory and the profile alike."""
     open_store(tmp_path, backend="rocksdb").close()
     expected = "lmdb" if profile and converts else "rocksdb"
     flags = {"data-dir": f"{tmp_path}", "convert-backend": f"{converts}", **profile}
@@ -139,6 +149,7 @@ def test_directory_chooses_an_unset_backend(tmp_path, profile, converts):
 
 
 def test_old_options_work_before_and_after(tmp_path):
+    """One command line serves for the conversion and for later starts."""
     open_store(tmp_path, backend="rocksdb").close()
     flags = {
         "data-dir": f"{tmp_path}",
@@ -169,6 +180,7 @@ def leave_free(disk, size):
 
 
 def test_space_is_checked_first(disk):
+    """The error names the need, instead of an engine's failed write."""
     expected = create(disk / "data", value_bytes=20_000)
     leave_free(disk, 200_000)
     with pytest.raises(ConfigError, match="needs about"):
@@ -182,6 +194,7 @@ def test_space_is_checked_first(disk):
     ("old", "new"), [("lmdb", "rocksdb"), ("rocksdb", "lmdb"), ("lmdb", "memory")]
 )
 def test_disk_that_fills_up_loses_nothing(disk, monkeypatch, long_run, old, new):
+    """Each attempt gets further, and is followed by a start without a conversion."""
     monkeypatch.setattr(conversion, "SPACE_FACTOR", 0)
     path = disk / "data"
     expected = create(path, old)
