@@ -27,6 +27,7 @@ MASKS = (
     (r"\"took\":\"[^\"]*\"", '"took":"TIME"'),
     (r"took too long \([^)]*\)", "took too long (TIME)"),
     (r"remaining\(\d+s\)", "remaining(SECONDS)"),
+    (r'"TTL" : \d+(?=\n"GrantedTTL")', '"TTL" : SECONDS'),
     (r"\"ttl\":\d+,\"granted", '"ttl":SECONDS,"granted'),
 )
 """Patterns that vary from run to run, and their replacements."""
