@@ -180,10 +180,14 @@ class ConfigBuilder:
 
         After a conversion, the same command line still has the old backend's options.
         """
-        (self.warnings if self["convert-backend"] else self.problems).append(message)
+        if self["convert-backend"]:
+            self.warnings.append(message)
+        else:
+            self.problems.append(message)
 
     def _converts_from(self, kind: str, plugin: str) -> bool:
-        is_old = plugin == self.stored_backend != self["backend"]
+        """Return whether a plugin is the backend that this start replaces."""
+        is_old = plugin == self.stored_backend and plugin != self["backend"]
         return self["convert-backend"] and is_old and kind in ("", "backend")
 
     def resolve_options(self) -> dict[Kind, dict[str, Any]]:

@@ -93,7 +93,8 @@ class Repairs:
         while not isinstance(damage, DivergedError):
             LOG.error("this member's data is damaged", error=f"{damage}")
             async with self._report(damage, self.repair.count):
-                await self._convert_backend()  # An outdated member was not opened.
+                # Damage that was known before the start has skipped the call above.
+                await self._convert_backend()
                 ids = await self._replace_files(damage)
                 try:
                     node = await self._open(joining=ids and RejoinInfo(*ids))

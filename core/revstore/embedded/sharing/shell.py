@@ -56,6 +56,7 @@ POLL_S = 0.025
 RETRY_S = 0.5
 """The pause after a failed takeover, in which other processes can try."""
 FILE_CHECK_S = 0.25
+"""How often the owner checks that its directory and socket are still in place."""
 PROBE_TIMEOUT_S = 1.0
 TIMER_SLACK_S = 0.001
 
