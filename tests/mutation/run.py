@@ -1,4 +1,4 @@
-"""Measures the conformance suite against mutants of the two SQLite examples.
+"""Measures the conformance suite against mutants of an SQLite backend and log.
 
 Each mutant runs the quick checks, cheapest first, until one fails; an unknown survivor
 then runs the full checks. Exits with 1 if a mutant survives that ``survivors.toml`` does
@@ -28,9 +28,14 @@ from revstore_conformance.deadline import run_with_deadline
 from revstore_conformance.failures import Unsupported
 from revstore_conformance.harness import Subject
 
-EXAMPLES = Path(__file__).resolve().parents[2] / "examples"
+REPOSITORY = Path(__file__).resolve().parents[2]
 SURVIVORS = Path(__file__).with_name("survivors.toml")
-TARGETS = {"sqlite": ("backend", "backend.py"), "sqlitelog": ("wal", "log.py")}
+TARGETS = {
+    "direct": ("backend", "tests/support/direct_sqlite/backend.py"),
+    "sqlitelog": ("wal", "examples/revstore-sqlitelog/src/revstore_sqlitelog/log.py"),
+}
+UNMET_CLAUSES = ("B-31", "B-32", "B-34")
+"""The unchanged ``direct`` backend breaks these, so their checks cannot judge a mutant."""
 FULL = "-full"
 """Marks the name of a check that runs at full scale."""
 CALL_TIMEOUT_S = 4.0
@@ -42,8 +47,7 @@ Costs = dict[str, float]
 
 
 def source_file(plugin: str) -> Path:
-    package = EXAMPLES / f"revstore-{plugin}" / "src" / f"revstore_{plugin}"
-    return package / TARGETS[plugin][1]
+    return REPOSITORY / TARGETS[plugin][1]
 
 
 def classified(plugin: str) -> dict[str, str]:
@@ -53,7 +57,7 @@ def classified(plugin: str) -> dict[str, str]:
 
 
 def subject(plugin: str, quick: bool = True) -> Subject:
-    module = f"revstore_{plugin}.plugin"
+    module = f"{source_file(plugin).parent.name}.plugin"
     return Subject(kind=TARGETS[plugin][0], module=module, name=plugin, quick=quick)
 
 
@@ -112,7 +116,12 @@ def _passes(plugin: str, name: str, root: Path) -> bool:
 def measure(plugin: str, only: tuple[str, ...], thorough: bool) -> bool:
     """Print each mutant's fate and the score; return True if all are as classified."""
     source, known = source_file(plugin).read_text("utf-8"), classified(plugin)
-    failed, costs = run_checks(plugin, source, list(subject(plugin).checks()))
+    usable = [
+        name
+        for name, check in subject(plugin).checks().items()
+        if not (check.__doc__ or "").startswith(UNMET_CLAUSES)
+    ]
+    failed, costs = run_checks(plugin, source, usable)
     if failed:
         raise click.ClickException(f"{plugin} fails {failed} without any mutation")
     kills, fates = Counter[tuple[str, str]](), Counter[str]()

@@ -30,7 +30,7 @@ def examples(name: str) -> list[str]:
 
 def test_registration_example() -> None:
     """The page's example registers a plugin and opens a backend."""
-    (example,) = examples("writing.md")
+    _, example = examples("writing.md")
     exec(example, {})
 
 

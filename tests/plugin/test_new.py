@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from importlib import import_module
 from pathlib import Path
 from typing import Any
 
@@ -39,6 +40,19 @@ def test_new_plugin_works_under_its_own_name(
     manager = PluginManager({})
     (report,) = [entry for entry in manager.all() if entry.name == name]
     assert (report.kind, diagnose(manager, report)) == (kind, "")
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_registering_imports_no_driver(kind, tmp_path, monkeypatch):
+    """A template's plugin.py leaves the implementation to its factory."""
+    folder = make_repository(kind, f"lazy{kind}", tmp_path)
+    monkeypatch.syspath_prepend(str(folder / "src"))
+    package = f"revstore_lazy{kind}."
+    plugin = import_module(package + "plugin")
+    getattr(plugin, f"revstore_register_{kind}")(PluginManager({}).register)
+    assert [name for name in sys.modules if name.startswith(package)] == [
+        plugin.__name__
+    ]
 
 
 def test_rejects_unusable_names(tmp_path: Path) -> None:

@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import Any
 
 from msgspec.structs import replace
-from revstore_sqlite.backend import SqliteBackend, SqliteSnapshot
 from tests.conformance.faulty.plugin import make_hook
+from tests.support.direct_sqlite.backend import SqliteBackend, SqliteSnapshot
 from tests.support.old_lmdb import create_unpadded
 
 from revstore.errors import StorageError, UsageError

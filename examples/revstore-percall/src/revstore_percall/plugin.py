@@ -5,11 +5,16 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from revstore.hookspecs import NoOptions, TransportPlugin, hookimpl
-from revstore.interfaces.transport import Transport
-from revstore_percall.transport import CAPABILITIES, PerCallTransport
+from revstore.interfaces.transport import Transport, TransportCapabilities
+
+SCHEME = "percall"
+CAPABILITIES = TransportCapabilities(clients=True, channel_schemes=(SCHEME,))
 
 
 def make(options: NoOptions) -> Transport:
+    # Import here, so that listing plugins is fast and needs no driver.
+    from revstore_percall.transport import PerCallTransport
+
     return PerCallTransport()
 
 

@@ -31,16 +31,14 @@ from revstore.interfaces.transport import (
     Stream,
     StreamHandler,
     Transport,
-    TransportCapabilities,
 )
 from revstore.interfaces.transport_tools import (
     INTERNAL_ERROR,
     services_of,
     unimplemented,
 )
+from revstore_percall.plugin import CAPABILITIES, SCHEME
 
-SCHEME = "percall"
-CAPABILITIES = TransportCapabilities(clients=True, channel_schemes=(SCHEME,))
 OPEN, MESSAGE, END = b"O", b"M", b"E"
 HEADER_BYTES = 5
 

@@ -12,7 +12,6 @@ from revstore.errors import InvariantViolation, UsageError
 from revstore.interfaces.consensus import (
     ConfChange,
     Consensus,
-    ConsensusCapabilities,
     ConsensusStart,
     Message,
     Persist,
@@ -22,8 +21,8 @@ from revstore.interfaces.consensus import (
     Status,
 )
 from revstore.types import ConfState, Entry, HardState
+from revstore_single.plugin import CAPABILITIES
 
-CAPABILITIES = ConsensusCapabilities(multi_member=False)
 COMMITTED_MAX = 10_000
 """Maximum number of committed entries in one Ready."""
 SINGLE_MEMBER_ONLY = (

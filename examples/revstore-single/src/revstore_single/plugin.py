@@ -5,12 +5,20 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from revstore.hookspecs import ConsensusPlugin, NoOptions, hookimpl
-from revstore.interfaces.consensus import Consensus, ConsensusStart
-from revstore_single.machine import CAPABILITIES, SingleConsensus
+from revstore.interfaces.consensus import (
+    Consensus,
+    ConsensusCapabilities,
+    ConsensusStart,
+)
+
+CAPABILITIES = ConsensusCapabilities(multi_member=False)
 
 
 def make(start: ConsensusStart, options: NoOptions) -> Consensus:
     """Create the state machine. Raises: UsageError if there are other members."""
+    # Import here, so that listing plugins is fast and needs no driver.
+    from revstore_single.machine import SingleConsensus
+
     return SingleConsensus(start)
 
 

@@ -6,14 +6,20 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from revstore.hookspecs import BackendPlugin, NoOptions, hookimpl
-from revstore.interfaces.backend import Backend
-from revstore_sqlite.backend import CAPABILITIES, SqliteBackend
+from revstore.interfaces.backend import Backend, BackendCapabilities, Durability
+
+CAPABILITIES = BackendCapabilities(
+    durability_max=Durability.SYNC, persistent=True, verify=True, reuses_space=True
+)
 
 
 def open_backend(
     directory: Path, keyspaces: Sequence[str], options: NoOptions
 ) -> Backend:
     """Open the backend. Raises: LockedError, StorageError."""
+    # Import here, so that listing plugins is fast and needs no driver.
+    from revstore_sqlite.backend import SqliteBackend
+
     return SqliteBackend(directory, keyspaces)
 
 

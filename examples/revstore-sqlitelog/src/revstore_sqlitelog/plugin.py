@@ -6,14 +6,18 @@ from collections.abc import Callable
 from pathlib import Path
 
 from revstore.hookspecs import NoOptions, WalPlugin, hookimpl
-from revstore.interfaces.wal import Wal
-from revstore_sqlitelog.log import CAPABILITIES, SqliteWal
+from revstore.interfaces.wal import Wal, WalCapabilities
+
+CAPABILITIES = WalCapabilities(persistent=True)
 
 
 def open_log(
     directory: Path, metadata: bytes, threaded: bool, options: NoOptions
 ) -> Wal:
     """Open the log. Raises: LockedError, CorruptionError, StorageError."""
+    # Import here, so that listing plugins is fast and needs no driver.
+    from revstore_sqlitelog.log import SqliteWal
+
     return SqliteWal(directory, metadata, threaded)
 
 

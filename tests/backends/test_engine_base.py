@@ -1,0 +1,150 @@
+"""``EngineBackend`` on engines unlike SQLite, whose example runs the whole suite."""
+
+import re
+from contextlib import closing
+from itertools import product
+from unittest.mock import Mock
+
+import pytest
+from msgspec.structs import replace
+from tests.support import strict_engine
+from tests.support.strict_engine import FlatEngine, ShortKeyEngine, StrictView
+
+from revstore.errors import (
+    CorruptionError,
+    FormatError,
+    PluginError,
+    PoisonedError,
+    StorageError,
+    UsageError,
+)
+from revstore_conformance.backend.harness import (
+    KEYSPACES,
+    contents,
+    expect_errors,
+    numbered_rows,
+    read_all,
+    write,
+    write_calls,
+)
+from revstore_conformance.harness import Subject
+from revstore_conformance.testing import conformance_test
+
+ABOUT_ROWS = re.compile(
+    "edge_case|longest_key|^order_|every_pair|every_small|other_reads|any_order"
+    "|snapshot_is|closed_(backend|snapshot)$|readers_during|rereads|returned|sorted"
+)
+SUBJECT = Subject(kind="backend", module=strict_engine.__name__, name="", quick=True)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("engine", ["FlatEngine", "ShortKeyEngine", "RangeEngine"])
+@pytest.mark.parametrize("check", list(filter(ABOUT_ROWS.search, SUBJECT.checks())))
+def test_rows_follow_the_contract(engine, check, tmp_path):
+    """Prefixes, shortened keys, listed ranges and reopened views change no answer."""
+    conformance_test(replace(SUBJECT, name=engine))(SUBJECT.checks()[check], tmp_path)
+
+
+def test_any_lost_batches_are_noticed(tmp_path):
+    """Of all subsets of its batches, a store opens only with the whole set."""
+    rows = numbered_rows(6)
+    log = []
+    with closing(FlatEngine(tmp_path, KEYSPACES, log)) as backend:
+        for row in rows:
+            write(backend, [row])
+    for is_kept in list(product((True, False), repeat=len(log)))[1:]:
+        kept = [batch for batch, keep in zip(log, is_kept, strict=True) if keep]
+        with pytest.raises(CorruptionError, match="missing, damaged or outdated"):
+            FlatEngine(tmp_path, KEYSPACES, kept)
+    (tmp_path / "durable").unlink()  # Losing the witness loses no data.
+    with closing(FlatEngine(tmp_path, KEYSPACES, log)) as backend:
+        assert contents(backend)["alpha"] == rows
+
+
+def test_another_key_limit_is_refused(tmp_path):
+    """Long keys would be looked up in the wrong place."""
+    log = []
+    ShortKeyEngine(tmp_path, KEYSPACES, log).close()
+    with pytest.raises(FormatError, match="key_bytes_max = 543"):
+        FlatEngine(tmp_path, KEYSPACES, log)
+
+
+def test_keyspaces_with_similar_names_stay_apart(tmp_path):
+    """One name may begin with another, but none may be the reserved one."""
+    names = ("a", "a\1", "ab")
+    with closing(FlatEngine(tmp_path, names)) as backend:
+        write(backend, [(b"b", b"v")], keyspaces=names)
+        write(backend, delete_ranges=[(b"", None)], keyspaces=["a"])
+        assert list(map(len, contents(backend, names).values())) == [0, 1, 1]
+    for name in ("revstore_batches", "a\0"):
+        with pytest.raises(UsageError, match="cannot be named"):
+            FlatEngine(tmp_path, [name])
+
+
+@pytest.mark.parametrize(
+    "capability", ["reuses_space", "compact", "defers_deletes", "verify", "checkpoint"]
+)
+def test_capability_needs_its_method(capability, tmp_path):
+    """A capability that was left over from the template is reported at once."""
+
+    class Boasting(FlatEngine):
+        capabilities = replace(FlatEngine.capabilities, **{capability: True})
+
+    with pytest.raises(PluginError, match=f"declares {capability}=True; write its"):
+        Boasting(tmp_path, KEYSPACES)
+
+
+@pytest.mark.parametrize("method", ["commit", "merge_log", "used_bytes"])
+@pytest.mark.parametrize(
+    ("raised", "reported"),
+    [
+        (ValueError, StorageError),
+        (EOFError, CorruptionError),
+        (KeyboardInterrupt, KeyboardInterrupt),
+    ],
+)
+def test_any_failure_of_a_write_poisons(
+    method, raised, reported, tmp_path, monkeypatch
+):
+    """Closing then commits nothing more, and frees the directory."""
+    monkeypatch.setattr(FlatEngine, "is_damage", lambda _, e: isinstance(e, EOFError))
+    with closing(FlatEngine(tmp_path, KEYSPACES)) as backend:
+        setattr(backend, method, failing := Mock(side_effect=raised))
+        with pytest.raises(reported) as caught:
+            write(backend, numbered_rows(1))
+        assert caught.type is reported
+        expect_errors(PoisonedError, **write_calls(backend))
+    assert failing.call_count == 1
+    FlatEngine(tmp_path, KEYSPACES, backend.log).close()
+
+
+def test_compaction_in_steps(tmp_path):
+    """Writes run between steps, and only the engine's own exceptions poison."""
+    errors = [OSError("sync failed"), StorageError("no room")]
+
+    class Stepping(FlatEngine):
+        def compact_engine(self):
+            yield
+            raise errors.pop()
+
+    with closing(Stepping(tmp_path, KEYSPACES)) as backend:
+        for message in ("no room", "sync failed"):
+            next(steps := backend.compact())
+            write(backend, numbered_rows(1))
+            with pytest.raises(StorageError, match=message):
+                next(steps)
+        expect_errors(PoisonedError, **write_calls(backend))
+
+
+def test_inclusive_upper_bound_is_an_error(tmp_path, monkeypatch):
+    """A reverse scan would otherwise return the same row forever."""
+    iterate = StrictView.iterate
+
+    def inclusive(view, keyspace, lo, hi, reverse):
+        return iterate(view, keyspace, lo, hi + b"\0", reverse)
+
+    monkeypatch.setattr(StrictView, "iterate", inclusive)
+    with closing(FlatEngine(tmp_path, KEYSPACES)) as backend:
+        write(backend, numbered_rows(2))
+        with pytest.raises(StorageError, match="outside lo <= key < hi"):
+            read_all(backend.snapshot(), "alpha", reverse=True, chunk=1, limit=9)
