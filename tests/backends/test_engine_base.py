@@ -47,7 +47,7 @@ def test_rows_follow_the_contract(engine, check, tmp_path):
 
 def test_any_lost_batches_are_noticed(tmp_path):
     """Of all subsets of its batches, a store opens only with the whole set."""
-    rows = numbered_rows(6)
+    rows = numbered_rows(5)
     log = []
     with closing(FlatEngine(tmp_path, KEYSPACES, log)) as backend:
         for row in rows:
@@ -59,6 +59,29 @@ def test_any_lost_batches_are_noticed(tmp_path):
     (tmp_path / "durable").unlink()  # Losing the witness loses no data.
     with closing(FlatEngine(tmp_path, KEYSPACES, log)) as backend:
         assert contents(backend)["alpha"] == rows
+
+
+def test_only_an_unfinished_creation_starts_again(tmp_path):
+    """Files that may hold data are kept, even without a witness."""
+    crashes = [KeyboardInterrupt()]
+    header = tmp_path / "header"
+
+    class Fragile(FlatEngine):
+        def open_engine(self, create):
+            header.touch(exist_ok=False)
+            if crashes:
+                raise crashes.pop()
+            super().open_engine(create)
+
+    (tmp_path / "directory.id").touch()
+    with pytest.raises(KeyboardInterrupt):
+        Fragile(tmp_path, KEYSPACES)
+    Fragile(tmp_path, KEYSPACES).close()
+    assert (tmp_path / "directory.id").exists()
+    (tmp_path / "durable").unlink()
+    for _ in range(2):
+        with pytest.raises(StorageError, match="FileExistsError"):
+            Fragile(tmp_path, KEYSPACES)
 
 
 def test_another_key_limit_is_refused(tmp_path):

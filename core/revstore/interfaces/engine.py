@@ -10,16 +10,16 @@ may run beside another call. Each view gets one call at a time, beside all the o
 
 from __future__ import annotations
 
-import os
 from abc import abstractmethod
 from collections.abc import Generator, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 
 from revstore.common import native
-from revstore.common.platform import make_durable, sync_directory
+from revstore.common.platform import make_durable
 from revstore.common.steps import advance
 from revstore.errors import PluginError, PoisonedError, StorageError, UsageError
+from revstore.interfaces import _engine_files as files
 from revstore.interfaces._engine_chain import CHAIN_KEYSPACE, BatchChain
 from revstore.interfaces._engine_keys import KEY_LIMIT_MIN, EngineView, KeyLayout
 from revstore.interfaces._engine_reads import EngineGuard, EngineSnapshot
@@ -39,7 +39,7 @@ from revstore.interfaces.backend_tools import (
 
 __all__ = ["EngineBackend", "EngineView"]
 
-_LOCK_NAME = "backend.lock"
+_NO_VERIFY = "this backend does not support verify"
 _METHODS_OF_CAPABILITIES = {
     "reuses_space": "used_bytes",
     "compact": "compact_engine",
@@ -83,14 +83,18 @@ class EngineBackend(Backend):
         guard_forks(self)
         with self.__guard.translating("cannot be opened"), ExitStack() as undo:
             make_durable(directory)
-            self.__directory_lock = DirectoryLock(directory / _LOCK_NAME)
+            self.__directory_lock = DirectoryLock(directory / files.LOCK_NAME)
             undo.callback(self.__directory_lock.release)
             self.__chain = BatchChain(directory, self.key_bytes_max)
             undo.callback(self.__abandon_engine)
-            self.open_engine(create=not self.__chain.witnessed)
+            is_new = files.begin_creation(directory)
+            self.__open(is_new)
             with self.__new_snapshot(frozenset(self.keyspaces)) as snapshot:
                 self.__chain.load(snapshot)
             self.__used_bytes = self.used_bytes()
+            if is_new:
+                self.__sync()
+                files.finish_creation(directory)
             undo.pop_all()
 
     # The methods that a subclass writes.
@@ -141,7 +145,7 @@ class EngineBackend(Backend):
 
     def verify_engine(self) -> list[str]:
         """Return one line per problem in the files, for the ``verify`` capability."""
-        raise NotImplementedError
+        raise UsageError(_NO_VERIFY)
 
     def is_damage(self, error: Exception) -> bool:
         """Return True if an exception of the engine should become a CorruptionError."""
@@ -175,7 +179,7 @@ class EngineBackend(Backend):
     def stats(self) -> BackendStats:
         self.__check_usable()
         with self.__guard.translating("cannot be measured"):
-            size = _size_of_files(self.directory)
+            size = files.size_of_files(self.directory)
         used = size if self.__used_bytes is None else self.__used_bytes
         return BackendStats(size_bytes=max(size, used), size_in_use_bytes=used)
 
@@ -204,7 +208,7 @@ class EngineBackend(Backend):
     def verify(self) -> list[str]:
         with self.__exclusive(), self.__guard.translating("cannot be verified"):
             if not self.capabilities.verify:
-                raise UsageError("this backend does not support verify")
+                raise UsageError(_NO_VERIFY)
             return self.verify_engine()
 
     def close(self) -> None:
@@ -247,6 +251,19 @@ class EngineBackend(Backend):
         for name in keyspaces:
             if name == CHAIN_KEYSPACE or "\0" in name:
                 raise UsageError(f"a keyspace cannot be named {name!r}")
+
+    def __open(self, is_new: bool) -> None:
+        create = not self.__chain.witnessed
+        was_interrupted = is_new and create and files.engine_files(self.directory)
+        try:
+            self.open_engine(create)
+        except Exception:
+            if not was_interrupted:
+                raise
+            # Few engines create their files atomically. These have never held data.
+            self.__abandon_engine()
+            files.remove_engine_files(self.directory)
+            self.open_engine(create)
 
     def __check_usable(self) -> None:
         self.__guard.check_process()
@@ -294,7 +311,7 @@ class EngineBackend(Backend):
             self.__chain.last += 1
             if self.capabilities.durability_max is Durability.SYNC:
                 # Some engines sync a new file, but not its name.
-                _sync_directories(self.directory)
+                files.sync_directories(self.directory)
                 self.__chain.record()
             self.__has_committed = True
 
@@ -324,27 +341,3 @@ class EngineBackend(Backend):
     def __abandon_engine(self) -> None:
         with suppress(Exception):  # The first failure is the one to report.
             self.close_engine()
-
-
-def _walk(directory: Path) -> Iterator[tuple[str, list[str], list[str]]]:
-    def on_error(error: OSError) -> None:
-        # An engine's own threads may remove files and folders at any time.
-        if not isinstance(error, FileNotFoundError):
-            raise error
-
-    return os.walk(directory, onerror=on_error)
-
-
-def _size_of_files(directory: Path) -> int:
-    size = 0
-    for folder, _, names in _walk(directory):
-        for name in names:
-            with suppress(FileNotFoundError):
-                size += os.stat(os.path.join(folder, name)).st_size
-    return size
-
-
-def _sync_directories(directory: Path) -> None:
-    for folder, _, _ in _walk(directory):
-        with suppress(FileNotFoundError):
-            sync_directory(Path(folder))
