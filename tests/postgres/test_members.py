@@ -11,6 +11,7 @@ import pytest
 import revstore
 from revstore.errors import ApiError, Code, ConfigError
 from revstore_postgres.temporary import LocalServer
+from tests.directory.converting import backends_of
 from tests.postgres.support import PostgresCluster, connect, query, wipe
 from tests.support.cluster import MemberProcess
 from tests.support.process import REVSTORE, run_command, wait_for
@@ -165,3 +166,17 @@ def test_duplicate_peer_url(cluster: PostgresCluster) -> None:
     member.kill()
     cluster.await_ready(twin)
     assert listed(twin) == {"b"}
+
+
+def test_cache_converts_its_backend(cluster: PostgresCluster) -> None:
+    """The member keeps its ID and its data, also by way of a backend without files."""
+    member = cluster.members["a"]
+    states = []
+    for backend in ("lmdb", "rocksdb", "memory", "lmdb"):
+        cluster.run(member, f"--backend={backend}", "--convert-backend", *IMPATIENT)
+        with connect(member) as client:
+            assert states[-1:] in ([], [(member.member_id, client.hash_kv())])
+            client.put("backend", backend)
+            states.append((member.member_id, client.hash_kv()))
+        assert member.stop() == 0
+        assert backends_of(member.data_dir) == {backend}

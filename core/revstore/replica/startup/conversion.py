@@ -62,7 +62,10 @@ def convert_backend(
         PluginError, StorageError: a backend cannot be used.
     """
     path = settings.data_dir
-    old = manifest_backend(path)
+    try:
+        old = manifest_backend(path)
+    except CorruptionError:
+        return  # Opening the member finds it too, and starts a repair.
     new = settings.backend.name
     if old is None or old == new:
         return
