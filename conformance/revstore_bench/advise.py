@@ -25,6 +25,11 @@ SPACE_AMPLIFICATION = 4
 class NoEvidenceError(RevstoreError):
     """The measurements do not support a recommendation; the message says why."""
 
+    def __init__(self, message: str, measurements: str = "") -> None:
+        super().__init__(message)
+        self.measurements = measurements
+        """A table of what was measured all the same."""
+
 
 def recommend(
     workload: Workload,
@@ -60,7 +65,7 @@ def recommend(
             winner, evidence = race([winner, larger], (end - time.monotonic()) / 60)
             lines += ["Settings:", evidence]
         except NoEvidenceError as exc:
-            lines += [f"Settings: unchanged, because {exc}", ""]
+            lines += [f"Settings: unchanged, because {exc}", exc.measurements]
     config = parse_subject(winner).to_toml()
     size = workload.keys * (workload.key_bytes + workload.value_bytes)
     if (quota := size * SPACE_AMPLIFICATION) > DEFAULT_QUOTA_BYTES:
@@ -77,17 +82,21 @@ def weigh(run: Run) -> tuple[str, str]:
         NoEvidenceError: a subject failed, or there is neither a lead nor a tie.
     """
     results = run.results
+    table = ""
+    if any(result.samples for result in results):
+        table = tables.plain(tables.details(results[0].comparison, results))
     if problems := [f"{r.subject}: {r.problem}" for r in results if r.problem]:
-        raise NoEvidenceError(f"a candidate failed ({'; '.join(problems)})")
+        raise NoEvidenceError(f"a candidate failed ({'; '.join(problems)})", table)
     verdict = find_winner(results)
     if verdict is None or not all(result.samples for result in results):
-        raise NoEvidenceError("no round was completed")
+        raise NoEvidenceError("no round was completed", table)
     if (choice := choose(results)) is None:
         rounds = min(len(result.samples) for result in results)
         warning = run.machine.get("warning")
         raise NoEvidenceError(
             f"{rounds} rounds showed neither a lead nor a tie; increase --minutes"
-            + (f", or use a quieter machine: {warning}" if warning else "")
+            + (f", or use a quieter machine: {warning}" if warning else ""),
+            table,
         )
     reason = verdict.text
     if choice.cost:
@@ -95,5 +104,4 @@ def weigh(run: Run) -> tuple[str, str]:
     elif choice.is_tie:
         reason += "; any of them is a good choice"
     reasons = "".join(f"    {line}\n" for line in [reason, *verdict.trade_offs])
-    table = tables.plain(tables.details(verdict.comparison, results))
     return choice.subject, f"{reasons}\n{table}"

@@ -16,17 +16,22 @@ from revstore_bench import plots
 from revstore_bench.metrics import get_metric
 from revstore_bench.results import Comparisons, Run
 from revstore_bench.runner import DISTURBED
-from revstore_bench.tables import Row, markdown
+from revstore_bench.tables import Row, markdown, plain, winner_table
 from revstore_bench.verdict import COSTS, NOT_MEASURED, Choice, candidates, choose
 
 FLAWS = (DISTURBED, NOT_MEASURED)
+NO_VERDICT = "no verdict"
 FIGURES = ("rate", "cpu_us", "offered", "p50_us", "p99_us", *COSTS, "open_ms")
 
 
 def write(run: Run, path: Path) -> None:
     """Write the page, and its plots into a folder of the same name."""
     folder = path.with_name(path.stem if path.suffix else f"{path.name}-plots")
-    text = render(run, quote(folder.name))
+    try:
+        text = render(run, quote(folder.name))
+    except UsageError:
+        click.echo(plain(winner_table(run.comparisons())))
+        raise
     images = plots.draw(run)
     (folder if images else path.parent).mkdir(parents=True, exist_ok=True)
     for name, image in images.items():
@@ -44,9 +49,9 @@ def render(run: Run, folder: str) -> str:
     sizes = list(dict.fromkeys(comparison.size for comparison, _ in comparisons))
     decisions: dict[str, dict[str, str]] = {}
     for comparison, results in comparisons:
-        if choice := choose(candidates(results)):
-            cells = decisions.setdefault(comparison.workload_title, {})
-            cells[comparison.size] = _describe(choice)
+        cells = decisions.setdefault(comparison.workload_title, {})
+        choice = choose(candidates(results))
+        cells[comparison.size] = _describe(choice) if choice else NO_VERDICT
     table: list[Row] = [["workload", *(size or "choice" for size in sizes)]]
     table += [[t, *(c.get(s, "-") for s in sizes)] for t, c in decisions.items()]
     images = [f"\n![{plot[0]}]({folder}/{n})" for n, plot in plots.plan(run).items()]
@@ -67,8 +72,6 @@ def _flaws(run: Run) -> Iterator[str]:
     for comparison, results in run.comparisons():
         if problems := [r for r in candidates(results) if r.problem or not r.samples]:
             yield f"{comparison.name}: {problems[0].problem or 'no samples'}"
-        elif choose(candidates(results)) is None:
-            yield f"{comparison.name}: neither a lead nor a tie"
 
 
 def _describe(choice: Choice) -> str:
@@ -87,9 +90,10 @@ def _turning_points(comparisons: Comparisons) -> Iterator[str]:
     for size, shares in plots.by_write_share(comparisons).items():
         words = {}
         for share, results in shares.items():
-            choice = choose(candidates(results))
-            leads = choice and not choice.is_tie
-            words[share] = f"`{choice.subject}` leads" if choice and leads else "a tie"
+            if choice := choose(candidates(results)):
+                words[share] = "a tie" if choice.is_tie else f"`{choice.subject}` leads"
+            else:
+                words[share] = NO_VERDICT
         parts = []
         for leader, group in groupby(words, words.__getitem__):
             first, *rest = group

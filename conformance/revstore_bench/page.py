@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from html import escape
 from importlib import resources
+from itertools import groupby
 from math import inf
 from statistics import median
 from string import Template
+from urllib.parse import quote
 
-from revstore_bench import verdict
+from revstore.errors import UsageError
+from revstore_bench import plots, verdict
 from revstore_bench.metrics import get_metric
 from revstore_bench.results import Comparison, Result, Run, subject_names
 from revstore_bench.statistics import paired_ratio
@@ -26,27 +30,45 @@ LEVELS = {
     SERVER: "As a gRPC server",
     CLUSTER: "As a three-member cluster on one machine",
 }
+LEGEND = """Longer bars are better, and the lines on them are 98% confidence intervals.
+Gray bars are for comparison only. YCSB is the Yahoo! Cloud Serving Benchmark.
+Click a row to see all metrics."""
 
 
 def render(run: Run, old: Run | None = None) -> str:
-    """Render the page, starting with the changes since ``old`` if given."""
+    """Render the verdicts, the plots, the changes since ``old``, and the details."""
     names = sorted(subject_names(run.results), key=verdict.is_reference)
     colored = {r.subject for _, each in run.comparisons() for r in candidates(each)}
     colors = {
         name: COLORS[number % len(COLORS)] if name in colored else GRAY
         for number, name in enumerate(names)
     }
-    parts = [_machine(run)]
+    levels = {level: title for level, title in LEVELS.items() if run.comparisons(level)}
+    parts = []
+    for level, heading in levels.items():
+        parts += [f"<h2>{heading}</h2>", _overview(run, level, colors)]
+    parts += [_plots(run), _machine(run)]
     if old is not None:
         parts += ["<h2>Changes since the baseline</h2>"]
         parts += [_table(changes_table(old, run))]
-    for level, heading in LEVELS.items():
-        if comparisons := run.comparisons(level):
-            parts += [f"<h2>{heading}</h2>", _overview(run, level, colors)]
-            parts += [_comparison_details(*entry, colors) for entry in comparisons]
+    parts += ["<h2>Measurements</h2>", f"<p class=dim>{LEGEND}</p>"]
+    for level, heading in levels.items():
+        parts += [f"<h3>{heading}</h3>"]
+        parts += [_comparison_details(*e, colors) for e in run.comparisons(level)]
     text = (resources.files(__package__) / "page.html").read_text()
     machine = _table([["", "machine"], *run.machine.items()])
     return Template(text).substitute(body="\n".join(parts), machine=machine)
+
+
+def _plots(run: Run) -> str:
+    try:
+        images = plots.draw(run)
+    except UsageError as exc:  # The page is useful without them.
+        return f"<p class=note>{escape(str(exc))}</p>"
+    return "".join(
+        f"<img alt='{title}' src='data:image/svg+xml,{quote(images[name])}'>"
+        for name, (title, _) in plots.plan(run).items()
+    )
 
 
 def _machine(run: Run) -> str:
@@ -67,17 +89,34 @@ def _overview(run: Run, level: str, colors: dict[str, str]) -> str:
     cards = []
     for name, verdicts in verdict.recommendations(run.comparisons(level)).items():
         heading = "Equally fast" if name == ANY_BACKEND else f"Fastest: {name}"
-        items = "".join(
-            f"<li><span>{_bold_prefix(v.comparison.title)}"
-            + "".join(f"<small>{escape(cost)}</small>" for cost in v.trade_offs)
-            + f"</span>{v.lead}</li>"
-            for v in sorted(verdicts, key=lambda v: v.comparison.title)
-        )
+        verdicts.sort(key=lambda v: _natural_order(v.comparison))
+        workloads = groupby(verdicts, lambda v: v.comparison.workload_title)
+        items = "".join(_card_item(title, list(sizes)) for title, sizes in workloads)
         cards.append(
             f"<section><h3 class=win style='background:{colors.get(name, '#777')}'>"
             f"{escape(heading)}</h3><ul>{items}</ul></section>"
         )
+    if not cards:
+        return "<p class=note>No verdict; the measurements are below.</p>"
     return f"<div class=cards>{''.join(cards)}</div>"
+
+
+def _natural_order(comparison: Comparison) -> tuple[str, int]:
+    """Put 5 % before 20 %, and 200 MB before 2 GB."""
+    title = re.sub(
+        r"\d+", lambda number: number[0].zfill(20), comparison.workload_title
+    )
+    return title, comparison.size_bytes
+
+
+def _card_item(title: str, sizes: Sequence[verdict.Verdict]) -> str:
+    """Render a workload's lead at each size, and its costs at the largest."""
+    leads = [" at ".join(filter(None, [v.lead, v.comparison.size])) for v in sizes]
+    size = sizes[-1].comparison.size
+    costs = [f"At {size}, {cost}" if size else cost for cost in sizes[-1].trade_offs]
+    notes = "".join(f"<small>{escape(cost)}</small>" for cost in costs)
+    column = "<br>".join(map(escape, leads))
+    return f"<li><span>{_bold_prefix(title)}{notes}</span>{column}</li>"
 
 
 def _bold_prefix(title: str) -> str:

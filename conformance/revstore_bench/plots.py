@@ -6,12 +6,13 @@ import io
 from collections.abc import Callable, Sequence
 from functools import partial
 from importlib.util import find_spec
+from math import inf, nan
 from typing import Any
 
 from revstore.common.extras import install_hint
 from revstore.errors import UsageError
 from revstore_bench.metrics import get_metric
-from revstore_bench.results import Comparisons, Result, Run
+from revstore_bench.results import Comparisons, Result, Run, subject_names
 from revstore_bench.verdict import COSTS, candidates, lead_over
 
 WRITE_SHARE = "writes-"
@@ -35,12 +36,19 @@ def by_write_share(comparisons: Comparisons) -> dict[str, Series]:
         if comparison.size and comparison.name.startswith(WRITE_SHARE):
             share = comparison.name.split()[0].removeprefix(WRITE_SHARE)
             sizes.setdefault(comparison.size, {})[share] = results
-    return sizes
+    return {
+        size: {share: shares[share] for share in sorted(shares, key=int)}
+        for size, shares in sizes.items()
+    }
 
 
 def plan(run: Run) -> dict[str, tuple[str, Callable[[Any], None]]]:
     """Return the title and the drawing function of each plot, by file name."""
-    comparisons = [entry for entry in run.comparisons() if entry[0].size]
+    comparisons = [
+        (c, results)
+        for c, results in run.comparisons()
+        if c.size and all(r.samples for r in results)
+    ]
     sizes = by_write_share(comparisons)
     writes = {size: shares["100"] for size, shares in sizes.items() if "100" in shares}
     costs = [(get_metric(m).title, m, "", writes) for m in (*COSTS, "p99_us") if writes]
@@ -73,11 +81,14 @@ def draw(run: Run) -> dict[str, str]:
 
 
 def _lines(panels: Sequence[tuple[str, str, str, Series]], figure: Any) -> None:
+    # Merged runs need not have the same subjects.
+    names = subject_names([r for *_, s in panels for at in s.values() for r in at])
     grid = figure.subplots(1, len(panels), squeeze=False)[0]
     for axes, (title, metric, label, series) in zip(grid, panels, strict=True):
-        for results in zip(*series.values(), strict=True):
-            values = [result.typical(metric) for result in results]
-            axes.semilogy(list(series), values, "o-", label=results[0].subject)
+        points = [{r.subject: r.typical(metric) for r in at} for at in series.values()]
+        for name in names:
+            values = [point.get(name) or nan for point in points]
+            axes.semilogy(list(series), values, "o-", label=name)
         axes.set(title=title, xlabel=label, ylabel=get_metric(metric).unit)
         low, high = axes.get_ylim()
         axes.set_ylim(min(low, high / 5))  # A fivefold range has at least two labels.
@@ -92,9 +103,16 @@ def _leads(comparisons: Comparisons, figure: Any) -> None:
         for number, other in enumerate(others, 1):
             if ratio := lead_over(other, first):
                 errors = [[ratio.value - ratio.low], [ratio.high - ratio.value]]
+                has_interval = ratio.high < inf
                 label = other.subject if len(axes.containers) < len(others) else None
                 point = [ratio.value], [comparison.workload_title]
-                axes.errorbar(*point, xerr=errors, fmt=f"oC{number}", ms=4, label=label)
+                axes.errorbar(
+                    *point,
+                    xerr=errors if has_interval else None,
+                    fmt=f"oC{number}",
+                    ms=4,
+                    label=label,
+                )
         axes.axvline(1, color="C0", linewidth=1)
         text = f"times as fast as {first.subject}"
         axes.set(title=comparison.size, xlabel=text, xscale="log")

@@ -11,6 +11,7 @@ import msgspec
 
 from revstore.common.extras import install_hint
 from revstore.common.file_kinds import wrong_kind
+from revstore.common.quantities import parse_size
 from revstore.errors import UsageError
 from revstore_bench.metrics import BURSTY, format_metric
 
@@ -34,6 +35,10 @@ class Comparison(msgspec.Struct, frozen=True):
     @property
     def workload_title(self) -> str:
         return self.title.removesuffix(f", {self.size}")
+
+    @property
+    def size_bytes(self) -> int:
+        return parse_size(self.size) if self.size else 0
 
 
 class Result(msgspec.Struct):
@@ -76,9 +81,9 @@ class Run(msgspec.Struct):
     results: list[Result] = []
 
     def comparisons(self, level: str | None = None) -> Comparisons:
-        """Group the results by comparison, optionally for one level only."""
+        """Group the results by comparison, smallest store first, or of one level."""
         groups: dict[tuple[str, str], list[Result]] = {}
-        for result in self.results:
+        for result in sorted(self.results, key=lambda r: r.comparison.size_bytes):
             if level in (None, result.comparison.level):
                 groups.setdefault(result.key[:2], []).append(result)
         return [(results[0].comparison, results) for results in groups.values()]

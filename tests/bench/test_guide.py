@@ -10,6 +10,7 @@ import pytest
 from revstore.cli.main import main
 from revstore.errors import UsageError
 from revstore_bench.guide import render, write
+from revstore_bench.page import render as render_html
 from revstore_bench.plots import plan
 from revstore_bench.results import Comparison, Result, Run, save
 from revstore_bench.runner import DISTURBED
@@ -80,7 +81,6 @@ def test_guide_says_where_the_winner_changes():
         (lambda run: run.machine.update({NOT_MEASURED: "crash"}), "crash"),
         (lambda run: setattr(run.results[3], "problem", "disk full"), "disk full"),
         (lambda run: run.results[3].samples.clear(), "writes-5 20 MB"),
-        (lambda run: run.results[3].samples.__delitem__(slice(4)), "neither a lead"),
     ],
 )
 def test_a_flawed_run_generates_no_guide(spoil, message, tmp_path, capsys):
@@ -94,8 +94,36 @@ def test_a_flawed_run_generates_no_guide(spoil, message, tmp_path, capsys):
     save(run, files[1])
     page.write_text("old")
     assert main(["bench", "report", *map(str, files), f"--guide={page}"]) == 2
-    assert message in capsys.readouterr().err
+    printed = capsys.readouterr()
+    assert message in printed.err
+    assert run.results[0].format("rate") in printed.out
     assert page.read_text() == "old"
+
+
+def test_a_comparison_without_a_verdict_keeps_its_figures():
+    """It is neither a lead nor a tie."""
+    run = Run({}, steady(lmdb=300, rocksdb=100))
+    del run.results[0].samples[3:]
+    page = render(run, "plots")
+    assert "| 0 % writes | no verdict |" in page
+    assert "no verdict at 0 %" in page
+    assert run.results[0].format("rate") in page
+
+
+@pytest.mark.slow
+def test_reports_open_with_the_verdict_and_sort_by_size():
+    """Merged runs come in any order, with other backends, and may be undecided."""
+    sizes = ["20 MB", "200 MB", "2 GB", "10 GB"]
+    results = [r for s in sorted(sizes) for r in steady(100, s, lmdb=3, rocksdb=1)]
+    undecided = steady(5, "2 GB", lmdb=2, rocksdb=1, mykv=3)
+    del undecided[0].samples[3:]
+    run = Run({"processor": "Pentium"}, results + undecided)
+    leads = [f"x at {size}" for size in sizes]
+    for page, parts in (
+        (render(run, "plots"), [*sizes, "![", "--backend", "All figures"]),
+        (render_html(run), ["Fastest", *leads, "<img", "Pentium", "<details"]),
+    ):
+        assert sorted(parts, key=page.index) == parts
 
 
 def test_a_busy_start_spoils_only_unmonitored_rounds():

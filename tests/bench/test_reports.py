@@ -50,8 +50,9 @@ def test_advice_needs_evidence(lead, rounds):
     for result in run.results:
         del result.samples[rounds:]
     if rounds < 7:
-        with pytest.raises(NoEvidenceError, match=f"{rounds} rounds"):
+        with pytest.raises(NoEvidenceError, match=f"{rounds} rounds") as raised:
             weigh(run)
+        assert run.results[0].format("rate") in raised.value.measurements
     else:
         assert weigh(run)[0] == ("rocksdb" if lead > 1.1 else "lmdb")
 
@@ -84,7 +85,7 @@ def test_report_shows_the_trade_off():
     html = render_html(run)
     assert "Fastest" not in html
     assert "lmdb needs 6.0 times the disk wear of rocksdb" in html
-    assert html.index("&lt;one&gt;; noise: 7%") < html.index("<h2>")
+    assert html.index("Equally fast") < html.index("&lt;one&gt;; noise: 7%")
     assert html.count("<u style") == 2
     assert weigh(run)[0] == "rocksdb"
 
