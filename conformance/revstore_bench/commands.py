@@ -20,7 +20,7 @@ from revstore_bench.subjects import EMBEDDED, LEVELS, parse_subjects
 from revstore_bench.workload import find_workload, find_workloads, to_toml
 
 SUITES = """activity against_release archive budget console disk_usage growth large
-postgres sharing targets vs_etcd"""
+postgres sharing targets transports vs_etcd"""
 CALIBRATION_SLOWDOWN = 0.1
 MEASURED_FIRST = ("ycsb-a", "ycsb-c", "kubernetes", "bulk-load", "range-100")
 """The workloads that say the most, for when there is no time for all."""
@@ -189,8 +189,8 @@ def report(
     if guide:
         write_guide(run, guide)
     if not (html or guide):
-        click.echo(tables.plain(tables.winner_table(run.comparisons())))
-        click.echo("\n".join(verdict.summary(run)))
+        click.echo("".join(f"{line}\n" for line in verdict.summary(run)))
+        click.echo(tables.plain(tables.winner_table(run.comparisons())), nl=False)
     if old and not html:
         click.echo("\n" + tables.plain(tables.changes_table(old, run)))
         click.echo(verdict.contradiction_report(old, run))
@@ -228,6 +228,7 @@ def advise(
     try:
         click.echo(recommend(workload, backends, level, minutes, directory), nl=False)
     except NoEvidenceError as exc:
+        click.echo(exc.measurements, nl=False)
         raise click.ClickException(f"no recommendation: {exc}") from exc
 
 

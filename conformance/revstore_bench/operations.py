@@ -43,8 +43,9 @@ class Operation(msgspec.Struct, frozen=True, gc=False, array_like=True):
 class Generator:
     """An endless stream of operations that only touch live keys."""
 
-    def __init__(self, workload: Workload) -> None:
-        self._workload, self._random = workload, Random(SEED)
+    def __init__(self, workload: Workload, seed: int = SEED) -> None:
+        self._workload = workload
+        self._random = Random(seed)
         self._format = b"/%%0%dd" % (workload.key_bytes - 1)
         self._first, self._next = 0, workload.keys
         self._values = [_value(workload.value_bytes, n) for n in range(VALUE_COUNT)]

@@ -148,7 +148,9 @@ class BenchCluster:
         members: int = 1,
         tls: bool = False,
         flags: Sequence[str] = (),
+        more_client_urls: Sequence[str] = (),
     ) -> None:
+        self._more_client_urls = more_client_urls
         directory.mkdir(parents=True, exist_ok=True)
         self.directory, self.ca_file = directory, ""
         if subject.backend == ETCD:
@@ -175,7 +177,7 @@ class BenchCluster:
             *self._command,
             f"--name={name}",
             f"--data-dir={self.directory / name}",
-            f"--listen-client-urls={url}",
+            f"--listen-client-urls={','.join([url, *self._more_client_urls])}",
             f"--advertise-client-urls={url}",
             f"--listen-peer-urls={peers[name]}",
             f"--initial-advertise-peer-urls={peers[name]}",

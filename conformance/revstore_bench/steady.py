@@ -10,6 +10,7 @@ from __future__ import annotations
 import shutil
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 import psutil
@@ -17,11 +18,12 @@ from msgspec.structs import replace
 
 from revstore.common.quantities import parse_size
 from revstore.errors import UsageError
-from revstore_bench import measure
+from revstore_bench import cache_limit, measure
+from revstore_bench.cache_limit import CacheLimit
 from revstore_bench.comparisons import PACED_FRACTION, WorkloadBenchmark, calls_per_s
 from revstore_bench.measure import Sample, Task
-from revstore_bench.operations import Generator, largest_batch
-from revstore_bench.processes import Child, run_in_process
+from revstore_bench.operations import SEED, Generator, largest_batch
+from revstore_bench.processes import Child, MeasurementError, run_in_process
 from revstore_bench.runner import Entry
 from revstore_bench.servers import disk_mb, require_disk
 from revstore_bench.subjects import EMBEDDED, SERVER, Subject, backends_on_disk
@@ -42,6 +44,11 @@ WRITES_WEIGHT = 3
 IDLE_PERCENT = 10
 MEMBER = "m0"
 """The name and the directory of a ``BenchCluster``'s first member."""
+SMALL_CACHE = "small-cache"
+"""Prefix of the workloads whose data is ``DATA_PER_CACHE`` times their cache."""
+DATA_PER_CACHE = 4
+SMALL_CACHE_SIZE_MIN = 1_000_000_000
+"""Below this, an engine's write buffers alone would be most of such a cache."""
 
 
 def sweep(
@@ -54,11 +61,16 @@ def sweep(
     for size_bytes in sorted(set(map(_parse_size, sizes))):
         stores: dict[int, Stores] = {}
         for name, load in WORKLOADS.items():
+            is_limited = name.startswith(SMALL_CACHE)
+            if is_limited and (size_bytes < SMALL_CACHE_SIZE_MIN or not psutil.LINUX):
+                continue
             if name in names or not names:
                 keys = size_bytes // (load.key_bytes + load.value_bytes)
                 shared = stores.setdefault(load.value_bytes, Stores(size_bytes))
-                bench = SteadyBenchmark(replace(load, keys=keys), shared)
-                entries.append((bench, subjects))
+                kind = SmallCacheBenchmark if is_limited else SteadyBenchmark
+                entries.append((kind(replace(load, keys=keys), shared), subjects))
+    if skipped := set(names) - {e[0].comparison.name.split()[0] for e in entries}:
+        raise UsageError(f"{min(skipped)} needs Linux, and a --size of at least 1GB")
     return entries
 
 
@@ -145,10 +157,8 @@ class SteadyBenchmark(WorkloadBenchmark):
         if subject.name not in self._children:
             self._children[subject.name] = Child(task.pids)
         child = self._children[subject.name]
-        if not self.workload.cold:
-            measure.fill_page_cache(task.directory)
         try:
-            sample: Sample = child.run(measure.measure, task)
+            sample = self._measure(child, task)
         finally:
             if not task.stays_open:
                 self._children.pop(subject.name).close()
@@ -156,6 +166,12 @@ class SteadyBenchmark(WorkloadBenchmark):
         # The peak includes the round's calls, but a cold store is closed by now.
         sample["memory_mb"] = child.peak_mb if self.workload.cold else child.latest_mb
         return {**sample, "offered": task.rate, "disk_mb": disk_mb(task.directory)}
+
+    def _measure(self, child: Child, task: Task) -> Sample:
+        if not self.workload.cold:
+            measure.fill_page_cache(task.directory)
+        sample: Sample = child.run(measure.measure, task)
+        return sample
 
     def tear_down(self, subject: Subject) -> Sample:
         if child := self._children.pop(subject.name, None):
@@ -165,6 +181,66 @@ class SteadyBenchmark(WorkloadBenchmark):
         if self._stores.last_user is self and subject.name in self._stores.settled:
             shutil.rmtree(self._stores.settled.pop(subject.name))
         return {}
+
+
+class SmallCacheBenchmark(SteadyBenchmark):
+    """Runs a workload on stores whose data does not fit into their cache."""
+
+    def __init__(self, workload: Workload, stores: Stores) -> None:
+        if cache_limit.is_simulated():
+            workload = replace(workload, title=f"{workload.title} (simulated)")
+        super().__init__(workload, stores)
+        self._limits: dict[str, CacheLimit] = {}
+
+    def set_up(self, subject: Subject, directory: Path) -> None:
+        size = self._stores.size_bytes // DATA_PER_CACHE - _own_cache_bytes(subject)
+        if size <= 0:
+            raise MeasurementError("its own cache exceeds a quarter of the data")
+        super().set_up(subject, directory)
+        task = self.tasks[subject.name]
+        limit = cache_limit.create_limit(size, task.directory)
+        self._limits[subject.name] = limit
+        child = self._children[subject.name] = Child()
+        child.run(partial(fill_small_cache, limit), task)
+
+    def _measure(self, child: Child, task: Task) -> Sample:
+        limit = self._limits[task.subject.name]
+        sample: Sample = child.run(partial(measure_within, limit), task)
+        return sample
+
+    def tear_down(self, subject: Subject) -> Sample:
+        super().tear_down(subject)
+        if limit := self._limits.pop(subject.name, None):
+            limit.close()
+        return {}
+
+
+def _own_cache_bytes(subject: Subject) -> int:
+    options = subject.all_options()
+    return sum(options[name] or 0 for name in options if name.endswith("cache_bytes"))
+
+
+def fill_small_cache(limit: CacheLimit, task: Task) -> None:
+    """Read random keys until the cache has been filled twice.
+
+    The warm-up rounds would not, since the slowest subject sets their number of calls.
+    """
+    measure.drop_page_cache(task.directory)
+    # With the rounds' seed, it would cache the very keys that they read.
+    gets = Generator(replace(task.workload, mix={"get": 1}), seed=SEED + 1)
+    with limit.enforced():
+        driver = measure.open_driver(task)
+        enough = cache_limit.incoming_bytes() + 2 * limit.size_bytes
+        for _ in range(0, task.workload.keys, COLD_CALLS):
+            driver.run(driver.prepare(gets.take(COLD_CALLS)))
+            if cache_limit.incoming_bytes() >= enough:
+                return
+    raise MeasurementError("too little was read from disk; is --directory in memory?")
+
+
+def measure_within(limit: CacheLimit, task: Task) -> Sample:
+    with limit.enforced():
+        return measure.measure(task)
 
 
 def drop_history(task: Task) -> None:

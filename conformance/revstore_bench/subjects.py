@@ -83,12 +83,16 @@ class Subject(msgspec.Struct, frozen=True):
         flags += [f"--set={self.backend}.{k}={v}" for k, v in backend.items()]
         return [*flags, *self.extra_flags]
 
+    def all_options(self) -> dict[str, Any]:
+        """Return the options of the backend, including the defaults."""
+        given = self.arguments()["backend_options"]
+        options = PluginManager().convert_options("backend", self.backend, given)
+        return msgspec.to_builtins(options, enc_hook=str) or {}
+
     def describe_options(self) -> str:
-        """Return all options of the backend, including the defaults."""
-        plugins, given = PluginManager(), self.arguments()["backend_options"]
-        options = plugins.convert_options("backend", self.backend, given)
-        fields = msgspec.to_builtins(options, enc_hook=str) or {}
-        shown = plugins.redact_options("backend", self.backend, fields)
+        """Return ``all_options`` as text, without secrets."""
+        plugins = PluginManager()
+        shown = plugins.redact_options("backend", self.backend, self.all_options())
         return ", ".join(f"{name}={value}" for name, value in shown.items()) or "none"
 
     def to_toml(self) -> str:

@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from revstore.cli.main import main
-from revstore_bench import activity, archive, budget, comparisons
+from revstore_bench import activity, archive, budget, comparisons, transports
 from revstore_bench.results import load
 from tests.bench.test_commands import run
 from tests.support.etcd import TOOLS, needs_tools
@@ -94,3 +94,16 @@ def test_archived_puts_report_the_lag(tmp_path, monkeypatch):
     assert [archived.problem, plain.problem] == ["", ""]
     assert archived.values("lag_max_s")
     assert not plain.values("lag_max_s")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("number", "names"), [(0, ["tcp", "grpc", "grpcio"]), (1, ["tcp", "grpc"])]
+)
+def test_each_transport_is_measured(number, names, tmp_path):
+    """The one that cannot connect members is measured only for clients."""
+    bench, subjects = transports.suite((), True)[number]
+    bench.loads = {"puts x64": bench.loads["puts x64"]}
+    results = run(bench, tmp_path, *subjects)
+    assert [(r.subject, r.problem) for r in results] == [(name, "") for name in names]
+    assert all(result.typical("rate during puts x64") for result in results)

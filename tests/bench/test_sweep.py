@@ -97,6 +97,7 @@ def test_a_settled_store_is_overwritten_and_compacted(tmp_path):
     [
         ("lmdb memory", "memory is no backend on disk"),
         ("raw-lmdb", "raw-lmdb is no backend on disk"),
+        ("lmdb --size 20MB --workload small-cache", "at least 1GB"),
         ("lmdb --size 2", "give at least 1MB"),
         ("lmdb --size large", "give at least 1MB"),
     ],

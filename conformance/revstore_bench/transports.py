@@ -1,0 +1,167 @@
+"""Compares the shipped transports, for clients and between members."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Sequence
+from contextlib import closing
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from revstore.interfaces.channel import ChannelOptions
+from revstore.plugin.manager import PluginManager
+from revstore_bench.comparisons import ROUNDS, LoadsBenchmark
+from revstore_bench.measure import Sample, Usage
+from revstore_bench.operations import Generator
+from revstore_bench.processes import run_in_process
+from revstore_bench.remote import Clients, Request, make_request
+from revstore_bench.results import Comparison
+from revstore_bench.runner import Entry
+from revstore_bench.servers import BenchCluster, free_port
+from revstore_bench.subjects import CLUSTER, SERVER, Subject
+from revstore_bench.suites import suite_command
+from revstore_bench.workload import Workload
+
+TRANSPORTS = ("tcp", "grpc", "grpcio")
+DATA = Workload(mix={"put": 1}, keys=2000, value_bytes=1000, rows=100, range_keys=100)
+FLUSH_INTERVAL_S = 0.1
+"""Short, so that each sample pays for its own writes."""
+
+
+class Load(NamedTuple):
+    operation: str
+    in_flight: int
+    calls: int
+
+
+CLIENT_LOADS = {
+    "gets x1": Load("get", 1, 1500),
+    "gets x64": Load("get", 64, 6000),
+    "puts x64": Load("put", 64, 3000),
+    "ranges x8": Load("range", 8, 800),
+}
+MEMBER_LOADS = {"puts x1": Load("put", 1, 400), "puts x64": Load("put", 64, 5000)}
+
+
+def suite(flags: tuple[str, ...], small: bool) -> list[Entry]:
+    """Compare the transports, for clients and between members."""
+    plugins = PluginManager()
+    usable = {
+        p.name for p in plugins.all() if (p.kind, p.status) == ("transport", "ok")
+    }
+    subjects = [
+        Subject(n, "lmdb", extra_flags=flags) for n in TRANSPORTS if n in usable
+    ]
+    peers = [
+        s for s in subjects if plugins.find("transport", s.name).capabilities.peers
+    ]
+    share = 0.1 if small else 1.0
+    return [(ClientsBenchmark(share), subjects), (MembersBenchmark(share), peers)]
+
+
+class _TransportBenchmark(LoadsBenchmark):
+    loads: dict[str, Load]
+    workload = DATA
+    rounds_max = ROUNDS
+    flags = (f"--backend-batch-interval={FLUSH_INTERVAL_S}s",)
+
+    def __init__(self, name: str, title: str, level: str, share: float) -> None:
+        super().__init__(Comparison(name, title, level, "cpu_us during puts x64"))
+        self.requests: dict[str, list[Request]] = {}
+        for label, load in self.loads.items():
+            generator = Generator(replace(DATA, mix={load.operation: 1}))
+            operations = generator.take(int(share * load.calls))
+            self.requests[label] = [make_request(o, DATA.rows, 0) for o in operations]
+
+
+class ClientsBenchmark(_TransportBenchmark):
+    """Each transport's own channel calls its server side."""
+
+    loads = CLIENT_LOADS
+
+    def __init__(self, share: float) -> None:
+        super().__init__("clients", "a client and a server", SERVER, share)
+        self._urls: dict[str, str] = {}
+
+    def start_cluster(self, subject: Subject, path: Path, members: int) -> BenchCluster:
+        # The benchmark itself needs gRPC, so the measured calls get a second port.
+        is_grpc = subject.name != "tcp"
+        url = f"{'http' if is_grpc else 'tcp'}://127.0.0.1:{free_port()}"
+        self._urls[subject.name] = url
+        flags = [*self.flags, f"--transport={subject.name if is_grpc else 'grpc'}"]
+        return BenchCluster(subject, path, flags=flags, more_client_urls=[url])
+
+    def run_load(self, subject: Subject, load: str, /) -> Sample:
+        name = subject.name
+        pids = self.clusters[name].pids
+        send = partial(_send, name, self._urls[name], pids, self.loads[load].in_flight)
+        sample: Sample = run_in_process(send, self.requests[load])
+        return sample
+
+
+def _send(
+    transport: str,
+    url: str,
+    pids: Sequence[int],
+    in_flight: int,
+    requests: Sequence[Request],
+) -> Sample:
+    remaining = iter(requests)
+
+    async def measure() -> Sample:
+        plugin = PluginManager().make_transport(transport)
+        async with plugin.open_channel(url, ChannelOptions()) as channel:
+
+            async def call() -> None:
+                for request in remaining:
+                    await channel.unary(*request)
+
+            await channel.unary(*requests[0])
+            meter = _Meter(pids)
+            await asyncio.gather(*(call() for _ in range(in_flight)))
+            return meter.sample(len(requests))
+
+    return asyncio.run(measure())
+
+
+class MembersBenchmark(_TransportBenchmark):
+    """The same gRPC client writes to the leader; only the peer transport differs."""
+
+    loads = MEMBER_LOADS
+
+    def __init__(self, share: float) -> None:
+        super().__init__("members", "three members", CLUSTER, share)
+
+    def start_cluster(self, subject: Subject, path: Path, members: int) -> BenchCluster:
+        flags = [*self.flags, f"--peer-transport={subject.name}"]
+        return BenchCluster(subject, path, members, flags=flags)
+
+    def run_load(self, subject: Subject, load: str, /) -> Sample:
+        cluster = self.clusters[subject.name]
+        in_flight = self.loads[load].in_flight
+        port = cluster.leader().port
+        with closing(Clients(port, in_flight, connections_max=1)) as clients:
+            meter = _Meter(cluster.pids)
+            clients.run(self.requests[load])
+            return meter.sample(len(self.requests[load]))
+
+
+class _Meter:
+    def __init__(self, pids: Sequence[int]) -> None:
+        self._servers = Usage(pids)
+        self._client = Usage()
+        self._start = time.perf_counter()
+
+    def sample(self, calls: int) -> Sample:
+        rate = calls / (time.perf_counter() - self._start)
+        client_us = self._client.cpu_s() * 1e6 / calls
+        time.sleep(2 * FLUSH_INTERVAL_S)
+        server_us = self._servers.cpu_s() * 1e6 / calls
+        return {"rate": rate, "cpu_us": server_us, "generator_us": client_us}
+
+
+command = suite_command("transports", suite, duration=4)
