@@ -136,6 +136,49 @@ def test_link_places_the_copy_only_in_an_empty_directory(tmp_path):
     check_store(path, "rocksdb", expected)
 
 
+def test_link_to_a_missing_disk_is_named(tmp_path):
+    """Creating the directory would fail with "File exists"."""
+    expected = create(tmp_path)
+    (tmp_path / "member" / "rocksdb").symlink_to(tmp_path / "unmounted")
+    with pytest.raises(ConfigError, match="unmounted, which does not exist"):
+        convert(tmp_path, "rocksdb")
+    check_store(tmp_path, "lmdb", expected)
+
+
+def move_behind_link(place, target):
+    target.parent.mkdir(exist_ok=True)
+    place.rename(target)
+    place.symlink_to(target)
+
+
+@pytest.mark.parametrize("has_own_disk", [False, True])
+@pytest.mark.parametrize("part", ["rocksdb", "wal"])
+def test_parts_inside_the_old_directory_survive(tmp_path, part, has_own_disk):
+    """If the old backend is at the root of a disk, all else on it lies inside."""
+    path = tmp_path / "data"
+    expected = create(path)
+    old = path / "member" / "lmdb"
+    if has_own_disk:
+        move_behind_link(old, tmp_path / "disk")
+    (path / "member" / "rocksdb").mkdir()
+    move_behind_link(path / "member" / part, old / "more" / part)
+    convert(path, "rocksdb").close()
+    assert list(old.iterdir()) == [old / "more"]
+    with convert(path, "lmdb") as store:
+        assert describe(store) == expected
+
+
+def test_other_directories_on_the_old_disk_survive(tmp_path):
+    """Nothing tells an archive from a subdirectory of the engine."""
+    path = tmp_path / "data"
+    disk = tmp_path / "disk"
+    create(path)
+    move_behind_link(path / "member" / "lmdb", disk)
+    (disk / "backups").mkdir()
+    convert(path, "rocksdb").close()
+    assert list(disk.iterdir()) == [disk / "backups"]
+
+
 @pytest.mark.parametrize("converts", [False, True])
 @pytest.mark.parametrize("profile", [{}, {"profile": "read-heavy"}])
 def test_directory_chooses_an_unset_backend(tmp_path, profile, converts):

@@ -31,6 +31,7 @@ import shutil
 from contextlib import suppress
 from pathlib import Path
 
+from revstore.common import logs
 from revstore.common.damage import damaged
 from revstore.common.directory_lock import DirectoryLock
 from revstore.common.file_kinds import file_kind
@@ -74,6 +75,8 @@ __all__ = [
     "read_manifest",
     "write_file",
 ]
+
+LOG = logs.get(__name__)
 
 LOCK = "lock"
 MEMBER = "member"
@@ -256,9 +259,15 @@ class DataDir:
     def add_backend(self, name: str) -> None:
         """Prepare an empty directory for a second backend. Also raises ConfigError."""
         place = self.path / MEMBER / name
-        if place.exists() and list_contents(place):
+        if place.is_symlink() and not place.exists():
             raise ConfigError(
-                f"backend {name!r} needs {place}, which is not empty; move its files away"
+                f"{place} is a link to {place.readlink()}, which does not exist; mount "
+                "its disk, or create that directory"
+            )
+        if place.exists() and self._backend_files(place):
+            raise ConfigError(
+                f"backend {name!r} needs {place}, which is not empty; give it an empty "
+                "directory of its own"
             )
         write_file(self.path / CONVERTING, f"{self.backend_path.name}\n{name}\n")
         make_durable(place)
@@ -284,11 +293,30 @@ class DataDir:
         in_use = (self.backend_path.resolve(), self.wal_path)
         for place in filter(Path.is_dir, list_contents(self.path / MEMBER)):
             if place.name in names and place.resolve() not in in_use:
-                _clear_directory(place, list_contents(place))
-                with suppress(OSError):  # Links and mount points stay.
-                    place.rmdir()
+                self._drop_backend(place, is_old=place.name == names[0])
         record.unlink()
         sync_directory(record.parent)
+
+    def _drop_backend(self, place: Path, *, is_old: bool) -> None:
+        paths = self._backend_files(place)
+        if is_old and (place.is_symlink() or place.is_mount()):
+            # Over time, a disk may have got other directories, such as an archive.
+            for kept in list(filter(Path.is_dir, paths)):
+                LOG.warn(f"kept {kept}; delete it if it belongs to the old backend")
+                paths.remove(kept)
+        _clear_directory(place, paths)
+        with suppress(OSError):  # Links and mount points stay.
+            place.rmdir()
+
+    def _backend_files(self, place: Path) -> list[Path]:
+        """List a backend's directory, without any log or backend that lies inside."""
+        in_use = (self.path, self.backend_path.resolve(), self.wal_path)
+        return [
+            path
+            for path in list_contents(place)
+            if not any(part.is_relative_to(path.resolve()) for part in in_use)
+            and not any(path.rglob(ID_FILE))  # Paths do not reveal a bind mount.
+        ]
 
 
 def _other_plugin_error(
