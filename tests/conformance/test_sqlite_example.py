@@ -1,12 +1,13 @@
 """The SQLite example backend, beyond what the conformance suite checks."""
 
+import sqlite3
 from contextlib import closing
 
 import pytest
 from revstore_sqlite.backend import LOG_BYTES, SqliteBackend
 from tests.support.direct_sqlite import backend as released
 
-from revstore.errors import StorageError
+from revstore.errors import CorruptionError, StorageError
 from revstore_conformance.backend.harness import (
     KEYSPACES,
     contents,
@@ -23,6 +24,35 @@ def test_failed_open_releases_the_directory(tmp_path):
         SqliteBackend(tmp_path, ["keys"])
     file.unlink()
     SqliteBackend(tmp_path, ["keys"]).close()
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        "UPDATE rows_alpha SET v = 7",
+        "UPDATE rows_alpha SET v = NULL",
+        "UPDATE rows_alpha SET v = 'text'",
+        "UPDATE rows_alpha SET v = CAST(x'ff' AS TEXT)",
+        "ALTER TABLE rows_alpha RENAME v TO w",
+    ],
+)
+def test_wrong_types_and_names_are_damage(tmp_path, change):
+    """Flipped bits cause these, and a member repairs only a CorruptionError."""
+    with closing(SqliteBackend(tmp_path, KEYSPACES)) as backend:
+        write(backend, numbered_rows(1))
+        with closing(sqlite3.connect(tmp_path / "data.sqlite")) as db:
+            db.executescript(change)
+        with pytest.raises(CorruptionError):
+            contents(backend)
+
+
+def test_lost_file_is_damage(tmp_path):
+    """It is not replaced with an empty one."""
+    SqliteBackend(tmp_path, KEYSPACES).close()
+    (tmp_path / "data.sqlite").unlink()
+    with pytest.raises(CorruptionError):
+        SqliteBackend(tmp_path, KEYSPACES)
+    assert not (tmp_path / "data.sqlite").exists()
 
 
 def test_shares_directories_with_the_released_example(tmp_path):
