@@ -1,5 +1,6 @@
 """``EngineBackend`` on engines unlike SQLite, whose example runs the whole suite."""
 
+import multiprocessing
 import re
 from contextlib import closing
 from itertools import product
@@ -74,14 +75,48 @@ def test_only_an_unfinished_creation_starts_again(tmp_path):
             super().open_engine(create)
 
     (tmp_path / "directory.id").touch()
+    (tmp_path / "lost+found").mkdir()
     with pytest.raises(KeyboardInterrupt):
         Fragile(tmp_path, KEYSPACES)
     Fragile(tmp_path, KEYSPACES).close()
     assert (tmp_path / "directory.id").exists()
+    assert (tmp_path / "lost+found").exists()
     (tmp_path / "durable").unlink()
     for _ in range(2):
         with pytest.raises(StorageError, match="FileExistsError"):
             Fragile(tmp_path, KEYSPACES)
+
+
+@pytest.mark.parametrize("name", ["lost+found", ".snapshot", ".damaged", "tables"])
+def test_only_the_engines_folders_are_read(tmp_path, name):
+    """The others at a disk's root may be unreadable, and must not use up the quota."""
+    (tmp_path / name).mkdir()
+    (tmp_path / name / "file").write_bytes(bytes(10_000))
+    with closing(FlatEngine(tmp_path, KEYSPACES)) as backend:
+        assert (backend.stats().size_bytes >= 10_000) == (name == "tables")
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_child_cannot_reopen_what_was_open_at_the_fork(tmp_path):
+    """It would lose its writes with SQLite. A store that was closed by then opens."""
+    forks = multiprocessing.get_context("fork")
+    is_released = forks.Event()
+    closed = FlatEngine(tmp_path / "closed", KEYSPACES)
+    closed.close()
+
+    def reopen_both():
+        is_released.wait()
+        FlatEngine(closed.directory, KEYSPACES, closed.log).close()
+        for _ in range(2):
+            with pytest.raises(StorageError, match="does not survive a fork"):
+                FlatEngine(inherited.directory, KEYSPACES, inherited.log)
+
+    child = forks.Process(target=reopen_both)
+    with closing(FlatEngine(tmp_path / "inherited", KEYSPACES)) as inherited:
+        child.start()
+    is_released.set()
+    child.join()
+    assert child.exitcode == 0
 
 
 def test_another_key_limit_is_refused(tmp_path):

@@ -8,13 +8,42 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
+from revstore.common.directory_lock import DirectoryLock
 from revstore.common.platform import sync_directory
+from revstore.errors import StorageError
 
-LOCK_NAME = "backend.lock"
-
+_LOCK_NAME = "backend.lock"
 _CREATING_NAME = "backend.creating"
 """Exists from when the directory was empty until the first open has succeeded."""
-_NOT_THE_ENGINES = frozenset({LOCK_NAME, _CREATING_NAME, "directory.id"})
+_NOT_THE_ENGINES = frozenset({_LOCK_NAME, _CREATING_NAME, "directory.id", "lost+found"})
+
+_openers: dict[Path, int] = {}
+"""The process that has opened each directory. A forked child inherits the entries."""
+
+
+class EngineLock:
+    """Keeps out other owners, and children that were forked while it was held.
+
+    Engines keep state per process and file. In such a child, SQLite would reuse the
+    parent's index of its log, and lose what it writes.
+    """
+
+    def __init__(self, directory: Path) -> None:
+        """Lock the directory. Also raises LockedError and StorageError."""
+        self._directory = directory.resolve()
+        self._lock = DirectoryLock(directory / _LOCK_NAME)
+        opener = _openers.setdefault(self._directory, os.getpid())
+        if opener != os.getpid():
+            self._lock.release()
+            raise StorageError(
+                f"{directory} cannot be opened: process {opener} had it open when it "
+                "forked this one, and the engine's state does not survive a fork; open "
+                "the store only after the fork, or start this process with 'spawn'"
+            )
+
+    def release(self) -> None:
+        _openers.pop(self._directory, None)
+        self._lock.release()
 
 
 def begin_creation(directory: Path) -> bool:
@@ -32,7 +61,13 @@ def finish_creation(directory: Path) -> None:
 
 
 def engine_files(directory: Path) -> list[Path]:
-    return [path for path in directory.iterdir() if path.name not in _NOT_THE_ENGINES]
+    return list(filter(_is_the_engines, directory.iterdir()))
+
+
+def _is_the_engines(path: Path) -> bool:
+    # A disk's root may have snapshots, or the files that a repair has set aside.
+    is_hidden_folder = path.name.startswith(".") and path.is_dir()
+    return path.name not in _NOT_THE_ENGINES and not is_hidden_folder
 
 
 def remove_engine_files(directory: Path) -> None:
@@ -45,7 +80,7 @@ def remove_engine_files(directory: Path) -> None:
 
 def size_of_files(directory: Path) -> int:
     size = 0
-    for folder, _, names in _walk(directory):
+    for folder, names in _walk(directory):
         for name in names:
             with suppress(FileNotFoundError):
                 size += os.stat(os.path.join(folder, name)).st_size
@@ -53,15 +88,18 @@ def size_of_files(directory: Path) -> int:
 
 
 def sync_directories(directory: Path) -> None:
-    for folder, _, _ in _walk(directory):
+    for folder, _ in _walk(directory):
         with suppress(FileNotFoundError):
             sync_directory(Path(folder))
 
 
-def _walk(directory: Path) -> Iterator[tuple[str, list[str], list[str]]]:
+def _walk(directory: Path) -> Iterator[tuple[str, list[str]]]:
     def on_error(error: OSError) -> None:
         # An engine's own threads may remove files and folders at any time.
         if not isinstance(error, FileNotFoundError):
             raise error
 
-    return os.walk(directory, onerror=on_error)
+    for folder, children, names in os.walk(directory, onerror=on_error):
+        if folder == str(directory):
+            children[:] = [c for c in children if _is_the_engines(directory / c)]
+        yield folder, names

@@ -30,12 +30,7 @@ from revstore.interfaces.backend import (
     Snapshot,
     WriteBatch,
 )
-from revstore.interfaces.backend_tools import (
-    DirectoryLock,
-    check_batch,
-    guard_forks,
-    make_immortal,
-)
+from revstore.interfaces.backend_tools import check_batch, guard_forks, make_immortal
 
 __all__ = ["EngineBackend", "EngineView"]
 
@@ -83,7 +78,7 @@ class EngineBackend(Backend):
         guard_forks(self)
         with self.__guard.translating("cannot be opened"), ExitStack() as undo:
             make_durable(directory)
-            self.__directory_lock = DirectoryLock(directory / files.LOCK_NAME)
+            self.__directory_lock = files.EngineLock(directory)
             undo.callback(self.__directory_lock.release)
             self.__chain = BatchChain(directory, self.key_bytes_max)
             undo.callback(self.__abandon_engine)
