@@ -57,6 +57,15 @@ def test_refusal_names_both_ways(tmp_path):
     check_store(tmp_path, "lmdb", expected)
 
 
+def test_start_without_its_log_converts_nothing(tmp_path):
+    """The member would refuse to start anyway."""
+    path = tmp_path / "data"
+    open_store(path, wal_dir=tmp_path / "log").close()
+    with pytest.raises(ConfigError, match="needs its write-ahead log"):
+        convert(path, "rocksdb")
+    assert backends_of(path) == {"lmdb"}
+
+
 def test_open_store_is_not_converted(tmp_path):
     """A conversion needs the directory's lock."""
     with open_store(tmp_path), pytest.raises(LockedError):

@@ -71,9 +71,10 @@ def convert_backend(
         return
     plugins.convert_options("backend", new, settings.backend.options)
     check_in_place(path)
-    options = SourceOptions(
-        settings.old_backend_options, settings.wal.options, settings.wal_dir
-    )
+    # Use only the log that the member will open. In a copied directory, the manifest
+    # names the original's.
+    wal_dir = settings.wal_dir or path / MEMBER / "wal"
+    options = SourceOptions(settings.old_backend_options, settings.wal.options, wal_dir)
     try:
         with ExitStack() as stack:
             source = open_stopped_member(path, options, plugins, stack, verify=False)
