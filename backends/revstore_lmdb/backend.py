@@ -63,6 +63,7 @@ from revstore_lmdb.directory import (
     LOCK_FILE,
     check_format,
     describe_failure,
+    finish_creation,
     sync_path,
     update_format,
     write_format,
@@ -139,6 +140,7 @@ class LmdbBackend(Backend):
                 # LMDB does not sync the directory, so a power failure could otherwise
                 # lose the new file's directory entry.
                 sync_path(directory)
+                finish_creation(directory, options.engine)
                 self.guard.attach(self._env.stat()["psize"])
             except BaseException:
                 self._env.close()

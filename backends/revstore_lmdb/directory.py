@@ -6,6 +6,8 @@ holds a lock on ``LOCK_FILE``.
 The format file holds one line of text. It is needed because the two LMDB versions
 cannot read each other's files and would report them as corrupt. Its layout keeps earlier
 releases out, so it is raised before a data file of that layout is put in place.
+The line ends with ``CREATING`` until the first data file is durable. From then on, a
+missing or empty data file is damage, although LMDB would start a new one (B-34).
 """
 
 from __future__ import annotations
@@ -27,6 +29,7 @@ FORMAT_FILE = "format"
 DATA_FILE = "data.mdb"
 LAYOUT = 2
 """Version of the layout described in docs/design/backends.md."""
+CREATING = " creating"
 PROBE_BYTES = 1 << 20
 SHORT_WRITE = -30772
 """MDB_SHORT_WRITE of LMDB 1.0, for which py-lmdb has no exception class."""
@@ -46,17 +49,32 @@ def check_format(directory: Path, engine: str) -> None:
 
     Raises:
         FormatError: the layout is newer, or the LMDB version differs.
-        CorruptionError: the format file is damaged or lost.
+        CorruptionError: the format file is damaged or lost, or the data file is lost.
         OSError: an I/O error.
     """
     stored = read_format(directory)
-    if stored is None:
-        write_format(directory, engine)
-    elif stored.engine != engine:
+    if stored is not None and stored.engine != engine:
         raise FormatError(
             f"{directory} was written by LMDB {stored.engine}; set the engine option "
             "to match"
         )
+    data = directory / DATA_FILE
+    if data.exists() and data.stat().st_size:
+        return
+    # Layout 1 did not record whether its creation had finished.
+    if stored is not None and stored.layout > 1 and not _is_creating(directory):
+        raise damaged(data, "is empty" if data.exists() else "is missing")
+    write_format(directory, engine, CREATING)
+
+
+def finish_creation(directory: Path, engine: str) -> None:
+    """Record that the data file is durable, if it is new. Raises: OSError."""
+    if _is_creating(directory):
+        write_format(directory, engine)
+
+
+def _is_creating(directory: Path) -> bool:
+    return CREATING in (directory / FORMAT_FILE).read_text("ascii", "replace")
 
 
 def read_format(directory: Path) -> StoredFormat | None:
@@ -84,10 +102,12 @@ def update_format(directory: Path, engine: str) -> None:
         write_format(directory, engine)
 
 
-def write_format(directory: Path, engine: str) -> None:
+def write_format(directory: Path, engine: str, suffix: str = "") -> None:
     """Write the format file atomically and durably."""
     partial = directory / (FORMAT_FILE + ".partial")
-    partial.write_text(f"revstore-lmdb layout {LAYOUT} engine {engine}\n", "ascii")
+    partial.write_text(
+        f"revstore-lmdb layout {LAYOUT} engine {engine}{suffix}\n", "ascii"
+    )
     sync_path(partial)
     partial.rename(directory / FORMAT_FILE)
     sync_path(directory)

@@ -12,6 +12,8 @@ import re
 import textwrap
 import time
 import traceback
+from collections.abc import Iterator
+from contextlib import contextmanager
 from itertools import zip_longest
 from reprlib import Repr
 
@@ -39,6 +41,8 @@ from revstore_conformance.verdict import Explanation, Outcome, Verdict
 
 STEPS_TITLE = "Steps:"
 """Marks an exception note that lists the steps leading up to a failure."""
+EVIDENCE_TITLE = "Evidence:"
+"""Marks a note, before the steps, with findings that replace the usual cause."""
 BUG_CAUSE = "a bug at this line; the contract does not allow this exception"
 TRACE_CHARACTERS_MAX = 4000
 RERUN_S_MAX = 3.0
@@ -99,6 +103,14 @@ def record_comparison(operator: str, left: object, right: object) -> None:
         _last_comparison[:] = [(left, right)]
 
 
+@contextmanager
+def keeping_comparison() -> Iterator[None]:
+    """Keep the comparisons that fail in this block out of the report."""
+    kept = _last_comparison[:]
+    yield
+    _last_comparison[:] = kept
+
+
 def _attempt(check: Check, harness: PluginUnderTest) -> BaseException | None:
     error = run_with_deadline(lambda: harness.perform(check), harness.call_timeout_s)
     if isinstance(error, CallTimeoutError):
@@ -118,6 +130,8 @@ def _explain(check: Check, harness: PluginUnderTest, exc: BaseException) -> Expl
     actual, expected = _difference(exc)
     location = bug_location(actual)
     notes, _, steps = "\n".join(getattr(exc, "__notes__", [])).partition(STEPS_TITLE)
+    notes, _, evidence = notes.partition(EVIDENCE_TITLE)
+    usual_cause = "" if evidence else parse_docstring(check)[2]
     if shrunk := re.search(r"Falsifying example:?\n(.*?)(?:\n\n|\Z)", notes, re.DOTALL):
         steps = textwrap.dedent(shrunk[1]).replace("state.teardown()", "")
     elif notes and not isinstance(exc, CallTimeoutError):
@@ -127,7 +141,8 @@ def _explain(check: Check, harness: PluginUnderTest, exc: BaseException) -> Expl
         found=actual,
         expected=expected,
         steps=tuple(steps.strip().splitlines()),
-        cause=BUG_CAUSE if location else parse_docstring(check)[2],
+        cause=BUG_CAUSE if location else usual_cause,
+        evidence=tuple(evidence.strip().splitlines()),
         location=location,
         replay=harness.subject.replay_command(check),
         trace="".join(traceback.format_exception(exc))[-TRACE_CHARACTERS_MAX:],

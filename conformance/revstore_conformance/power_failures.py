@@ -13,13 +13,15 @@ from pathlib import Path
 from random import Random
 from typing import TypeVar
 
-from revstore_conformance.checks import STEPS_TITLE
+from revstore_conformance.checks import EVIDENCE_TITLE, STEPS_TITLE, keeping_comparison
 from revstore_conformance.failures import NotRun
 from revstore_conformance.harness import ChildTask, PluginUnderTest
 from revstore_conformance.simulated_disk import (
     CRASH_OUTCOMES,
     EVERYTHING,
     METADATA_ONLY,
+    NOTHING,
+    SimulatedFiles,
     write_contents,
 )
 from revstore_conformance.system_calls import (
@@ -44,6 +46,15 @@ LONG_STEPS = 4
 KILL_POINTS = (0.2, 0.5, 0.8)
 CUTS_AFTER_FAILED_SYNC = 4
 RECORDINGS_MAX = 20
+NO_SYNC_MISSING = (
+    "no sync is missing: the check also fails if all that was written survives, "
+    "as after a kill"
+)
+LOSS = "the check fails if only this is lost, and passes if nothing is"
+PARTIAL_LOSS = (
+    f"{LOSS}; it also passes if all unsynced changes are lost, so a later change "
+    "depends on this one, or recovery mishandles a torn write"
+)
 
 
 class PowerFailures:
@@ -89,8 +100,7 @@ class PowerFailures:
             cuts.update([n for n in range(a, b) if self._calls[n].name in SYNCS][:1])
         for number, replay in enumerate(self._replay()):
             if number in cuts:
-                files = replay.files.after_cut(EVERYTHING).contents(self._root)
-                self._check(replay, files, EVERYTHING.text)
+                self._check(replay, replay.files.after_cut(EVERYTHING), EVERYTHING.text)
 
     def cut_after_failed_syncs(self) -> None:
         """Inject a sync error first. As on Linux, data is lost but a retry succeeds."""
@@ -117,11 +127,12 @@ class PowerFailures:
         seen = set[int]()
         for replay in self._replay():
             for outcome in CRASH_OUTCOMES:
-                files = replay.files.after_cut(outcome).contents(self._root)
+                disk = replay.files.after_cut(outcome)
+                files = disk.contents(self._root)
                 state = hash((bytes(replay.output), *sorted(files.items())))
                 if state not in seen:
                     seen.add(state)
-                    self._check(replay, files, outcome.text)
+                    self._check(replay, disk, outcome.text)
 
     def cut_between_files(self) -> None:
         """Whenever several files are dirty, lose one file's changes at a time.
@@ -133,11 +144,12 @@ class PowerFailures:
             dirty = replay.files.dirty_files(self._root)
             if len(dirty) > 1 and dirty not in seen:
                 seen.add(dirty)
-                live = replay.files.after_cut(EVERYTHING).contents(self._root)
-                synced = replay.files.after_cut(METADATA_ONLY).contents(self._root)
-                for name in dirty:
-                    files = live | {name: synced[name]}
-                    self._check(replay, files, f"everything but the end of {name}")
+                for loss in replay.files.after_cut(METADATA_ONLY).losses(self._root):
+                    if loss.path in dirty:
+                        disk = replay.files.after_losses([loss])
+                        self._check(
+                            replay, disk, f"everything but the end of {loss.path}"
+                        )
 
     def _record(self, fault: str = "", restart: ChildTask | None = None) -> None:
         """Record the task, again if a kill has hit another thread during a change."""
@@ -175,15 +187,38 @@ class PowerFailures:
                 chance = 0.0 if number == max(cuts) else keep
                 disk = replay.files.crashed(random, chance, in_order=True)
                 kept = f"{'none' if chance == 0.0 else 'some'} of the unsynced data"
-                self._check(replay, disk.contents(self._root), kept)
+                self._check(replay, disk, kept)
 
-    def _check(self, replay: Replay, files: dict[str, bytes | None], kept: str) -> None:
+    def _check(self, replay: Replay, disk: SimulatedFiles, kept: str) -> None:
+        if (error := self._find_error(replay, disk)) is not None:
+            error.add_note(f"the power failed after the steps below, preserving {kept}")
+            error.add_note("\n".join([EVIDENCE_TITLE, *self._evidence(replay, disk)]))
+            error.add_note("\n".join([STEPS_TITLE, *replay.history, "power failure"]))
+            raise error
+
+    def _find_error(self, replay: Replay, disk: SimulatedFiles) -> Exception | None:
         directory = self._harness.new_directory() / "after"
-        write_contents(files, directory)
+        write_contents(disk.contents(self._root), directory)
         try:
             self._verify(directory, bytes(replay.output))
         except Exception as exc:
-            exc.add_note(f"the power failed after the steps below, preserving {kept}")
-            exc.add_note("\n".join([STEPS_TITLE, *replay.history, "power failure"]))
-            raise
+            return exc
         shutil.rmtree(directory)
+        return None
+
+    def _evidence(self, replay: Replay, disk: SimulatedFiles) -> list[str]:
+        """Undo the losses one by one, and describe those that the failure needs."""
+
+        def fails(variant: SimulatedFiles) -> bool:
+            with keeping_comparison():
+                return self._find_error(replay, variant) is not None
+
+        if fails(replay.files.after_losses([])):
+            return [NO_SYNC_MISSING]
+        needed = disk.losses(self._root)
+        for loss in list(needed):
+            others = [other for other in needed if other is not loss]
+            if others and fails(replay.files.after_losses(others)):
+                needed = others
+        is_partial = not fails(replay.files.after_cut(NOTHING))
+        return [*(loss.text for loss in needed), PARTIAL_LOSS if is_partial else LOSS]

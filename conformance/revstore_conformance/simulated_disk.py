@@ -26,15 +26,18 @@ from __future__ import annotations
 import errno
 import os
 import threading
-from collections.abc import Callable, Iterator, Mapping
+import weakref
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 from random import Random
+from typing import cast
 
 import msgspec
 
 from revstore.errors import LockedError
 
 SECTOR_BYTES = 512
+_SYNC_FAILED = "had a failed sync, whose data no later sync writes"
 
 
 class Operation(msgspec.Struct, frozen=True):
@@ -59,9 +62,10 @@ class CrashOutcome(msgspec.Struct, frozen=True):
 
 
 EVERYTHING = CrashOutcome("everything")
+NOTHING = CrashOutcome("no unsynced data or directory entries", names=False, end=0)
 METADATA_ONLY = CrashOutcome("new directory entries, but no unsynced data", end=0)
 CRASH_OUTCOMES = (
-    CrashOutcome("no unsynced data or directory entries", names=False, end=0),
+    NOTHING,
     METADATA_ONLY,
     CrashOutcome("everything but the first unsynced sector of each file", first=1),
     CrashOutcome("everything but the last unsynced sector of each file", end=-1),
@@ -77,7 +81,12 @@ class PowerCut(Exception):  # noqa: N818 - an event, not an error
 class _Inode:
     """A file: live content, durable content, and the sectors that differ."""
 
-    def __init__(self, content: bytes | bytearray = b"") -> None:
+    def __init__(
+        self, content: bytes | bytearray = b"", origin: _Inode | None = None
+    ) -> None:
+        self.origin = origin and weakref.ref(origin)
+        """The file that this one was before a power failure."""
+        self.sync_state = "was never synced"
         self.live = bytearray(content)
         self.durable = bytearray(content)
         self.dirty: set[int] = set()
@@ -107,6 +116,8 @@ class _Inode:
             self._copy(sector, self.durable)
         _resize(self.durable, len(self.live))
         self.dirty.clear()
+        if self.sync_state != _SYNC_FAILED:
+            self.sync_state = "was not synced after its last change"
 
     def _copy(self, sector: int, target: bytearray) -> None:
         start = sector * SECTOR_BYTES
@@ -130,7 +141,7 @@ class _Inode:
             content += self.live[len(content) : len(content) + kept]
         elif missing > 0 and random.random() < keep:
             content.extend(bytes(missing))
-        return _Inode(content)
+        return _Inode(content, self)
 
     def after_cut(self, outcome: CrashOutcome) -> _Inode:
         content = bytearray(self.durable)
@@ -138,13 +149,16 @@ class _Inode:
             _resize(content, len(self.live))
         for sector in kept:
             self._copy(sector, content)
-        return _Inode(content)
+        return _Inode(content, self)
 
 
 class _Directory:
     """A directory, stored as every version of its entries since the last sync."""
 
-    def __init__(self, entries: dict[str, _Node]) -> None:
+    def __init__(
+        self, entries: dict[str, _Node], origin: _Directory | None = None
+    ) -> None:
+        self.origin = origin and weakref.ref(origin)
         self.live = entries
         self.versions = [entries]
 
@@ -163,15 +177,25 @@ class _Directory:
             version += 1
         entries = sorted(self.versions[version].items())
         return _Directory(
-            {name: node.crashed(random, keep, in_order) for name, node in entries}
+            {name: node.crashed(random, keep, in_order) for name, node in entries}, self
         )
 
     def after_cut(self, outcome: CrashOutcome) -> _Directory:
         entries = sorted((self.live if outcome.names else self.versions[0]).items())
-        return _Directory({name: node.after_cut(outcome) for name, node in entries})
+        return _Directory(
+            {name: node.after_cut(outcome) for name, node in entries}, self
+        )
 
 
 _Node = _Inode | _Directory
+
+
+class Loss(msgspec.Struct, frozen=True):
+    """What a power failure took from one file or directory."""
+
+    path: str
+    text: str
+    remains: _Node
 
 
 class _Lock(msgspec.Struct):
@@ -283,6 +307,32 @@ class SimulatedFiles:
                 for name, node in _walk(self._dir(directory))
             }
 
+    def losses(self, directory: Path) -> list[Loss]:
+        """Compare the result of ``crashed`` or ``after_cut`` with its unchanged source."""
+        top = self._dir(directory)
+        return [
+            Loss(path, text, node)
+            for path, node in [(".", top), *_walk(top)]
+            if (text := _describe_loss(path, node))
+        ]
+
+    def after_losses(self, losses: Iterable[Loss]) -> SimulatedFiles:
+        """Return a copy of the disk that has suffered only these of its ``losses``."""
+        remains = {_origin(loss.remains): loss.remains for loss in losses}
+
+        def copy(node: _Node) -> _Node:
+            kept = remains.get(node, node)
+            if isinstance(kept, _Inode):
+                return _Inode(kept.live, cast(_Inode, node))
+            entries = kept.live if kept is node else _original_entries(kept)
+            copies = {name: copy(child) for name, child in entries.items()}
+            return _Directory(copies, cast(_Directory, node))
+
+        after = SimulatedFiles()
+        with self._mutex:
+            after._root = cast(_Directory, copy(self._root))
+        return after
+
     def dirty_files(self, directory: Path) -> tuple[str, ...]:
         """Return the relative paths of the files with unsynced changes."""
         with self._mutex:
@@ -365,6 +415,7 @@ class SimulatedFiles:
             with self._mutex:
                 if handle in self._handles:
                     self._lookup(handle).inode.dirty.clear()
+                    self._lookup(handle).inode.sync_state = _SYNC_FAILED
             raise
         with self._mutex:
             self._lookup(handle).inode.sync()
@@ -476,6 +527,34 @@ def _walk(directory: _Directory, prefix: str = "") -> Iterator[tuple[str, _Node]
         yield prefix + name, node
         if isinstance(node, _Directory):
             yield from _walk(node, f"{prefix}{name}/")
+
+
+def _origin(node: _Node) -> _Node:
+    origin = node.origin() if node.origin else None
+    assert origin is not None, "the disk before the power failure is gone"
+    return origin
+
+
+def _original_entries(directory: _Directory) -> dict[str, _Node]:
+    return {name: _origin(node) for name, node in directory.live.items()}
+
+
+def _describe_loss(path: str, node: _Node) -> str:
+    """Say how a node differs from its origin; return "" if it does not."""
+    origin = _origin(node)
+    if isinstance(origin, _Inode):
+        return f"file {path!r} {origin.sync_state}" if node.live != origin.live else ""
+    entries = _original_entries(cast(_Directory, node))
+    changes = []
+    for name in sorted(entries.keys() | origin.live.keys()):
+        if name not in entries:
+            changes.append(f"{name!r} was added")
+        elif name not in origin.live:
+            changes.append(f"{name!r} was removed")
+        elif entries[name] is not origin.live[name]:
+            changes.append(f"{name!r} was replaced")
+    subject = "the plugin's directory" if path == "." else f"directory {path!r}"
+    return f"{subject} was not synced after {', '.join(changes)}" if changes else ""
 
 
 def _resize(buffer: bytearray, size: int) -> None:

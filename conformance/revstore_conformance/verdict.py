@@ -39,6 +39,8 @@ class Explanation(msgspec.Struct, frozen=True):
     """Other checks that failed with the same exception."""
     replay: str = ""
     trace: str = ""
+    evidence: tuple[str, ...] = ()
+    """After a power failure: the files and directories whose loss fails the check."""
 
     def sections(self) -> dict[str, str]:
         """Return the non-empty parts, keyed by heading."""
@@ -46,6 +48,7 @@ class Explanation(msgspec.Struct, frozen=True):
             "call": self.call,
             "found": self.found,
             "expected": self.expected,
+            "evidence": "\n".join(self.evidence),
             "steps": "\n".join(self.steps),
             "cause": self.cause and f"usually: {self.cause}",
             "also in": ", ".join(self.also_failed),

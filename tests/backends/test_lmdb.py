@@ -145,6 +145,9 @@ def test_lock_is_released_after_a_failed_open(tmp_path: Path) -> None:
         with pytest.raises(CorruptionError, match="a meta page is missing"):
             open_lmdb(tmp_path)
     (tmp_path / "data.mdb").unlink()
+    with pytest.raises(CorruptionError, match="mdb is missing"):
+        open_lmdb(tmp_path)
+    (tmp_path / "format").unlink()
     open_lmdb(tmp_path).close()
     (tmp_path / "format").unlink()
     with pytest.raises(CorruptionError, match="format is missing"):

@@ -19,7 +19,10 @@ from revstore_conformance.transport import server
 from revstore_conformance.verdict import Verdict
 from revstore_conformance.wal import races
 
-COSTLY = re.compile("any_size|large_[ab]|restarts|read_errors|works_in|damage_is")
+COSTLY = re.compile(
+    "any_size|large_[ab]|restarts|read_errors|works_in|damage_is"
+    "|stay_cheap|than_memory|leak_nothing|sizes_follow|special_|incomplete"
+)
 """Checks whose quick form must be enough to find the fault."""
 CALL_TIMEOUTS_S = {
     "WriteHangs": 1.0,
@@ -71,6 +74,31 @@ BACKENDS = {
 }
 """The check that must fail for each plugin, and the clause that it must report."""
 
+WRAPPERS = {
+    "ReversesInMemory": ("small_requests_stay_cheap", "B-30"),
+    "StatsWalkTheMap": ("small_requests_stay_cheap", "B-30"),
+    "QueriesWithoutIndex": ("small_requests_stay_cheap", "B-30"),
+    "SyncCopiesTheFile": ("small_requests_stay_cheap", "B-30"),
+    "CachesEveryValue": ("data_larger_than_memory", "B-30"),
+    "RemembersSnapshots": ("repeated_calls_leak_nothing", "B-31"),
+    "LeaksNativeBuffers": ("repeated_calls_leak_nothing", "B-31"),
+    "AbandonedScanLeaks": ("repeated_calls_leak_nothing", "B-31"),
+    "ScanPinsOldPages": ("repeated_calls_leak_nothing", "B-31"),
+    "ThreadPerCompaction": ("repeated_calls_leak_nothing", "B-31"),
+    "CountsFreePages": ("sizes_follow_the_data", "B-32"),
+    "ReportsPages": ("sizes_follow_the_data", "B-32"),
+    "NeverShrinks": ("sizes_follow_the_data", "B-32"),
+    "CompactionKeepsOldFile": ("sizes_follow_the_data", "B-32"),
+    "PrivateTombstone": ("special_keys_and_values", "B-33"),
+    "SniffsCompression": ("special_keys_and_values", "B-33"),
+    "SkipsEqualChecksums": ("special_keys_and_values", "B-33"),
+    "ClearsByNamePrefix": ("special_keyspace_names", "B-33"),
+    "PathAsUri": ("special_directory_names", "B-33"),
+    "EmptyFileIsNew": ("incomplete_files_are_refused", "B-34"),
+    "RefusesOnlyOnce": ("incomplete_files_are_refused", "B-34"),
+    "TrustsItsJournal": ("incomplete_files_are_refused", "B-34"),
+}
+
 LOGS = {
     "CommitsOnClose": ("w03_kill_loses_no_durable_data", "W-03"),
     "NeverSyncs": ("w03_power_failure_loses_no_durable_data", "W-03"),
@@ -101,6 +129,17 @@ LOGS = {
     "IndexNeverTrimmed": ("w12_purged_entries_use_no_memory", "W-12"),
     "CloseDeadlocks": ("w02_close_with_appends_in_flight", "W-15"),
     "SurvivesFailedReplacement": ("w08_full_disk_is_fatal", "W-08"),
+    "LimitsAfterReading": ("w19_small_requests_stay_cheap", "W-19"),
+    "CountsOnAppend": ("w19_small_requests_stay_cheap", "W-19"),
+    "LoadsAllToOpen": ("w19_data_larger_than_memory", "W-19"),
+    "PurgeOnlyHides": ("w20_repeated_calls_leak_nothing", "W-20"),
+    "ReplacementLeaks": ("w20_repeated_calls_leak_nothing", "W-20"),
+    "InflatesPayloads": ("w21_special_payloads", "W-21"),
+    "StripsMetadata": ("w21_special_metadata_and_last_entries", "W-21"),
+    "SearchesForRecords": ("w21_power_failure_in_nested_records", "W-21"),
+    "GlobsItsPath": ("w21_special_directory_names", "W-21"),
+    "NoWitness": ("w22_incomplete_files_are_refused", "W-22"),
+    "WitnessOnlyOnClose": ("w22_incomplete_files_are_refused", "W-22"),
 }
 
 
@@ -141,21 +180,22 @@ TRANSPORTS = {
 }
 
 FAULTS = {
-    "backend": ("backends", BACKENDS),
-    "wal": ("logs", LOGS),
+    "backends": ("backend", BACKENDS),
+    "wrappers": ("backend", WRAPPERS),
+    "logs": ("wal", LOGS),
     "consensus": ("consensus", CONSENSUS),
-    "transport": ("transports", TRANSPORTS),
+    "transports": ("transport", TRANSPORTS),
 }
-FAULTY = [(kind, name) for kind, (_, faults) in FAULTS.items() for name in faults]
+FAULTY = [(module, name) for module, (_, faults) in FAULTS.items() for name in faults]
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("kind", "name"), FAULTY)
+@pytest.mark.parametrize(("module", "name"), FAULTY)
 def test_faulty_plugin(
-    kind: str, name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    module: str, name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The check fails and reports the violated clause, with a cause."""
-    module, faults = FAULTS[kind]
+    """The check fails and reports the violated clause, with a cause or evidence."""
+    kind, faults = FAULTS[module]
     expected, clause = faults[name]
     subject = Subject(
         kind=kind,
@@ -177,7 +217,7 @@ def test_faulty_plugin(
     assert clause in outcome.tested_clauses()
     assert outcome.explanation is not None
     assert outcome.explanation.found
-    assert outcome.explanation.cause
+    assert outcome.explanation.cause or outcome.explanation.evidence
     assert not outcome.explanation.location, "the test plugin itself is broken"
 
 
@@ -191,6 +231,16 @@ def test_correct_log(check: str, tmp_path: Path) -> None:
         kind="wal", module="tests.conformance.faulty.logs", name="FileWal"
     )
     outcome = run_check(subject.checks()[check], subject.harness(tmp_path))
+    assert outcome.verdict is Verdict.PASS, outcome.explanation
+
+
+@pytest.mark.slow
+def test_bounded_cache_is_no_leak(tmp_path: Path) -> None:
+    """Memory that grows for a thousand calls and then levels off passes."""
+    module = "tests.conformance.faulty.wrappers"
+    subject = Subject(kind="backend", module=module, name="BoundedHistory", quick=True)
+    check = subject.checks()["repeated_calls_leak_nothing"]
+    outcome = run_check(check, subject.harness(tmp_path))
     assert outcome.verdict is Verdict.PASS, outcome.explanation
 
 

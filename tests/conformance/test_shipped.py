@@ -43,9 +43,13 @@ EXAMPLES = {
 
 COSTLY = re.compile(
     "any_size|any_number|large_[ab]|outlives|restarts|read_errors|works_in"
+    "|stay_cheap|than_memory|leak_nothing|incomplete|special_keys_"
 )
 """Checks that run at full scale only with ``--long``."""
-OPTION_INDEPENDENT = re.compile("read_errors|works_in|restarts|large_b|reads_of")
+OPTION_INDEPENDENT = re.compile(
+    "read_errors|works_in|restarts|large_b|reads_of"
+    "|stay_cheap|than_memory|leak_nothing|incomplete"
+)
 """Costly checks that the variants run only with ``--long``."""
 
 

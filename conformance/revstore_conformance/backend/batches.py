@@ -5,7 +5,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from random import Random
 
-from revstore.interfaces.backend import Snapshot, WriteBatch
+from revstore.interfaces.backend import Pair, Snapshot, WriteBatch
 from revstore_conformance.backend.harness import KEYSPACES, read_all
 from revstore_conformance.magnitudes import draw
 
@@ -91,6 +91,20 @@ class History:
 
     def _keys(self, count: int) -> list[bytes]:
         return [b"%06x" % n for n in self.random.sample(range(KEY_NUMBERS), count)]
+
+
+class SortedPairs:
+    """A list of pairs as the ``SortedRows`` that ``write_sorted`` takes."""
+
+    def __init__(self, keyspace: str, rows: list[Pair]) -> None:
+        self.keyspace = keyspace
+        self.key_bytes_min = min(len(key) for key, _ in rows)
+        self.key_bytes_max = max(len(key) for key, _ in rows)
+        self.size_bytes = sum(len(key) + len(value) for key, value in rows)
+        self._rows = rows
+
+    def pairs(self, prefix: bytes = b"") -> list[Pair]:
+        return [(prefix + key, value) for key, value in self._rows]
 
 
 def after_batch(contents: Contents, batch: WriteBatch) -> Contents:

@@ -40,11 +40,7 @@ def check_kill_while_writing_ordered(harness: BackendHarness) -> None:
 
 
 def check_power_cut_sync(harness: BackendHarness) -> None:
-    """B-01, B-06: batches acknowledged with SYNC survive a power failure.
-
-    Usual cause: the backend does not sync, syncs a new file but not its directory, or
-    syncs in a different order than it writes.
-    """
+    """B-01, B-06: batches acknowledged with SYNC survive a power failure."""
     _record(harness, child.write_batches, Durability.SYNC, BATCHES).cut_at_random()
 
 
@@ -57,30 +53,21 @@ def check_power_cut_ordered(harness: BackendHarness) -> None:
 
 
 def check_power_cut_between_files(harness: BackendHarness) -> None:
-    """B-07: a power failure that keeps a newer file and truncates an older one is safe.
-
-    Usual cause: the engine starts a new log file before syncing the old one.
-    """
+    """B-07: a power failure that keeps a newer file and truncates an older one is safe."""
     # Enough to fill several small log files.
     count = (2 if harness.subject.quick else 5) * BATCHES
     _record(harness, child.write_batches, Durability.ORDERED, count).cut_between_files()
 
 
 def check_power_cut_across_restarts(harness: BackendHarness) -> None:
-    """B-06, B-01, B-07: a sync covers all earlier writes, even those of a killed process.
-
-    Usual cause: a "dirty" flag that starts out false, or that some writes do not set.
-    """
+    """B-06, B-01, B-07: a sync covers all earlier writes, even those of a killed process."""
     failures = _record_script(harness)
     failures.cut_after_acks()
     failures.cut_at_random()
 
 
 def check_power_cut_in_large_batches(harness: BackendHarness) -> None:
-    """B-01, B-06: large batches are as atomic and as durable as small ones.
-
-    Usual cause: a large batch is split into several transactions, or skips the log.
-    """
+    """B-01, B-06: large batches are as atomic and as durable as small ones."""
     for level in (Durability.SYNC, Durability.ORDERED)[: harness.scaled(2)]:
         failures = _record_script(harness, level)
         failures.kill_during_long_steps()
@@ -97,11 +84,7 @@ def check_interrupted_large_batches(harness: BackendHarness) -> None:
 
 
 def check_failed_sync_is_fatal(harness: BackendHarness) -> None:
-    """B-06, B-11: a write whose sync failed is never acknowledged, even after a retry.
-
-    Usual cause: the error is ignored, or the sync is retried after the kernel has
-    dropped the data.
-    """
+    """B-06, B-11: a write whose sync failed is never acknowledged, even after a retry."""
     for level in (Durability.SYNC, Durability.ORDERED)[: harness.scaled(2)]:
         failures = _record(harness, child.write_until_error, level, BATCHES // 2)
         failures.cut_after_failed_syncs()

@@ -29,6 +29,11 @@ class BackendHarness(PluginUnderTest):
         self._cleanups.append(backend.close)
         return backend
 
+    def open_unmanaged(self, directory: Path) -> Backend:
+        """Open a store without keeping a reference, which would look like a leak."""
+        backend: Backend = self.instantiate(directory, KEYSPACES)
+        return backend
+
     def perform(self, check: Check) -> None:
         """Pass the check an empty ``backend``, this ``harness``, or both."""
         parameters = inspect.signature(check).parameters

@@ -11,6 +11,7 @@ from random import Random
 
 from revstore.errors import CorruptionError, StorageError, UsageError
 from revstore.interfaces.backend import PLACE, Backend, Pair, Snapshot
+from revstore_conformance.backend.batches import SortedPairs
 from revstore_conformance.backend.harness import (
     KEYSPACES,
     BackendHarness,
@@ -116,18 +117,6 @@ def check_preparing_changes_nothing(backend: Backend) -> None:
         assert read_all(after, "alpha") == rows
 
 
-class _SortedRows:
-    def __init__(self, keyspace: str, rows: list[Pair]) -> None:
-        self.keyspace = keyspace
-        self.key_bytes_min = min(len(key) for key, _ in rows)
-        self.key_bytes_max = max(len(key) for key, _ in rows)
-        self.size_bytes = sum(len(key) + len(value) for key, value in rows)
-        self._rows = rows
-
-    def pairs(self, prefix: bytes = b"") -> list[Pair]:
-        return [(prefix + key, value) for key, value in self._rows]
-
-
 def check_sorted_writes_are_puts(backend: Backend) -> None:
     """B-29: sorted rows may follow, precede or replace others, and have any keys."""
     expected: dict[str, dict[bytes, bytes]] = {"alpha": {}, "beta": {}}
@@ -135,9 +124,9 @@ def check_sorted_writes_are_puts(backend: Backend) -> None:
     for number, keys in enumerate(batches):
         value = b"%d" % number
         parts = [
-            _SortedRows("beta", [(value, b"")]),
-            _SortedRows("alpha", [(key, value) for key in keys]),
-            _SortedRows("beta", [(value + b"+", value)]),
+            SortedPairs("beta", [(value, b"")]),
+            SortedPairs("alpha", [(key, value) for key in keys]),
+            SortedPairs("beta", [(value + b"+", value)]),
         ]
         backend.write_sorted(parts, backend.capabilities.durability_max)
         for part in parts:

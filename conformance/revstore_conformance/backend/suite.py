@@ -3,6 +3,7 @@
 from revstore_conformance.backend import (
     crash,
     failing_reads,
+    incomplete,
     keys,
     maintenance,
     model,
@@ -12,7 +13,10 @@ from revstore_conformance.backend import (
     rereads,
     sizes,
     skew,
+    space,
+    special_contents,
     threads,
+    usage,
     writes,
 )
 from revstore_conformance.backend.harness import BackendHarness
@@ -32,6 +36,10 @@ CHECKS = collect_checks(
     keys,
     sizes,
     skew,
+    special_contents,
+    space,
+    usage,
+    incomplete,
     failing_reads,
     crash,
 )

@@ -46,38 +46,25 @@ def check_w03_kill_loses_no_durable_data(harness: WalHarness) -> None:
 
 
 def check_w03_power_failure_loses_no_durable_data(harness: WalHarness) -> None:
-    """W-01, W-03, W-06, W-09: an acknowledged append survives a power failure.
-
-    Usual cause: the log does not sync, or syncs a new file but not its directory.
-    """
+    """W-01, W-03, W-06, W-09: an acknowledged append survives a power failure."""
     verify = partial(_verify, harness, child.random_steps(harness.seed))
     PowerFailures(harness, (child.run_random,), verify).cut_at_random()
 
 
 def check_w03_exhaustive_power_failures(harness: WalHarness) -> None:
-    """W-01, W-03, W-06, W-09: the log survives a power failure at any point.
-
-    Usual cause: a new file renamed before it is synced, an unsynced snapshot marker, or
-    a torn tail treated as corruption because intact data follows it.
-    """
+    """W-01, W-03, W-06, W-09: the log survives a power failure at any point."""
     verify = partial(_verify, harness, child.SCRIPT)
     PowerFailures(harness, (child.run_script,), verify).cut_everywhere()
 
 
 def check_w03_each_change_is_synced_alone(harness: WalHarness) -> None:
-    """W-03: a term, a vote, entries or a marker is durable even with a sync to itself.
-
-    Usual cause: the log skips the sync unless a batch has entries or a new term.
-    """
+    """W-03: a term, a vote, entries or a marker is durable even with a sync to itself."""
     verify = partial(_verify, harness, child.SCRIPT)
     PowerFailures(harness, (child.run_script_singly,), verify).cut_after_acks()
 
 
 def check_w03_power_failures_across_restarts(harness: WalHarness) -> None:
-    """W-03, W-06, W-13: durability holds after kills, with a thread and with ``append_here``.
-
-    Usual cause: a path that only one of these modes takes does not sync.
-    """
+    """W-03, W-06, W-13: durability holds after kills, with a thread and with ``append_here``."""
     verify = partial(_verify, harness, child.random_steps(harness.seed))
     failures = PowerFailures(harness, (child.run_across_restarts,), verify)
     failures.cut_after_acks()
@@ -85,10 +72,7 @@ def check_w03_power_failures_across_restarts(harness: WalHarness) -> None:
 
 
 def check_w01_power_failures_in_large_appends(harness: WalHarness) -> None:
-    """W-01, W-03, W-06: large appends are as atomic and as durable as small ones.
-
-    Usual cause: a large append is split into several transactions or files.
-    """
+    """W-01, W-03, W-06: large appends are as atomic and as durable as small ones."""
     verify = partial(_verify, harness, child.large_steps(harness))
     failures = PowerFailures(harness, (child.run_large,), verify)
     failures.kill_during_long_steps()
@@ -96,10 +80,7 @@ def check_w01_power_failures_in_large_appends(harness: WalHarness) -> None:
 
 
 def check_w06_recovered_data_is_durable(harness: WalHarness) -> None:
-    """W-06: recovered data is durable, even if a killed process never synced it.
-
-    Usual cause: the log reads its files on open but does not sync them.
-    """
+    """W-06: recovered data is durable, even if a killed process never synced it."""
 
     def verify(path: Path, output: bytes) -> None:
         reported = msgspec.json.decode(output[output.index(b"{") :], type=WalRecovery)
@@ -113,11 +94,7 @@ def check_w06_recovered_data_is_durable(harness: WalHarness) -> None:
 
 
 def check_w08_failed_sync_is_fatal(harness: WalHarness) -> None:
-    """W-08, W-03: data whose sync failed is never reported as durable.
-
-    Usual cause: the error is ignored, or the sync is retried after the kernel has
-    dropped the data.
-    """
+    """W-08, W-03: data whose sync failed is never reported as durable."""
     verify = partial(_verify, harness, child.random_steps(harness.seed))
     try:
         failures = PowerFailures(harness, (child.run_until_error,), verify)

@@ -50,6 +50,21 @@ B-27  ``lend_rows`` either returns None, or lends exactly the rows that ``scan``
       ``get_neighbors`` would return.
 B-28  ``prepare_writes`` changes neither the contents nor any open snapshot.
 B-29  ``write_sorted`` has the same effect as a ``write`` that puts the same rows.
+B-30  Work and memory follow the request, not the size of the store: a snapshot, a get,
+      a short or abandoned scan, a small write and ``stats`` never visit all rows. A
+      persistent backend never holds all its data in memory.
+B-31  While the live data stays the same size, repeating any call does not keep adding
+      memory, disk space, files, descriptors or threads. Only with ``defers_deletes``, or
+      without ``reuses_space``, may disk space wait for ``compact``.
+B-32  ``stats`` and the capabilities about space are true. The size that the quota counts
+      falls after deletes: at once with ``reuses_space`` and no ``defers_deletes``, and
+      otherwise after ``compact``. With the ``compact`` capability, the files shrink too.
+B-33  Keys and values are opaque: no content is reserved, converted or normalized. The
+      directory may have any path. Keyspace names are lowercase identifiers in any order,
+      and a later open may add some.
+B-34  If a file is deleted, cut short or zeroed, the store never passes for a smaller or
+      older one. On every attempt, opening or reading fails, or finds all the rows that
+      were durable. This holds after a kill as well as after ``close``.
 """
 
 from __future__ import annotations

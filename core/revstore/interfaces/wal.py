@@ -38,6 +38,16 @@ W-17  The log works in a real member: puts, a watch, lease expiry and a restart.
 W-18  If a read from the disk fails, the call raises StorageError or still returns the
       correct result. The failure never looks like a torn tail or the end of the log.
       A file that cannot be opened is never taken for a missing one.
+W-19  Work and memory follow the request, not the length of the log: a short read, an
+      append and a marker never visit all entries. Opening and purging may, but never
+      hold them all in memory. The number of open files is bounded.
+W-20  In a log that is purged as it grows, repeating any call does not keep adding
+      memory, disk space, files, descriptors or threads.
+W-21  Payloads and metadata are opaque, even if they contain the log's own records. The
+      directory may have any path.
+W-22  If a file is deleted, cut short or zeroed, the log never passes for a shorter or
+      new one. On every attempt, opening or reading fails, or finds all that was durable.
+      Only the final append before a kill may be taken for a torn one.
 """
 
 from __future__ import annotations

@@ -61,6 +61,9 @@ class FileWal(Wal):
         """Sync a new file before it is renamed."""
         os.fsync(copy.fileno())
 
+    def sync_rename(self) -> None:
+        sync_directory(self.path.parent)
+
     def check_tail(self, tail: bytes) -> None:
         """Check the data after the last intact record. Raises: CorruptionError."""
 
@@ -99,7 +102,7 @@ class FileWal(Wal):
             self._write(file, Record(metadata=self.metadata, state=self.state))
             self.sync_copy(file)
         new_path.rename(self.path)
-        sync_directory(self.path.parent)
+        self.sync_rename()
 
     def recovery(self) -> WalRecovery:
         return self._recovery

@@ -6,14 +6,17 @@ import logging
 import os
 import sqlite3
 import threading
+import zlib
 from array import array
 from collections.abc import Sequence
+from contextlib import suppress
+from glob import glob
 from io import FileIO
 from pathlib import Path
 
 from msgspec.structs import replace
 from revstore_sqlitelog.log import Header, SqliteWal
-from tests.conformance.faulty.file_log import FileWal
+from tests.conformance.faulty.file_log import FileWal, Record
 from tests.conformance.faulty.plugin import make_hook
 
 from revstore.errors import CorruptionError, StorageError
@@ -38,6 +41,9 @@ class NeverSyncs(SqliteWal):
     """Disables SQLite's syncs."""
 
     synchronous = "OFF"
+
+    def write_witness(self) -> None:
+        pass
 
 
 class IgnoresSyncErrors(SqliteWal):
@@ -404,6 +410,141 @@ class SurvivesFailedReplacement(SqliteWal):
         finally:
             if self._is_replacing:
                 self._failure = ""
+
+
+class UnsyncedBesideScratch(UnsyncedMarker):
+    """Also has unsynced files that do not matter."""
+
+    def __init__(self, directory, metadata, threaded):
+        (directory / "debug").write_text("opening")
+        super().__init__(directory, metadata, threaded)
+        (directory / "pid").write_text("1")
+
+
+class UnsyncedCreation(FileWal):
+    """Never syncs its directory."""
+
+    def sync_rename(self):
+        pass
+
+
+class UnsyncedRename(FileWal):
+    """Syncs its directory for a new log, but not after a purge."""
+
+    def sync_rename(self):
+        if not self.size:
+            super().sync_rename()
+
+
+class SyncsOnlyTheParent(UnsyncedCreation):
+    """Keeps its file in a subdirectory, which it does not sync."""
+
+    def __init__(self, directory, metadata, threaded):
+        super().__init__(directory / "sub", metadata, threaded)
+
+
+class RetriesFileSync(FileWal):
+    """Repeats a failed sync."""
+
+    def sync(self):
+        try:
+            super().sync()
+        except OSError:
+            super().sync()
+
+
+class LimitsAfterReading(SqliteWal):
+    """Fetches the whole range before it applies the size limit."""
+
+    def read(self, lo, hi, bytes_max=0):
+        return super().read(lo, hi)[: len(super().read(lo, hi, bytes_max))]
+
+
+class CountsOnAppend(SqliteWal):
+    """Sums up its rows for a metric at each commit."""
+
+    def commit(self):
+        self.db.execute("SELECT sum(length(v)) FROM rows").fetchall()
+        super().commit()
+
+
+class LoadsAllToOpen(SqliteWal):
+    """Fetches all rows at once to verify them."""
+
+    def _load(self, metadata):
+        header = super()._load(metadata)
+        self.db.execute("SELECT v FROM rows").fetchall()
+        return header
+
+
+class PurgeOnlyHides(SqliteWal):
+    """Moves its first index, but keeps the rows."""
+
+    def purge_to(self, index):
+        with self._change():
+            self._header = replace(self._header, first=index + 1)
+
+
+class ReplacementLeaks(SqliteWal):
+    """Opens its directory to sync a truncation, and leaves it open."""
+
+    def append(self, hard_state, entries, on_durable=None):
+        if entries and entries[0].index <= self.last_index():
+            os.open(self.path.parent, os.O_RDONLY)
+        super().append(hard_state, entries, on_durable)
+
+
+class InflatesPayloads(SqliteWal):
+    """Decompresses any payload that looks compressed."""
+
+    def read(self, lo, hi, bytes_max=0):
+        entries = super().read(lo, hi, bytes_max)
+        for position, entry in enumerate(entries):
+            with suppress(zlib.error):
+                entries[position] = Entry(
+                    entry.term, entry.index, zlib.decompress(entry.data), entry.type
+                )
+        return entries
+
+
+class StripsMetadata(SqliteWal):
+    """Takes zeros at the end of the metadata for padding."""
+
+    def _load(self, metadata):
+        return super()._load(metadata.rstrip(b"\0"))
+
+
+class SearchesForRecords(FileWal):
+    """Salvages whatever looks like a record in a torn tail."""
+
+    def check_tail(self, tail):
+        for offset in range(len(tail)):
+            if record := self.record_at(tail, offset):
+                self._apply(Record(record.hard_state))
+
+
+class GlobsItsPath(FileWal):
+    """Looks for its file with a pattern that includes the directory's name."""
+
+    def __init__(self, directory, metadata, threaded):
+        if not glob(f"{directory}/log*"):
+            (directory / "log").unlink(missing_ok=True)
+        super().__init__(directory, metadata, threaded)
+
+
+class NoWitness(SqliteWal):
+    """Trusts SQLite, which replaces a lost file with an empty one."""
+
+    def write_witness(self):
+        pass
+
+
+class WitnessOnlyOnClose(NoWitness):
+    """Notices a loss after a clean close, but not after a kill."""
+
+    def close(self):
+        super().close()
+        SqliteWal.write_witness(self)
 
 
 revstore_register_wal = make_hook(WalPlugin, globals())

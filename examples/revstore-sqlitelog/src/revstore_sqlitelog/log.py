@@ -1,11 +1,13 @@
 """A write-ahead log that uses the standard library's ``sqlite3``.
 
 ``append`` writes to an open transaction, and ``sync`` commits it. Each row has a
-checksum, since SQLite has none.
+checksum, since SQLite has none. SQLite also takes a lost file for a new database, and a
+shortened one for a crash, so a witness file records how many changes were durable.
 """
 
 from __future__ import annotations
 
+import os
 import sqlite3
 import threading
 from collections.abc import Iterator, Sequence
@@ -25,6 +27,12 @@ from revstore.errors import (
     UsageError,
 )
 from revstore.interfaces.backend_tools import DirectoryLock
+from revstore.interfaces.plugin_tools import (
+    WITNESS_NAME,
+    damaged,
+    decode_witness,
+    encode_witness,
+)
 from revstore.interfaces.wal import OnDurable, Wal, WalCapabilities, WalRecovery
 from revstore.types import Entry, HardState, SnapshotMeta
 
@@ -40,6 +48,7 @@ class Header(msgspec.Struct, frozen=True):
     last: int = 0
     hard_state: HardState = HardState()
     snapshot: SnapshotMeta = SnapshotMeta()
+    changes: int = 0
 
 
 class SqliteWal(Wal):
@@ -51,6 +60,7 @@ class SqliteWal(Wal):
     def __init__(self, directory: Path, metadata: bytes, threaded: bool) -> None:
         directory.mkdir(parents=True, exist_ok=True)
         self.path = directory / "log.sqlite"
+        self._witness = directory / WITNESS_NAME
         self._lock = DirectoryLock(directory / "lock")
         self._mutex = threading.RLock()
         self._work = threading.Condition(self._mutex)
@@ -63,9 +73,11 @@ class SqliteWal(Wal):
         )
         try:
             self._header = self._load(metadata)
-        except BaseException:
+        except BaseException as exc:
             self.db.close()
             self._lock.release()
+            if type(exc) is sqlite3.DatabaseError:  # Its subclasses have other causes.
+                raise damaged(self.path, f"is damaged: {exc}") from exc
             raise
         self._recovered = self._header
         if threaded:
@@ -85,11 +97,24 @@ class SqliteWal(Wal):
                 self._verify(key, entry)
         else:
             header = Header(metadata)
+        self._check_complete(header)
         # Data written by a killed process may not be durable yet. SQLite syncs it only
         # when something changes, so rewrite the header.
-        self._put(b"", header)
+        self._header = header
+        self._put_header()
         self.commit()
-        return header
+        return self._header
+
+    def _check_complete(self, header: Header) -> None:
+        with suppress(FileNotFoundError):
+            witness = decode_witness(self._witness.read_bytes())
+            if witness is not None and header.changes < witness[1]:
+                problem = f"has only {header.changes} of {witness[1]} durable changes"
+                raise damaged(self.path, problem)
+
+    def _put_header(self) -> None:
+        self._header = replace(self._header, changes=self._header.changes + 1)
+        self._put(b"", self._header)
 
     def _verify(self, key: bytes, row: bytes) -> bytes:
         if crc32(row[4:]) != int.from_bytes(row[:4]):
@@ -121,7 +146,7 @@ class SqliteWal(Wal):
                 if not self.db.in_transaction:
                     self.db.execute("BEGIN IMMEDIATE")
                 yield
-                self._put(b"", self._header)
+                self._put_header()
             except sqlite3.Error as exc:
                 self._fail(exc)
 
@@ -131,7 +156,7 @@ class SqliteWal(Wal):
         if self._failure:
             raise PoisonedError(f"reopen the log; a write failed: {self._failure}")
 
-    def _fail(self, exc: sqlite3.Error) -> None:
+    def _fail(self, exc: Exception) -> None:
         self._failure = str(exc)
         error = StorageError(f"{self.path}: {exc}")
         self._run_callbacks(error)
@@ -173,7 +198,7 @@ class SqliteWal(Wal):
             self._check()
             try:
                 self.commit()
-            except sqlite3.Error as exc:
+            except (sqlite3.Error, OSError) as exc:
                 self._fail(exc)
             self._run_callbacks(None)
 
@@ -181,6 +206,15 @@ class SqliteWal(Wal):
         """Make the open transaction durable."""
         if self.db.in_transaction:
             self.db.execute("COMMIT")
+            self.write_witness()
+
+    def write_witness(self) -> None:
+        """Record what is durable. This needs no sync: an old witness only proves less."""
+        handle = os.open(self._witness, os.O_WRONLY | os.O_CREAT, 0o600)
+        try:
+            os.write(handle, encode_witness(0, self._header.changes))
+        finally:
+            os.close(handle)
 
     def _sync_loop(self) -> None:
         # Errors are suppressed because the callbacks have already received them.
@@ -243,9 +277,11 @@ class SqliteWal(Wal):
                     entries.append(_ENTRY.decode(self._verify(key, row)))
                     size += len(entries[-1].data)
                     if 0 < bytes_max <= size:
-                        break
+                        return entries
             except sqlite3.Error as exc:
                 raise StorageError(f"{self.path}: {exc}") from exc
+            if len(entries) < hi - lo:
+                raise damaged(self.path, f"has lost entries between {lo} and {hi}")
             return entries
 
     def close(self) -> None:
