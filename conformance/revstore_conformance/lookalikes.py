@@ -20,7 +20,7 @@ CONSTANT_BYTES_MAX = 48
 FILE_BYTES_MAX = 1 << 16
 FILE_WORDS_MAX = 200
 DIRECTORY_NAMES = (
-    "a b?mode=ro#c%41&d=[e]*{0}'\"$HOME;\\é日本:%s",
+    "a b?mode=ro#c%41&d=[e]*{0}'\"$HOME;\\\xe9\u65e5\u672c:%s",
     "-1.log.tmp.wal.db ",
 )
 TWINS = (
@@ -193,3 +193,5 @@ def _constants(value: object) -> Iterator[bytes]:
         case tuple() | frozenset():
             for item in value:
                 yield from _constants(item)
+        case _:
+            pass

@@ -99,7 +99,7 @@ def open_damaged_images(harness: PluginUnderTest, root: Path, open_at: OpenAt) -
                 is_needed = is_refused(image, name, _Damage("deleted", None))
                 # Engines have many files that they can do without, such as debug logs.
                 if harness.subject.quick:
-                    count = 2 if is_needed else 0
+                    count: int | None = 2 if is_needed else 0
                 else:
                     count = None if is_needed else 3
                 damages = _damages(path, image.lengths.get(path.name, set()))

@@ -84,6 +84,11 @@ class Requests(NamedTuple):
     """Runs before each attempt, so that a cached result cannot hide the cost."""
 
 
+def in_turn(*calls: Callable[[], object]) -> Callable[[], object]:
+    """Combine calls into one."""
+    return lambda: [call() for call in calls]
+
+
 def expect_flat_costs(
     meter: Meter, fill: Callable[[int], Requests], quick: bool
 ) -> None:

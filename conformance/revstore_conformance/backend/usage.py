@@ -26,7 +26,7 @@ from revstore_conformance.deadline import CallThread
 from revstore_conformance.failures import expect_error
 from revstore_conformance.lost_files import damaged_opener
 from revstore_conformance.meters import Meter
-from revstore_conformance.proportion import Requests, expect_plateaus
+from revstore_conformance.proportion import Requests, expect_plateaus, in_turn
 
 KEYSPACE = "beta"
 """Holds the rows. Its neighbors are empty, and reading them must not run into it."""
@@ -124,7 +124,7 @@ class _Store:
         return {
             "a put": self.put,
             "a durable put": partial(self.put, level),
-            "a put and a sync": lambda: (self.put(), self.backend.sync()),
+            "a put and a sync": in_turn(self.put, self.backend.sync),
             "a put beside a snapshot": partial(self._read, lambda _: self.put()),
             "a put and a delete of a new key": partial(self._put_and_delete, False),
             "a range delete of one row": partial(self._put_and_delete, True),
@@ -177,7 +177,7 @@ class _Store:
 
     def chores(self) -> Calls:
         calls: Calls = {
-            "a compaction": lambda: (self.put(), self.compact()),
+            "a compaction": in_turn(self.put, self.compact),
             "an abandoned compaction": self._abandon_compaction,
         }
         if self._harness.capabilities.verify:
@@ -282,7 +282,7 @@ def repeat_calls(harness: BackendHarness, root: Path) -> None:
         locked = partial(open_at, store.directory)
         get = store.small_reads()["get"]
         chores |= {
-            "a close and an open": lambda: (store.put(), get(), store.reopen()),
+            "a close and an open": in_turn(store.put, get, store.reopen),
             "a locked open": partial(expect_error, LockedError, locked, "the open"),
             "an open of damaged files": damaged_opener(
                 harness, store.directory, open_at

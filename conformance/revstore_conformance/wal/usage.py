@@ -13,7 +13,7 @@ from revstore_conformance.deadline import CallThread
 from revstore_conformance.failures import expect_error
 from revstore_conformance.lost_files import damaged_opener
 from revstore_conformance.meters import Meter
-from revstore_conformance.proportion import Calls, Requests, expect_plateaus
+from revstore_conformance.proportion import Calls, Requests, expect_plateaus, in_turn
 from revstore_conformance.wal.harness import WalHarness
 
 CHURN_ENTRIES = 64
@@ -114,7 +114,7 @@ class _Log:
             "append_here": partial(self.append, here=True),
             "a replacement of the last entry": partial(self.append, replaced=1),
             "a vote": self._vote,
-            "a marker": lambda: (self.append(), self.mark(self._marked + 1)),
+            "a marker": in_turn(self.append, lambda: self.mark(self._marked + 1)),
         }
 
     def odd_calls(self) -> Calls:
@@ -133,20 +133,18 @@ class _Log:
         append = partial(self.append, CHURN_ENTRIES)
         half = CHURN_ENTRIES // 2
         return {
-            "appends, reads and a purge": lambda: (
-                append(),
-                self.wal.read(self._marked + 1, self._marked + 2),
-                self.purge(),
+            "appends, reads and a purge": in_turn(
+                append,
+                lambda: self.wal.read(self._marked + 1, self._marked + 2),
+                self.purge,
             ),
-            "replacements and a purge": lambda: (
-                self.append(half),
-                self.append(half - 1, replaced=half),
-                self.purge(),
+            "replacements and a purge": in_turn(
+                partial(self.append, half),
+                partial(self.append, half - 1, replaced=half),
+                self.purge,
             ),
-            "a marker past the end and a purge": lambda: (
-                append(),
-                self.mark(self.wal.last_index() + 10),
-                self.purge(),
+            "a marker past the end and a purge": in_turn(
+                append, lambda: self.mark(self.wal.last_index() + 10), self.purge
             ),
         }
 
