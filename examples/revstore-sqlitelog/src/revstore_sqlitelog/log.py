@@ -33,10 +33,10 @@ from revstore.interfaces.plugin_tools import (
     decode_witness,
     encode_witness,
 )
-from revstore.interfaces.wal import OnDurable, Wal, WalCapabilities, WalRecovery
+from revstore.interfaces.wal import OnDurable, Wal, WalRecovery
 from revstore.types import Entry, HardState, SnapshotMeta
+from revstore_sqlitelog.plugin import CAPABILITIES
 
-CAPABILITIES = WalCapabilities(persistent=True)
 _ENTRY = msgspec.msgpack.Decoder(Entry)
 
 
