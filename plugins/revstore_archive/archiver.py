@@ -5,6 +5,7 @@ from __future__ import annotations
 from revstore.interfaces.listener import CommittedBatch, Feed, Listener, Measurement
 from revstore.interfaces.plugin_tools import get_logger
 from revstore_archive import backlog
+from revstore_archive.audit import Audit
 from revstore_archive.bases import Bases
 from revstore_archive.clocks import Stopwatch
 from revstore_archive.journal import Journal
@@ -42,11 +43,13 @@ class Archiver(Listener):
         self._bases = Bases(options, feed, stopwatch, self._current, segments.upload_to)
         retention = Retention(options, stopwatch)
         self._upkeep = Upkeep(options, self._bases, retention, self._current)
+        self._audit = Audit(options, feed, self._backlog)
         self.workers = {
             "segments": Worker("archive", segments.step),
             "bases": Worker("archive-bases", self._step_bases, slowness=6),
             "upkeep": Worker("archive-upkeep", self._step_upkeep, slowness=6),
             "times": Worker("archive-times", self._step_journal),
+            "audit": Worker("archive-audit", self._audit.step),
         }
         for worker in self.workers.values():
             worker.start()
@@ -74,6 +77,8 @@ class Archiver(Listener):
         return False
 
     def on_committed(self, batch: CommittedBatch) -> None:
+        if batch.late_count or not batch.entries:
+            self._backlog.shared_revision = batch.end.revision
         for part in self._journal.recall(batch):
             self._backlog.add(part)
 
@@ -86,7 +91,9 @@ class Archiver(Listener):
         unproved_us = tenure.unproved_since_us if tenure else segments.seeking_since_us
         times_us = (self._backlog.waiting_since_us, unproved_us)
         since_us = min(filter(None, times_us), default=None)
-        if since_us is None or not self._feed.is_leader():
+        if not self._feed.is_leader():
+            since_us = self._audit.missing_since_us
+        if since_us is None:
             return 0.0
         return max(now_us() - since_us, 1) / 1e6
 
@@ -123,7 +130,8 @@ class Archiver(Listener):
             ),
             "failures_total": (
                 "Failed attempts.",
-                sum(worker.failures for worker in self.workers.values()),
+                sum(worker.failures for worker in self.workers.values())
+                + self._audit.misses,
             ),
             "gaps_total": (
                 "Gaps and holes that this process has found.",

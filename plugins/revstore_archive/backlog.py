@@ -51,6 +51,8 @@ class Backlog:
         """The last request before the first entry, if it is known."""
         self.start_index = start.index
         self.end = start
+        self.shared_revision = start.revision
+        """Later revisions are this leader's own writes, which it has not uploaded."""
         self.size_bytes = 0
         self.waiting_since_us: int | None = None
         """The time of the oldest request that is not known to be archived."""

@@ -6,7 +6,7 @@ Invariants:
    members that both think they lead, one succeeds and the other reads the tail again.
    A merge frees names, but only before the head, so the writer checks that too.
 2. Only committed entries are uploaded, so even a deposed leader uploads the truth.
-3. A follower makes no request, except to finish the last upload of its own tenure.
+3. A follower writes nothing, except to finish the last upload of its own tenure.
 """
 
 from __future__ import annotations
@@ -147,6 +147,7 @@ class Segments:
         self.receipt.confirm(tail.span, tail.header)
         self._stopwatch.follow(tail.header)
         self._backlog.set_archived(tail.header.end.index)
+        self._backlog.shared_revision = tail.header.end.revision
 
     def _maybe_upload(self, tenure: Tenure, is_last_chance: bool) -> bool:
         """Upload a segment or the head if that is due; return whether more may be."""

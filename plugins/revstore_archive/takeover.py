@@ -165,7 +165,12 @@ class Takeover:
         span = catalog.span_name(catalog.new_timeline(archive), 1)
         if (started := self._start_span(span, origin, None)) is None:
             return None
-        if related is not None:
+        others = [t for t in tails if t.header.origin.family != origin.family]
+        if related is not None and relations == [Relation.FORKED]:
+            self._report_fork(related, started[0])
+            family = related.header.origin.family
+            others = [t for t in others if t.header.origin.family != family]
+        elif related is not None:
             LOG.warn(
                 "cannot prove that the archive's timeline is this store's past; started "
                 "a new one",
@@ -184,15 +189,33 @@ class Takeover:
         elif parents and (warning := later_writes(origin, parents[0].header)):
             self.gaps += 1
             LOG.warn(warning)
-        if others := [t for t in tails if t.header.origin.family != origin.family]:
+        if others:
             self.gaps += not is_gap
             LOG.warn(
                 "the archive also has another store's timeline, so a restore needs "
                 "--timeline; give each store its own URL",
                 own=started[0].timeline,
                 other=others[0].timeline,
+                other_revision=others[0].header.end.revision,
             )
         return started
+
+    def _report_fork(self, old: Tail, new: Tail) -> None:
+        """Name the writes that a forced survivor, or a restored disk or database, lacks."""
+        first = self._backlog.shared_revision + 1
+        last = old.header.end.revision
+        missing = f"at least revisions {first} to {last}"
+        if first > last:  # The store has already used their numbers again.
+            missing = f"they end at revision {last}"
+        self.gaps += 1
+        LOG.warn(
+            f"the archive has acknowledged changes that this store lacks: {missing}. To "
+            f"get them back, stop the store and run 'revstore restore' with --timeline "
+            f"{old.timeline}. If this store is meant to be a copy, give it its own URL",
+            url=self._archive.url,
+            old=old.timeline,
+            new=new.timeline,
+        )
 
     def _report_gap(self, before: Tail, after: Tail) -> None:
         self.gaps += 1

@@ -52,7 +52,7 @@ def test_a_day(interval_s, may_delete, tmpfs_path, monkeypatch, long_run):
     fetched = world.requests["restore", "GET"] + world.requests["restore", "LIST"]
     billed = (counts["a", "PUT"] + counts.get(("a", "LIST"), 0)) * interval_s / seconds
     print(counts, f"{billed=:.3f} {fetched=} stored={len(world.objects)}")  # noqa: T201
-    assert {actor for actor, _ in counts} == {"a"}
+    assert {actor for actor, _ in counts} == {"a"}  # test_audit.py counts the audits.
     assert 0.95 < billed <= 1.1
     assert fetched <= 500
     assert len(world.objects) <= 500 or not may_delete

@@ -22,7 +22,13 @@ from tests.archive.support import (
     spans,
     wait_archived,
 )
-from tests.postgres.support import PostgresCluster, running_server
+from tests.postgres.support import (
+    PostgresCluster,
+    connect,
+    running_copy,
+    running_server,
+    wipe,
+)
 from tests.support.cluster import Cluster
 from tests.support.etcd import start_etcd, tool
 from tests.support.process import run_command, wait_for
@@ -201,6 +207,28 @@ def test_members_on_postgres(tmp_path, url, capsys):
             member.command = cluster.command(member, *flags, "--election-timeout=2000")
         states = run_history(cluster, tmp_path, random, ["kill leader in an outage"])
     check_revisions(url, tmp_path, states, random, capsys)
+
+
+def test_postgres_restored_behind_its_archive(tmp_path, url):
+    """The archive shows the loss, although no member's directory remembers it."""
+    flags = [f"--archive={url}", "--archive-interval=50ms"]
+    with (
+        running_server(fsync="off") as database,
+        PostgresCluster(
+            tmp_path, database.url, backends=["lmdb"], flags=flags
+        ) as cluster,
+    ):
+        member = cluster.run(cluster.members["a"])
+        with connect(member) as client:
+            client.put("key", "kept")
+        with running_copy(database) as backup:
+            with connect(member) as client:
+                client.put("key", "lost")
+                wait_archived(url, client.put("key", "lost too").revision)
+            wipe(member)
+            cluster.run(member, f"--set=postgres.url={backup.url}")
+            member.wait_for_log(lambda text: "revisions 3 to 4." in text or None)
+            member.stop()
 
 
 def test_restore_if_empty_with_authentication(tmp_path, url):

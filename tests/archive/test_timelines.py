@@ -201,3 +201,21 @@ def test_request_of_the_v2_api_has_a_proof_too():
     held = backlog.Backlog(LogPosition(0, 0, 1))
     held.add(CommittedBatch([Entry(1, 1, data=data)], [1], LogPosition(1, 1, 1)))
     assert held.last_request(1) == (1, 0)
+
+
+@pytest.mark.parametrize("own_writes", [0, 9])
+def test_store_behind_its_archive(own_writes, url, tmp_path, outage, caplog):
+    """The lost revisions are named, even if the store has used their numbers again."""
+    write(tmp_path / "a", url, "common")
+    shutil.copytree(tmp_path / "a", tmp_path / "survivor")
+    for value in "xyz":
+        lost = write(tmp_path / "a", url, value)
+    outage.set()
+    with open_store(tmp_path / "survivor", url) as store:
+        for _ in range(own_writes):
+            store.put("key", "new")
+        outage.clear()
+        take_over(store)
+    (timeline,) = re.findall(r"revisions 3 to 5\. .* --timeline (\S+)\.", caplog.text)
+    assert "another store" not in caplog.text
+    assert restored_state(url, tmp_path, timeline=timeline) == lost

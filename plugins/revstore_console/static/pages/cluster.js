@@ -163,6 +163,7 @@ function scrub({ damaged, scrub_completed_at: completed, scrub_progress: progres
 function archive(member) {
   if (member.archive_lag_s === null) return muted("off");
   const gaps = member.archive_gaps > 0 && badge(plural(member.archive_gaps, "gap"), "bad");
+  if (member.role !== "leader" && member.archive_lag_s > 0) return badge("The leader is not archiving", "bad");
   if (member.role !== "leader") return gaps || muted("standby");
   const base = member.archive_base_at ? `base ${ago(member.archive_base_at)}` : "no base backup yet";
   const failures = member.archive_failures > 0 && plural(member.archive_failures, "failure");

@@ -1,0 +1,102 @@
+"""Checks, on a follower, that the leader's changes reach the archive.
+
+It reads the archive instead of asking the leader, which may be etcd or an older release,
+or may archive to another URL.
+"""
+
+from __future__ import annotations
+
+from math import inf
+from typing import NamedTuple
+
+from revstore.interfaces.listener import Feed
+from revstore.interfaces.plugin_tools import get_logger, native
+from revstore_archive import catalog
+from revstore_archive.backlog import Backlog
+from revstore_archive.options import Options
+from revstore_archive.times import now_us
+from revstore_archive.worker import WARNING_INTERVAL_S
+
+LOG = get_logger(__name__)
+
+GRACE_S = 20.0
+"""The leader's time for a takeover and an upload, beyond two upload intervals."""
+
+
+class _Change(NamedTuple):
+    request_index: int
+    revision: int
+    time_us: int
+
+
+class Audit:
+    """Picks a recent change, gives the leader time, and then looks for it."""
+
+    def __init__(self, options: Options, feed: Feed, backlog: Backlog) -> None:
+        self._options = options
+        self._feed = feed
+        self._backlog = backlog
+        self._grace_s = GRACE_S + 2 * options.interval_s
+        self._change: _Change | None = None
+        self._picked_index = 0
+        self._term = 0
+        self._pause_s = self._grace_s
+        self._pick_at = self._look_at = self._warned_at = -inf
+        self.misses = 0
+        self.missing_since_us: int | None = None
+        """The time of a change that the archive lacks, although it is overdue."""
+
+    def step(self, is_draining: bool) -> bool:
+        """See ``Worker``. Raises: StorageError."""
+        now = native.monotonic()
+        if self._backlog.end.term != self._term:  # A new leader may have other flags.
+            self._term = self._backlog.end.term
+            self._pause_s = self._grace_s
+            self._pick_at = now
+        if self._feed.is_leader():
+            self._change = self.missing_since_us = None
+        elif self._change is None:
+            if now >= self._pick_at:
+                self._change = self._pick()
+                self._look_at = now + self._grace_s
+        elif now >= self._look_at:
+            self._look_at = now + self._grace_s
+            self._look_for(self._change, now)
+        return False
+
+    def _pick(self) -> _Change | None:
+        end = self._backlog.end
+        if end.index == self._picked_index:
+            return None
+        self._picked_index = end.index
+        # A leader does not upload an election's entry by itself.
+        request = self._backlog.last_request(end.index)
+        return _Change(request[0] if request else 0, end.revision, now_us())
+
+    def _look_for(self, change: _Change, now: float) -> None:
+        if self._is_archived(change):
+            self._change = self.missing_since_us = None
+            # Requests cost money, but one success may be a deposed leader's last upload.
+            self._pick_at = now + self._pause_s
+            self._pause_s = min(2 * self._pause_s, self._options.check_interval_s)
+            return
+        self.misses += 1
+        self.missing_since_us = change.time_us
+        if now - self._warned_at >= WARNING_INTERVAL_S:
+            self._warned_at = now
+            LOG.warn(
+                "the leader does not archive to this member's URL, so recent changes "
+                "have no backup; give every member the same --archive, or move the "
+                "leadership here. If the leader has the flag, see its log",
+                url=self._options.archive.url,
+                revision=change.revision,
+            )
+
+    def _is_archived(self, change: _Change) -> bool:
+        ids = self._feed.store_ids()
+        return any(
+            tail.header.store_ids & ids
+            and tail.header.end.index >= change.request_index
+            and tail.header.end.revision >= change.revision
+            for tail in catalog.tails(self._options.archive)
+        )
