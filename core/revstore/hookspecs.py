@@ -176,6 +176,18 @@ class Rendering(msgspec.Struct, frozen=True):
     is_cut: bool = False
 
 
+class ProposedWrite(msgspec.Struct, frozen=True):
+    """A change that a tool is about to make, for a renderer to check."""
+
+    key: bytes
+    value: bytes | None
+    """None for a deletion."""
+    old: bytes | None = None
+    """The key's present value, if it has one and the tool has read it."""
+    origin: bytes | None = None
+    """The key under which a store had ``value``; None if a user supplied it."""
+
+
 class RendererPlugin(msgspec.Struct, frozen=True, kw_only=True):
     """Describes a renderer, which shows values of one format as text."""
 
@@ -186,6 +198,10 @@ class RendererPlugin(msgspec.Struct, frozen=True, kw_only=True):
     """The renderer gets the values that start with one of these."""
     secret_markers: tuple[bytes, ...] = ()
     """It also gets values with these in them or their key; a failure hides those."""
+    check: str = ""
+    """``check(write: ProposedWrite) -> str | None``, which returns an objection."""
+    check_markers: tuple[bytes, ...] = (b"",)
+    """``check`` gets the writes with one of these in their key or in either value."""
 
 
 Plugin = BackendPlugin | WalPlugin | ConsensusPlugin | TransportPlugin

@@ -41,6 +41,7 @@ from revstore_ctl.changes.planning import (
     select,
 )
 from revstore_ctl.changes.writing import Writer
+from revstore_ctl.objections import find_objections
 from revstore_ctl.progress import Progress
 from revstore_ctl.queries.diff import Difference
 from revstore_ctl.queries.reading import current_revision
@@ -150,6 +151,7 @@ async def _preview(
                 await _describe_change(change, query)
                 for change in islice(plan.changes(), CHANGES_SHOWN)
             ],
+            "objections": await find_objections(plan.writes(), progress),
             "skipped": plan.skipped_count,
             "skipped_keys": list(map(escape, plan.skipped_keys)),
             "later": plan.later_count,

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from revstore import Compare, Delete
+from revstore.hookspecs import ProposedWrite
 from revstore.interfaces.plugin_tools import unescape
 from revstore_console.context import Context
 from revstore_console.wire import Json, Query, RejectedError, Revision
+from revstore_ctl.objections import find_objections
 
 
 class DeleteQuery(Query, frozen=True):
@@ -16,6 +18,8 @@ class DeleteQuery(Query, frozen=True):
 
 class PutQuery(DeleteQuery, frozen=True):
     value: bytes
+    check: bool = False
+    """If True, a renderer's objection rejects the write."""
 
 
 async def put(context: Context, query: PutQuery) -> Json:
@@ -23,6 +27,9 @@ async def put(context: Context, query: PutQuery) -> Json:
     client, key = context.client, unescape(query.key)
     # Changing the lease changes mod_revision, so the comparison covers it.
     pair = await client.get(key)
+    write = ProposedWrite(key, query.value, pair.value if pair else None)
+    if query.check and (objections := await find_objections([write])):
+        raise RejectedError(409, "objection", "\n".join(objections))
     result = await client.replace(
         key,
         query.value,

@@ -18,10 +18,11 @@ from typing import IO
 
 import msgspec
 
-from revstore.hookspecs import Rendering
+from revstore.hookspecs import ProposedWrite, Rendering
 
 CONTENT_MAX = 8 << 20
 """A result is cut after this many characters or bytes."""
+OBJECTION_MAX = 500
 IMPORT_S_MAX = 10.0
 _LENGTH_BYTES = 4
 _START = f"import sys; sys.path[:] = sys.argv[1:]; import {__name__} as m; m.serve()"
@@ -33,6 +34,8 @@ class Call(msgspec.Struct, frozen=True, array_like=True):
     value: bytes
     reveal: bool
     timeout_s: float
+    write: ProposedWrite | None = None
+    """If it is set, ``target`` checks it, and the reply's text is the objection."""
 
 
 class Reply(msgspec.Struct, frozen=True, array_like=True):
@@ -94,10 +97,13 @@ def _answer(call: Call) -> bytes:
         # This watchdog works even while a renderer holds the interpreter's lock.
         if call.target.partition(":")[0] not in sys.modules:
             faulthandler.dump_traceback_later(IMPORT_S_MAX, exit=True)
-        render = pkgutil.resolve_name(call.target)
+        function = pkgutil.resolve_name(call.target)
         started = time.monotonic()
         faulthandler.dump_traceback_later(call.timeout_s, exit=True)
-        reply = _to_reply(render(call.key, call.value, call.reveal))
+        if call.write is None:
+            reply = _to_reply(function(call.key, call.value, call.reveal))
+        else:
+            reply = _to_objection(function(call.write))
         spent_s = time.monotonic() - started
         return msgspec.msgpack.encode(msgspec.structs.replace(reply, spent_s=spent_s))
     except BaseException as error:
@@ -106,6 +112,12 @@ def _answer(call: Call) -> bytes:
         return msgspec.msgpack.encode(Reply(error=text, spent_s=spent_s))
     finally:
         faulthandler.cancel_dump_traceback_later()
+
+
+def _to_objection(result: object) -> Reply:
+    if not isinstance(result, str | None):
+        raise TypeError("a check must return None or a str")
+    return Reply(text=result and result[:OBJECTION_MAX])
 
 
 def _to_reply(result: object) -> Reply:

@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from hashlib import sha256
 
-from revstore.hookspecs import RendererPlugin
+from revstore.hookspecs import ProposedWrite, RendererPlugin
 from revstore_ctl.render_process import Call, RenderProcess, Reply
 
 LAYERS_MAX = 4
@@ -79,6 +79,21 @@ class Renderers:
             value = reply.content
         return self._fall_back(outcome, key, value, True, reveal)
 
+    def check(self, write: ProposedWrite) -> list[str]:
+        """Return the objections to a write. A check that fails is one, too."""
+        reasons = []
+        values = (write.value or b"") + (write.old or b"")
+        for renderer in self._renderers:
+            plugin = renderer.plugin
+            if plugin.check and _is_marked(write.key, values, plugin.check_markers):
+                with self._lock:
+                    reply = self._call(renderer, write.key, values, False, write)
+                if reply.error:
+                    reasons.append(f"the renderer {plugin.name!r} could not check this")
+                elif reply.text:
+                    reasons.append(reply.text)
+        return reasons
+
     def may_be_secret(self, key: bytes, value: bytes) -> bool:
         return _is_marked(key, value, self._markers)
 
@@ -100,21 +115,28 @@ class Renderers:
         return "", Reply(), has_failed
 
     def _call(
-        self, renderer: _Renderer, key: bytes, value: bytes, reveal: bool
+        self,
+        renderer: _Renderer,
+        key: bytes,
+        value: bytes,
+        reveal: bool,
+        write: ProposedWrite | None = None,
     ) -> Reply:
         now = self._clock()
         refill_s, renderer.refilled_at = (now - renderer.refilled_at) * REFILL_RATE, now
         renderer.credit_s = min(renderer.credit_s + refill_s, CREDIT_S)
-        arguments = hash((key, value, reveal))
+        arguments = hash((key, value, reveal, write))
         if renderer.retry_at.get(arguments, now) > now:
             reply = Reply(error="it failed on this value before")
         elif renderer.credit_s <= 0:
             reply = Reply(error="it is too slow, and is skipped for a while")
         else:
             allowance_s = min(CALL_S + BYTE_S * len(value), CALL_S_MAX - OVERRUN_S)
-            call = Call(
-                renderer.plugin.target, key, value, reveal, allowance_s + OVERRUN_S
-            )
+            timeout_s = allowance_s + OVERRUN_S
+            if write is None:
+                call = Call(renderer.plugin.target, key, value, reveal, timeout_s)
+            else:
+                call = Call(renderer.plugin.check, b"", b"", False, timeout_s, write)
             reply = self.process.call(call)
             renderer.credit_s += allowance_s - reply.spent_s
             if reply.error and reply.spent_s > allowance_s + SLOW_FAILURE_S:

@@ -12,6 +12,7 @@ import threading
 from typing import NamedTuple
 
 from revstore.cli import output
+from revstore.hookspecs import ProposedWrite
 from revstore.interfaces.plugin_tools import escape
 from revstore.plugin.renderers import find_renderers
 from revstore_ctl.line_diff import diff_texts
@@ -53,6 +54,12 @@ def try_render(
 def may_be_secret(key: bytes, value: bytes) -> bool:
     """Return True if a value has a renderer's secret marker. This renders nothing."""
     return _renderers().may_be_secret(key, value)
+
+
+def check_writes(writes: list[ProposedWrite]) -> list[tuple[bytes, str]]:
+    """Return each objection of a renderer, with the key that it is about."""
+    check = _renderers().check
+    return [(write.key, reason) for write in writes for reason in check(write)]
 
 
 def diff_values(

@@ -24,6 +24,8 @@ def revstore_register_renderer(register: Callable[[RendererPlugin], None]) -> No
             target="revstore_render.kubernetes.renderer:render",
             prefixes=(b"k8s\0", b"k8s:enc:", b"\xd9\xd9\xf7", *_JSON),
             secret_markers=(b"Secret", b"/secrets/"),
+            check="revstore_render.kubernetes.checks:check",
+            check_markers=(b"k8s\0", b"k8s:enc:", b"apiVersion", b"/registry/"),
         )
     )
     register(

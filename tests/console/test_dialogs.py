@@ -202,6 +202,28 @@ def test_editor_warns_about_broken_json(page, store):
         assert store.get("/json").value == text.encode()
 
 
+def test_objections_precede_writes(page, store):
+    """A copy's preview and the editor both show what a renderer objects to."""
+    key = "/registry/secrets/shop/db"
+    store.put(key, "k8s:enc:aesgcm:v1:key1:abc")
+    page.go("keys", key=key)
+    page.click(".detail button", "Copy")
+    replace_text(page, "#destination", f"{key}.old")
+    page.click("dialog button", "Preview")
+    page.find("dialog .notice", "tie an encrypted value")
+    page.click("dialog button", "Cancel")
+    page.click(".detail button", "Edit")
+    replace_text(page, "#draft", "text")
+    page.click("button", "Save")
+    page.find(".editor .notice", "could not decode")
+    assert store.get(key).version == 1
+    page.click("button", "Save anyway")
+    page.find(".facts")
+    assert store.get(key).value == b"text"
+    store.delete(key)
+    page.expect_failures(409)
+
+
 def test_rendered_value_is_never_saved(page, store):
     """A compressed value is decoded in its view and live, but edited as its bytes."""
     page.go("keys", prefix="/gz/")

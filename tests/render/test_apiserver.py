@@ -9,7 +9,9 @@ import pytest
 import yaml
 
 import revstore
+from revstore.hookspecs import ProposedWrite
 from revstore_ctl.rendering import render
+from revstore_render.kubernetes.checks import check
 from tests.support.kubernetes import needs_apiserver, start_apiserver
 from tests.support.process import wait_for
 from tests.support.server import start_server
@@ -86,6 +88,7 @@ def test_stored_objects_equal_the_servers_json(tmp_path, custom_format):
                 pair = client.get(key)
                 shown = render(key, pair.value, reveal=True)
                 assert (shown.format, shown.is_cut) == ("kubernetes", False), key
+                assert check(ProposedWrite(key, pair.value, b"old")) is None, key
                 stored = yaml.load(shown.text, yaml.CSafeLoader)
                 if stored["kind"] in UNSERVED_KINDS:
                     break

@@ -6,6 +6,7 @@ import sys
 
 import pytest
 
+from revstore_render.kubernetes.checks import UNREADABLE
 from tests.render.values import PASSWORD, SECRET_KEY, config_map, leaks, secret_forms
 from tests.support.process import run_command
 
@@ -95,10 +96,15 @@ def test_no_command_shows_a_secret_unasked(form, ctl, own_store):
         f"copy {KEY} other --dry-run",
         f"move {KEY} other --dry-run",
     ):
-        hidden = ctl.out(line)
+        code, hidden, errors = ctl.run(line)
+        # The short JSON has no apiVersion, so writing it back draws an objection.
+        objects = form == "json" and line.startswith("revert")
+        assert (code, errors) == (0, f"warning: '{KEY}': {UNREADABLE}\n" * objects), (
+            line
+        )
         assert "(hidden" in hidden, line
         assert not leaks(hidden), line
-        assert leaks(ctl.out(f"{line} --reveal")), line
+        assert leaks(ctl.run(f"{line} --reveal")[1]), line
 
 
 def test_rendered_text_is_escaped_in_a_terminal(ctl, own_store, monkeypatch):

@@ -16,6 +16,7 @@ import msgspec
 
 from revstore import KeyValue
 from revstore.client.raw import Span
+from revstore.hookspecs import ProposedWrite
 from revstore_ctl.queries.diff import Difference, is_same
 from revstore_ctl.scratch import scratch_database
 
@@ -56,6 +57,8 @@ class Plan:
         """The ranges whose whole contents the plan determines."""
         self.final_count = 0
         """The number of keys in ``spans`` afterwards."""
+        self.source = self.destination = b""
+        """For a copy or a move, the start of each key before and after it."""
         self._database = database
 
     def add(self, *step: Difference) -> None:
@@ -87,6 +90,16 @@ class Plan:
     def changes(self) -> Iterator[Difference]:
         """Yield the changes that write a key."""
         return (c for step in self.steps() for c in step if not is_same(c.old, c.new))
+
+    def writes(self) -> Iterator[ProposedWrite]:
+        """Yield the changes in the form that renderers check."""
+        for change in self.changes():
+            old = change.old.value if change.old else None
+            if change.new is None:
+                yield ProposedWrite(change.key, None, old)
+            else:
+                origin = self.source + change.key.removeprefix(self.destination)
+                yield ProposedWrite(change.key, change.new.value, old, origin)
 
     def find(self, key: bytes) -> Difference | None:
         """Return a key's change, if it has one."""

@@ -25,6 +25,7 @@ from revstore_ctl.commands.session import CommandFunction, Session, escaper
 from revstore_ctl.commands.signals import cancel_on_sigterm, interruptible
 from revstore_ctl.commands.value_view import reveal_option
 from revstore_ctl.commands.values import count_keys
+from revstore_ctl.objections import find_objections
 
 CHANGES_SHOWN = 100
 _VERBS = {"added": "create", "changed": "change", "removed": "delete"}
@@ -65,6 +66,8 @@ async def preview_and_write(session: Session, plan: Plan, request: Request) -> i
     with cancel_on_sigterm():
         with show_progress() as progress:
             await writer.rehearse(progress)
+            objections = await find_objections(plan.writes(), progress)
+        output.warn(*objections)
         if plan.counts and not writer.is_atomic:
             output.warn(
                 "this is too large for one transaction: other clients will see it half "

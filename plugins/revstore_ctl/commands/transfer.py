@@ -15,6 +15,7 @@ import msgspec
 
 from revstore.cli import output
 from revstore.errors import ConfigError, RevstoreError, UsageError
+from revstore.hookspecs import ProposedWrite
 from revstore.interfaces.plugin_tools import escape, unescape, wrong_kind
 from revstore_ctl.commands.history import explain_revisions
 from revstore_ctl.commands.progress import show_progress
@@ -26,6 +27,7 @@ from revstore_ctl.commands.session import (
 )
 from revstore_ctl.commands.signals import cancel_on_sigterm
 from revstore_ctl.commands.values import count_keys, ttl_seconds
+from revstore_ctl.objections import find_objections
 from revstore_ctl.transfer import target
 from revstore_ctl.transfer.base64_choice import Base64
 from revstore_ctl.transfer.export import export_keys
@@ -207,6 +209,8 @@ def import_keys(
             importer = Importer(session.client, staged, *policies, progress)
             with _nothing_written():
                 await importer.check(is_dry_run=dry_run)
+            writes = (ProposedWrite(each.key, each.value) for each in staged.records())
+            output.warn(*await find_objections(writes, progress))
             if not dry_run:
                 await _write(importer)
         counts = importer.counts

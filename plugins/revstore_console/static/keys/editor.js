@@ -35,20 +35,29 @@ export function editor({ key, bytes, modRevision, signal, onSaved, onCancel }) {
     message.scrollIntoView({ block: "nearest" });
   }
 
-  async function save(expected) {
+  async function save(expected, check = true) {
     const target = modRevision === "0" ? keyField.value : key;
     submit.disabled = true;
     try {
-      await call("put", { key: target, value: toBase64(value.bytes()), mod_revision: expected }, signal);
+      await call("put", { key: target, value: toBase64(value.bytes()), mod_revision: expected, check }, signal);
       isDirty = false;
       onSaved(target);
     } catch (error) {
       if (signal.aborted) return;
+      if (error.kind === "objection") return showObjection(error.message, expected);
       fill(message, failure(error));
       if (error.kind === "conflict") await showConflict(target).catch(() => null);
     } finally {
       submit.disabled = false;
     }
+  }
+
+  function showObjection(text, expected) {
+    const detail = [...text.split("\n"), "Nothing was saved."].map((line) => h("p", {}, visible(line)));
+    fill(message, notice("bad", "This may do harm", detail, button("Save anyway", () => save(expected, false))));
+    message.scrollIntoView({ block: "nearest" });
+    // The consent is only for the key and the value that were checked.
+    submit.form.addEventListener("input", () => fill(message), { once: true });
   }
 
   async function showConflict(target, viewing = { reveal: false }) {

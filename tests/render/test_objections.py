@@ -1,0 +1,95 @@
+"""Renderers' objections to writes, and the commands that show them."""
+
+import json
+
+import cbor2
+import pytest
+
+from revstore.hookspecs import ProposedWrite
+from revstore_render.kubernetes import checks
+from tests.render.values import config_map
+
+ENCRYPTED = b"k8s:enc:aesgcm:v1:key1:\x01\x02"
+OBJECT = {
+    "apiVersion": "v1",
+    "kind": "ConfigMap",
+    "metadata": {"name": "settings", "namespace": "shop", "uid": "1"},
+}
+FORMS = {
+    "encrypted": ENCRYPTED,
+    "protobuf": config_map(b"on"),
+    "json": json.dumps(OBJECT).encode(),
+    "cbor": b"\xd9\xd9\xf7" + cbor2.dumps(OBJECT),
+}
+PLUGIN = """
+from revstore.hookspecs import RendererPlugin, hookimpl
+
+def check(write):
+    return "\\x1b no " + write.value.decode()
+
+@hookimpl
+def revstore_register_renderer(register):
+    register(RendererPlugin(name="mine", target="", prefixes=(), check="fake_no:check"))
+"""
+
+
+def check(*fields, **named):
+    return checks.check(ProposedWrite(*fields, **named))
+
+
+@pytest.mark.parametrize("prefix", [b"/registry", b"/kubernetes.io"])
+@pytest.mark.parametrize("form", FORMS)
+def test_an_object_is_tied_to_its_key(form, prefix):
+    """Copies within the prefix and garbage are harmful; reverts and deletions are not."""
+    key = prefix + b"/configmaps/shop/settings"
+    value = FORMS[form]
+    harm = checks.TIED if form == "encrypted" else checks.MISPLACED
+    for part in (b"configmaps", b"shop", b"settings"):
+        assert check(key.replace(part, b"other"), value, origin=key) == harm
+    assert check(key, b"text", value) == checks.UNREADABLE
+    assert check(key, value[:-1], value) is not None
+    assert check(key, value, origin=key) is None
+    assert check(key, None, value) is None
+    assert check(b"/saved" + key, value, origin=key) is None
+    if form != "encrypted":
+        assert check(key, value, origin=b"/saved" + key) is None
+        assert check(b"/registry/configmaps/a/b", None, value) == checks.HIDES_ORIGINAL
+
+
+def test_other_programs_keys_are_left_alone():
+    """A service registry and stored manifests are not Kubernetes' data."""
+    manifest = json.dumps(OBJECT | {"metadata": {"name": "a"}}).encode()
+    assert check(b"/registry/web/1", b'{"port": 80}', b"[]") is None
+    assert check(b"/app/b", manifest, origin=b"/app/a") is None
+
+
+@pytest.mark.slow
+def test_every_command_warns(cli, revstore_url, own_store, tmp_path):
+    """A dry run shows the objection, so it precedes the question and the write."""
+    ctl = cli.ctl(revstore_url)
+    key = "/registry/secrets/shop/db"
+    broken = own_store.put(key, "text").revision
+    own_store.put(key, ENCRYPTED)
+    (tmp_path / "in.csv").write_bytes(b"key,value\n%b2,%b" % (key.encode(), ENCRYPTED))
+    for line, harm in {
+        f"copy {key} {key}.old --dry-run": checks.TIED,
+        "move /registry/secrets/shop/ /registry/secrets/a/ --prefix --dry-run": checks.TIED,
+        f"revert {key} --exact --to-revision {broken} --dry-run": checks.UNREADABLE,
+        "import in.csv --dry-run": checks.TIED,
+    }.items():
+        code, _, errors = ctl.run(line)
+        assert code == 0, errors
+        assert harm in errors, line
+
+
+@pytest.mark.slow
+def test_a_plugins_objections(fresh_renderers, cli, revstore_url, own_store):
+    """They are escaped, merged and bounded, and a failed check is not taken as consent."""
+    fresh_renderers.module("fake_no", PLUGIN)
+    fresh_renderers.distribution("no", {"no": "fake_no"}, "revstore.renderers")
+    own_store.put_many([(f"a/{n:02}", f"{n // 2}") for n in range(30)])
+    own_store.put("a/", b"\xff")
+    errors = cli.ctl(revstore_url).run("copy a/ b/ --prefix --dry-run")[2]
+    assert "'b/': the renderer 'mine' could not check this" in errors
+    assert "'b/00' and 1 more: \\x1b no 0" in errors
+    assert "'b/18' and 11 more: there are further objections" in errors
