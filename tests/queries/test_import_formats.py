@@ -320,8 +320,11 @@ def test_a_bad_line_is_reported_with_its_number(line, message):
         ("key,value\na\n", "line 2: .* fewer"),
         ('key,value\na,"1\nb,2\n', "line 2: invalid CSV"),
         ("key,value\na,1\n\ufeffkey,value\n", "line 3: the header appears again"),
-        ("My keys,\nkey,value\n", "line 1: remove what is above the header"),
-        ("key, value\na, 1\n", "line 2: spaces around a cell"),
+        ("a,1\nkey,value\n", "line 1: 'a' .* may be a title or a key"),
+        ("key ,value\na ,1\n", "line 2: spaces around a cell"),
+        ("key,value,note\na,red,green,\n", "line 2: a cell has no column"),
+        ("key,value\n,ms\na,1\n", "line 2: .* units"),
+        ("```\nkey,value\n```\nThanks, Kim\n", "line 4: .* fence"),
         ("key,value,leese\n", "did you mean 'lease'"),
         ("key,value,value\n", "appears twice"),
         ("a,1\nb,2\n", "CSV without a header"),
@@ -487,3 +490,21 @@ def test_a_parquet_time_out_of_range_is_refused():
     )
     with pytest.raises(ConfigError, match="out of range"):
         read(file.getvalue())
+
+
+@pytest.mark.parametrize("separator", ",;\t")
+@pytest.mark.parametrize(
+    ("content", "warning"),
+    [
+        ('```csv\nkey,value\n/a,1\n/b," x"\n```\n', "spaces around a cell"),
+        ('Report,\n,\nMy keys\nkey,value\n/a,1\n/b," x"', "above the header"),
+        ('# By: us, today\nkey,value\n/a,1\n/b," x"', "above the header"),
+        ('key,Description,value\n/a,ok,1\n/b,," x"', "column 'description'"),
+        ('key, value\n/a, 1\n/b, " x"', "spaces after its separators"),
+    ],
+)
+def test_tables_as_people_save_them(content, warning, separator):
+    """The records are read exactly, and what is left out is named."""
+    records, warnings = read(content.replace(",", separator))
+    assert [record[1:3] for record in records] == [(b"/a", b"1"), (b"/b", b" x")]
+    assert warning in warnings

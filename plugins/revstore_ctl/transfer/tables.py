@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 from zlib import crc32
 
 from revstore.errors import ConfigError
-from revstore.interfaces.plugin_tools import escape, unescape
+from revstore.interfaces.plugin_tools import did_you_mean, escape, unescape
 from revstore.proto.kv_pb2 import KeyValue
 from revstore_ctl.transfer.findings import Findings
 from revstore_ctl.transfer.records import (
@@ -41,6 +41,7 @@ TOO_LARGE = (
     f"{SHEET_ROWS_MAX:,} rows, so do not open this file in a spreadsheet"
 )
 _HEADER_LINES_MAX = 50
+_FENCE = "```"
 # With another separator, a spreadsheet starts a cell after ";". Some trim spaces, and
 # some drop the first apostrophe, after which a second one would be taken for it.
 _FRAGILE = re.compile(r";|^[' ]| \Z")
@@ -56,6 +57,8 @@ class Header(NamedTuple):
 
     line: int
     separator: str
+    is_spaced: bool = False
+    """True if a space follows each separator, as in ``key, value``."""
 
 
 def encode_header(separator: str) -> bytes:
@@ -96,7 +99,8 @@ def find_header(head: str) -> Header | None:
                 cells = next(csv.reader([line], delimiter=separator), [])
                 names = {re.sub("_(base64|escaped)$", "", _name(c)) for c in cells}
                 if names >= {"key", "value"}:
-                    return Header(number, separator)
+                    is_spaced = all(cell[:1] in ("", " ") for cell in cells[1:])
+                    return Header(number, separator, is_spaced)
     return None
 
 
@@ -105,20 +109,34 @@ def read_table(
 ) -> Iterator[Parsed]:
     """Yield each row's record. Raises: ConfigError."""
     csv.field_size_limit(RECORD_CHARACTERS_MAX)
-    rows = csv.reader(_lines(blocks), delimiter=header.separator, strict=True)
-    columns, number = None, 1
+    rows = csv.reader(
+        _lines(blocks),
+        delimiter=header.separator,
+        strict=True,
+        skipinitialspace=header.is_spaced,
+    )
+    if header.is_spaced:
+        findings.warn(
+            "has spaces after its separators, which are dropped outside quotes"
+        )
+    columns = None
+    number = 1
+    has_ended = False
     try:
         for cells in rows:
             if not any(cell.strip() for cell in cells):
                 pass
+            elif has_ended:
+                raise ValueError("remove what follows the Markdown fence")
+            elif len(cells) == 1 and cells[0].startswith(_FENCE):
+                has_ended = columns is not None
             elif columns is not None:
                 yield columns.parse(number, cells)
             elif number == header.line:
                 columns = _Columns(cells, findings)
             elif not re.match(r"\ufeff*sep=", cells[0]):  # Excel's hint.
-                raise ValueError(
-                    f"remove what is above the header (line {header.line})"
-                )
+                _check_is_title(cells, header)
+                findings.warn("has text above the header, which is skipped", number)
             number = rows.line_num + 1
     except csv.Error as exc:
         raise ConfigError(
@@ -127,6 +145,18 @@ def read_table(
         ) from exc
     except ValueError as exc:
         raise ConfigError(f"{source}, line {number}: {exc}") from exc
+
+
+def _check_is_title(cells: list[str], header: Header) -> None:
+    """Raise ValueError if a row above the header could be data."""
+    first, *others = filter(None, map(str.strip, cells))
+    # etcdctl prints a key on a line of its own, and its value may be a table.
+    may_be_key = first.startswith("/") or (len(cells) == 1 and " " not in first)
+    if not first.startswith("#") and (others or may_be_key):
+        raise ValueError(
+            f"{first[:80]!r} is above the header (line {header.line}), and may be a "
+            "title or a key; begin the line with # to skip it, or move it below the header"
+        )
 
 
 class _Columns:
@@ -140,8 +170,12 @@ class _Columns:
         self._findings = findings
         self._is_first_row = True
         named = list(filter(None, self._names))
-        if unknown := set(named) - FIELDS - set(COLUMNS):
-            raise ValueError(f"{unknown_field(min(unknown))}; remove other CSV columns")
+        self._header_cells = len(header)
+        self._ignored = set(named) - FIELDS - set(COLUMNS)
+        for name in sorted(self._ignored):
+            if did_you_mean(name, FIELDS):
+                raise ValueError(f"{unknown_field(name)} Rename or remove the column")
+            findings.warn(f"has the column {name[:80]!r}, which is not imported")
         if len({name.removesuffix("_escaped") for name in named}) < len(named):
             raise ValueError("a column appears twice")
 
@@ -177,6 +211,8 @@ class _Columns:
             raise ValueError(
                 "this is the rule under a heading, as in Markdown; remove this line"
             )
+        if is_first_row and not (key or row.get("key_base64")):
+            raise ValueError("the key is empty; if this row has units, remove it")
         if row.get("value_escaped") == "" and key[:1] not in ("", "'"):
             raise ValueError(
                 "this looks like a total or a note; remove the row, or begin the key "
@@ -201,12 +237,15 @@ class _Columns:
         if all(cell.lower().strip('\ufeff "') == name for name, cell in row.items()):
             raise ValueError("the header appears again; remove this line")
         unnamed = [c for n, c in enumerate(cells) if n >= width or not names[n]]
-        if any(cell.strip() for cell in unnamed):
+        # The end of a value that lacks its quotes would vanish in an ignored column.
+        is_shifted = self._ignored and len(cells) > self._header_cells
+        if is_shifted or any(cell.strip() for cell in unnamed):
             raise ValueError(
                 "a cell has no column in the CSV header; put a value that contains the "
                 "separator in quotes"
             )
-        row.pop("", None)
+        for name in ("", *self._ignored):
+            row.pop(name, None)
         return row
 
     def _literal(self, number: int, cell: str) -> str:
