@@ -106,7 +106,15 @@ def serve(
                 done(member.read_error)
         member.run()
         assert all(call.outcome for call in calls)
-        return batched, [member.store.hash_kv(0), *(call.outcome for call in calls)]
+        activity = member.services.activity
+        timed = activity.meters[method.path].durations, activity.ranges
+        counts = [(sum(t.succeeded.counts), sum(t.failed.counts)) for t in timed]
+        assert sum(counts[0]) == len(messages)
+        return batched, [
+            member.store.hash_kv(0),
+            counts,
+            *(call.outcome for call in calls),
+        ]
 
 
 @pytest.mark.slow

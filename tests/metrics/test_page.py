@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import fnmatch
 import json
+import re
+from pathlib import Path
 from typing import Any
 
 import httpx
@@ -142,3 +145,39 @@ def test_values_match_etcd(pages: tuple[Families, Families]) -> None:
     ]
     assert bounds[0] == bounds[1]
     assert value(ours, f"{syncs}_count") >= 7
+
+
+def test_absent_metrics_are_those_documented(pages):
+    """Each of etcd's metrics is either exported or listed, and no entry is stale."""
+    ours, theirs = (
+        {name + "_total" * (family.type == "counter") for name, family in page.items()}
+        for page in pages
+    )
+    # Only one transport counts bytes, as the page says elsewhere.
+    ours.update(fnmatch.filter(theirs, "etcd_network_client_grpc_*"))
+    text = (Path(__file__).parents[2] / "docs" / "metrics.md").read_text()
+    listed = set()
+    for pattern in re.findall("`(.+?)`", text.partition("### Not exported")[2]):
+        matches = fnmatch.filter(theirs, pattern)
+        assert matches, pattern
+        listed.update(matches)
+    assert theirs - ours == listed
+
+
+@pytest.mark.parametrize("kind", ["request", "apply", "range"])
+def test_latencies_count_what_etcd_counts(pages, kind):
+    """The series, their buckets and their counts are equal for clients' requests."""
+    ours, theirs = (
+        {
+            tuple(sorted(sample.labels.items())): "le" in sample.labels or sample.value
+            for sample in page[f"etcd_server_{kind}_duration_seconds"].samples
+            if not sample.name.endswith("_sum")
+            and (
+                kind == "range"
+                or {"Put", "DeleteRange", "Range"} & {*sample.labels.values()}
+            )
+        }
+        for page in pages
+    )
+    assert ours
+    assert ours == theirs

@@ -2,8 +2,8 @@
 
 Invariants:
 
-1. A call that is neither slow nor sampled costs two clock readings and a comparison.
-   A batch costs the same as one call.
+1. A call that is neither slow nor sampled costs two clock readings and a count in a
+   histogram. A batch costs the same as one call.
 2. A call is recorded once, after its response has been passed to the transport.
 3. A call is sampled with a known probability, and then stands for the inverse of that
    many calls. Estimates are therefore unbiased.
@@ -25,6 +25,7 @@ from revstore.activity.finished import Finished, user_name
 from revstore.activity.reports import Load
 from revstore.activity.slow_log import RECORD_MARGIN, SlowLog
 from revstore.common import logs
+from revstore.common.histogram import DISK_BOUNDS_S, Durations
 from revstore.errors import ApiError
 from revstore.interfaces.transport import Call, CallBatch, Stream, StreamHandler
 from revstore.replica.request_text import show_name
@@ -42,6 +43,14 @@ ORDINARY_FACTOR = 4
 UNTIMED = ("Lock", "Campaign", "Snapshot")
 """These methods take long by design."""
 CANCELED = "context canceled"
+_HASH_BOUNDS_S = tuple(0.01 * 2**power for power in range(15))
+_LONG_BOUNDS_S = {
+    "Defragment": tuple(0.1 * 2**power for power in range(13)),
+    "Snapshot": tuple(0.01 * 2**power for power in range(17)),
+    "Hash": _HASH_BOUNDS_S,
+    "HashKV": _HASH_BOUNDS_S,
+}
+"""etcd's buckets for the methods that have a metric of their own."""
 
 _Outcome = tuple[Call | tuple[CallBatch, int], bytes, bytes, int, float, str]
 """A call, its request, its last response, the bytes sent, the duration and an error."""
@@ -58,6 +67,7 @@ class Meter:
     _on_sample: Callable[[Finished, float], None]
     """Gets a call and the number of calls that it stands for."""
     _random: Callable[[], float]
+    durations: Durations = field(init=False)
     started: int = 0
     """Number of calls since the member started."""
     threshold_s: float = inf
@@ -85,6 +95,7 @@ class Meter:
     _per_second: float = 0.0
 
     def __post_init__(self) -> None:
+        self.durations = Durations(_LONG_BOUNDS_S.get(self.name, DISK_BOUNDS_S))
         self._is_timed = self.name not in UNTIMED
         if self._is_timed:
             self.threshold_s = self._slow_s = self._log.threshold_s(self.name)
@@ -277,6 +288,8 @@ class TimedCall(msgspec.Struct, Call, eq=False, metaclass=_ProxyMeta):
         self._call.reply(message)
         meter = self._meter
         seconds = meter.now() - self._started_at
+        if seconds >= 0.0:
+            meter.durations.succeeded.observe(seconds)
         if seconds <= meter.threshold_s:
             return
         if (
@@ -303,6 +316,8 @@ class TimedCall(msgspec.Struct, Call, eq=False, metaclass=_ProxyMeta):
     def _record_failure(self, error: str) -> None:
         meter = self._meter
         seconds, self._started_at = meter.now() - self._started_at, inf
+        if seconds >= 0.0:
+            meter.durations.failed.observe(seconds)
         if seconds > meter.threshold_s:
             meter.record(self._call, self._request, b"", seconds, error)
 
@@ -328,6 +343,8 @@ class TimedBatch(msgspec.Struct, CallBatch, eq=False, metaclass=_ProxyMeta):
         self._calls.reply(messages)
         meter = self._meter
         seconds = meter.now() - self._started_at
+        if seconds >= 0.0:
+            meter.durations.succeeded.observe_many(seconds, len(messages))
         if seconds > meter.threshold_s:
             self._started_at = inf
             meter.record_batch(self._calls, self._requests, messages, seconds)
@@ -400,6 +417,8 @@ class TimedStream(Stream, StreamHandler):
         meter, last = self._meter, self._last
         seconds, self._started_at = meter.now() - self._started_at, inf
         self.handler, self._last = StreamHandler(), b""  # Break the reference cycle.
+        if seconds >= 0.0:
+            meter.durations.share(seconds, 1, not error)
         if seconds > meter.threshold_s:
             meter.record(
                 self._stream, self._request, last, seconds, error, self._streamed

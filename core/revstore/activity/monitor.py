@@ -36,6 +36,7 @@ from revstore.activity.reports import (
     SlowRequest,
 )
 from revstore.activity.slow_log import SlowLog
+from revstore.common.histogram import Durations
 from revstore.errors import ApiError, Code
 from revstore.interfaces.transport import Call, Method, MethodKind, Stream
 from revstore.replica.request_text import show_name
@@ -67,6 +68,8 @@ class Activity:
         self.viewers: dict[str, Window] = {}
         self.watch_streams: dict[WatchStream, Stream] = {}
         """The open watch streams; kept up to date by the Watch service."""
+        self.ranges = Durations()
+        """The reading time of Range calls; kept up to date by the KV service."""
         self._slowest = _Slowest()
         self._random = Random(0).random
         self._is_ticking = False

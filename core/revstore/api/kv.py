@@ -22,6 +22,7 @@ from revstore.api.messages import (
 from revstore.api.range_stream import RangeStreamer
 from revstore.api.reads import Reader, range_response, txn_response
 from revstore.api.writes import LARGE_TXN_BYTES, Writes
+from revstore.common.histogram import Durations
 from revstore.errors import ApiError
 from revstore.interfaces.transport import Call, CallBatch, Method, MethodKind
 from revstore.proto import rpc_pb2, tags
@@ -42,8 +43,9 @@ _parse_range = wire.client_parser(rpc_pb2.RangeRequest)
 _KEY_TAG = tags.RANGE_KEY[0]
 
 
-def methods(replica: Replica) -> list[Method]:
-    ranges, prefix = Ranges(replica), "/etcdserverpb.KV/"
+def methods(replica: Replica, range_durations: Durations | None = None) -> list[Method]:
+    ranges = Ranges(replica, range_durations)
+    prefix = "/etcdserverpb.KV/"
     puts = Writes(replica, Tag.PUT, validate.check_put_request)
     deletes = Writes(replica, Tag.DELETE_RANGE, validate.check_delete_request)
     return [
@@ -71,12 +73,12 @@ def decode_range(message: bytes) -> RangeQuery:
 class Ranges:
     """Serves Range calls."""
 
-    def __init__(self, replica: Replica) -> None:
+    def __init__(self, replica: Replica, durations: Durations | None) -> None:
         def authorize(info: AuthInfo | None, query: RangeQuery) -> None:
             replica.auth.check_range(info, query.key, query.end)
 
         self._replica = replica
-        self._reader = Reader(replica, range_response, authorize)
+        self._reader = Reader(replica, range_response, authorize, durations)
 
     def serve(self, call: Call, message: bytes) -> None:
         try:

@@ -19,6 +19,8 @@ from typing import Any, TypeVar
 
 from revstore import errors
 from revstore.api.messages import join_in_steps, on_success, reply_parts
+from revstore.common.histogram import Durations
+from revstore.common.native import perf_counter
 from revstore.common.steps import Steps, finish, within
 from revstore.errors import ApiError, StorageError
 from revstore.interfaces.transport import Call, CallBatch
@@ -51,9 +53,11 @@ class Reader:
         replica: Replica,
         read: Callable[[Replica, bytes, Any], Response],
         authorize: Callable[[AuthInfo | None, Any], None],
+        durations: Durations | None = None,
     ) -> None:
         """``read`` reads the local store, given the response header and the request."""
         self.replica, self.read, self.authorize = replica, read, authorize
+        self._durations = durations or Durations()
         polls = replica.mode.polls_after_reads
         self._busy_wait = BusyWait(replica.shell) if polls else None
 
@@ -88,7 +92,9 @@ class Reader:
     def _serve(
         self, call: Call, request: Any, info: AuthInfo | None, error: ApiError | None
     ) -> None:
-        self._respond(call, error or self._try(self.replica.header(), request, info))
+        started_at = perf_counter()
+        response = error or self._try(self.replica.header(), request, info)
+        self._respond(call, response, started_at)
 
     def _serve_all(
         self,
@@ -97,6 +103,7 @@ class Reader:
         info: AuthInfo | None,
         error: ApiError | None,
     ) -> None:
+        started_at = perf_counter()
         header = self.replica.header()
         responses: list[bytes] = []
         for request in requests:
@@ -105,12 +112,15 @@ class Reader:
                 break
             responses.append(response)
         else:
+            count = len(responses)
+            self._durations.share(perf_counter() - started_at, count, count)
             calls.reply(responses)
             return
         ready = [*responses, response]
+        each_s = (perf_counter() - started_at) / len(ready)
         for position, call in enumerate(calls.split()):
             if position < len(ready):
-                self._respond(call, ready[position])
+                self._respond(call, ready[position], perf_counter() - each_s)
             else:
                 self._serve(call, requests[position], info, error)
 
@@ -127,14 +137,23 @@ class Reader:
         except StorageError as error:
             return errors.storage_failure(error)
 
-    def _respond(self, call: Call, response: Response | ApiError) -> None:
+    def _respond(
+        self, call: Call, response: Response | ApiError, started_at: float
+    ) -> None:
         if isinstance(response, bytes):
+            self._durations.succeeded.observe(perf_counter() - started_at)
             reply_parts(call, [response])
         elif isinstance(response, ApiError):
+            self._durations.failed.observe(perf_counter() - started_at)
             call.fail(response)
         else:
-            done = on_success(call, call.reply)
+            done = partial(self._finish, call, started_at)
             self.replica.long_reads.run(response, done, call.cancelled)
+
+    def _finish(self, call: Call, started_at: float, result: bytes | ApiError) -> None:
+        has_succeeded = not isinstance(result, ApiError)
+        self._durations.share(perf_counter() - started_at, 1, has_succeeded)
+        on_success(call, call.reply)(result)
 
 
 def range_response(replica: Replica, header: bytes, query: RangeQuery) -> Response:

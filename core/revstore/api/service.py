@@ -22,7 +22,7 @@ from revstore.interfaces.transport import Method
 from revstore.replica.replica import Replica
 from revstore.state.auth.hash_queue import RunHash
 
-SERVICES = (kv, lease, cluster, maintenance, grpc_health)
+SERVICES = (lease, cluster, maintenance, grpc_health)
 
 
 class Services(dict[str, Method]):
@@ -64,8 +64,9 @@ def build_table(
         PluginError: a path is registered twice.
         ConfigError: reflection needs a package that is not installed.
     """
-    methods = [method for service in SERVICES for method in service.methods(replica)]
     activity = Activity(replica)
+    methods = kv.methods(replica, activity.ranges)
+    methods += [method for service in SERVICES for method in service.methods(replica)]
     methods += watch.methods(replica, activity.watch_streams)
     methods += auth.methods(replica, run_hash)
     # Lock and election calls have already passed the gate, so nested calls skip it.

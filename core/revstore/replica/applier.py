@@ -13,13 +13,15 @@ Invariants:
 
 from __future__ import annotations
 
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable, Sequence
 from itertools import islice
+from operator import countOf
 from typing import Any
 
 from revstore import errors
 from revstore.common import logs
+from revstore.common.histogram import Durations
 from revstore.common.native import perf_counter
 from revstore.errors import ApiError
 from revstore.proto.rpc_pb2 import AlarmRequest
@@ -102,6 +104,10 @@ class Applier:
         self._continuation = replica.make_chore(self._resume)
         self._retry = replica.make_chore(replica.shell.request_pump)
         self._partial: _PartialEntry | None = None
+        self.durations: dict[int, Durations] = defaultdict(Durations)
+        """By ``Tag``."""
+        self._tag = 0
+        """That of the entry in ``_apply``, or 0 if it is no request."""
         self.slow = 0
         """Number of entries that took longer than ``slow_apply_s`` to apply."""
         self._slow_s = replica.settings.slow_apply_s
@@ -208,13 +214,13 @@ class Applier:
         self._replica.store.layers.prefetch(keys_to_fetch(run.requests))
         proposals = list(map(self._pending.pop_forwarded, run.request_ids))
         info = AuthInfo(run.username, run.auth_revision) if run.username else None
-        results = self._apply_all(run.tag, run.requests, info)
+        results = self._apply_all(run.tag, run.requests, info, started_at)
         return self._complete_all(proposals, results, started_at)
 
     def _apply_group(self, group: ProposalGroup, started_at: float) -> bool:
         """Apply a group's entries, then report their results; False after a fault."""
         replica = self._replica
-        results = self._apply_all(group.tag, group.requests, group.info)
+        results = self._apply_all(group.tag, group.requests, group.info, started_at)
         try:
             group.replies.finish(results)
         except Exception:
@@ -252,7 +258,7 @@ class Applier:
                 del self._decoded[entry.index]
                 proposals.append(pending.pop_forwarded(item.request_id))
         requests = [item.request for item in run]
-        results = self._apply_all(run[0].tag, requests, run[0].info)
+        results = self._apply_all(run[0].tag, requests, run[0].info, started_at)
         return self._complete_all(proposals, results, started_at)
 
     def _complete_all(
@@ -269,7 +275,11 @@ class Applier:
         return not self._replica.stopped
 
     def _apply_all(
-        self, tag: int, requests: Sequence[Any], info: AuthInfo | None
+        self,
+        tag: int,
+        requests: Sequence[Any],
+        info: AuthInfo | None,
+        started_at: float,
     ) -> list[ApplyResult | ApiError]:
         """Apply the next entries, which hold these small requests, in one step."""
         replica = self._replica
@@ -284,6 +294,8 @@ class Applier:
         except Exception as exc:
             replica.fail(exc)
             results += [replica.stop_error()] * (len(requests) - len(results))
+        successes = countOf(map(type, results), ApplyResult)
+        self.durations[tag].share(perf_counter() - started_at, len(results), successes)
         return results
 
     def _apply(self, entry: Entry, started_at: float) -> bool:
@@ -291,11 +303,13 @@ class Applier:
         proposal = self._pending.pop(entry.index, entry.term)
         outcome: Outcome = NOTHING
         request: object = None
+        self._tag = 0
         try:
             if entry.type is not EntryType.NORMAL:
                 self._membership.apply(entry)
             elif proposal is not None:
                 request = proposal.request
+                self._tag = proposal.tag
                 outcome = self._machine.begin(
                     proposal.tag, proposal.request, proposal.info
                 )
@@ -307,6 +321,7 @@ class Applier:
                 )
                 outcome = self._machine.begin(logged.tag, logged.request, logged.info)
                 request = logged.request
+                self._tag = logged.tag
                 proposal = self._pending.pop_forwarded(logged.request_id)
             else:
                 self._on_new_term(entry)
@@ -364,6 +379,11 @@ class Applier:
     ) -> None:
         self._replica.store.set_applied(entry.index, entry.term)
         self._replica.applied = entry.index
+        durations = self.durations[self._tag]
+        times = (
+            durations.failed if isinstance(outcome, ApiError) else durations.succeeded
+        )
+        times.observe(perf_counter() - started_at)
         if isinstance(outcome, DeferredResult):
             self._read_result(proposal, outcome)
         elif proposal is not None:

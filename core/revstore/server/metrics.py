@@ -21,12 +21,13 @@ from revstore.api.http import HttpCall
 from revstore.api.service import Services
 from revstore.common import kernels, logs
 from revstore.common.alarm_names import alarm_name
-from revstore.common.histogram import Histogram
+from revstore.common.histogram import Durations, Histogram
 from revstore.errors import ApiError, Code, StorageError
 from revstore.interfaces.peers import PeerStats
 from revstore.interfaces.transport import Call, Method, Traffic, UnaryFunction
 from revstore.replica.replica import Replica
 from revstore.replica.stalls import Part
+from revstore.requests import Tag
 from revstore.server.asyncio_shell import AsyncNode
 from revstore.state.mvcc.key_count import count_keys
 from revstore.version import ETCD_API_VERSION, revstore_version
@@ -38,6 +39,20 @@ PROCESS_ALIASES = {"process_open_fds": "os_fd_used", "process_max_fds": "os_fd_l
 RPC_BUCKETS_S = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10)
 CODE_NAMES = {int(code): code.name.title().replace("_", "") for code in Code}
 CODE_NAMES |= {Code.OK: "OK", Code.CANCELLED: "Canceled"}
+OPERATIONS = {int(tag): tag.name.title().replace("_", "") for tag in Tag}
+"""etcd's names for the requests in the log."""
+REQUEST_TYPES = {
+    **{name.removeprefix("Auth"): name for name in OPERATIONS.values()},
+    **{name: name for name in (*OPERATIONS.values(), "Range", "AuthStatus")},
+    "Compact": "Compaction",
+}
+"""etcd's label ``type``, by method."""
+MAINTENANCE_METRICS = {
+    "Defragment": "etcd_disk_backend_defrag_duration_seconds",
+    "Snapshot": "etcd_disk_backend_snapshot_duration_seconds",
+    "Hash": "etcd_mvcc_hash_duration_seconds",
+    "HashKV": "etcd_mvcc_hash_rev_duration_seconds",
+}
 
 Labels = dict[str, str]
 Value = float | Histogram
@@ -77,6 +92,7 @@ class MetricsPage:
             *_consensus(replica),
             *_mvcc(replica),
             *_operations(replica, self._table.activity),
+            *_latencies(replica, self._table.activity),
             *_compactions(replica),
             *_leases(replica),
             *_disk(replica),
@@ -100,10 +116,13 @@ class MetricsPage:
                 yield gauge(alias, family.documentation, family.samples[0].value)
 
     def _rpcs(self) -> Iterator[Metric]:
-        started, handled = [], []
+        started, handled, received, sent = [], [], [], []
         for method in self._table.values():
             labels, counts = _method_labels(method), method.counts
             started.append((labels, counts.started))
+            if method.unary is not None:
+                received.append((labels, counts.started))
+                sent.append((labels, counts.succeeded))
             for code, count in ((0, counts.succeeded), *counts.failed.items()):
                 name = CODE_NAMES.get(code, f"Code({code})")
                 handled.append(({**labels, "grpc_code": name}, count))
@@ -111,6 +130,8 @@ class MetricsPage:
         yield counter("revstore_log_lines_dropped_total", "Log lines lost.", dropped)
         yield counter("grpc_server_started_total", "RPCs started.", started)
         yield counter("grpc_server_handled_total", "RPCs completed.", handled)
+        yield counter("grpc_server_msg_received_total", "Unary requests.", received)
+        yield counter("grpc_server_msg_sent_total", "Unary responses.", sent)
         used = [(labels, data) for labels, data in self._latencies if any(data.counts)]
         yield histogram("grpc_server_handling_seconds", "Unary RPC latency.", used)
         if self._traffic.received:  # Not every transport counts bytes.
@@ -235,6 +256,31 @@ def _operations(replica: Replica, activity: Activity) -> Iterator[Metric]:
     yield gauge("revstore_activity_viewers", "Viewers of the sampled load.", viewers)
 
 
+def _latencies(replica: Replica, activity: Activity) -> Iterator[Metric]:
+    requests, applies = [], []
+    for meter in activity.meters.values():
+        if kind := REQUEST_TYPES.get(meter.name):
+            requests += _by_success(meter.durations, type=kind)
+        elif name := MAINTENANCE_METRICS.get(meter.name):
+            yield histogram(name, f"{meter.name} latency.", meter.durations.succeeded)
+    for tag, durations in replica.applier.durations.items():
+        if tag in OPERATIONS:
+            applies += _by_success(durations, op=OPERATIONS[tag], version="v3")
+    ranges = _by_success(activity.ranges)
+    yield histogram("etcd_server_request_duration_seconds", "Call latency.", requests)
+    yield histogram("etcd_server_apply_duration_seconds", "Time to apply.", applies)
+    yield histogram("etcd_server_range_duration_seconds", "Time to read.", ranges)
+
+
+def _by_success(durations: Durations, **labels: str) -> list[tuple[Labels, Histogram]]:
+    both = {"true": durations.succeeded, "false": durations.failed}
+    return [
+        ({**labels, "success": success}, data)
+        for success, data in both.items()
+        if any(data.counts)
+    ]
+
+
 def _compactions(replica: Replica) -> Iterator[Metric]:
     name, runs = "etcd_debugging_mvcc_db_compaction", replica.compaction
     yield counter(f"{name}_keys_total", "Versions compacted.", runs.removed)
@@ -271,6 +317,7 @@ def _disk(replica: Replica) -> Iterator[Metric]:
     yield gauge("revstore_wal_entries", "Entries in the WAL.", entries)
     appended = replica.log_appender.bytes
     yield counter("revstore_wal_appended_bytes_total", "Entry data written.", appended)
+    yield gauge("etcd_disk_wal_write_bytes_total", "Entry data written.", appended)
     syncs, commits = wal.stats().syncs, replica.flusher.commits
     yield histogram("etcd_disk_wal_fsync_duration_seconds", "WAL sync latency.", syncs)
     yield histogram(
@@ -357,6 +404,9 @@ def _identity(replica: Replica) -> Iterator[Metric]:
         wal=replica.settings.wal.name,
         consensus=replica.settings.consensus.name,
     )
+    local = f"{replica.member_id:x}"
+    known = [({"Local": local, "Remote": f"{m.ID:x}"}, 1) for m in replica.members()]
+    yield gauge("etcd_network_known_peers", "1 for each member.", known)
     alarms = []
     for alarm in replica.alarms.members():
         kind = alarm_name(alarm.alarm)
