@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import httpx
 import pytest
 
 from revstore.embedded.settings import make_settings
@@ -48,7 +49,9 @@ def test_from_etcd(tmp_path: Path, binary: str) -> None:
         with pytest.raises(LockedError, match="running etcd"):
             migrate_to(source, tmp_path / "TEMP", "lmdb")
         etcd.kill()
-    assert migrate_to(source, tmp_path / "ours", "lmdb").entries > 0
+    result = migrate_to(source, tmp_path / "ours", "lmdb")
+    assert result.entries > 0
+    assert result.warnings == ()
     server = start_server("lmdb", tmp_path / "ours", name="m")
     with server, Api(server.address) as api:
         after = dump_state(api.log_in())
@@ -123,3 +126,28 @@ def test_invalid_source_is_rejected(tmp_path: Path) -> None:
     """A source that is not a data directory raises ConfigError."""
     with pytest.raises(ConfigError, match="is not a data directory"):
         migrate_to(tmp_path, tmp_path / "ours", "lmdb")
+
+
+@needs_etcd
+@pytest.mark.parametrize("snapshot_count", [2, 1000])
+def test_v2_keys_are_named(tmp_path, snapshot_count):
+    """The keys come from the snapshot file or the log, without the deleted ones."""
+    flags = {"enable_v2": True, "snapshot_count": snapshot_count}
+    with (
+        start_etcd(tmp_path / "etcd", **flags) as etcd,
+        httpx.Client(base_url=f"{etcd.url}/v2/keys", trust_env=False) as v2,
+    ):
+        for key in (
+            "net/config",
+            "gone",
+            "tree/a",
+            "tree/b",
+            "trees",
+            "empty?dir=true",
+        ):
+            v2.put(key).raise_for_status()
+        v2.delete("gone").raise_for_status()
+        v2.delete("tree?recursive=true").raise_for_status()
+        assert v2.delete("trees?prevValue=other").is_error
+    (warning,) = migrate_to(tmp_path / "etcd", tmp_path / "ours", "lmdb").warnings
+    assert ": '/net/config', '/trees'. " in warning

@@ -1,6 +1,6 @@
-"""Recovers the membership of an etcd 3.4 or 3.5 member.
+"""Reads the v2 store of an etcd 3.4 or 3.5 member: its membership, and its keys.
 
-These versions read it from their v2 store, and only write to the ``members`` bucket.
+These versions read the members from there, and only write to the ``members`` bucket.
 After a restore the bucket may list the old cluster, and 3.5 may keep a promoted member
 as a learner. The v2 store is in the newest ``.snap`` file, and the log has the rest.
 """
@@ -8,6 +8,8 @@ as a learner. The v2 store is in the newest ``.snap`` file, and the log has the 
 from __future__ import annotations
 
 import json
+import os
+from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -20,9 +22,10 @@ from revstore.errors import CorruptionError
 from revstore.interfaces.consensus import ConfChange, ConfChangeSingle, ConfChangeType
 from revstore.interfaces.wal import Wal
 from revstore.proto import raft_pb2
+from revstore.proto.etcdserver_pb2 import Request
 from revstore.state.apply.cluster import ClusterState, decode_conf_change
 from revstore.state.mvcc.records import read_varint
-from revstore.types import EntryType
+from revstore.types import Entry, EntryType
 
 READ_BYTES = 4 << 20
 
@@ -42,14 +45,54 @@ def load_v2_members(cluster: ClusterState, snap: Path, wal: Wal, applied: int) -
     for name in _children(root, "0", "removed_members"):
         step = ConfChangeSingle(ConfChangeType.REMOVE_NODE, int(name, 16))
         cluster.apply_change(ConfChange((step,)))
-    end = min(applied, wal.last_index())
-    while index < end:
-        for entry in wal.read(index + 1, end + 1, READ_BYTES):
-            index = entry.index
-            if entry.type is not EntryType.NORMAL:
-                change = decode_conf_change(entry)
-                if cluster.check_change(change) is None:
-                    cluster.apply_change(change)
+    for entry in _entries(wal, index, min(applied, wal.last_index())):
+        if entry.type is not EntryType.NORMAL:
+            change = decode_conf_change(entry)
+            if cluster.check_change(change) is None:
+                cluster.apply_change(change)
+
+
+def find_v2_keys(snap: Path, wal: Wal) -> list[str]:
+    """Return the clients' v2 keys, sorted. Raises: StorageError.
+
+    TTLs and the conditions in the log are not evaluated, so some keys may be gone.
+    """
+    index = wal.first_index() - 1
+    keys: set[str] = set()
+    with suppress(CorruptionError):  # Later versions need no snapshot file.
+        index, root = _newest_snapshot(snap, index, wal.last_index())
+        keys.update(_leaves(root))
+    for entry in _entries(wal, index, wal.last_index()):
+        if entry.type is EntryType.NORMAL:
+            with suppress(DecodeError):
+                _apply_v2(Request.FromString(entry.data), entry.index, keys)
+    return sorted(key.removeprefix("/1") for key in keys if key.startswith("/1/"))
+
+
+def _apply_v2(request: Request, index: int, keys: set[str]) -> None:
+    path = os.fsdecode(request.Path)  # It is bytes unless it is valid UTF-8.
+    if request.Method == "PUT" and not request.Dir:
+        keys.add(path)
+    elif request.Method == "POST" and not request.Dir:
+        keys.add(f"{path}/(appended by entry {index})")
+    elif request.Method == "DELETE" and not (request.PrevValue or request.PrevIndex):
+        keys.discard(path)
+        if request.Recursive and path != "/1":  # etcd refuses to delete the root.
+            keys -= {key for key in keys if key.startswith(f"{path}/")}
+
+
+def _leaves(node: Any) -> Iterator[str]:
+    for child in _children(node).values():
+        if child.get("Children") is None:
+            yield child["Path"]
+        yield from _leaves(child)
+
+
+def _entries(wal: Wal, after: int, last: int) -> Iterator[Entry]:
+    while after < last:
+        batch = wal.read(after + 1, last + 1, READ_BYTES)
+        yield from batch
+        after = batch[-1].index
 
 
 def _newest_snapshot(snap: Path, oldest: int, newest: int) -> tuple[int, Any]:

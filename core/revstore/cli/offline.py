@@ -212,6 +212,7 @@ def _progress(path: Path, label: str, passes: int) -> Iterator[Callable[[int], N
 
 
 def _report(settings: MemberSettings, result: BuildResult) -> None:
+    output.warn(*result.warnings)
     pending = f" with {result.entries} pending log entries" if result.entries else ""
     click.echo(
         f"{settings.data_dir} is at revision {result.revision}{pending}; member "

@@ -11,7 +11,7 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -19,12 +19,20 @@ import msgspec
 
 from revstore.errors import ConfigError
 from revstore.interfaces.backend import Backend
+from revstore.offline.ownership import keeping_owner
 from revstore.replica import repair_files as files
 from revstore.replica.settings import MemberSettings
 from revstore.replica.snapshot_inbox import FileInbox
 from revstore.replica.startup.bootstrap import PluginFactory, read_applied_index
-from revstore.replica.startup.datadir import DataDir, has_data
-from revstore.replica.startup.stopped_member import in_use_error, save_for_startup
+from revstore.replica.startup.datadir import DataDir, has_data, read_manifest
+from revstore.replica.startup.stopped_member import (
+    SourceOptions,
+    StoppedMember,
+    find_log,
+    in_use_error,
+    open_stopped_member,
+    save_for_startup,
+)
 from revstore.state.apply import entries
 from revstore.state.apply.cluster import ClusterState
 from revstore.state.mvcc import tables
@@ -48,6 +56,16 @@ class BuildResult(msgspec.Struct, frozen=True):
     revision: int
     entries: int = 0
     """Number of log entries left to apply on the next startup."""
+    warnings: tuple[str, ...] = ()
+
+
+def open_existing(
+    path: Path, options: SourceOptions, plugins: PluginFactory, stack: ExitStack
+) -> StoppedMember:
+    """Like ``open_stopped_member``, for a command that root may run."""
+    wal_dir = find_log(path, read_manifest(path), options.wal_dir)
+    stack.enter_context(keeping_owner(path, wal_dir))
+    return open_stopped_member(path, options, plugins, stack)
 
 
 def check_is_new(target: Path, source: Path | None = None) -> None:
@@ -73,10 +91,13 @@ def new_directory(
     """
     path = settings.data_dir
     check_is_new(path, source and source / "member")
-    directory = DataDir(
-        path, settings.wal_dir, settings.backend.name, settings.wal.name
-    )
-    with closing(directory):
+    # etcd usually runs as another user than revstore.
+    predecessor = source if source and has_data(source) else None
+    names = settings.backend.name, settings.wal.name
+    with (
+        keeping_owner(path, settings.wal_dir, predecessor),
+        closing(DataDir(path, settings.wal_dir, *names)) as directory,
+    ):
         if not directory.is_new:  # Another process got there first.
             check_is_new(path)
         yield directory

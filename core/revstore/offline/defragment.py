@@ -7,6 +7,7 @@ from pathlib import Path
 
 from revstore.common.file_kinds import wrong_kind
 from revstore.errors import ConfigError
+from revstore.offline.datadir import open_existing
 from revstore.replica.repair_files import check_in_place
 from revstore.replica.startup.bootstrap import PluginFactory, read_applied_index
 from revstore.replica.startup.datadir import manifest_backend
@@ -14,7 +15,6 @@ from revstore.replica.startup.stopped_member import (
     NO_OPTIONS,
     SourceOptions,
     empty_backend_error,
-    open_stopped_member,
 )
 from revstore.state.mvcc.options import StoreOptions
 from revstore.state.mvcc.store import Store
@@ -35,7 +35,7 @@ def defragment(
     if manifest_backend(path) is None:
         raise ConfigError(wrong_kind(path, "a revstore data directory"))
     with ExitStack() as stack:
-        backend = open_stopped_member(path, options, plugins, stack).backend
+        backend = open_existing(path, options, plugins, stack).backend
         if backend.capabilities.persistent and not read_applied_index(backend):
             raise empty_backend_error(path)
         before = backend.stats().size_bytes

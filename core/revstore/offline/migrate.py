@@ -27,7 +27,7 @@ from google.protobuf.message import DecodeError
 
 from revstore.backup import schema
 from revstore.backup.bolt.reader import BoltFile
-from revstore.backup.etcd_members import load_v2_members
+from revstore.backup.etcd_members import find_v2_keys, load_v2_members
 from revstore.backup.file import Progress, no_progress
 from revstore.backup.load import (
     conf_of_members,
@@ -37,6 +37,7 @@ from revstore.backup.load import (
     read_state,
 )
 from revstore.common.file_kinds import wrong_kind
+from revstore.common.terminal import escape
 from revstore.errors import ConfigError, CorruptionError
 from revstore.interfaces.backend import Backend
 from revstore.interfaces.wal import Wal
@@ -52,7 +53,6 @@ from revstore.replica.startup.datadir import manifest_backend
 from revstore.replica.startup.stopped_member import (
     NO_OPTIONS,
     SourceOptions,
-    open_stopped_member,
 )
 from revstore.state.apply import entries
 from revstore.state.apply.cluster import ClusterState
@@ -62,6 +62,7 @@ from revstore.state.mvcc.store import Store
 from revstore.types import Entry, EntryType
 
 READ_BYTES = 4 << 20
+V2_KEYS_SHOWN = 5
 ETCD_WAL = "segment"
 """The WAL plugin that can read etcd's files."""
 
@@ -125,13 +126,27 @@ def migrate(
         if is_etcd:
             check_tail(read_tail, partial(load, no_progress), Path(scratch))
         builder.write_log(meta, recovery.hard_state, read_tail())
-    return datadir.BuildResult(identity, revision, last - meta.index)
+        warnings = _v2_warnings(source, wal) if is_etcd else ()
+    return datadir.BuildResult(identity, revision, last - meta.index, warnings)
+
+
+def _v2_warnings(source: Path, wal: Wal) -> tuple[str, ...]:
+    keys = find_v2_keys(source / "member" / "snap", wal)
+    if not keys:
+        return ()
+    names = ", ".join(f"'{escape(key)}'" for key in keys[:V2_KEYS_SHOWN])
+    rest = len(keys) - V2_KEYS_SHOWN
+    more = f" and {rest:,} more" if rest > 0 else ""
+    return (
+        f"revstore has no v2 API, so these v2 keys stay behind in {source}: {names}"
+        f"{more}. If a client needs them, start etcd, copy them to v3, and migrate again",
+    )
 
 
 def _open_revstore(
     source: Path, options: SourceOptions, plugins: PluginFactory, stack: ExitStack
 ) -> tuple[Wal, Loader]:
-    old_backend, wal, _ = open_stopped_member(source, options, plugins, stack)
+    old_backend, wal, _ = datadir.open_existing(source, options, plugins, stack)
     if is_cache(wal.recovery().metadata):
         raise ConfigError(
             f"{source} is only a cache of an external log; to change its backend, start "

@@ -29,6 +29,7 @@ from revstore.errors import StorageError, UsageError
 from revstore.interfaces.backend import Backend
 from revstore.interfaces.listener import History, Replayer, StateHashes
 from revstore.offline.datadir import check_is_new
+from revstore.offline.ownership import keeping_owner
 from revstore.plugin.listeners import find_restorer, listener_flags, restore_flags
 from revstore.plugin.manager import PluginManager
 from revstore.replica.startup.datadir import MEMBER
@@ -148,7 +149,8 @@ def replayed(
             store.save(scratch / "replayed.db")
         yield Replayed(scratch / "replayed.db", description)
     if has_data(target):
-        history.on_restored(target / MEMBER)
+        with keeping_owner(target):
+            history.on_restored(target / MEMBER)
 
 
 @contextmanager
