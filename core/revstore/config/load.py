@@ -31,6 +31,7 @@ RESERVED_VARIABLES = frozenset(
     {
         "REVSTORE_CONFIG",
         "REVSTORE_DEBUG",
+        "REVSTORE_ANY_PROCESSOR",
         "REVSTORE_KERNELS",
         "REVSTORE_PLUGINS",
         "REVSTORE_TRACE_PLUGINS",

@@ -51,6 +51,7 @@ from revstore.replica.startup.manifest import (
     is_foreign,
     is_intact,
     manifest_backend,
+    nested_stores,
     read_manifest,
     save_spare,
 )
@@ -75,6 +76,8 @@ __all__ = [
     "read_manifest",
     "write_file",
 ]
+
+LOG = logs.get(__name__)
 
 LOG = logs.get(__name__)
 
@@ -168,6 +171,7 @@ class DataDir:
                 "empty; set wal-dir to an empty directory, or data-dir to the one "
                 "that this log belongs to"
             )
+        _warn_if_nested(self.path)
         with suppress(PermissionError):
             # A killed process may have created the directory without syncing it.
             sync_directory(self.path.parent)
@@ -334,6 +338,16 @@ def _other_plugin_error(
         f"data directory {path} was created with {kind} {actual!r}, not {expected!r}. "
         f"To keep that, leave the setting out. To change it, {advice}"
     )
+
+
+def _warn_if_nested(path: Path) -> None:
+    """The path is probably off by a level, but programs may nest stores on purpose."""
+    for other in nested_stores(path):
+        relation = "is inside" if other in path.parents else "contains"
+        LOG.warn(
+            f"the new store {path} {relation} another store's directory, and shares no "
+            f"data with it; if you meant that store, use the directory {other}"
+        )
 
 
 def _check_separate(path: Path, wal_dir: Path) -> None:
