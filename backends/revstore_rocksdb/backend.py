@@ -58,6 +58,7 @@ from revstore_rocksdb.cutoff import Cutoff
 from revstore_rocksdb.engine import (
     check_threads,
     engine_options,
+    flush_drive,
     inherited_directories,
     is_damage,
     is_stall,
@@ -171,6 +172,7 @@ class RocksdbBackend(Backend):
                     batch.put(NAME_ROWS + name.encode(), names[name])
             self._db.write(batch)
             self._db.flush_wal(True)
+            flush_drive(self.directory)
         except (StorageError, StopIteration):
             raise
         except Exception as exc:
@@ -382,6 +384,7 @@ class RocksdbBackend(Backend):
         self._is_synced = True
 
     def _record_durable(self, *, sync: bool = False) -> None:
+        flush_drive(self.directory)  # The witness must not get there before the data.
         if self._batch != self._opened_at:
             self._witness.record(self._batch, sync=sync)
 
@@ -487,6 +490,7 @@ class RocksdbBackend(Backend):
             try:
                 path.parent.mkdir(parents=True, exist_ok=True)
                 rocksdict.Checkpoint(self._db).create_checkpoint(str(path))
+                flush_drive(path)
             except OSError as exc:  # The driver raises none, so this is not damage.
                 raise StorageError(f"{path} cannot be created: {exc}") from exc
             except Exception as exc:
@@ -539,6 +543,7 @@ class RocksdbBackend(Backend):
                     self._record_durable(sync=True)
                     # Otherwise RocksDB has to replay its log when it is opened again.
                     self._db.flush()
+                    flush_drive(self.directory)
             except Exception as exc:
                 raise storage_error(self.directory, "cannot be synced", exc) from exc
             finally:

@@ -12,6 +12,7 @@
 - ``write`` holds the GIL, even during a stall or a sync; ``flush_wal`` does not. We
   therefore never let ``write`` itself sync or stall.
 - ``compact_range`` ignores errors.
+- Its wheels for macOS sync with ``fsync``, which leaves the data in the drive's cache.
 - A range delete whose end is before its start corrupts the open database.
 - The database stays locked while one of its iterators or snapshots exists, and none of
   these objects can be destroyed in a forked child.
@@ -22,13 +23,14 @@ from __future__ import annotations
 import errno
 import os
 import re
+import sys
 import traceback
 from pathlib import Path
 
 import rocksdict
 
 from revstore.errors import LockedError, StorageError
-from revstore.interfaces.plugin_tools import damaged, get_logger
+from revstore.interfaces.plugin_tools import damaged, get_logger, sync_directory
 from revstore_rocksdb.plugin import RocksdbOptions
 
 COMPRESSIONS = {
@@ -36,6 +38,7 @@ COMPRESSIONS = {
     "lz4": rocksdict.DBCompressionType.lz4,
     "zstd": rocksdict.DBCompressionType.zstd,
 }
+IS_MACOS = sys.platform == "darwin"
 LOG_BYTES_MAX = 4 * 1024 * 1024
 LOG_FILES_MAX = 4
 FAMILY = "default"
@@ -159,6 +162,12 @@ def engine_options(options: RocksdbOptions) -> rocksdict.Options:
     engine.set_max_log_file_size(LOG_BYTES_MAX)
     engine.set_stats_dump_period_sec(0)
     return engine
+
+
+def flush_drive(directory: Path) -> None:
+    """Make what RocksDB has synced survive a power failure on macOS. Raises: OSError."""
+    if IS_MACOS:
+        sync_directory(directory)  # A full sync of any file empties the drive's cache.
 
 
 def is_not_found(exc: Exception) -> bool:

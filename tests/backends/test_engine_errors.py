@@ -8,6 +8,7 @@ import lmdb
 import pytest
 from tests.backends.test_lmdb import open_lmdb
 from tests.backends.test_rocksdb import open_rocksdb
+from tests.support.damage import overwrite, page_start
 
 from revstore.errors import CorruptionError, LockedError, StorageError
 from revstore_conformance.backend.harness import write_pairs
@@ -36,9 +37,8 @@ def test_unexplained_lmdb_error_is_judged_by_the_pages(tmp_path, error, is_damag
     with closing(open_lmdb(tmp_path)) as backend:
         write_pairs(backend, "rows", [(b"row %d" % n, bytes(999)) for n in range(20)])
         if is_damaged:
-            with (tmp_path / "data.mdb").open("r+b") as file:
-                file.seek(file.read().index(b"row 11") // 4096 * 4096)
-                file.write(bytes(16))
+            path = tmp_path / "data.mdb"
+            overwrite(path, page_start(path, b"row 11"), bytes(16))
         with failing(error), pytest.raises(StorageError) as caught:
             write_pairs(backend, "rows", [(b"k", b"v")])
     assert isinstance(caught.value, CorruptionError) == is_damaged

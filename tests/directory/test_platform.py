@@ -5,11 +5,18 @@ from __future__ import annotations
 import errno
 import fcntl
 import os
+import platform
+import shutil
 import sys
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
+from revstore.common.witness import WITNESS_NAME
+from revstore.errors import StorageError
+from revstore.interfaces.backend import Durability, WriteBatch
+from revstore.plugin.manager import PluginManager
 from tests.directory.kills import put_once
 from tests.replica.virtual import VirtualShell
 from tests.support.process import run_command
@@ -80,3 +87,55 @@ def test_windows(tmp_path: Path) -> None:
     assert len(lines) == 2
     assert all("requires Linux or macOS" in line for line in lines)
     assert [entry.name for entry in tmp_path.rglob("*")] == ["old"]
+
+
+@pytest.mark.parametrize("ingests", [False, True])
+def test_rocksdb_needs_a_full_sync_on_macos(tmp_path, monkeypatch, ingests):
+    """A batch is neither reported nor witnessed as durable until the drive has it."""
+
+    def failing_drive(handle, command):
+        assert command == F_FULLFSYNC
+        raise OSError(errno.EIO, "the drive's cache is stuck")
+
+    if ingests:
+        monkeypatch.setattr("revstore_rocksdb.ingest.ROWS_MIN", 1)
+    batch = WriteBatch()
+    batch.keyspace("rows").puts = [(b"k", b"v")]
+    with closing(
+        PluginManager().make_backend("rocksdb", tmp_path, ["rows"])
+    ) as backend:
+        monkeypatch.setattr(fcntl, "F_FULLFSYNC", F_FULLFSYNC, raising=False)
+        monkeypatch.setattr(fcntl, "fcntl", failing_drive)
+        monkeypatch.setattr("revstore_rocksdb.engine.IS_MACOS", True)
+        with pytest.raises(StorageError, match="stuck"):
+            backend.write(batch, Durability.SYNC)
+    assert not (tmp_path / WITNESS_NAME).exists()
+
+
+OLD_PROCESSOR_SCRIPT = """
+import sys
+import revstore
+from revstore.state.snapshot.format import arrow, require_arrow
+if sys.argv[1] == "pretend":
+    sys.modules["revstore.common.extras"]._lacks_sse42 = lambda: True
+with revstore.open(":memory:") as store:
+    store.put("key", "value")
+    parquet = lambda: __import__("revstore_ctl.transfer.parquet")
+    for use in (require_arrow, arrow, store.to_arrow, parquet):
+        try:
+            use()
+        except revstore.RevstoreError as error:
+            print(error)
+assert "pyarrow" not in sys.modules
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("mode", ["pretend", "emulate"])
+def test_processor_without_sse42(mode):
+    """A store works, and each use of pyarrow is refused before it is imported."""
+    emulator = ["qemu-x86_64", "-cpu", "kvm64"] if mode == "emulate" else []
+    if emulator and not (shutil.which(emulator[0]) and platform.machine() == "x86_64"):
+        pytest.skip("needs x86-64 and qemu-user")
+    text = run_command(*emulator, sys.executable, "-c", OLD_PROCESSOR_SCRIPT, mode)
+    assert text.count("needs SSE4.2") == 4

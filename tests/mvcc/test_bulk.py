@@ -195,7 +195,7 @@ from tests.mvcc.test_bulk import log_batches, open_filled
 path = pathlib.Path(sys.argv[1])
 pages = log_batches(open_filled(path).layers.snapshot, rows=100)
 next(pages)
-os.truncate(path / "data.mdb", 8192)
+os.truncate(path / "data.mdb", 2 * os.sysconf("SC_PAGESIZE"))
 threading.Thread(target=list, args=[pages]).start()
 """
 

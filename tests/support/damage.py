@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import mmap
 import os
 import re
 from pathlib import Path
@@ -91,3 +92,8 @@ def _used_offset(content: bytes, random: Random) -> int:
             offset, offset - offset % BLOCK_BYTES + random.randrange(header_bytes)
         )
     return offset
+
+
+def page_start(path: Path, pattern: bytes) -> int:
+    """Return the offset of the memory page, and so the LMDB page, that has a pattern."""
+    return path.read_bytes().index(pattern) // mmap.PAGESIZE * mmap.PAGESIZE

@@ -19,7 +19,7 @@ from msgspec.structs import asdict
 from revstore.cli import output
 from revstore.cli.new_plugin import EXAMPLES, make_repository
 from revstore.common import logs
-from revstore.common.extras import install_hint
+from revstore.common.extras import arrow_obstacle, install_hint
 from revstore.common.suggest import did_you_mean
 from revstore.errors import PluginError
 from revstore.plugin.doctor import diagnose
@@ -135,6 +135,8 @@ def doctor(name: str, as_json: bool) -> None:
     output.result(as_json, results, lines)
     if find_spec("pyarrow") is None:
         output.warn(f"clusters require pyarrow; run: {install_hint('arrow')}")
+    elif obstacle := arrow_obstacle():
+        output.warn(f"clusters cannot run here: {obstacle}")
     if broken := sum(bool(result["problem"]) for result in results):
         raise click.ClickException(f"{broken} of {len(results)} plugins cannot be used")
 

@@ -4,14 +4,21 @@ from __future__ import annotations
 
 import importlib
 import importlib.util
+import os
 import re
 import shlex
 import sys
+from contextlib import suppress
+from functools import cache
 from pathlib import Path
 from typing import Any
 
+from revstore.common import kernels
 from revstore.errors import ConfigError
 
+ANY_PROCESSOR = "REVSTORE_ANY_PROCESSOR"
+_SSE42_BIT = 1 << 20
+"""In the register ECX of CPUID's leaf 1."""
 _EXTRA_MARKER = re.compile(r"""extra\s*==\s*["']([^"']+)["']""")
 _PIPX_MARKER_FILE = "pipx_metadata.json"
 _SOURCE_PLACEHOLDER = "/path/to/revstore"
@@ -65,6 +72,35 @@ def import_x509(purpose: str) -> Any:
     except ImportError as exc:
         hint = f"run: {install_hint('tls')}"
         raise ConfigError(f"{purpose} needs the cryptography package; {hint}") from exc
+
+
+def arrow_obstacle() -> str:
+    """Return why importing pyarrow would kill this process with SIGILL, or ""."""
+    if not _lacks_sse42() or os.environ.get(ANY_PROCESSOR) == "1":
+        return ""
+    return (
+        "pyarrow needs SSE4.2, which this processor lacks; give a virtual machine the "
+        f"CPU model x86-64-v2 or host, or set {ANY_PROCESSOR}=1 if your pyarrow was "
+        "built for this processor"
+    )
+
+
+@cache
+def _lacks_sse42() -> bool:
+    is_x86_linux = sys.platform == "linux" and os.uname().machine == "x86_64"
+    if not is_x86_linux or kernels.status() == kernels.IN_USE:  # They need it too.
+        return False
+    # Ask glibc first: under an emulator, /proc describes the host's processor.
+    with suppress(ImportError, AttributeError, OSError):
+        import ctypes
+
+        first_leaf = ctypes.CDLL(None)["__x86_get_cpuid_feature_leaf"]
+        first_leaf.restype = ctypes.POINTER(ctypes.c_uint)
+        return not first_leaf(0)[2] & _SSE42_BIT
+    with suppress(OSError):
+        words = Path("/proc/cpuinfo").read_bytes().split()
+        return b"sse2" in words and b"sse4_2" not in words
+    return False
 
 
 def requirements_by_extra(distribution: str) -> dict[str, list[str]]:

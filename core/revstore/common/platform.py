@@ -39,6 +39,13 @@ def check_platform() -> None:
 
 def sync_file(handle: int) -> None:
     """Make an open file's contents and size durable. Raises: OSError."""
+    if hasattr(os, "fdatasync") and not hasattr(fcntl, "F_FULLFSYNC"):
+        os.fdatasync(handle)
+    else:
+        _sync_fully(handle)
+
+
+def _sync_fully(handle: int) -> None:
     # On macOS, fsync does not flush the drive's cache.
     full_sync = getattr(fcntl, "F_FULLFSYNC", None)
     if full_sync is not None:
@@ -48,17 +55,14 @@ def sync_file(handle: int) -> None:
         except OSError as exc:
             if exc.errno not in _NOT_SUPPORTED:
                 raise
-    if full_sync is None and hasattr(os, "fdatasync"):
-        os.fdatasync(handle)
-    else:
-        os.fsync(handle)
+    os.fsync(handle)
 
 
 def sync_directory(path: Path) -> None:
     """Make a directory's entries durable. Raises: OSError."""
     handle = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        os.fsync(handle)
+        _sync_fully(handle)
     except OSError as exc:
         # Some network file systems update entries synchronously and reject fsync.
         if exc.errno not in _NOT_SUPPORTED:

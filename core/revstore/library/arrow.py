@@ -9,15 +9,19 @@ from typing import Any
 import msgspec
 from msgspec import inspect as types
 
-from revstore.common.extras import install_hint
+from revstore.common.extras import arrow_obstacle, install_hint
 from revstore.common.pydantic_values import has_model, to_plain
 from revstore.errors import CodecError, PluginError
 from revstore.library.values import KeyValue, WatchEvent
 
+if _obstacle := arrow_obstacle():
+    raise PluginError(_obstacle)
 try:
     import pyarrow as arrow
 except ImportError as exc:
-    raise PluginError(f"to_arrow needs pyarrow: {install_hint('arrow')}") from exc
+    raise PluginError(
+        f"Parquet or to_arrow needs pyarrow: {install_hint('arrow')}"
+    ) from exc
 
 _SCALAR_TYPES: dict[type, Any] = {
     types.BoolType: arrow.bool_(),

@@ -12,12 +12,12 @@ from revstore.interfaces.plugin_tools import escape, install_hint
 from revstore_ctl.transfer.records import Exportable, Origin, Parsed, parse_fields
 
 try:
+    # This goes first, because it checks that the processor can run pyarrow.
+    from revstore.client.raw import pairs_table  # isort: skip
     import pyarrow as arrow
     from pyarrow import parquet
 except ImportError as exc:
     raise PluginError(f"Parquet needs pyarrow: {install_hint('arrow')}") from exc
-
-from revstore.client.raw import pairs_table
 
 GROUP_BYTES = 8 << 20
 _ROW_BYTES = 200

@@ -21,6 +21,7 @@ import msgspec
 from google.protobuf.message import DecodeError
 
 from revstore.common import logs
+from revstore.common.extras import arrow_obstacle
 from revstore.errors import ConfigError, TransportError
 from revstore.interfaces.consensus import Message, MessageType
 from revstore.interfaces.peers import (
@@ -112,6 +113,8 @@ class Peering(PeerHandler):
         """
         if not replica.is_standalone():
             require_arrow()
+        elif obstacle := arrow_obstacle():
+            LOG.warn(f"this member cannot be part of a larger cluster: {obstacle}")
         peering = cls(replica)
         options = PeerOptions(
             cluster_id=replica.cluster_id,

@@ -19,7 +19,7 @@ from types import ModuleType
 import google_crc32c
 import msgspec
 
-from revstore.common.extras import install_hint
+from revstore.common.extras import arrow_obstacle, install_hint
 from revstore.errors import ConfigError, CorruptionError, FormatError
 from revstore.state.mvcc.tables import KEYSPACES, META
 from revstore.types import ConfState, SnapshotMeta
@@ -69,14 +69,23 @@ def _arrow_missing() -> ConfigError:
     return ConfigError(f"{ARROW_MISSING}; install it with: {install_hint('arrow')}")
 
 
+def _check_processor() -> None:
+    if obstacle := arrow_obstacle():
+        raise ConfigError(
+            f"snapshots, which a cluster needs, cannot be used: {obstacle}"
+        )
+
+
 def require_arrow() -> None:
-    """Raise ConfigError if pyarrow is not installed, without importing it."""
+    """Raise ConfigError if pyarrow cannot be used, without importing it."""
     if find_spec("pyarrow") is None:
         raise _arrow_missing()
+    _check_processor()
 
 
 def arrow() -> ModuleType:
     """Import pyarrow. Raises: ConfigError."""
+    _check_processor()
     try:
         import pyarrow
         import pyarrow.ipc
