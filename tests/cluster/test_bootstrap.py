@@ -116,6 +116,22 @@ def test_member_with_lost_data_does_not_start(cluster: Cluster) -> None:
         assert "its data is missing" in start_expecting_failure(member)
 
 
+def test_removed_id_is_not_bootstrapped_again(cluster: Cluster) -> None:
+    """With its first flags, an emptied member is refused until it is added, then joins."""
+    member = cluster.followers()[0]
+    member.kill()
+    shutil.rmtree(member.data_dir)
+    others = cluster.running()
+    cluster.ctl("member", "remove", member.member_id, on=others)
+    assert "member add" in start_expecting_failure(member)
+    assert not member.data_dir.exists()
+    cluster.ctl(
+        "member", "add", member.name, f"--peer-urls={member.peer_url}", on=others
+    )
+    member.start()
+    cluster.ctl("put", "back", "1", on=member)
+
+
 def test_member_with_stale_data_stops(cluster: Cluster) -> None:
     """A member with a stale copy of its data stops unless it may repair itself."""
     stale = cluster.followers()[0]

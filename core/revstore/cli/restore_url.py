@@ -10,20 +10,17 @@ from pathlib import Path
 import click
 
 from revstore.cli import output
-from revstore.common import logs
 from revstore.common.file_kinds import wrong_kind
 from revstore.errors import ConfigError, UsageError
 from revstore.offline.datadir import check_is_new
 from revstore.offline.replay import replayed
-from revstore.offline.restore import restore_snapshot
-from revstore.plugin.listeners import enabled_plugins, find_restorer, restore_flags
+from revstore.plugin.listeners import find_restorer, restore_flags
 from revstore.plugin.manager import PluginManager
 from revstore.redaction import redact
 from revstore.replica.settings import MemberSettings
 from revstore.replica.startup.bootstrap import initial_members
 from revstore.replica.startup.manifest import has_data
-
-LOG = logs.get(__name__)
+from revstore.server import initial_restore
 
 
 def url_flags() -> list[str]:
@@ -81,11 +78,8 @@ def restore_if_empty(
     A member of a larger cluster would then serve alone. Its flags may be older than its
     peers, and so may the history; ``find_peer`` returns a peer that is still running.
     """
-    values, plugins = settings.listener_flags, PluginManager()
-    for plugin in enabled_plugins(values):
-        restorer = plugin.restorer
-        if restorer is None or not restorer.wants_initial(values):
-            continue
+    plugins = PluginManager()
+    for name, restorer in initial_restore.restorers(settings).items():
         consensus = plugins.find("consensus", settings.consensus.name)
         if (
             len(settings.initial_cluster) > 1
@@ -94,23 +88,18 @@ def restore_if_empty(
         ):
             raise ConfigError(
                 "only a single member with a log of its own can be restored at startup; "
-                "in a cluster, an empty member gets its data from the others"
+                "in a cluster, an empty member gets its data from the others, and "
+                "--auto-membership restores them if all are empty"
             )
         if has_data(settings.data_dir):
             continue
-        history = restorer.initial(values)
+        history = restorer.initial(settings.listener_flags)
         if history is not None and history.had_peers:
-            raise _not_alone(f"the {plugin.name} is from a cluster of several members")
+            raise _not_alone(f"the {name} is from a cluster of several members")
         if peer := find_peer():
             raise _not_alone(f"member {peer:x} has this member as its peer")
-        if history is None:
-            continue
-        LOG.warn("the data directory is empty; restoring it", source=plugin.name)
-        with replayed(history, settings.data_dir) as result:
-            restore_snapshot(result.file, settings, plugins)
-        for warning in history.warnings:
-            LOG.warn(warning)
-        LOG.warn("restored the data directory", state=result.description)
+        if history is not None:
+            initial_restore.restore(history, settings, plugins)
 
 
 def _not_alone(evidence: str) -> ConfigError:

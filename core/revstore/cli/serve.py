@@ -93,7 +93,7 @@ def _run_server(loaded: LoadedConfig) -> int:
         for warning in loaded.warnings:
             logs.get(__name__).warn("configuration", warning=warning)
         loaded = with_discovered_members(loaded)
-        if loaded.listener_flags:
+        if loaded.listener_flags and not config.auto_membership:
             from revstore.cli.restore_url import restore_if_empty
             from revstore.server.former_peers import find_former_peer
 

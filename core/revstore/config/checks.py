@@ -35,6 +35,8 @@ _SET_TOGETHER = (
 )
 _MUTUALLY_EXCLUSIVE = (
     ("initial-cluster", "discovery-srv", "discovery-token"),
+    ("auto-membership", "discovery-srv"),
+    ("auto-membership", "discovery-token"),
     ("client-cert-allowed-cn", "client-cert-allowed-hostname"),
     ("peer-cert-allowed-cn", "peer-cert-allowed-hostname"),
 )

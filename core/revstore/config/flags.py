@@ -193,6 +193,11 @@ class ServerConfig:
     initial_cluster: Mapping[str, tuple[str, ...]] = _cluster(
         {}, "Initial members; defaults to this member alone.", Format.CLUSTER
     )
+    auto_membership: bool = _cluster(
+        False,
+        "Create, join, rejoin or leave the cluster as needed; initial-cluster lists "
+        "the wanted members.",
+    )
     discovery_srv: str = _cluster(
         "", "Domain for DNS SRV discovery; replaces initial-cluster."
     )

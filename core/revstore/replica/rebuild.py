@@ -133,10 +133,16 @@ class Rebuild:
         self._flusher = flusher
         self.active = is_rebuilding(replica.cluster, replica.member_id, replica.log_id)
         """True until the member may vote again."""
+        self._end_index = 0
         self._fence_term: int | None = None
         self._fence_index: int | None = None if self.active else 0
         self._calling = self._publishing = False
         self._warn_at = replica.clock.now() + self._patience_s()
+
+    @property
+    def is_durable(self) -> bool:
+        """True if the member may vote, and a power failure would not change that."""
+        return not self.active and self._replica.store.durable_index >= self._end_index
 
     def admits(self, message: Message) -> bool:
         """Return whether consensus may see a message while the rebuild is active."""
@@ -160,6 +166,9 @@ class Rebuild:
         if not is_rebuilding(replica.cluster, replica.member_id, replica.log_id):
             if self.active:
                 self.active = False
+                self._end_index = replica.applied
+                # An idle store has no other change that the sync could go with.
+                replica.cluster.set_outdated(False)
                 self._flusher.sync_soon()
                 LOG.info("rebuilt this member's data", applied=replica.applied)
         elif self._fence_index is not None:

@@ -11,6 +11,8 @@ rejection is enough, because that voter can inform the others.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from revstore.common import logs
 from revstore.replica.shared_state import ReplicaView
 
@@ -29,11 +31,20 @@ class Removal:
         self.last_change_index = 0
         self._removed_at: float | None = None
         self._rejections: set[int] = set()
+        self.on_complete: Callable[[], None] = lambda: None
+        """Called before this member stops because the others no longer need it."""
 
     @property
     def durable(self) -> bool:
         """True if the applied membership would survive a power failure."""
         return self._replica.store.durable_index >= self.last_change_index
+
+    def rejects(self, member: int) -> bool:
+        """Return whether a peer is durably removed, and its vote no longer needed."""
+        cluster = self._replica.cluster
+        if not cluster.is_removed(member) or not self.durable:
+            return False
+        return all(member != voter.ID for voter in cluster.leaving())
 
     def on_removed(self) -> None:
         """Record that this member was removed."""
@@ -64,4 +75,5 @@ class Removal:
         if len(rejections) > len(voters) // 2 or (
             timed_out and (rejections or not voters)
         ):
+            self.on_complete()
             replica.stop()

@@ -47,7 +47,9 @@ CONTACTS, HISTORY = "cluster.json", "repairs.json"
 SUSPECT, OUTDATED, DIVERGED = "suspect", "outdated", "diverged"
 MIGRATED = "migrated"
 """The data comes from etcd, and has not been compared with the peers' yet."""
-NOTES = (CONTACTS, HISTORY, SUSPECT, OUTDATED, DIVERGED, MIGRATED)
+REMOVED = "removed.json"
+"""The ``Contacts`` of a member that has left its cluster; see ``auto_membership``."""
+NOTES = (CONTACTS, HISTORY, SUSPECT, OUTDATED, DIVERGED, MIGRATED, REMOVED)
 
 WAIT_TIMEOUTS, WAIT_MIN_S = 15, 10.0
 """How long to wait for peers: this many election timeouts, but at least this time."""

@@ -98,7 +98,7 @@ class RepairFiles:
         return sum(max(-free[device] - size, 0) for device, size in disks.items())
 
     def is_empty(self) -> bool:
-        return not has_data(self._path) and not _has_files(self._path)
+        return _is_empty(self._path)
 
     def is_set_aside(self) -> bool:
         return is_set_aside(self._path)
@@ -193,9 +193,7 @@ def is_set_aside(data_dir: Path) -> bool:
     """Return whether a repair has begun to move files, but not yet replaced them."""
     if is_moving(data_dir):
         return True
-    if has_data(data_dir) or not (data_dir / DAMAGED).is_dir():
-        return False
-    return (data_dir / UNFINISHED).exists() or not _has_files(data_dir)
+    return (data_dir / DAMAGED).is_dir() and _is_empty(data_dir)
 
 
 def find_manifest(data_dir: Path) -> Manifest | None:
@@ -206,8 +204,12 @@ def find_manifest(data_dir: Path) -> Manifest | None:
     return next(map(read_manifest, filter(has_data, places)), None)
 
 
-def _has_files(data_dir: Path) -> bool:
-    return any(data_dir.glob(f"{MEMBER}/*/{ID_FILE}"))
+def _is_empty(data_dir: Path) -> bool:
+    """Return whether there is no member, or only the remains of creating one."""
+    if has_data(data_dir):
+        return False
+    has_files = any(data_dir.glob(f"{MEMBER}/*/{ID_FILE}"))
+    return not has_files or (data_dir / UNFINISHED).exists()
 
 
 def _usage(directory: Path) -> Counter[int]:

@@ -61,6 +61,8 @@ class ReplicaView(ABC):
     """Called after three election timeouts without a known leader."""
     on_members: Callable[[], None] | None = None
     """Like ``on_membership_changed``, for the shell."""
+    on_question: Callable[[bytes], bytes] | None = None
+    """Responds to the questions that ``Peering`` does not know."""
     on_failure: Callable[[], None] | None = None
     """Called as soon as ``failure`` is set."""
 

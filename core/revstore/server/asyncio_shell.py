@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
@@ -68,7 +68,7 @@ POLL_S = 0.005
 
 
 class RemovedError(Unavailable):
-    """The member was removed from the cluster before its rebuild had finished."""
+    """The member was removed from the cluster before it could serve."""
 
 
 class AsyncNode:
@@ -102,7 +102,9 @@ class AsyncNode:
         self.peering: Peering | None = None
         """The links to other members, or None without ``peers``."""
         self._external: ExternalSession | None = None
-        self._rules_task: asyncio.Task[None] | None = None
+        self._tasks: list[asyncio.Task[None]] = []
+        self.may_serve: Callable[[], bool] = lambda: True
+        """A further condition for ``open`` to return; set it in ``on_opened``."""
 
     @classmethod
     async def open(
@@ -201,10 +203,14 @@ class AsyncNode:
         if is_migrated:
             repair.try_note(self._files, repair.MIGRATED, None)
         await self._announce(monitor)
-        self._rules_task = asyncio.create_task(monitor.run())
+        self.run_until_closed(monitor.run())
         replica.on_members = self._save_contacts
         self._save_contacts()
         self._has_started = True
+
+    def run_until_closed(self, work: Coroutine[None, None, None]) -> None:
+        """Start a task, which ``close`` cancels."""
+        self._tasks.append(asyncio.create_task(work))
 
     async def _verify(self) -> None:
         """Scrub all data at full speed. Raises: StorageError."""
@@ -233,7 +239,7 @@ class AsyncNode:
             error = INSTALLING if is_rebuilding else await self._try_read()
             if self.peering is not None and self.peering.obstacle:
                 raise ConfigError(self.peering.obstacle)
-            if error is None:
+            if error is None and self.may_serve():
                 return
             if self.replica.stopped:
                 if is_rebuilding and self.replica.removed and not self.replica.failure:
@@ -378,8 +384,8 @@ class AsyncNode:
         if self._ticker is not None:
             self._ticker.cancel()
         replica.stop()
-        if self._rules_task is not None:
-            self._rules_task.cancel()
+        for task in self._tasks:
+            task.cancel()
         if self._external is not None:
             await self._external.close()
         if self.peering is not None:

@@ -10,6 +10,8 @@ Invariants:
    member from doing any harm (``rebuild``).
 3. Empty members do not form a new cluster beside a peer that was restored, because they
    would serve an empty store in its place.
+4. An empty member whose initial ID was removed does not bootstrap that ID again. It
+   joins, whatever ``--initial-cluster-state`` says.
 """
 
 from __future__ import annotations
@@ -68,11 +70,26 @@ async def request_membership(
         from revstore.server.etcd.old_members import check_versions
 
         await check_versions(others, peers, TIMEOUT_S)
-    if is_joining:
+    if is_joining or any(_has_removed_self(settings, r) for r in responses):
         return _find_self(settings, responses, await _resolve(settings, responses))
     for response in responses:
         _check_cluster_is_new(settings, response)
     return None
+
+
+def _has_removed_self(
+    settings: MemberSettings, response: rpc_pb2.MemberListResponse
+) -> bool:
+    """Return whether a peer runs the cluster of the flags, without this member's ID."""
+    members = initial_members(settings)
+    initial = {member.ID for member in members}
+    listed = {member.ID for member in response.members}
+    # A restored cluster has another ID, but the same member IDs.
+    is_ours = response.header.cluster_id == cluster_id(initial) or initial & listed
+    # Until a member has started, the peer may still be applying the initial ones.
+    is_complete = any(member.clientURLs for member in response.members)
+    is_missing = initial_member_id(settings, members) not in listed
+    return bool(is_ours) and is_complete and is_missing
 
 
 def _check_cluster_is_new(

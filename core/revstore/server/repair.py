@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 import time
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from functools import partial
 from random import SystemRandom
@@ -64,7 +64,15 @@ class Repairs:
         # A stalled sync on the loop would silence the probes.
         may_block = not config.listen_metrics_urls
         mode = server_mode(groups_calls=groups_calls(listeners), may_block=may_block)
+        self._open: Callable[..., Awaitable[AsyncNode]]
         self._open = partial(AsyncNode.open, settings, plugins, peers=peers, mode=mode)
+        self._needs_identity: Callable[[], bool] = lambda: False
+        if config.auto_membership:
+            from revstore.server.auto_membership import AutoOpener
+
+            opener = AutoOpener(settings, plugins, peers, mode)
+            self._open = opener.open
+            self._needs_identity = opener.needs_identity
         self._report = partial(report_damage, listeners, config)
         self._probes = partial(serve_startup_probes, listeners, config, plugins)
         self._refusal = "" if config.self_repair else "it runs with --self-repair=false"
@@ -83,7 +91,9 @@ class Repairs:
             CorruptionError: the data cannot be repaired; the message says what to do.
             RevstoreError: see ``AsyncNode.open``.
         """
-        if (damage := damage or self.repair.before_start()) is None:
+        if damage is None and not self._needs_identity():
+            damage = self.repair.before_start()
+        if damage is None:
             try:
                 async with self._probes() as probes:
                     await self._convert_backend()

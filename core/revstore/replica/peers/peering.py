@@ -336,11 +336,7 @@ class Peering(PeerHandler):
 
     def admit(self, member: int) -> str:
         """See ``PeerHandler`` and invariant 2."""
-        cluster, removal = self._replica.cluster, self._replica.membership.removal
-        if not cluster.is_removed(member) or not removal.durable:
-            return ""
-        leaving = any(member == voter.ID for voter in cluster.leaving())
-        return "" if leaving else REMOVED
+        return REMOVED if self._replica.membership.removal.rejects(member) else ""
 
     def on_question(self, question: bytes) -> bytes:
         """Return the member list to a member that wants to join, or our health."""
@@ -348,7 +344,7 @@ class Peering(PeerHandler):
         if question == health.HEALTH_REQUEST:
             return health.encode_health(health.describe_health(replica))
         if question != MEMBER_LIST_REQUEST:
-            return b""
+            return replica.on_question(question) if replica.on_question else b""
         response = rpc_pb2.MemberListResponse(members=replica.members())
         response.header.cluster_id = replica.cluster_id
         response.header.member_id = replica.member_id

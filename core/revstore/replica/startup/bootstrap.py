@@ -322,8 +322,8 @@ def _recover(
         )
     hard_state = recovery.hard_state
     log_id = entries.decode_log_id(recovery.metadata)
-    is_incomplete = False
-    if is_rebuilding(ClusterState(store), local_id, log_id):
+    is_partial = is_rebuilding(ClusterState(store), local_id, log_id)
+    if is_partial:
         is_incomplete = not has_published(wal, store.applied_index, log_id)
         if settings.force_new_cluster and is_incomplete:
             raise ConfigError(
@@ -338,7 +338,7 @@ def _recover(
     ):  # Invariant 4.
         raise OutdatedError(f"data directory {settings.data_dir} is outdated")
     # Neither the flags nor a partly rebuilt member list need have this member's ID.
-    if not is_incomplete:
+    if not is_partial:
         _check_owner(settings, local_id, initial, store)
     if settings.force_new_cluster and wal.last_index():
         hard_state = force_new_cluster(wal, store, local_id, settings.peer_urls)

@@ -1,0 +1,63 @@
+"""``revstore scale-down``."""
+
+from __future__ import annotations
+
+import asyncio
+
+import click
+
+from revstore.cli import output
+from revstore.common import logs
+from revstore.config import load_config, parse_flags
+from revstore.config.formats import Format, parse_value
+from revstore.errors import Unavailable, UsageError
+from revstore.plugin.manager import PluginManager
+from revstore.replica.auto_membership.surveyor import remove_surplus
+from revstore.server.auto_membership import PeerMessenger
+from revstore.server.server import member_settings, peer_settings
+
+
+def _duration(text: str) -> float:
+    return float(parse_value(Format.DURATION, text))
+
+
+@click.command(
+    "scale-down",
+    context_settings={"ignore_unknown_options": True, "help_option_names": ["--help"]},
+)
+@click.option(
+    "--timeout",
+    "timeout_s",
+    type=_duration,
+    default="4m",
+    metavar="DURATION",
+    help="Give up after this time; the default is 4m.",
+)
+@click.argument("serve_flags", nargs=-1, type=click.UNPROCESSED)
+def scale_down(timeout_s: float, serve_flags: tuple[str, ...]) -> None:
+    """Remove the members that --initial-cluster omits.
+
+    Pass the flags of a member that stays, with the shorter --initial-cluster. The
+    members must run with --auto-membership. They are removed one at a time, and only
+    while a majority of the others is healthy.
+    """
+    loaded = load_config(parse_flags(serve_flags))
+    config = loaded.config
+    # The default lists one member, so a forgotten flag would remove all others.
+    if loaded.origins["initial-cluster"].startswith("derived"):
+        raise UsageError("list the members that stay in --initial-cluster")
+    output.warn(*loaded.warnings)
+    settings = member_settings(loaded)
+    peers = peer_settings(
+        config,
+        PluginManager(),
+        settings.consensus.options,
+        loaded.peer_transport_options,
+    )
+    with logs.setup(config.log_level, "console", ("stderr",), None):
+        removal = remove_surplus(settings, PeerMessenger(peers), timeout_s)
+        if obstacle := asyncio.run(removal):
+            raise Unavailable(f"the scale-down is not complete: {obstacle}")
+    click.echo(
+        f"The cluster has no members besides {', '.join(config.initial_cluster)}."
+    )

@@ -1,0 +1,1 @@
+"""``--auto-membership``, without I/O; see docs/design/auto-membership.md."""

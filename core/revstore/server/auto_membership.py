@@ -1,0 +1,168 @@
+"""Does a server's I/O for ``--auto-membership`` (``replica.auto_membership``)."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Collection
+from functools import partial
+from random import SystemRandom
+
+from revstore.common import logs
+from revstore.common.clock import MonotonicClock
+from revstore.common.detached import run_detached
+from revstore.errors import ConfigError, RevstoreError, TransportError, Unavailable
+from revstore.interfaces.peers import PeerOptions
+from revstore.plugin.manager import PluginManager
+from revstore.replica.auto_membership.decision import Found
+from revstore.replica.auto_membership.newcomer import (
+    Newcomer,
+    needs_identity,
+    opening_settings,
+)
+from revstore.replica.auto_membership.resident import Resident
+from revstore.replica.mode import Mode
+from revstore.replica.peers.peering import PeerSettings
+from revstore.replica.repair_files import RepairFiles
+from revstore.replica.settings import MemberSettings
+from revstore.replica.startup.bootstrap import JoinInfo
+from revstore.server import initial_restore
+from revstore.server.asyncio_shell import AsyncNode, RemovedError
+from revstore.state.snapshot.format import require_arrow
+
+LOG = logs.get(__name__)
+
+ASK_TIMEOUT_S = 3.0
+
+
+class PeerMessenger:
+    """A ``Messenger`` on the peer transport."""
+
+    sleep = staticmethod(asyncio.sleep)
+
+    def __init__(self, peers: PeerSettings | None) -> None:
+        """Raises: ConfigError if the consensus or the transport is unsuitable."""
+        if peers is None or peers.transport.capabilities.etcd_peers:
+            raise ConfigError(
+                "--auto-membership needs a consensus for several members, such as raft, "
+                "and a --peer-transport other than etcd"
+            )
+        self.peers = peers
+        self.clock = MonotonicClock()
+        self._failures: dict[str, str] = {}
+
+    async def ask(self, urls: Collection[str], query: bytes) -> dict[str, bytes]:
+        responses = await asyncio.gather(*(self._ask(url, query) for url in urls))
+        return dict(zip(urls, responses, strict=True))
+
+    async def _ask(self, url: str, query: bytes) -> bytes:
+        peers = self.peers
+        try:
+            return await peers.transport.ask(url, query, peers.tls, ASK_TIMEOUT_S)
+        except (TransportError, ConfigError) as exc:  # A peer may name a bad URL.
+            if self._failures.get(url) != f"{exc}":
+                self._failures[url] = f"{exc}"
+                LOG.info("a peer does not respond", url=url, reason=f"{exc}")
+            return b""
+
+
+class AutoOpener:
+    """Opens a member that founds, joins and leaves its cluster by itself."""
+
+    def __init__(
+        self,
+        settings: MemberSettings,
+        plugins: PluginManager,
+        peers: PeerSettings | None,
+        mode: Mode,
+    ) -> None:
+        """Raises: ConfigError if the plugins are unsuitable."""
+        self._settings = settings
+        self._plugins = plugins
+        self._messenger = PeerMessenger(peers)
+        self._files = RepairFiles.of(settings)
+        self._open = partial(AsyncNode.open, plugins=plugins, peers=peers, mode=mode)
+        consensus = plugins.find("consensus", settings.consensus.name)
+        if not (consensus.capabilities.learner and consensus.capabilities.rebuild):
+            raise ConfigError(
+                "--auto-membership needs learners that can be refilled, which consensus "
+                f"{consensus.name!r} does not have; leave the flag out"
+            )
+        require_arrow()
+
+    def needs_identity(self) -> bool:
+        return needs_identity(self._files)
+
+    async def open(
+        self,
+        joining: JoinInfo | None = None,
+        on_opened: Callable[[AsyncNode], None] = lambda node: None,
+    ) -> AsyncNode:
+        """Like ``AsyncNode.open``. Also raises RemovedError."""
+        outcome: Found | JoinInfo | None = joining
+        if outcome is None and self.needs_identity():
+            outcome = await self._find_identity()
+        settings = opening_settings(self._settings, outcome)
+        if isinstance(outcome, Found):
+            restore = partial(self._restore, settings)
+            await asyncio.wrap_future(run_detached(restore, "restore"))
+        else:
+            joining = outcome
+        nodes: list[AsyncNode] = []
+
+        def attach(node: AsyncNode) -> None:
+            nodes.append(node)
+            self._attach_resident(node)
+            on_opened(node)
+
+        try:
+            return await self._open(settings, joining=joining, on_opened=attach)
+        except Unavailable as exc:
+            if nodes and nodes[0].replica.removed and not nodes[0].replica.failure:
+                raise RemovedError("the member was removed") from exc
+            raise
+
+    async def _find_identity(self) -> Found | JoinInfo:
+        settings = self._settings
+        if settings.name not in settings.initial_cluster:
+            LOG.warn("this member was removed, and --initial-cluster does not list it")
+            raise RemovedError("the member was removed")
+        peers = self._messenger.peers
+        random = SystemRandom()
+        nonce = random.randrange(1, 1 << 64)
+        newcomer = Newcomer(settings, self._files, self._messenger, nonce)
+        # No caller has these IDs, so only queries get through.
+        options = PeerOptions(nonce, nonce, tuple(peers.urls), random, tls=peers.tls)
+        links = await peers.transport.join(options, newcomer)
+        try:
+            return await newcomer.run()
+        finally:
+            await links.close()
+
+    def _attach_resident(self, node: AsyncNode) -> None:
+        settings = self._settings
+        is_alone = len(settings.initial_cluster) == 1
+        restores = is_alone and initial_restore.restorers(settings)
+        check = self._would_restore_alone if restores else None
+        resident = Resident(settings, self._files, self._messenger, node.replica, check)
+        node.may_serve = resident.may_serve
+        node.run_until_closed(resident.run())
+
+    def _restore(self, founding: MemberSettings) -> None:
+        history = initial_restore.find_history(founding)
+        if history is None:
+            return
+        if history.had_peers and len(self._settings.initial_cluster) == 1:
+            raise ConfigError(
+                "the archive is from a cluster of several members, which may still be "
+                "running; list them in --initial-cluster, or use 'revstore restore'"
+            )
+        initial_restore.restore(history, founding, self._plugins)
+
+    async def _would_restore_alone(self) -> bool:
+        find = partial(initial_restore.find_history, self._settings)
+        try:
+            history = await asyncio.wrap_future(run_detached(find, "restore"))
+        except RevstoreError as exc:
+            LOG.warn("failed to read the archive", reason=f"{exc}")
+            return True
+        return history is None or not history.had_peers

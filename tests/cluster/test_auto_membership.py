@@ -1,0 +1,69 @@
+"""``--auto-membership`` on servers whose flags are older than their cluster."""
+
+from __future__ import annotations
+
+import shutil
+
+import pytest
+
+from tests.support.cluster import Cluster, MemberProcess, free_host
+
+pytestmark = [pytest.mark.etcd, pytest.mark.slow]
+
+
+def spawn_second(cluster):
+    member = MemberProcess("b", cluster.path, "lmdb", free_host())
+    cluster.members["b"] = member
+    member.command = cluster.command(member)
+    member.spawn()
+    return member
+
+
+def wait_for_text(member, text):
+    member.wait_for_log(lambda log: text in log or None)
+
+
+def test_founder_that_lists_only_itself_never_restores_alone(tmp_path):
+    """A peer votes only once it is archived, so it counts even if it is unreachable."""
+    archive = tmp_path / "archive"
+    archive.mkdir()
+    flags = ["--auto-membership", f"--archive=file://{archive}", "--restore-if-empty"]
+    with Cluster(tmp_path, ("lmdb",), flags) as cluster:
+        cluster.start()
+        founder = cluster.members["a"]
+        command = founder.command
+        founder.stop()
+        # Its uploads now fail, as if the bucket were away.
+        (tmp_path / "file").touch()
+        founder.command = [*command, f"--archive=file://{tmp_path}/file/archive"]
+        founder.start()
+        second = spawn_second(cluster)
+        wait_for_text(second, "its archive does not show yet")
+        founder.command = command
+        founder.restart(kill=True)
+        cluster.await_ready(second)
+        cluster.kill()
+        shutil.rmtree(founder.data_dir)
+        founder.spawn()
+        assert founder.wait() != 0
+        assert "from a cluster of several members" in founder.run_log_text
+
+
+def test_unlisted_member_leaves(tmp_path):
+    """It exits cleanly at each start, and its directory joins no other cluster."""
+    with Cluster(tmp_path, ("lmdb",), ["--auto-membership"]) as cluster:
+        cluster.start()
+        founder = cluster.members["a"]
+        second = spawn_second(cluster)
+        cluster.await_ready(second)
+        second.stop()
+        second.command.append(f"--initial-cluster=a={founder.peer_url}")
+        for _ in range(2):
+            second.spawn()
+            assert second.wait() == 0
+        assert cluster.ctl("member", "list", on=founder).count("started") == 1
+        founder.kill()
+        shutil.rmtree(founder.data_dir)
+        founder.start()
+        wait_for_text(spawn_second(cluster), "the data directory is from cluster")
+        assert not (second.data_dir / "damaged").exists()
