@@ -125,6 +125,10 @@ class SimCluster:
         ids = [member.ID for member in leader.replica.cluster.members()]
         return [self.by_id[id] for id in ids if id in self.by_id]
 
+    def membership_problem(self) -> str:
+        """Return how the membership differs from the wanted one, if there is one."""
+        return ""
+
     def member_ids(self) -> list[int]:
         """Return the IDs of all members that have not been shut down for good."""
         return [node.member_id for node in self.nodes if not node.retired]

@@ -200,6 +200,14 @@ class Node:
     def damaged(self) -> bool:
         return self.has_bad_backend or self.has_bad_log or self.is_rebuilding
 
+    @property
+    def is_running(self) -> bool:
+        return self.up or self.is_repairing
+
+    def may_serve(self) -> bool:
+        """See ``AsyncNode.may_serve``."""
+        return True
+
     def unix_time(self) -> float:
         return EPOCH_S + self.world.loop.now
 
@@ -253,7 +261,7 @@ class Node:
         """Replay the log, start serving and announce the member, as a server does."""
 
         def on_read(error: ApiError | None) -> None:
-            if error is None:
+            if error is None and self.may_serve():
                 self.serving = True
                 self._announce()
                 self.replica.on_members = self._save_contacts
@@ -292,7 +300,7 @@ class Node:
 
     def crash(self, power: bool) -> None:
         """Kill the process or, if ``power`` is True, cut the machine's power."""
-        if not self.up and not self.is_repairing:
+        if not self.is_running:
             return
         self.world.trace(self.name, "loses power" if power else "is killed")
         self._exit()

@@ -107,6 +107,8 @@ class Profile(msgspec.Struct, frozen=True, kw_only=True):
     membership_every_s: float = 3.0
     membership_seeds: float = 1.0
     """The share of seeds in which the membership changes."""
+    pod_every_s: float = 0.0
+    """Mean time between ``pod_events``; enables ``--auto-membership``."""
     compaction_every_s: float = 6.0
 
     # Member settings; small values make rare events frequent.
@@ -266,10 +268,30 @@ ELECTIONS = msgspec.structs.replace(
 )
 """Frequent partitions and transfers, so that deposed leaders still get requests."""
 
+JOINS = Profile(
+    name="joins",
+    sizes=(1, 3, 3, 5),
+    pod_every_s=0.5,
+    membership_every_s=0.0,
+    crash_every_s=10.0,
+    pause_every_s=20.0,
+    partition_every_s=15.0,
+    failing_sync_every_s=60.0,
+    failing_write_every_s=60.0,
+    fault_phase_s=90.0,
+    operations_min=0,
+    recovery_timeout_s=60.0,
+    kv_clients=3,
+    think_s=0.4,
+    watch_clients=1,
+    lease_clients=0,
+)
+"""Members that found, join and leave their cluster by themselves, and lose disks."""
+
 PROFILES = {
     p.name: p
     for p in (
         *(STANDARD, HARSH, CALM, SOLO, FRAMED),
-        *(LOSSES, DAMAGE, REPAIRS, BATCHED, STALLS, ELECTIONS),
+        *(LOSSES, DAMAGE, REPAIRS, BATCHED, STALLS, ELECTIONS, JOINS),
     )
 }

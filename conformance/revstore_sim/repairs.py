@@ -6,7 +6,7 @@ Space is counted in whole copies of the data, and the log takes none.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Coroutine, Generator, Iterator
+from collections.abc import Collection, Coroutine, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
@@ -24,6 +24,7 @@ from revstore.replica.repair import Damage, Repair, Sizes
 from revstore.replica.snapshots import IncomingSnapshot
 from revstore.replica.startup.bootstrap import RejoinInfo
 from revstore.state.mvcc.tables import KEYSPACES
+from revstore_sim.coroutines import Resume, Suspension
 from revstore_sim.disk import (
     COPY_BYTES,
     SimulatedBackend,
@@ -38,8 +39,6 @@ if TYPE_CHECKING:
 ASK_TIMEOUT_S = 0.5
 OFFER_TIMEOUT_S = 2.0
 REPAIRS_MAX = 3
-
-Resume = Callable[[Any], None]
 
 
 class NodeFiles:
@@ -124,16 +123,6 @@ class NodeFiles:
         self._world.fail(checker, f"{self._node.name} {problem}")
 
 
-@dataclass
-class _Wait:
-    """Suspends a repair until the callback that ``begin`` receives is called."""
-
-    begin: Callable[[Resume], None]
-
-    def __await__(self) -> Generator[_Wait, Any, Any]:
-        return (yield self)
-
-
 class RepairProcess:
     """``repair.Host`` for the lifetime of one process."""
 
@@ -209,7 +198,9 @@ class RepairProcess:
         return SimulatedBackend(KEYSPACES, self._node.disk)
 
     async def sleep(self, time_s: float) -> None:
-        await _Wait(lambda resume: self._node.schedule(partial(resume, None), time_s))
+        await Suspension(
+            lambda resume: self._node.schedule(partial(resume, None), time_s)
+        )
 
     async def ask(self, urls: Collection[str]) -> list[PeerHealth]:
         node, network = self._node, self._network
@@ -237,7 +228,7 @@ class RepairProcess:
             calls = PeerCalls(self.clock, self._send, node.random.getrandbits(64))
             calls.call(source.member_id, COPY, b"", OFFER_TIMEOUT_S, lambda _: None)
 
-        error = await _Wait(begin)
+        error = await Suspension(begin)
         del targets[node.member_id]
         if error:
             raise TransportError(error)

@@ -16,6 +16,8 @@ from revstore_sim.damage import Damages, has_damage
 from revstore_sim.faults import DiskLosses, Faults
 from revstore_sim.lease_client import LeaseClient
 from revstore_sim.operators import Operators
+from revstore_sim.pod_events import PodEvents
+from revstore_sim.pods import PodCluster
 from revstore_sim.profile import STANDARD, Profile
 from revstore_sim.stalls import LeaseHolder, Stalls
 from revstore_sim.watch_client import WatchClient
@@ -46,7 +48,8 @@ class Run:
         write_line: Callable[[str], None] | None = None,
     ) -> None:
         self.world = World(seed, profile.for_seed(seed), write_line)
-        self.cluster = cluster = SimCluster(self.world)
+        kind = PodCluster if profile.pod_every_s else SimCluster
+        self.cluster = cluster = kind(self.world)
         self.faults = Faults(cluster, "faults")
         self.damages = Damages(cluster, "damage")
         self.clients = [KvClient(cluster, n + 1) for n in range(profile.kv_clients)]
@@ -89,6 +92,8 @@ class Run:
         self.faults.start()
         Operators(self.cluster).start()
         DiskLosses(self.cluster, "losses").start()
+        if isinstance(self.cluster, PodCluster):
+            PodEvents(self.cluster).start()
         self.damages.start()
         Stalls(self.cluster).start()
         world.run_for(profile.fault_phase_s - WARM_UP_S)
@@ -150,7 +155,7 @@ class Run:
             return f"watchers {lagging} are missing events"
         if leases := [id for client in self.lease_clients for id in client.unexpired()]:
             return f"leases {leases} have not expired"
-        return ""
+        return self.cluster.membership_problem()
 
     def _final_checks(self) -> None:
         world, journal = self.world, self.cluster.observations.journal
