@@ -92,10 +92,36 @@ jobs:
           path: wheelhouse/*.whl
           if-no-files-found: error
 
+  image:
+    name: The image and the chart on ${{ matrix.os }}
+    runs-on: ${{ matrix.os }}
+    timeout-minutes: 30
+    strategy:
+      matrix:
+        os: [ubuntu-24.04, ubuntu-24.04-arm]
+    steps:
+      - uses: actions/checkout@v7.0.1
+        with:
+          persist-credentials: false
+      - run: docker build -f examples/deploy/Dockerfile -t revstore:local .
+      - name: Check that the image serves, and has what the chart's options need
+        run: |
+          docker run -d --pull never --read-only --tmpfs /tmp --name revstore revstore:local
+          docker exec revstore revstore ctl put greeting hello --dial-timeout 60s
+          docker exec revstore python -c "import jwt, obstore, psycopg, pyrage, rocksdict"
+      - run: mkdir deploy && docker save -o deploy/image.tar revstore:local
+      - if: matrix.os == 'ubuntu-24.04'
+        run: helm package examples/deploy/chart --destination deploy
+      - uses: actions/upload-artifact@v7.0.2
+        with:
+          name: deploy-${{ matrix.os }}
+          path: deploy
+          if-no-files-found: error
+
   publish:
     name: Publish to PyPI
     if: github.event_name == 'push'
-    needs: [test, portable, wheels]
+    needs: [test, portable, wheels, image]
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     environment: pypi

@@ -6,7 +6,7 @@ FROM python:3.13 AS build
 ENV REVSTORE_KERNELS=required
 COPY . /src
 RUN python -m venv /opt/revstore \
-    && /opt/revstore/bin/pip install --no-cache-dir "/src[server]"
+    && /opt/revstore/bin/pip install --no-cache-dir "/src[server,rocksdb,archive,postgres,jwt]"
 
 FROM python:3.13-slim
 COPY --from=build /opt/revstore /opt/revstore

@@ -41,7 +41,7 @@ metadata:
   name: revstore
 spec:
   serviceName: revstore-peers
-  # Changing this number does not change the membership; use 'revstore ctl member'.
+  # Must match --initial-cluster. Before lowering it, run 'revstore scale-down'.
   replicas: 3
   # No member is ready without a quorum, so they must start together.
   podManagementPolicy: Parallel
@@ -86,6 +86,7 @@ spec:
               value: revstore-peers.$(NAMESPACE).svc
           args:
             - serve
+            - --auto-membership
             - --name=$(POD)
             - --data-dir=/var/lib/revstore/data
             - --listen-client-urls=http://0.0.0.0:2379

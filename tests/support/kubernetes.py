@@ -16,10 +16,10 @@ from typing import Any
 import pytest
 
 from tests.support.certificates import make_identity
-from tests.support.etcd import free_ports
+from tests.support.etcd import free_ports, tool
 from tests.support.process import LoggingProcess, format_flags
 
-APISERVER = shutil.which("kube-apiserver")
+APISERVER = tool("kube-apiserver") or shutil.which("kube-apiserver")
 NO_APISERVER = "kube-apiserver is not on PATH (conda-forge: kubernetes-server)"
 START_S = 240.0
 REQUEST_S = 90.0

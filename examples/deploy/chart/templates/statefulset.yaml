@@ -1,0 +1,147 @@
+{{- $name := include "revstore.name" . }}
+{{- $scheme := include "revstore.scheme" . }}
+{{- if and .Values.archive.restore (or .Values.postgres.url (not .Values.archive.url)) }}
+{{- fail "archive.restore needs archive.url, and excludes postgres.url" }}
+{{- end }}
+{{- if and (not .Values.tls.enabled) (or .Values.auth.rootSecret .Values.tls.issuer.name .Values.tls.serverSecret .Values.tls.peerSecret) }}
+{{- fail "authentication and certificates need tls.enabled; without it, the peer port is open to all" }}
+{{- end }}
+{{- $secrets := dict }}
+{{- if .Values.tls.enabled }}
+{{- range list "server" "peer" }}{{ $_ := set $secrets . (include "revstore.tlsSecret" (list $ .)) }}{{ end }}
+{{- end }}
+{{- with .Values.auth.jwtSecret }}{{ $_ := set $secrets "jwt" . }}{{ end }}
+{{- with .Values.archive.keySecret }}{{ $_ := set $secrets "archive" . }}{{ end }}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ $name }}
+  labels: {{ include "revstore.labels" . }}
+spec:
+  serviceName: {{ $name }}-peers
+  replicas: {{ .Values.replicas }}
+  # No member is ready without a quorum, so they must start together.
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels: {{ include "revstore.labels" . }}
+  # Nothing in the template depends on the replicas, so scaling restarts no member.
+  template:
+    metadata:
+      labels: {{ include "revstore.labels" . }}
+    spec:
+      {{- include "revstore.pod" . | nindent 6 }}
+      serviceAccountName: {{ quote .Values.serviceAccountName }}
+      terminationGracePeriodSeconds: 60
+      topologySpreadConstraints:
+        {{- range .Values.spread.topologyKeys }}
+        - topologyKey: {{ quote . }}
+          maxSkew: 1
+          whenUnsatisfiable: {{ ternary "DoNotSchedule" "ScheduleAnyway" $.Values.spread.required }}
+          labelSelector:
+            matchLabels: {{ include "revstore.labels" $ }}
+        {{- end }}
+      containers:
+        - name: revstore
+          {{- include "revstore.container" . | nindent 10 }}
+          envFrom:
+            {{- if not .Values.postgres.url }}
+            - configMapRef: {name: {{ $name }}-roster}
+            {{- end }}
+            {{- range compact (list .Values.archive.credentialsSecret .Values.postgres.credentialsSecret) }}
+            - secretRef: {name: {{ quote . }}}
+            {{- end }}
+          env:
+            - name: POD
+              valueFrom:
+                fieldRef: {fieldPath: metadata.name}
+            # Lets an operator force one pod, after a majority has lost its data.
+            - name: REVSTORE_FORCE_NEW_CLUSTER
+              valueFrom:
+                fieldRef: {fieldPath: "metadata.annotations['force-new-cluster']"}
+          args:
+            - serve
+            {{- include "revstore.peerArgs" . | nindent 12 }}
+            - --data-dir=/var/lib/revstore/data
+            - --listen-client-urls={{ $scheme }}://0.0.0.0:2379
+            - --advertise-client-urls={{ $scheme }}://$(POD).{{ include "revstore.domain" . }}:2379
+            - --listen-metrics-urls=http://0.0.0.0:2381
+            - --convert-backend
+            {{- with .Values.postgres.url }}
+            - --consensus=postgres
+            - {{ print "--set=postgres.url=" . | quote }}
+            {{- else }}
+            - --auto-membership
+            {{- end }}
+            {{- with .Values.backend }}
+            - --backend={{ . }}
+            {{- end }}
+            {{- with .Values.profile }}
+            - --profile={{ . }}
+            {{- end }}
+            {{- with .Values.autoCompactionRetention }}
+            - --auto-compaction-retention={{ . }}
+            {{- end }}
+            {{- if .Values.tls.enabled }}
+            - --cert-file=/etc/revstore/server/tls.crt
+            - --key-file=/etc/revstore/server/tls.key
+            - --trusted-ca-file=/etc/revstore/server/ca.crt
+            {{- end }}
+            {{- if .Values.auth.jwtSecret }}
+            - --auth-token=jwt,sign-method=RS256,priv-key=/etc/revstore/jwt/jwt.key
+            {{- end }}
+            {{- if .Values.archive.url }}
+            - {{ print "--archive=" .Values.archive.url | quote }}
+            - --archive-retention={{ .Values.archive.retention }}
+            {{- end }}
+            {{- if .Values.archive.keySecret }}
+            - --archive-key-file=/etc/revstore/archive/archive.key
+            {{- end }}
+            {{- if .Values.archive.restore }}
+            - --restore-if-empty
+            {{- end }}
+            {{- range .Values.extraArgs }}
+            - {{ quote . }}
+            {{- end }}
+          ports:
+            - {name: client, containerPort: 2379}
+            - {name: peer, containerPort: 2380}
+            - {name: metrics, containerPort: 2381}
+          startupProbe:
+            httpGet: {path: /livez, port: metrics}
+            periodSeconds: 5
+            timeoutSeconds: 5
+            failureThreshold: 120
+          # /livez does not need a quorum: restarting a member would not bring one back.
+          livenessProbe:
+            httpGet: {path: /livez, port: metrics}
+            timeoutSeconds: 10
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: {path: /readyz, port: metrics}
+            periodSeconds: 5
+            timeoutSeconds: 5
+          resources: {{ toJson .Values.resources }}
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/revstore}
+            - {name: tmp, mountPath: /tmp}
+            {{- range $volume, $_ := $secrets }}
+            - {name: {{ $volume }}, mountPath: /etc/revstore/{{ $volume }}}
+            {{- end }}
+      volumes:
+        - {name: tmp, emptyDir: {}}
+        {{- range $volume, $secret := $secrets }}
+        - {name: {{ $volume }}, secret: {secretName: {{ quote $secret }}}}
+        {{- end }}
+  {{- if .Values.postgres.url }}
+        - {name: data, emptyDir: {}}
+  {{- else }}
+  volumeClaimTemplates:
+    - metadata: {name: data}
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.storage.className }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources:
+          requests: {storage: {{ .Values.storage.size }}}
+  {{- end }}

@@ -1,0 +1,153 @@
+"""Helm and a stock API server accept the chart with each option."""
+
+from __future__ import annotations
+
+import pytest
+import yaml
+
+from revstore.version import __version__
+from tests.support.chart import CHART, helm, needs_helm, render
+from tests.support.kubernetes import needs_apiserver, start_apiserver
+from tests.support.process import wait_for
+from tests.support.server import start_server
+
+pytestmark = [pytest.mark.slow, needs_helm]
+
+ARCHIVE = "s3://bucket/prod?endpoint=http://127.0.0.1:9"
+OPTIONS = [
+    {},
+    {"replicas": 1, "disruptionBudget": False, "scaleDownJob": False},
+    {"backend": "rocksdb", "profile": "kubernetes", "autoCompactionRetention": ""},
+    {"tls": {"enabled": True, "serverSecret": "a", "peerSecret": "b"}},
+    {"tls": {"enabled": True, "issuer": {"name": "ca"}}},
+    {"tls": {"enabled": True}, "auth": {"rootSecret": "a", "jwtSecret": "b"}},
+    {
+        "archive": {
+            "url": ARCHIVE,
+            "restore": True,
+            "keySecret": "a",
+            "credentialsSecret": "b",
+        }
+    },
+    {"postgres": {"url": "host=127.0.0.1 port=9", "credentialsSecret": "a"}},
+    {
+        "spread": {"required": True},
+        "nodeSelector": {"a": "b"},
+        "tolerations": [{"key": "a"}],
+    },
+    {"monitoring": {"podMonitor": True, "alerts": True, "labels": {"a": "b"}}},
+    {
+        "image": {"pullSecrets": ["a"]},
+        "storage": {"className": "b"},
+        "serviceAccountName": "default",
+    },
+]
+CUSTOM_KINDS = {
+    "Certificate": "cert-manager.io",
+    "PodMonitor": "monitoring.coreos.com",
+    "PrometheusRule": "monitoring.coreos.com",
+}
+
+
+def spec_of(kind, values):
+    return next(item["spec"] for item in render(values) if item["kind"] == kind)
+
+
+@pytest.mark.parametrize("values", OPTIONS)
+def test_lint(values):
+    """``helm lint`` has no warning."""
+    assert "0 chart(s) failed" in helm("lint", "--strict", values=values)
+
+
+@pytest.mark.parametrize(
+    "values",
+    [
+        {"replica": 3},
+        {"replicas": 0},
+        {"backend": "memory"},
+        {"auth": {"rootSecret": "a"}},
+        {"tls": {"peerSecret": "a"}},
+        {"archive": {"restore": True}},
+    ],
+)
+def test_bad_values(values):
+    """Misspelled, unsafe and contradictory values render nothing."""
+    assert helm("template", "revstore", values=values, status=1) == ""
+
+
+def test_scaling_restarts_no_pod():
+    """The pod template does not depend on the number of replicas."""
+    three, five = (spec_of("StatefulSet", {"replicas": n}) for n in (3, 5))
+    assert three["template"] == five["template"]
+
+
+def test_chart_follows_the_release():
+    """The chart has this release's version and alerts."""
+    assert (
+        yaml.safe_load((CHART / "Chart.yaml").read_text())["appVersion"] == __version__
+    )
+    alerts = (CHART.parents[2] / "docs" / "prometheus-alerts.yaml").read_text()
+    rules = spec_of("PrometheusRule", {"monitoring": {"alerts": True}})
+    assert rules == yaml.safe_load(alerts)
+
+
+def define_kind(api, kind, group):
+    """Stand in for an operator's definition, without its schema."""
+    plural = f"{kind.lower()}s"
+    schema = {"type": "object", "x-kubernetes-preserve-unknown-fields": True}
+    version = {"name": "v1", "served": True, "storage": True}
+    spec = {
+        "group": group,
+        "scope": "Namespaced",
+        "names": {"kind": kind, "plural": plural},
+        "versions": [version | {"schema": {"openAPIV3Schema": schema}}],
+    }
+    body = {"metadata": {"name": f"{plural}.{group}"}, "spec": spec}
+    api.call(
+        "POST", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", body, 201
+    )
+
+    def is_served():
+        with api.open("GET", f"/apis/{group}/v1/{plural}") as response:
+            return response.status == 200
+
+    wait_for(is_served, plural, poll_s=0.2)
+
+
+def try_create(api, item, status=201):
+    prefix = "api" if item["apiVersion"] == "v1" else "apis"
+    path = f"/{prefix}/{item['apiVersion']}/namespaces/test/{item['kind'].lower()}s"
+    api.call("POST", f"{path}?dryRun=All&fieldValidation=Strict", item, status)
+
+
+def pod_of(owner):
+    spec = owner["spec"]["template"]["spec"]
+    if "volumeClaimTemplates" in owner["spec"]:
+        spec["volumes"].append(
+            {"name": "data", "persistentVolumeClaim": {"claimName": "a"}}
+        )
+    return {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "a"}, "spec": spec}
+
+
+@needs_apiserver
+@pytest.mark.timeout(600)
+def test_api_server_accepts_each_option(tmp_path):
+    """Every object is valid, and every pod meets the restricted policy."""
+    with (
+        start_server("lmdb", tmp_path / "store") as store,
+        start_apiserver(tmp_path / "api", [store.url]) as api,
+    ):
+        labels = {"pod-security.kubernetes.io/enforce": "restricted"}
+        namespace = {"metadata": {"name": "test", "labels": labels}}
+        api.call("POST", "/api/v1/namespaces", namespace, 201)
+        account = {"metadata": {"name": "default"}}
+        api.call("POST", "/api/v1/namespaces/test/serviceaccounts", account, 201)
+        for kind, group in CUSTOM_KINDS.items():
+            define_kind(api, kind, group)
+        for values in OPTIONS:
+            for item in render(values):
+                try_create(api, item)
+                if item["kind"] in ("StatefulSet", "Job"):
+                    try_create(api, pod := pod_of(item))
+        del pod["spec"]["securityContext"]
+        try_create(api, pod, status=403)
