@@ -70,13 +70,19 @@ class PodEvents(Actor):
             await self._sleep(1.0)
         cluster.size = size
         cluster.is_shrinking = True
-        flags = replace(cluster.pods[0].flags, initial_cluster=roster_of(size))
-        while await remove_surplus(flags, self._messenger, SCALE_DOWN_S):
-            self.world.counters["joins: scale-downs that were repeated"] += 1
+        await self._remove_surplus()
         cluster.is_shrinking = False
         for pod in cluster.pods[size:]:
             pod.crash(power=False)
             pod.shut_down()
+        # A pod with the old roster may have become a learner just before it stopped.
+        await self._remove_surplus()
+
+    async def _remove_surplus(self) -> None:
+        cluster = self.cluster
+        flags = replace(cluster.pods[0].flags, initial_cluster=roster_of(cluster.size))
+        while await remove_surplus(flags, self._messenger, SCALE_DOWN_S):
+            self.world.counters["joins: scale-downs that were repeated"] += 1
 
     def _check_change(self, index: int, change: ConfChange) -> None:
         (step,) = change.changes

@@ -10,10 +10,13 @@ from pathlib import Path
 import click
 
 from revstore.cli import output
+from revstore.common import logs
 from revstore.common.file_kinds import wrong_kind
 from revstore.errors import ConfigError, UsageError
+from revstore.interfaces.listener import History
 from revstore.offline.datadir import check_is_new
 from revstore.offline.replay import replayed
+from revstore.offline.restore import restore_snapshot
 from revstore.plugin.listeners import find_restorer, restore_flags
 from revstore.plugin.manager import PluginManager
 from revstore.redaction import redact
@@ -21,6 +24,8 @@ from revstore.replica.settings import MemberSettings
 from revstore.replica.startup.bootstrap import initial_members
 from revstore.replica.startup.manifest import has_data
 from revstore.server import initial_restore
+
+LOG = logs.get(__name__)
 
 
 def url_flags() -> list[str]:
@@ -99,7 +104,20 @@ def restore_if_empty(
         if peer := find_peer():
             raise _not_alone(f"member {peer:x} has this member as its peer")
         if history is not None:
-            initial_restore.restore(history, settings, plugins)
+            restore_history(history, settings, plugins)
+
+
+def restore_history(
+    history: History, settings: MemberSettings, plugins: PluginManager
+) -> None:
+    """Create the data directory, whole or not at all. Raises: RevstoreError."""
+    source = ",".join(initial_restore.restorers(settings))
+    LOG.warn("the data directory is empty; restoring it", source=source)
+    with replayed(history, settings.data_dir) as result:
+        restore_snapshot(result.file, settings, plugins)
+    for warning in history.warnings:
+        LOG.warn(warning)
+    LOG.warn("restored the data directory", state=result.description)
 
 
 def _not_alone(evidence: str) -> ConfigError:

@@ -93,10 +93,12 @@ def _run_server(loaded: LoadedConfig) -> int:
         for warning in loaded.warnings:
             logs.get(__name__).warn("configuration", warning=warning)
         loaded = with_discovered_members(loaded)
-        if loaded.listener_flags and not config.auto_membership:
-            from revstore.cli.restore_url import restore_if_empty
+        if loaded.listener_flags:
+            from revstore.cli.restore_url import restore_history, restore_if_empty
             from revstore.server.former_peers import find_former_peer
 
+            if config.auto_membership:
+                return run(loaded, restore_history)
             restore_if_empty(member_settings(loaded), lambda: find_former_peer(loaded))
         return run(loaded)
 

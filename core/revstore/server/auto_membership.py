@@ -74,10 +74,12 @@ class AutoOpener:
         plugins: PluginManager,
         peers: PeerSettings | None,
         mode: Mode,
+        restore: initial_restore.Restore | None,
     ) -> None:
         """Raises: ConfigError if the plugins are unsuitable."""
         self._settings = settings
         self._plugins = plugins
+        self._restore_history = restore
         self._messenger = PeerMessenger(peers)
         self._files = RepairFiles.of(settings)
         self._open = partial(AsyncNode.open, plugins=plugins, peers=peers, mode=mode)
@@ -156,7 +158,9 @@ class AutoOpener:
                 "the archive is from a cluster of several members, which may still be "
                 "running; list them in --initial-cluster, or use 'revstore restore'"
             )
-        initial_restore.restore(history, founding, self._plugins)
+        if self._restore_history is None:
+            raise ConfigError("only 'revstore serve' can restore at startup")
+        self._restore_history(history, founding, self._plugins)
 
     async def _would_restore_alone(self) -> bool:
         find = partial(initial_restore.find_history, self._settings)

@@ -1,15 +1,17 @@
-"""Fills a starting member's empty data directory from a listener's history."""
+"""Finds the history that a starting member's empty data directory is filled from."""
 
 from __future__ import annotations
 
-from revstore.common import logs
+from collections.abc import Callable
+
 from revstore.hookspecs import Restorer
 from revstore.interfaces.listener import History
 from revstore.plugin.listeners import enabled_plugins
 from revstore.plugin.manager import PluginManager
 from revstore.replica.settings import MemberSettings
 
-LOG = logs.get(__name__)
+Restore = Callable[[History, MemberSettings, PluginManager], None]
+"""Creates the data directory. The command line supplies it, from a higher layer."""
 
 
 def restorers(settings: MemberSettings) -> dict[str, Restorer]:
@@ -28,17 +30,3 @@ def find_history(settings: MemberSettings) -> History | None:
         if (history := restorer.initial(settings.listener_flags)) is not None:
             return history
     return None
-
-
-def restore(history: History, settings: MemberSettings, plugins: PluginManager) -> None:
-    """Create the data directory, whole or not at all. Raises: RevstoreError."""
-    from revstore.offline.replay import replayed
-    from revstore.offline.restore import restore_snapshot
-
-    source = ",".join(restorers(settings))
-    LOG.warn("the data directory is empty; restoring it", source=source)
-    with replayed(history, settings.data_dir) as result:
-        restore_snapshot(result.file, settings, plugins)
-    for warning in history.warnings:
-        LOG.warn(warning)
-    LOG.warn("restored the data directory", state=result.description)

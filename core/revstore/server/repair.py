@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from functools import partial
 from random import SystemRandom
+from typing import TYPE_CHECKING
 
 from revstore.common import logs
 from revstore.common.clock import MonotonicClock
@@ -41,6 +42,9 @@ from revstore.server.startup_probes import report_damage, serve_startup_probes
 from revstore.state.apply.entries import decode_metadata
 from revstore.state.mvcc.tables import KEYSPACES
 
+if TYPE_CHECKING:
+    from revstore.server.initial_restore import Restore
+
 LOG = logs.get(__name__)
 
 ASK_TIMEOUT_S = 3.0
@@ -59,6 +63,7 @@ class Repairs:
         peers: PeerSettings | None,
         listeners: Sequence[Listener],
         config: ServerConfig,
+        restore: Restore | None = None,
     ) -> None:
         self._settings, self._plugins, self._peers = settings, plugins, peers
         # A stalled sync on the loop would silence the probes.
@@ -70,7 +75,7 @@ class Repairs:
         if config.auto_membership:
             from revstore.server.auto_membership import AutoOpener
 
-            opener = AutoOpener(settings, plugins, peers, mode)
+            opener = AutoOpener(settings, plugins, peers, mode, restore)
             self._open = opener.open
             self._needs_identity = opener.needs_identity
         self._report = partial(report_damage, listeners, config)

@@ -17,7 +17,7 @@ from collections.abc import Callable, Coroutine, Mapping
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from revstore.api.service import build_table
 from revstore.common import kernels, logs, open_file_limit
@@ -42,6 +42,9 @@ from revstore.server.signals import handle_signals
 from revstore.server.startup_probes import metrics_page
 from revstore.server.tls_settings import peer_tls
 from revstore.version import revstore_version
+
+if TYPE_CHECKING:
+    from revstore.server.initial_restore import Restore
 
 LOG = logs.get(__name__)
 
@@ -142,8 +145,10 @@ def peer_settings(
     )
 
 
-def run(loaded: LoadedConfig) -> int:
+def run(loaded: LoadedConfig, restore: Restore | None = None) -> int:
     """Run a server until a signal arrives; return the exit status.
+
+    ``restore`` is needed for ``--restore-if-empty`` with ``--auto-membership``.
 
     Raises:
         RevstoreError: the member cannot be opened, or an address cannot be used.
@@ -154,7 +159,7 @@ def run(loaded: LoadedConfig) -> int:
 
         loop_factory = uvloop.new_event_loop
     with asyncio.Runner(loop_factory=loop_factory) as runner:
-        return runner.run(serve(loaded))
+        return runner.run(serve(loaded, restore))
 
 
 def _tune_interpreter() -> None:
@@ -181,17 +186,20 @@ def explicit_settings(loaded: LoadedConfig) -> dict[str, object]:
     }
 
 
-async def serve(loaded: LoadedConfig) -> int:
+async def serve(loaded: LoadedConfig, restore: Restore | None = None) -> int:
     """Open a member and serve until a signal arrives or the member fails."""
     stop = asyncio.Event()
     on_signal = partial(asyncio.get_running_loop().call_soon_threadsafe, stop.set)
     timeout_s = SHUTDOWN_S + SHUTDOWN_TIMEOUTS * loaded.config.election_timeout / 1000
     with handle_signals(on_signal, timeout_s) as extend_deadline:
-        return await _serve_until(loaded, stop, extend_deadline)
+        return await _serve_until(loaded, stop, extend_deadline, restore)
 
 
 async def _serve_until(
-    loaded: LoadedConfig, stop: asyncio.Event, extend_deadline: Callable[[float], None]
+    loaded: LoadedConfig,
+    stop: asyncio.Event,
+    extend_deadline: Callable[[float], None],
+    restore: Restore | None,
 ) -> int:
     config = loaded.config
     settings = member_settings(loaded)
@@ -213,7 +221,7 @@ async def _serve_until(
     peers = peer_settings(
         config, plugins, settings.consensus.options, loaded.peer_transport_options
     )
-    repairs = Repairs(settings, plugins, peers, listeners, config)
+    repairs = Repairs(settings, plugins, peers, listeners, config, restore)
     damage = None
     while node := await _open_node(repairs.open_node(damage), stop):
         try:

@@ -6,6 +6,8 @@ An upgrade runs three hooks before it changes the StatefulSet:
    members that have the data, so forbid creating a cluster.
 2. Remove the surplus members.
 3. Allow creating a cluster again.
+
+The job runs once more afterwards, for a surplus pod that was still joining.
 */}}
 {{- $name := include "revstore.name" . }}
 {{- if not .Values.postgres.url }}
@@ -26,7 +28,7 @@ kind: Job
 metadata:
   name: {{ $name }}-scale-down
   annotations:
-    helm.sh/hook: pre-upgrade,pre-rollback
+    helm.sh/hook: pre-upgrade,pre-rollback,post-upgrade,post-rollback
     helm.sh/hook-weight: "2"
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
