@@ -487,6 +487,8 @@ class Node:
                 text = f"{self.name} kept running after its disk failed"
                 self.world.fail("stop after a disk failure", text)
         replica.tick()
+        if not self.up:
+            return  # The power failed while a single member synced on its loop.
         if replica.stopped:
             self._on_stopped()
             return
