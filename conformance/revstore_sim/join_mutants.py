@@ -20,13 +20,13 @@ def every_member_founds() -> Sequence[Patch]:
     return [(decision, "is_founder", lambda own, survey: True)]
 
 
-@mutant("joins", seeds=(6,))
+@mutant("joins", seeds=(11,))
 def silent_peer_is_empty() -> Sequence[Patch]:
     """The founder takes a peer that does not respond to be empty."""
     return [(decision, "silent_urls", lambda own, survey: [])]
 
 
-@mutant("joins", seeds=(0,))
+@mutant("joins", seeds=(3,))
 def founder_trusts_its_roster() -> Sequence[Patch]:
     """A member asks only the peers in its own roster."""
     return [(Surveyor, "include", lambda self, urls: None)]

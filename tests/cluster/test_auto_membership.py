@@ -67,3 +67,17 @@ def test_unlisted_member_leaves(tmp_path):
         founder.start()
         wait_for_text(spawn_second(cluster), "the data directory is from cluster")
         assert not (second.data_dir / "damaged").exists()
+
+
+def test_founder_restores_the_archive(tmp_path):
+    """If all members are empty, the new cluster has the archived writes."""
+    archive = tmp_path / "archive"
+    archive.mkdir()
+    flags = ["--auto-membership", f"--archive=file://{archive}", "--restore-if-empty"]
+    with Cluster(tmp_path, ("lmdb",), flags) as cluster:
+        cluster.start()
+        cluster.ctl("put", "kept", "1")
+        cluster.members["a"].stop()
+        shutil.rmtree(cluster.members["a"].data_dir)
+        cluster.start()
+        assert cluster.ctl("get", "kept") == "kept\n1\n"
