@@ -189,7 +189,8 @@ def report(
     if guide:
         write_guide(run, guide)
     if not (html or guide):
-        click.echo("".join(f"{line}\n" for line in verdict.summary(run)))
+        if summary := verdict.summary(run):
+            click.echo("\n".join([*summary, ""]))
         click.echo(tables.plain(tables.winner_table(run.comparisons())), nl=False)
     if old and not html:
         click.echo("\n" + tables.plain(tables.changes_table(old, run)))

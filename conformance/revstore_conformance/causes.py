@@ -33,7 +33,7 @@ CAUSES = {
     "B-27": "a run without the row before its key, or without the row that ends it",
     "B-28": "a conversion that loses rows, or closes the files that a snapshot reads",
     "B-29": "an append that drops keys which are not above the last one",
-    "B-30": "a limit or a bound applied after reading, or a query without an index",
+    "B-30": "a limit applied after reading, a missing index, or a costly used_bytes",
     "B-31": "a cursor, a file or a list entry that one path does not release",
     "B-32": "free pages counted as used, a file left out, or a capability declared wrongly",
     "B-33": "a marker stored among the data without escaping, or bytes treated as text",

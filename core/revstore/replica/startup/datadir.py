@@ -79,8 +79,6 @@ __all__ = [
 
 LOG = logs.get(__name__)
 
-LOG = logs.get(__name__)
-
 LOCK = "lock"
 MEMBER = "member"
 ID_FILE = "directory.id"
