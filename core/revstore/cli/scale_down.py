@@ -41,7 +41,11 @@ def scale_down(timeout_s: float, serve_flags: tuple[str, ...]) -> None:
     members must run with --auto-membership. They are removed one at a time, and only
     while a majority of the others is healthy.
     """
-    loaded = load_config(parse_flags(serve_flags))
+    flags = parse_flags(serve_flags)
+    if "help" in flags:  # As an option of click, -h would match -heartbeat-interval.
+        click.echo(click.get_current_context().get_help())
+        return
+    loaded = load_config(flags)
     config = loaded.config
     # The default lists one member, so a forgotten flag would remove all others.
     if loaded.origins["initial-cluster"].startswith("derived"):
