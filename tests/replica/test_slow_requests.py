@@ -42,8 +42,9 @@ def test_slow_apply(shell: VirtualShell, caplog: pytest.LogCaptureFixture) -> No
     """The warning gives the duration and the request type."""
     caplog.set_level("WARNING")
     shell.serve(slow_apply_s=0.1)
-    times = iter([0.0, 0.05, 0.05, 0.3])
-    with patch.object(applier, "perf_counter", lambda: next(times, 0.3)):
+    store = shell.replica.store
+    times = dict(enumerate([0.0, 0.05, 0.3], store.revision))
+    with patch.object(applier, "perf_counter", lambda: times[store.revision]):
         shell.wait(shell.put(b"k"))
         shell.wait(shell.put(b"k"))
     (fields,) = warnings(caplog)
