@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from revstore.common.extras import install_hint
+from revstore.common.extras import arrow_obstacle, install_hint
 from revstore.common.file_kinds import wrong_kind
 from revstore.common.quantities import parse_size
 from revstore.errors import UsageError
@@ -140,6 +140,8 @@ def _load(path: Path) -> Run:
 
 
 def _arrow() -> tuple[Any, Any]:
+    if obstacle := arrow_obstacle():
+        raise UsageError(obstacle)
     try:
         import pyarrow.parquet
     except ModuleNotFoundError as exc:
