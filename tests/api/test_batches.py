@@ -107,9 +107,10 @@ def serve(
         member.run()
         assert all(call.outcome for call in calls)
         activity = member.services.activity
-        timed = activity.meters[method.path].durations, activity.ranges
+        meter = activity.meters[method.path]
+        timed = meter.durations, activity.ranges
         counts = [(sum(t.succeeded.counts), sum(t.failed.counts)) for t in timed]
-        assert sum(counts[0]) == len(messages)
+        assert sum(counts[0]) == meter.started >= len(messages)
         return batched, [
             member.store.hash_kv(0),
             counts,

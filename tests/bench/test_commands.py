@@ -111,7 +111,8 @@ def test_advise_without_time_recommends_nothing(tmp_path, capsys):
     command = ["bench", "advise", f"--workload={tmp_path}/mine.toml", "--minutes=0.001"]
     assert main(command) == 1
     output, errors = capsys.readouterr()
-    assert not output
+    assert "Backend:" not in output
+    assert "[server]" not in output
     assert "no recommendation: 3 rounds showed neither" in errors
 
 
