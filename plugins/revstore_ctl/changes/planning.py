@@ -148,7 +148,8 @@ async def plan_copy(
     """
     span, rows, found = select(source, is_prefix), 0, 0
     plan.spans = [span] if move else []
-    plan.source, plan.destination = source, destination
+    plan.source = source
+    plan.destination = destination
 
     async def copies() -> AsyncGenerator[KeyValue, None]:
         async with aclosing(each_pair(client, span, plan.revision)) as pairs:

@@ -42,7 +42,9 @@ _COMMON_RESOURCE = re.compile(
 
 def check(write: ProposedWrite) -> str | None:
     """Return the harm that a write would do to Kubernetes, if any."""
-    key, value, old = write.key, write.value, write.old or b""
+    key = write.key
+    value = write.value
+    old = write.old or b""
     if value is None:
         is_copy = key.startswith(DEFAULT_PREFIX) and not key.endswith(
             _suffix(old) or b""
@@ -52,9 +54,11 @@ def check(write: ProposedWrite) -> str | None:
         return None
     origin = write.origin or key
     is_copy = (
-        origin != key and _root(origin) == _root(key) and _is_at_home(origin, value)
+        origin != key
+        and _root(origin) == _root(key)
+        and _is_under_own_key(origin, value)
     )
-    needs_object = bool(_COMMON_RESOURCE.match(key)) or _is_at_home(key, old)
+    needs_object = bool(_COMMON_RESOURCE.match(key)) or _is_under_own_key(key, old)
     # Under another prefix, only the values show that a key is the API server's.
     if not (key.startswith(DEFAULT_PREFIX) or is_copy or needs_object):
         return None
@@ -70,7 +74,7 @@ def _root(key: bytes) -> bytes:
     return key.lstrip(b"/").partition(b"/")[0]
 
 
-def _is_at_home(key: bytes, value: bytes) -> bool:
+def _is_under_own_key(key: bytes, value: bytes) -> bool:
     """Return True if the API server seems to have written a value under this key."""
     if value.startswith(ENCRYPTED):
         return True
@@ -88,9 +92,8 @@ def _suffix(value: bytes, *, is_edited: bool = False) -> bytes | None:
     try:
         if value.startswith(PROTOBUF):
             envelope = value.removeprefix(PROTOBUF)
-            if (
-                is_edited
-            ):  # Decoding every field is too slow for a whole cluster's keys.
+            # Decoding every field is too slow for a whole cluster's keys.
+            if is_edited:
                 decode_envelope(envelope)
             metadata = split(last_bytes(split(last_bytes(split(envelope), 2)), 1))
             names = [last_bytes(metadata, 3), last_bytes(metadata, 1)]
