@@ -85,6 +85,7 @@ _MAGIC = [
     "28b52ffd200109000061",
     "04224d18604082010000806100000000",
 ]
+"""In hexadecimal: the starts of file formats, byte order marks, and unusual UTF-8."""
 _AFFIXES = b"\0\x01\xff\n\r\t /\\=t"
 
 
