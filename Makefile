@@ -124,7 +124,7 @@ soak-fuzz:
 	nice -n 19 $(MAKE) fuzz ARGS=
 
 soak-tests: $(STAMP)
-	$(PYTEST) tests/agreement tests/damage tests/archive tests/backup tests/rafthttp/test_versions.py tests/conformance tests/crash tests/differential tests/digests tests/directory tests/backends tests/faults tests/fuzz tests/kernels tests/patched tests/queries tests/render tests/sharing tests/deploy tests/sim/test_joins.py tests/sim/test_repairs.py --long --timeout=3600 $(ARGS)
+	$(PYTEST) -m soak --ignore=tests/postgres --long --timeout=3600 $(ARGS)
 	for programs in $(or $(PGBINS),''); do PGBIN=$$programs $(PYTEST) tests/postgres --long --timeout=3600 $(ARGS) || exit; done
 	$(BIN)/python -m revstore_conformance.table docs/plugins/conformance.md
 	git diff --exit-code docs/plugins/conformance.md

@@ -55,6 +55,12 @@ def pytest_collection():
         gc.enable()
 
 
+def pytest_itemcollected(item):
+    """Mark the tests that do more with ``--long``, so that the soak misses none."""
+    if "long_run" in getattr(item, "fixturenames", ()):
+        item.add_marker("soak")
+
+
 def pytest_sessionfinish():
     """Let pytest's last collection find what the session's fixtures leaked."""
     gc.unfreeze()

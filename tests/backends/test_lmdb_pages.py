@@ -175,7 +175,7 @@ def test_pointers_to_the_wrong_row_or_page(sample, long_run):
 
 
 @pytest.mark.parametrize("engine", ["0.9", "1.0"])
-def test_scan_that_ends_in_a_misplaced_leaf_of_long_keys(tmp_path, engine):
+def test_scan_that_ends_in_a_misplaced_leaf_of_long_keys(tmp_path, engine, long_run):
     """Such a scan reads ahead, so its result can be in order when the leaves are not."""
     sample = Sample(tmp_path, engine, has_long_keys=True)
     offset, page, below = next(entry for entry in sample.pages if not entry[1].is_leaf)
@@ -183,11 +183,13 @@ def test_scan_that_ends_in_a_misplaced_leaf_of_long_keys(tmp_path, engine):
     origin = offset - (engine == "0.9") * HEADER_BYTES["0.9"]
     rows = [row for row in sample.rows if b"key/02995" < row[0] < b"key/03005"]
     random = Random(4)
+    scans = list(product(range(len(rows)), (1, -1)))
+    scan_count = len(scans) if long_run else len(scans) // 6
     with closing(open_backend(tmp_path, engine)) as backend:
         for lost, other in permutations(range(len(page.nodes)), 2):
             at = origin + sample.word(offset + 2 * lost)
             with sample.changed(at, page.nodes[other].size), backend.snapshot() as view:
-                for cut, step in product(range(len(rows)), (1, -1)):
+                for cut, step in random.sample(scans, scan_count):
                     part, limit = rows[::step][cut:], random.randint(1, 70)
                     span = min(part)[0], max(part)[0] + b"\0"
                     with suppress(CorruptionError):

@@ -149,7 +149,7 @@ def _states(frames: list[Frame]) -> list[Summary]:
     ("backend", "ingests"), [("lmdb", False), ("rocksdb", False), ("rocksdb", True)]
 )
 def test_nothing_acknowledged_is_lost(
-    tmpfs_path: Path, backend: str, ingests: bool
+    tmpfs_path: Path, backend: str, ingests: bool, long_run: bool
 ) -> None:
     """Acknowledged writes survive a power cut between any two system calls."""
     recording = Recording(tmpfs_path / "root", backend, seed=3, ingests=ingests)
@@ -163,6 +163,9 @@ def test_nothing_acknowledged_is_lost(
         if replay.files.operation_count() == before:
             continue
         points += 1
+        # Opening RocksDB is slow, so a short run cuts at a third of its points.
+        if backend == "rocksdb" and not long_run and random.randrange(3):
+            continue
         try:
             recording.check_cut(replay, random, tmpfs_path / "cut")
         except Exception as error:

@@ -30,6 +30,8 @@ def test_random_operations_match_etcd(
     tmp_path: Path, backend: str, default_seed: int, long_run: bool
 ) -> None:
     """Responses, events and hashes match etcd across restarts, except as documented."""
+    if default_seed > 1 and not long_run:
+        pytest.skip("needs --long")
     seed = get_seed(default_seed + 10 * len(backend))
     run = Run(backend, tmp_path)
     count, restarts = (OPS_LONG, RESTARTS_LONG) if long_run else (OPS, RESTARTS)

@@ -116,14 +116,18 @@ def points(backend: str, long_run: bool) -> Iterator[int]:
 @pytest.mark.slow
 @pytest.mark.parametrize("backend", BACKENDS)
 @pytest.mark.parametrize("name", CALLS)
-def test_interrupted_call(tmp_path: Path, backend: str, name: str) -> None:
+def test_interrupted_call(
+    tmp_path: Path, backend: str, name: str, long_run: bool
+) -> None:
     """The store keeps working, and has every acknowledged write after reopening."""
     call = CALLS[name]
     store = revstore.open(tmp_path / "data", backend=backend, **OPTIONS)
     store.put("k", "old")
     # Keep lazy imports out of the traced call.
     call(store)
-    for at in count(1):
+    # In a short run, the backends take turns.
+    step = 1 if long_run else len(BACKENDS)
+    for at in count(1 + BACKENDS.index(backend) % step, step):
         # Flushed rows are read from the engine, others from memory.
         if at % 2:
             store.sync()

@@ -52,8 +52,9 @@ def test_overlapping_faults(long_run):
 @pytest.mark.parametrize("name", CHECKERS)
 def test_mutant_is_caught_by_several_seeds(name, long_run):
     """The rule's own checker catches it; the seeds are simply tried in order."""
-    needed, caught = 5 if long_run else 2, 0
-    for seed in range(20 * needed):
+    needed = 5 if long_run else 1
+    caught = 0
+    for seed in range(100 if long_run else 40):
         outcome = run_seed(seed, REPAIRS, name)
         assert not is_broken_mutant(outcome.message), outcome.message
         caught += outcome.checker == CHECKERS[name]
