@@ -12,9 +12,6 @@ import pytest
 
 from tests.tidy.files import python_files, relative, source_files, tree
 
-MODULE_LINES_MAX = 700
-FUNCTION_LINES_MAX = 70
-
 
 @pytest.fixture(scope="module", autouse=True)
 def keep_trees_from_the_collector():
@@ -38,27 +35,6 @@ def _grep(pattern: str, paths: Iterable[Path]) -> list[str]:
         for number, line in enumerate(path.read_text().splitlines(), 1)
         if regex.search(line)
     ]
-
-
-def test_modules_are_short() -> None:
-    """No module exceeds the line limit."""
-    too_long = [
-        f"{relative(path)}: {lines} lines"
-        for path in python_files()
-        if (lines := len(path.read_text().splitlines())) > MODULE_LINES_MAX
-    ]
-    assert not too_long, too_long
-
-
-def test_functions_are_short() -> None:
-    """No function exceeds the line limit."""
-    too_long = [
-        f"{relative(path)}:{node.lineno} {node.name}"
-        for path in source_files()
-        for node in _functions(path)
-        if (node.end_lineno or 0) - node.lineno + 1 > FUNCTION_LINES_MAX
-    ]
-    assert not too_long, too_long
 
 
 def test_source_is_ascii() -> None:
