@@ -8,12 +8,13 @@ import shutil
 import stat
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
-from revstore.interfaces.plugin_tools import NativeFuture, run_detached
+from revstore.interfaces.plugin_tools import run_detached
 
 K = TypeVar("K")
 T = TypeVar("T")
@@ -24,20 +25,14 @@ PREFIX = ".revstore-download-"
 
 def prefetch(fetch: Callable[[K], T], keys: Iterable[K]) -> Iterator[T]:
     """Like ``map``, with a few calls running ahead."""
-
-    def take() -> T:
-        future = running.popleft()
-        future.wait_done(None)
-        return future.result()
-
-    running: deque[NativeFuture[T]] = deque()
+    running: deque[Future[T]] = deque()
     for key in keys:
         # An executor's threads would delay the exit until a slow download has ended.
         running.append(run_detached(partial(fetch, key), "download"))
         if len(running) == DOWNLOADS:
-            yield take()
+            yield running.popleft().result()
     while running:
-        yield take()
+        yield running.popleft().result()
 
 
 class Downloads:

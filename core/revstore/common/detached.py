@@ -22,7 +22,7 @@ FILE_TIMEOUT_S = 10.0
 
 
 class NativeFuture(Future[T]):
-    """A future that threads can share under gevent, if they wait with ``wait_done``."""
+    """A future that native threads can wait for, even under gevent."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -34,9 +34,18 @@ class NativeFuture(Future[T]):
         """Return False on timeout."""
         return self._finished.wait(timeout_s)
 
+    def result(self, timeout: float | None = None) -> T:
+        if not self.done() and not self.wait_done(timeout):
+            raise TimeoutError
+        return super().result()
 
-def run_detached(work: Callable[[], T], name: str) -> NativeFuture[T]:
+
+def run_detached(work: Callable[[], T], name: str) -> Future[T]:
     """Start ``work`` on a new thread. The future cannot be cancelled."""
+    return _start(work, name)
+
+
+def _start(work: Callable[[], T], name: str) -> NativeFuture[T]:
     future: NativeFuture[T] = NativeFuture()
     future.set_running_or_notify_cancel()
 
@@ -55,7 +64,7 @@ def run_detached(work: Callable[[], T], name: str) -> NativeFuture[T]:
 
 def wait_for_files(work: Callable[[], T]) -> T:
     """Return the result of ``work``, which reads files. Raises: TimeoutError."""
-    future = run_detached(work, "files")
+    future = _start(work, "files")
     if not future.wait_done(FILE_TIMEOUT_S):
         reason = f"no response from the file system within {FILE_TIMEOUT_S:g} s"
         raise TimeoutError(errno.ETIMEDOUT, reason)

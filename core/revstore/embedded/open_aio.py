@@ -10,9 +10,10 @@ from revstore.common.closing import AsyncOpening
 from revstore.common.paths import AnyPath
 from revstore.deprecated.stores import drop_old_settings
 from revstore.embedded.aio import AsyncEmbeddedStore, AsyncMemberConnection
-from revstore.embedded.options import OpenOptions
+from revstore.embedded.options import OpenOptions, OpenSettings
 from revstore.embedded.settings import make_shared_shell, make_shell
 from revstore.library.aio.store import AsyncBaseStore, AsyncStore, AsyncTypedStore
+from revstore.plugin.manager import PluginManager
 
 if TYPE_CHECKING:
     from revstore.embedded.sharing.aio import AsyncSharedStore
@@ -42,7 +43,16 @@ def open_store(
     *,
     codec: None = None,
     shared: bool = False,
-    **options: Unpack[OpenOptions],
+    profile: str | None = None,
+    config: AnyPath | None = None,
+    backend: str | None = None,
+    backend_options: Mapping[str, Any] | None = None,
+    wal: str | None = None,
+    wal_options: Mapping[str, Any] | None = None,
+    consensus: str | None = None,
+    plugins: PluginManager | None = None,
+    timeout_s: float | None = 0.0,
+    **settings: Unpack[OpenSettings],
 ) -> AsyncOpening[AsyncEmbeddedStore]: ...
 def open_store(
     path: AnyPath | None = None,

@@ -68,7 +68,13 @@ class _ArchiveOptions(TypedDict, total=False):
     archive_close_timeout: str | float | None
 
 
-class OpenOptions(_MemberOptions, _ArchiveOptions, total=False):
+class OpenSettings(_MemberOptions, _ArchiveOptions, total=False):
+    """The keywords that the plain form of ``open_store`` does not spell out."""
+
+    call_timeout_s: float | None
+
+
+class OpenOptions(OpenSettings, total=False):
     """See ``open_store``."""
 
     profile: str | None
@@ -80,4 +86,3 @@ class OpenOptions(_MemberOptions, _ArchiveOptions, total=False):
     consensus: str | None
     plugins: PluginManager | None
     timeout_s: float | None
-    call_timeout_s: float | None

@@ -14,12 +14,7 @@ if TYPE_CHECKING:
     from revstore.common.ciphers import DEFAULT_CIPHERS, openssl_ciphers
     from revstore.common.closing import Closing
     from revstore.common.damage import ADVICE, damaged
-    from revstore.common.detached import (
-        NativeFuture,
-        read_file,
-        run_detached,
-        wait_for_files,
-    )
+    from revstore.common.detached import read_file, run_detached, wait_for_files
     from revstore.common.disk_space import check_room_for_copy
     from revstore.common.durations import (
         NANOSECONDS,
@@ -77,7 +72,7 @@ if TYPE_CHECKING:
 __all__ = [
     "ADVICE", "CHUNK_ITEMS", "DEFAULT_CIPHERS", "DISK_BOUNDS_S", "NANOSECONDS",
     "NETWORK_BOUNDS_S", "TEXT_KIND", "UNIX_SCHEMES", "UNKNOWN_KIND", "WITNESS_BYTES",
-    "WITNESS_NAME", "Closing", "Fault", "Histogram", "Kernel", "NativeFuture",
+    "WITNESS_NAME", "Closing", "Fault", "Histogram", "Kernel",
     "SplitUrl", "absolute_path", "advance", "catch_faults", "check_room_for_copy",
     "chunks", "content_kind", "damaged", "decode_witness", "detect_encoding",
     "did_you_mean", "encode_witness", "escape", "file_kind", "format_decimal_size",
@@ -96,7 +91,7 @@ __getattr__, __dir__ = lazy_names(
         "common.ciphers": "DEFAULT_CIPHERS openssl_ciphers",
         "common.closing": "Closing",
         "common.damage": "ADVICE damaged",
-        "common.detached": "NativeFuture read_file run_detached wait_for_files",
+        "common.detached": "read_file run_detached wait_for_files",
         "common.disk_space": "check_room_for_copy",
         "common.durations": "NANOSECONDS format_duration format_seconds"
         " parse_duration parse_seconds",
