@@ -190,6 +190,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     metafunc.parametrize("seed", [int(override)] if override else range(count))
 
 
+@pytest.mark.soak
 def test_members_stay_consistent(tmp_path: Path, seed: int) -> None:
     """Whatever requests they receive, members stay consistent and can restart."""
     sys.stdout.write(f"replay with {SEED_VARIABLE}={seed}\n")

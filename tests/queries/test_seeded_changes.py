@@ -161,13 +161,13 @@ async def move(stage, client):
 
 
 @pytest.mark.parametrize("scenario", [revert, move])
-def test_result_or_conflict(store, any_url, scenario, request):
+def test_result_or_conflict(store, any_url, scenario, long_run):
     """The wanted state results, or a conflict is reported; nobody's write is replaced."""
 
     async def run():
         outcomes = Counter()
         async with revstore.aio.connect(any_url, timeout_s=60) as other:
-            for seed in range(400 if request.config.getoption("--long") else 25):
+            for seed in range(400 if long_run else 25):
                 sys.stdout.write(f"seed {seed}\n")
                 async with revstore.aio.connect(any_url, timeout_s=60) as client:
                     (stage := Stage(seed, other)).disturb(client)
