@@ -15,8 +15,10 @@ from revstore_bench.shapes import KV_SHAPES, ShapesBenchmark
 from revstore_bench.subjects import Subject
 from revstore_bench.suites import count_option, suite_command
 
-VIEWED, POLL_S = "viewed", 1.0
-_GET, _PUT = KV_SHAPES["plain get"], KV_SHAPES["plain put"]
+VIEWED = "viewed"
+POLL_S = 1.0
+_GET = KV_SHAPES["plain get"]
+_PUT = KV_SHAPES["plain put"]
 LOADS = {
     "get, batched": replace(_GET, in_flight=256, calls=50_000),
     # Only calls on the same connection are batched.
@@ -31,7 +33,8 @@ def suite(
     flags: tuple[str, ...], small: bool, seconds: int, loads: tuple[str, ...]
 ) -> list[Entry]:
     """Measure what a viewer of 'ctl top' costs the server."""
-    chosen, scale = {n: LOADS[n] for n in loads or LOADS}, 0.1 if small else seconds
+    chosen = {n: LOADS[n] for n in loads or LOADS}
+    scale = 0.1 if small else seconds
     subjects = [Subject(name, "lmdb", extra_flags=flags) for name in (VIEWED, "alone")]
     return [(Viewed("activity", "with a viewer", chosen, scale), subjects)]
 

@@ -44,7 +44,8 @@ class ArchivedPuts(ToolBenchmark):
         return super().start_cluster(subject, path, members)
 
     def sample(self, subject: Subject) -> Sample:
-        sample, lags = super().sample(subject), list[float]()
+        sample = super().sample(subject)
+        lags = list[float]()
         if subject.name != ARCHIVED:
             return sample
         (member,) = self.clusters[subject.name].members
@@ -68,7 +69,8 @@ class Restore(Benchmark):
         self._root = directory.parent
 
     def sample(self, subject: Subject) -> Sample:
-        path, sample = self._root / subject.name.replace(" ", ""), Sample()
+        path = self._root / subject.name.replace(" ", "")
+        sample = Sample()
         url = f"{path.as_uri()}/archive"
         count = int(subject.name.split()[0]) * 10**6 // VALUE_BYTES
         keys = [f"{number:09}" for number in range(count)]

@@ -48,7 +48,8 @@ class Budget(Benchmark):
         super().set_up(replace(subject, program=program), directory)
 
     def sample(self, subject: Subject) -> Sample:
-        (member,), calls = self.clusters[subject.name].members, self._calls
+        (member,) = self.clusters[subject.name].members
+        calls = self._calls
         operations = Generator(self.tasks[subject.name].workload).take(calls)
         requests = [make_request(operation, 1, 0) for operation in operations]
         with closing(Clients(member.port, CLIENTS)) as clients:

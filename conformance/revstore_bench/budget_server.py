@@ -29,7 +29,9 @@ STAGES = {
     "revstore_wal": "encoding the log",
     "revstore.state": "applying or looking up",
 }
-LOOP, LOG, BACKEND = "the event loop", "writing the log", "the backend's threads"
+LOOP = "the event loop"
+LOG = "writing the log"
+BACKEND = "the backend's threads"
 
 
 @cache
@@ -38,7 +40,8 @@ def _stage(module: str) -> str | None:
 
 
 def main(file: str, *arguments: str) -> int:
-    totals, charged_s = defaultdict[str, float](float), 0.0
+    totals = defaultdict[str, float](float)
+    charged_s = 0.0
 
     def charge(_: int, frame: FrameType | None) -> None:
         nonlocal charged_s

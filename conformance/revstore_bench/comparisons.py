@@ -45,7 +45,8 @@ class Benchmark(ABC):
     """A benchmark. All servers stay up, but only one subject is measured at a time."""
 
     warmups = 0
-    sample_max_s, rounds_max = 10.0, ROUNDS
+    rounds_max = ROUNDS
+    sample_max_s = 10.0
     """Once samples reach the maximum length, spare time goes to extra rounds."""
     weight = 1.0
     """Share of a run's time, relative to the other benchmarks."""
@@ -132,7 +133,8 @@ def run_comparison(
     limit = limit or TimeLimit()
     results = {s.name: Result(bench.comparison, s.name, s.durability) for s in subjects}
     run.results += results.values()
-    deadline, overhead_s = time.monotonic() + seconds, 0.0
+    deadline = time.monotonic() + seconds
+    overhead_s = 0.0
     overrun_s = seconds / 2 if limit.end == inf else limit.end - deadline
     try:
         limit.interruptible = True
@@ -140,10 +142,12 @@ def run_comparison(
             limit.show(f"{bench.comparison.name}: loading data for {subject.name}")
             with _record_failure(results[subject.name]):
                 bench.set_up(subject, root / re.sub(r"\W", "-", subject.name))
-        number, is_steady = -bench.warmups, bool(bench.comparison.size)
+        number = -bench.warmups
+        is_steady = bool(bench.comparison.size)
         deadline = time.monotonic() + seconds if is_steady else deadline
         while number < bench.rounds_max:
-            start, rounds_left = time.monotonic(), max(1, ROUNDS - number)
+            start = time.monotonic()
+            rounds_left = max(1, ROUNDS - number)
             left_s = deadline + steal.repeated_s - start
             # Let the planned rounds run over budget; too few cannot show a winner.
             grace_s = overrun_s if rounds_left > 1 else 0
@@ -231,16 +235,21 @@ class WorkloadBenchmark(Benchmark):
     ) -> None:
         if level != EMBEDDED and workload.is_embedded_only:
             raise UsageError(f"workload {workload.name} requires --as embedded")
-        name, toml = workload.name, to_toml(workload)
+        name = workload.name
+        toml = to_toml(workload)
         title = workload.title or name
         super().__init__(Comparison(name, title, level, workload.decided_by, toml))
-        self.workload, self.tls, self._use_follower = workload, tls, follower
+        self.workload = workload
+        self.tls = tls
+        self._use_follower = follower
         if level == EMBEDDED:
             # Speed varies by a few percent between processes, so prefer many short
             # rounds. Bulk writes need longer rounds to reach a realistic flush size.
-            self.sample_max_s, self.rounds_max = 2 if workload.batch > 1 else 0.5, 100
+            self.sample_max_s = 2 if workload.batch > 1 else 0.5
+            self.rounds_max = 100
         elif workload.clients < MANY_CLIENTS:
-            self.sample_max_s, self.rounds_max = 1, 100
+            self.sample_max_s = 1
+            self.rounds_max = 100
         self._children: dict[str, processes.Child] = {}
         self._generator = Generator(workload)
         self._rates: list[float] = []
@@ -252,7 +261,8 @@ class WorkloadBenchmark(Benchmark):
 
     def start_round(self, subjects: Sequence[Subject], seconds: float) -> None:
         # All subjects run the same operations, so size the round for the slowest.
-        rate, self._rates = min(self._rates, default=0.0), []
+        rate = min(self._rates, default=0.0)
+        self._rates = []
         total = int(rate * seconds * (1 - PACED_FRACTION)) or 1
         count = min(total if rate else 2 * self.workload.clients, OPERATIONS_MAX)
         repeat = 1 if UNREPEATABLE & set(self.workload.mix) else max(1, total // count)
@@ -261,8 +271,10 @@ class WorkloadBenchmark(Benchmark):
         operations = self._generator.take(count + paced)
         tasks = [self.tasks[subject.name] for subject in subjects]
         for task in tasks:
-            task.operations, task.repeat = operations[:count], repeat
-            task.paced, task.rate = operations[count:], rate / 2
+            task.operations = operations[:count]
+            task.repeat = repeat
+            task.paced = operations[count:]
+            task.rate = rate / 2
         if self.comparison.level == EMBEDDED:
             names = [subject.name for subject in subjects]
             children = processes.run_in_turns(measure, tasks)

@@ -17,8 +17,16 @@ from google.protobuf.message import Message
 
 from revstore_http2.hpack import Decoder, encode_plain
 
-DATA, HEADERS, RESET, SETTINGS, PING, GOAWAY, WINDOW = 0, 1, 3, 4, 6, 7, 8
-END_STREAM, END_HEADERS, ACK = 1, 4, 1
+DATA = 0
+HEADERS = 1
+RESET = 3
+SETTINGS = 4
+PING = 6
+GOAWAY = 7
+WINDOW = 8
+END_STREAM = 1
+END_HEADERS = 4
+ACK = 1
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 WINDOW_BYTES = 1 << 30
 FRAME_BYTES = 16_384
@@ -67,7 +75,8 @@ class Connection:
         self._next_stream = 1
         self._queued_bodies: list[tuple[int, bytes, int]] = []
         """Bodies blocked by flow control: (stream, unsent data, flags)."""
-        self._connection_window, self._initial_window = 65_535, 65_535
+        self._connection_window = 65_535
+        self._initial_window = 65_535
         self._stream_windows: dict[int, int] = {}
         """Remaining send window, tracked only for streams that have had to queue."""
         self._buffer = b""
@@ -132,7 +141,8 @@ class Connection:
 
     def send(self, stream: int, message: bytes, flags: int = 0) -> None:
         body = b"\0" + _WORD.pack(len(message)) + message
-        size, limit = len(body), min(self._connection_window, FRAME_BYTES)
+        size = len(body)
+        limit = min(self._connection_window, FRAME_BYTES)
         if size <= limit and not self._queued_bodies:
             self._connection_window -= size
             self._out.append(frame(DATA, flags, stream, body))
@@ -169,11 +179,14 @@ class Connection:
                 data += self._socket.recv(count)
         buffer = self._buffer + data if self._buffer else data
         calls = self._calls
-        offset, end = 0, len(buffer)
+        offset = 0
+        end = len(buffer)
         while end - offset >= 9:
             word, flags, stream = _unpack_header(buffer, offset)
-            kind, size = word & 0xFF, word >> 8
-            start, frame_end = offset + 9, offset + 9 + size
+            kind = word & 0xFF
+            size = word >> 8
+            start = offset + 9
+            frame_end = offset + 9 + size
             if frame_end > end:
                 break
             if kind == DATA:
@@ -246,7 +259,8 @@ class Connection:
 
     def _error(self, stream: int) -> str:
         """Return a call's error message. HPACK is stateful, so decode every block."""
-        decoder, reason = Decoder(), "no reason given"
+        decoder = Decoder()
+        reason = "no reason given"
         for number, block in self._header_blocks:
             fields = dict(decoder.decode(block).pairs())
             if number == stream and b"grpc-message" in fields:

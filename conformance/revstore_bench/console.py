@@ -46,7 +46,8 @@ class FirstPages(Benchmark):
     def __init__(self, keys: int, endpoints: str | None) -> None:
         metric = "seconds during the first page"
         super().__init__(Comparison("console", "the Keys page", SERVER, metric))
-        self._keys, self._endpoints = keys, endpoints
+        self._keys = keys
+        self._endpoints = endpoints
 
     def set_up(self, subject: Subject, directory: Path) -> None:
         if not self._endpoints:
@@ -64,7 +65,8 @@ class FirstPages(Benchmark):
 
 async def _browse(endpoints: str, pids: list[int]) -> Sample:
     async def post(route: str, **query: str) -> Any:
-        url, headers = f"{origin}/api/{route}", {"Authorization": f"Bearer {token}"}
+        url = f"{origin}/api/{route}"
+        headers = {"Authorization": f"Bearer {token}"}
         async with http.post(url, json=query, headers=headers) as response:
             return await response.json()
 

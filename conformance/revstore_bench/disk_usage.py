@@ -19,7 +19,8 @@ from revstore_bench.subjects import SERVER, Subject
 from revstore_bench.suites import count_option, suite_command
 
 VALUE = b"v" * 100
-IDLE_S, PAUSE_S = 2.0, 0.002
+IDLE_S = 2.0
+PAUSE_S = 0.002
 
 
 def suite(flags: tuple[str, ...], small: bool, keys: int) -> list[Entry]:
@@ -43,8 +44,10 @@ class DiskUsage(Benchmark):
             self.clusters[subject.name].members[0].put_all(part, VALUE)
 
     def sample(self, subject: Subject) -> Sample:
-        url, sample = self.clusters[subject.name].members[0].url, Sample()
-        command, pids = f"ctl du /app/ -w json --endpoints {url}", list[int]()
+        url = self.clusters[subject.name].members[0].url
+        sample = Sample()
+        command = f"ctl du /app/ -w json --endpoints {url}"
+        pids = list[int]()
         with _other_client(url, sample, "idle time"):
             time.sleep(IDLE_S)
         with _other_client(url, sample, "du"), timed_step(sample, "du", pids):

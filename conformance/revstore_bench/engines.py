@@ -39,7 +39,8 @@ class Engine:
 
     def call(self, operation: Operation, rows: int) -> Call:
         """Bind an operation's arguments in advance, outside the timed section."""
-        kind, key = operation.kind, operation.key
+        kind = operation.kind
+        key = operation.key
         arguments = (key, rows) if kind == "range" else (operation.pairs or key,)
         return partial(getattr(self, kind), *arguments)
 
@@ -50,11 +51,15 @@ class Revstore(Engine):
     def __init__(self, subject: Subject, path: Path, **settings: Any) -> None:
         settings |= subject.arguments()
         store = revstore.open(path, backend=subject.backend, **settings)
-        self.store, self.close = store, store.close
-        self.put, self.get, self.scan = store.put_many, store.get, store.range
+        self.store = store
+        self.close = store.close
+        self.put = store.put_many
+        self.get = store.get
+        self.scan = store.range
 
     def call(self, operation: Operation, rows: int) -> Call:
-        store, pairs = self.store, operation.pairs
+        store = self.store
+        pairs = operation.pairs
         if operation.kind == "put" and len(pairs) == 1:
             return partial(store.put, *pairs[0])
         if operation.kind == "update":
@@ -123,7 +128,8 @@ class RawRocksdb(Engine):
         options.create_if_missing(True)
         self._batch: Any = rocksdict.WriteBatch
         self._db: Any = rocksdict.Rdict(str(path), options)
-        self.get, self.close = self._db.get, self._db.close
+        self.get = self._db.get
+        self.close = self._db.close
         self.scan = lambda: iter(self._db.items())
 
     def put(self, pairs: Sequence[Pair]) -> None:

@@ -95,7 +95,8 @@ class GrowthBenchmark(LoadsBenchmark):
         with ExitStack() as stack, closing(Clients(member.port, count)) as clients:
             for n in range(watchers // STREAMS_PER_CLIENT):
                 open_idle_watches(stack.enter_context(Connection(member.port)), n)
-            usage, start = Usage([member.pid]), time.perf_counter()
+            usage = Usage([member.pid])
+            start = time.perf_counter()
             clients.run(requests)
             rate = len(requests) / (time.perf_counter() - start)
             time.sleep(FLUSH_WAIT_S if kind == "put" else 0)

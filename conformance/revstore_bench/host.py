@@ -57,7 +57,9 @@ def describe(directory: Path) -> dict[str, str]:
 
 def sync_us(directory: Path, count: int = 50) -> float:
     """Return the median time of a synced 4 KB write to preallocated space."""
-    path, block, times = directory / "probe", bytes(4096), []
+    path = directory / "probe"
+    block = bytes(4096)
+    times = []
     with path.open("wb") as file:
         file.write(block * count)
         file.flush()

@@ -39,7 +39,8 @@ def _nested(width: int) -> rpc_pb2.TxnRequest:
 
 def expensive_requests(old_revision: int) -> dict[str, tuple[str, Message]]:
     """Return the non-destructive expensive requests, by name."""
-    txn, scan = rpc_pb2.TxnRequest, partial(rpc_pb2.RangeRequest, **ALL_KEYS)
+    txn = rpc_pb2.TxnRequest
+    scan = partial(rpc_pb2.RangeRequest, **ALL_KEYS)
     compare = rpc_pb2.Compare(**ALL_KEYS, result=rpc_pb2.Compare.GREATER, version=0)
     sort = partial(scan, sort_target="VALUE", sort_order="ASCEND")
     sorts = [rpc_pb2.RequestOp(request_range=sort(limit=1))] * 5

@@ -28,7 +28,8 @@ from revstore_bench.tables import Target
 MEMBER_PROMOTE = "/etcdserverpb.Cluster/MemberPromote"
 BACKENDS = ("lmdb", "rocksdb")
 STEPS = ("load", "open", "catch-up", "backup", "compaction", "restore")
-PREFIX, PREFIX_END = b"large/", b"large0"
+PREFIX = b"large/"
+PREFIX_END = b"large0"
 VALUE_BYTES = 100_000
 SMALL_VALUE_BYTES = 256
 SMALL_VALUES = "-small-values"
@@ -36,7 +37,8 @@ SMALL_VALUES = "-small-values"
 PUTS_PER_CALL_MAX = 100
 LIVE_FRACTION = 0.8
 """The other puts overwrite a key, and leave history for the compaction."""
-CLIENTS, CALLS_PER_RUN = 16, 200
+CLIENTS = 16
+CALLS_PER_RUN = 200
 COPIES = 3.5
 """Disk space needed: two members, a snapshot or a backup, and the logs."""
 PROBE_INTERVAL_S = 0.2
@@ -115,7 +117,8 @@ class _Store:
     def __init__(
         self, subject: Subject, cluster: servers.BenchCluster, puts: int
     ) -> None:
-        self._subject, self._cluster = subject, cluster
+        self._subject = subject
+        self._cluster = cluster
         self._leader = cluster.leader()
         self._puts = puts
         self._keys = int(self._puts * LIVE_FRACTION)

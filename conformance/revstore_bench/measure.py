@@ -83,7 +83,8 @@ class EmbeddedDriver:
     """Drives an embedded store from a single caller."""
 
     def __init__(self, task: Task) -> None:
-        self._rows, self._delays = task.workload.rows, task.subject.delays
+        self._rows = task.workload.rows
+        self._delays = task.subject.delays
         if task.workload.crash:
             # Import the driver first, so that it does not count as recovery time.
             with TemporaryDirectory() as path:
@@ -116,7 +117,8 @@ class EmbeddedDriver:
     def pace(self, calls: Sequence[Call], rate: float) -> list[float]:
         """Run the calls at a fixed rate; return the latencies in microseconds."""
         clock = time.perf_counter
-        first, latencies = clock(), []
+        first = clock()
+        latencies = []
         per_turn = max(TURN_CALLS_MIN, int(rate * TURN_S))
         for number, call in enumerate(calls):
             if not number % per_turn:
@@ -197,7 +199,8 @@ def close_driver(task: Task) -> None:
 
 def fill(task: Task) -> None:
     """Load the workload's initial data."""
-    leases, clients = task.workload.leases, task.workload.clients
+    leases = task.workload.leases
+    clients = task.workload.clients
     connect_only = Workload(mix={"get": 1}, clients=clients)
     driver = open_driver(msgspec.structs.replace(task, workload=connect_only))
     batches = Generator(task.workload).fill()
@@ -217,12 +220,14 @@ def measure(task: Task) -> Sample:
     if task.workload.cold:
         drop_page_cache(task.directory)
     driver = open_driver(task)
-    calls, paced = driver.prepare(task.operations), driver.prepare(task.paced)
+    calls = driver.prepare(task.operations)
+    paced = driver.prepare(task.paced)
     gc.collect()
     gc.freeze()
     # Don't count writes left over from opening the store.
     driver.sync()
-    first_revision, usage = driver.revision(), Usage(task.pids)
+    first_revision = driver.revision()
+    usage = Usage(task.pids)
     driver.waiting_s = 0.0
     elapsed = _time_calls(task, driver, calls)
     keys = sum(operation.keys for operation in task.operations) * task.repeat
@@ -258,7 +263,8 @@ def measure(task: Task) -> Sample:
 
 def percentiles(latencies: list[float]) -> Sample:
     """Return the ``QUANTILES`` that this many latencies support."""
-    ordered, count = sorted(latencies), len(latencies)
+    ordered = sorted(latencies)
+    count = len(latencies)
     return {
         name: ordered[min(int(quantile * count), count - 1)]
         for name, quantile in QUANTILES.items()
@@ -276,7 +282,8 @@ def _time_calls(task: Task, driver: Any, calls: Sequence[Any]) -> float:
     # The paced rate is half of the slowest subject's throughput.
     size = len(calls) if task.port else max(TURN_CALLS_MIN, int(2 * task.rate * TURN_S))
     turns = [calls[first : first + size] for first in range(0, len(calls), size)]
-    load, start = task.workload, time.perf_counter()
+    load = task.workload
+    start = time.perf_counter()
     with ThreadPoolExecutor(1) as pool:
         # An open scan needs the history that a compaction would remove.
         compacts = task.is_steady and load.writes and not (task.port or load.held_range)
@@ -318,8 +325,10 @@ class Usage:
     """Tracks the resource usage of the given processes (by default, this one)."""
 
     def __init__(self, pids: Sequence[int] = ()) -> None:
-        self._pids, self._base_cpu_s = pids, 0.0
-        self._base_cpu_s, self._base_written = self.cpu_s(), self._written()
+        self._pids = pids
+        self._base_cpu_s = 0.0
+        self._base_cpu_s = self.cpu_s()
+        self._base_written = self._written()
 
     def cpu_s(self) -> float:
         total = sum(map(cpu_s, self._pids)) if self._pids else time.process_time()

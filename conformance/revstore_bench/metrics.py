@@ -60,7 +60,8 @@ def format_metric(metric: str, value: float | None) -> str:
         return "-"
     unit = get_metric(metric).unit
     if unit == "us" and value >= 1000:
-        value, unit = value / 1000, "ms"
+        value = value / 1000
+        unit = "ms"
     if value >= 100:
         text = f"{round(value, 3 - len(str(int(value)))):,.0f}"
     else:

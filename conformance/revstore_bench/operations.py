@@ -47,7 +47,8 @@ class Generator:
         self._workload = workload
         self._random = Random(seed)
         self._format = b"/%%0%dd" % (workload.key_bytes - 1)
-        self._first, self._next = 0, workload.keys
+        self._first = 0
+        self._next = workload.keys
         self._values = [_value(workload.value_bytes, n) for n in range(VALUE_COUNT)]
         skewed_keys = 0 if workload.choice == "uniform" else workload.keys
         self._weights = list(accumulate((1 + n) ** -ZIPF for n in range(skewed_keys)))
@@ -55,7 +56,8 @@ class Generator:
     def follow(self, earlier: Generator) -> None:
         """Go on with the keys that another workload has left."""
         self._random = earlier._random
-        self._first, self._next = earlier._first, earlier._next
+        self._first = earlier._first
+        self._next = earlier._next
 
     def fill(self) -> Iterator[tuple[Pair, ...]]:
         """Yield the initial pairs, one transaction at a time."""
@@ -93,7 +95,8 @@ class Generator:
         if kind == "compact":
             return Operation("compact", number=writes)
         # Rank 0 is the most popular key.
-        live, latest = self._next - self._first, self._workload.choice == "latest"
+        live = self._next - self._first
+        latest = self._workload.choice == "latest"
         number = self._next - 1 - rank % live if latest else self._first + rank % live
         if kind == "range":
             return self._range(number)
@@ -117,8 +120,10 @@ class Generator:
 
     def _range(self, number: int) -> Operation:
         """Return a range that has enough keys to fill its response."""
-        load, live = self._workload, self._next - self._first
-        scale, width = max(0.0, 1 - load.rows / live), load.range_keys
+        load = self._workload
+        live = self._next - self._first
+        scale = max(0.0, 1 - load.rows / live)
+        width = load.range_keys
         if load.key_order == "time":
             start = self._first + int((number - self._first) * scale)
         else:

@@ -172,13 +172,16 @@ def _bars(results: Sequence[Result], metric: str, colors: dict[str, str]) -> str
 
 def _badge(results: Sequence[Result], colors: dict[str, str]) -> str:
     found = verdict.find_winner(candidates(results))
-    text, note, color = "no results", "", GRAY
+    text = "no results"
+    note = ""
+    color = GRAY
     if found and len(found.winners) > 1:
         is_tie = found.has_enough_rounds
         text = " or ".join(found.winners) if is_tie else "?"
         note = "tied" if is_tie else "too few rounds"
     elif found:
-        text, color = found.winners[0], colors[found.winners[0]]
+        text = found.winners[0]
+        color = colors[found.winners[0]]
         note = f"{found.lead} better" if found.ratio else "only result"
     content = f"{escape(text)}<small>{note}</small>"
     return f"<span class=win style='background:{color}'>{content}</span>"

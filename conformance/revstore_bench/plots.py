@@ -99,7 +99,8 @@ def _leads(comparisons: Comparisons, figure: Any) -> None:
     sizes = list(dict.fromkeys(comparison.size for comparison, _ in comparisons))
     grid = figure.subplots(1, len(sizes), squeeze=False, sharex=True, sharey=True)[0]
     for comparison, results in comparisons:
-        axes, (first, *others) = grid[sizes.index(comparison.size)], candidates(results)
+        axes = grid[sizes.index(comparison.size)]
+        first, *others = candidates(results)
         for number, other in enumerate(others, 1):
             if ratio := lead_over(other, first):
                 errors = [[ratio.value - ratio.low], [ratio.high - ratio.value]]

@@ -31,7 +31,8 @@ from revstore_bench.workload import Workload
 from revstore_conformance.transport.channel import Proxy
 from revstore_postgres.temporary import LocalServer, local_server
 
-POSTGRES, RAFT = "postgres", "raft"
+POSTGRES = "postgres"
+RAFT = "raft"
 VALUE_BYTES = 4000
 CROWDED_SAMPLE_S = 4.0
 CATCH_UP_TIMEOUT_S = 900.0
@@ -83,7 +84,8 @@ class DelayingProxy(Proxy):
 
     def __init__(self, server: LocalServer, delay_s: float) -> None:
         super().__init__(server.url)
-        self._server_port, self._delay_s = server.port, delay_s
+        self._server_port = server.port
+        self._delay_s = delay_s
 
     async def forward(self, source: StreamReader, target: StreamWriter) -> None:
         if target.get_extra_info("peername")[1] == self._server_port:
@@ -104,7 +106,8 @@ class OnPostgres(Benchmark):
         self._resources: dict[str, ExitStack] = {}
 
     def start_cluster(self, subject: Subject, path: Path, members: int) -> BenchCluster:
-        setup, flags = SETUPS[subject.name], list(self.flags)
+        setup = SETUPS[subject.name]
+        flags = list(self.flags)
         if subject.name != RAFT:
             url = self._start_database(subject.name, setup.latency_s)
             flags += ["--consensus=postgres", f"--set=postgres.url={url}"]
@@ -147,7 +150,8 @@ class PostgresWorkload(WorkloadBenchmark, OnPostgres):
         member = self.clusters[subject.name].members[0]
         if database is None or not self.workload.writes:
             return super().sample(subject)
-        used_s, revision = _cpu_s(database), member.status().header.revision
+        used_s = _cpu_s(database)
+        revision = member.status().header.revision
         sample = super().sample(subject)
         writes = max(1, member.status().header.revision - revision)
         return {**sample, "cpu_us_database": (_cpu_s(database) - used_s) * 1e6 / writes}
@@ -166,7 +170,8 @@ class EmptyMember(OnPostgres):
 
     # A bulk load and its snapshots can delay a commit for more than a second.
     flags = ("--quota-backend-bytes=17179869184", "--election-timeout=5000")
-    rounds_max, weight = 1, 0.1
+    rounds_max = 1
+    weight = 0.1
 
     def __init__(self, size_bytes: int) -> None:
         title = f"an empty member serves {size_bytes / 1e9:g} GB of values"
@@ -176,7 +181,8 @@ class EmptyMember(OnPostgres):
 
     def sample(self, subject: Subject) -> Sample:
         cluster = self.clusters[subject.name]
-        name, peer_url = f"empty-{free_port()}", f"http://127.0.0.1:{free_port()}"
+        name = f"empty-{free_port()}"
+        peer_url = f"http://127.0.0.1:{free_port()}"
         start = time.perf_counter()
         member = cluster.spawn(name, {name: peer_url}, "new")
         try:

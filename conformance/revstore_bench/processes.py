@@ -96,7 +96,8 @@ class Child:
             self._pipe.send(self._job)
             while not self._pipe.poll(MEMORY_POLL_S):
                 self._measure_memory()
-            self._job, (is_done, outcome) = None, self._pipe.recv()
+            self._job = None
+            is_done, outcome = self._pipe.recv()
             os.kill(self._pid, signal.SIGSTOP)
         except (EOFError, OSError):
             return False
@@ -159,7 +160,8 @@ def timed_step(sample: dict[str, float], name: str, pids: list[int]) -> Iterator
     def used_s() -> float:
         return sum(os.times()[2:4]) + sum(map(cpu_s, pids))
 
-    earlier_s, start = used_s(), time.perf_counter()
+    earlier_s = used_s()
+    start = time.perf_counter()
     with PeakMemory(pids) as memory:
         yield
         sample[f"seconds during {name}"] = time.perf_counter() - start

@@ -15,10 +15,16 @@ from revstore_bench.operations import largest_batch
 from revstore_bench.workload import Workload
 
 TIMEOUT_S = 10
-KEY_BYTES, FRAMING_BYTES, REPLY_BYTES = 40, 15, 64
-"""Assumed size of a key, and overhead of a pair in a response and of a response."""
-KEYS_MAX, WATCHERS_MAX = 1_000_000, 10
-PUTS, KEYS = "etcd_mvcc_put_total", "etcd_debugging_mvcc_keys_total"
+KEY_BYTES = 40
+"""The assumed size of a key, which no metric reports."""
+FRAMING_BYTES = 15
+"""The overhead of a pair in a response."""
+REPLY_BYTES = 64
+"""The overhead of a response."""
+KEYS_MAX = 1_000_000
+WATCHERS_MAX = 10
+PUTS = "etcd_mvcc_put_total"
+KEYS = "etcd_debugging_mvcc_keys_total"
 LOGGED = "revstore_wal_appended_bytes_total"
 STORED = "etcd_debugging_mvcc_total_put_size_in_bytes"
 STARTED = "process_start_time_seconds"
@@ -30,7 +36,8 @@ Metrics = defaultdict[str, float]
 def read_metrics(endpoint: str) -> dict[str, float]:
     """Scrape a member's metrics. RPC counters are keyed by method name."""
     url = endpoint if "://" in endpoint else f"http://{endpoint}"
-    url, metrics = url.rstrip("/").removesuffix("/metrics"), Metrics(float)
+    url = url.rstrip("/").removesuffix("/metrics")
+    metrics = Metrics(float)
     try:
         with urlopen(f"{url}/metrics", timeout=TIMEOUT_S) as response:
             families = list(text_string_to_metric_families(response.read().decode()))
@@ -92,13 +99,16 @@ def estimate(before: dict[str, float], after: dict[str, float]) -> Workload:
 
 def _count_calls(deltas: Metrics) -> tuple[dict[str, float], int]:
     """Return the calls of each kind, with ranges as gets, and the keys per write."""
-    reads, txns = deltas["etcd_mvcc_range_total"], deltas["etcd_mvcc_txn_total"]
+    reads = deltas["etcd_mvcc_range_total"]
+    txns = deltas["etcd_mvcc_txn_total"]
     if LOGGED not in deltas and "Range" in deltas:  # etcd's ranges include compares.
-        reads, txns = deltas["Range"] + deltas["RangeStream"], deltas["Txn"]
+        reads = deltas["Range"] + deltas["RangeStream"]
+        txns = deltas["Txn"]
     # Revisions include the writes that other members received, and no refused ones.
     revisions = max(0, deltas["etcd_debugging_mvcc_current_revision"])
     writes = min(revisions, deltas[PUTS])
-    takes, batch = revisions - writes, round(deltas[PUTS] / writes) if writes else 1
+    takes = revisions - writes
+    batch = round(deltas[PUTS] / writes) if writes else 1
     inserts = min(writes, max(0, deltas[KEYS] + takes) / batch)
     write_txns = min(txns, max(0, revisions - deltas["Put"] - deltas["DeleteRange"]))
     updates = min(write_txns, writes - inserts) if batch == 1 else 0

@@ -14,8 +14,10 @@ from revstore.proto import rpc_pb2
 from revstore_bench.connection import TIMEOUT_S, Connection, LoadError
 from revstore_bench.operations import Operation
 
-PUT, RANGE = "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range"
-TXN, DELETE = "/etcdserverpb.KV/Txn", "/etcdserverpb.KV/DeleteRange"
+PUT = "/etcdserverpb.KV/Put"
+RANGE = "/etcdserverpb.KV/Range"
+TXN = "/etcdserverpb.KV/Txn"
+DELETE = "/etcdserverpb.KV/DeleteRange"
 COMPACT = "/etcdserverpb.KV/Compact"
 WATCH = "/etcdserverpb.Watch/Watch"
 GRANT = "/etcdserverpb.Lease/LeaseGrant"
@@ -40,7 +42,9 @@ def make_request(operation: Operation, rows: int, revision: int) -> Request:
 
 
 def _message(operation: Operation, rows: int, revision: int) -> tuple[str, Message]:
-    kind, key, pairs = operation.kind, operation.key, operation.pairs
+    kind = operation.kind
+    key = operation.key
+    pairs = operation.pairs
     if kind == "get":
         return RANGE, rpc_pb2.RangeRequest(key=key)
     if kind == "put" and len(pairs) == 1:
@@ -162,7 +166,8 @@ class Clients:
             self._flush()
             wait = first + sent / rate - time.perf_counter()
             for caller in self._ready(wait if sent < len(requests) else TIMEOUT_S):
-                finished, now = caller.wait_finished(), time.perf_counter()
+                finished = caller.wait_finished()
+                now = time.perf_counter()
                 latencies += [(now - due) * 1e6 for due in finished]
         return latencies
 

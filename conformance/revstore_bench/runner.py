@@ -47,8 +47,10 @@ def run_all(
     # Leave some time for the last round and the report.
     end = time.monotonic() + 60 * minutes * 0.96
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    limit, run = TimeLimit(60 * minutes, 60 * limit_minutes * 0.97), Run({})
-    started, completed = time.monotonic(), 0
+    limit = TimeLimit(60 * minutes, 60 * limit_minutes * 0.97)
+    run = Run({})
+    started = time.monotonic()
+    completed = 0
     with (
         tempfile.TemporaryDirectory(dir=directory, prefix="revstore-bench-") as path,
         limit.enforce(lambda: any(len(r.samples) >= ROUNDS_MIN for r in run.results)),
@@ -57,7 +59,8 @@ def run_all(
         disturbed: list[str] = []
         try:
             for done, (bench, subjects) in enumerate(entries):
-                first, root = len(run.results), Path(path, bench.comparison.name)
+                first = len(run.results)
+                root = Path(path, bench.comparison.name)
                 share = bench.weight / sum(later.weight for later, _ in entries[done:])
                 seconds = (end - time.monotonic()) * share
                 if limit_minutes < inf:
@@ -67,7 +70,8 @@ def run_all(
                     least_s = min(SUBJECT_MIN_S * len(subjects), end - now)
                     seconds = max(seconds, least_s)
                 limit.announce(bench.comparison.name)
-                is_steady, began = bool(bench.comparison.size), time.monotonic()
+                is_steady = bool(bench.comparison.size)
+                began = time.monotonic()
                 repeats = is_steady or bench.comparison.decided_by == "rate"
                 steal = StealMonitor(patience * seconds * repeats, is_steady)
                 try:
@@ -105,4 +109,6 @@ def print_comparison(comparison: Comparison, results: Sequence[Result]) -> None:
         for trade_off in verdict.trade_offs:
             click.echo(f"    {trade_off}")
     if repeated := max((len(result.disturbed) for result in results), default=0):
-        click.echo(f"    rounds repeated because of other load: {repeated}")
+        click.echo(
+            f"    rounds repeated because of other load or steal time: {repeated}"
+        )

@@ -60,7 +60,10 @@ class BenchServer:
     """A server process that can be killed and restarted."""
 
     def __init__(self, command: list[str], port: int, ca_file: str, log: Path) -> None:
-        self._command, self.port, self._ca_file, self._log = command, port, ca_file, log
+        self._command = command
+        self.port = port
+        self._ca_file = ca_file
+        self._log = log
         self.start()
 
     def start(self) -> None:
@@ -152,7 +155,8 @@ class BenchCluster:
     ) -> None:
         self._more_client_urls = more_client_urls
         directory.mkdir(parents=True, exist_ok=True)
-        self.directory, self.ca_file = directory, ""
+        self.directory = directory
+        self.ca_file = ""
         if subject.backend == ETCD:
             self._command = ["etcd", "--log-level=error", *flags]
         else:
@@ -198,7 +202,8 @@ class BenchCluster:
 
     def leader(self) -> BenchServer:
         """Wait until a leader accepts writes, and return it."""
-        members, is_leader = self.members, BenchServer.is_leader
+        members = self.members
+        is_leader = BenchServer.is_leader
         return wait_for("a leader", lambda: next(filter(is_leader, members), None))
 
     @property
@@ -212,7 +217,8 @@ class BenchCluster:
 
 def run_command(arguments: Sequence[str], pids: list[int]) -> str:
     """Run a revstore command, listing it in ``pids`` meanwhile; return its output."""
-    pipe, command = subprocess.PIPE, [*REVSTORE, *arguments]
+    pipe = subprocess.PIPE
+    command = [*REVSTORE, *arguments]
     with subprocess.Popen(command, stdout=pipe, stderr=pipe, text=True) as process:
         pids.append(process.pid)
         output, errors = process.communicate()

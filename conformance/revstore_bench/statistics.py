@@ -54,7 +54,8 @@ def mean_ratio(first: Sequence[float], second: Sequence[float]) -> Ratio | None:
     pairs = [(a, b) for a, b in zip(first, second, strict=False) if a > 0 and b > 0]
     if not pairs:
         return None
-    count, (ours, theirs) = len(pairs), map(fmean, zip(*pairs, strict=True))
+    count = len(pairs)
+    ours, theirs = map(fmean, zip(*pairs, strict=True))
     if _rank_bound(count) < 0:
         return Ratio(ours / theirs, 0.0, float("inf"))
     error = stdev(a / ours - b / theirs for a, b in pairs) / sqrt(count)
@@ -69,7 +70,8 @@ def unpaired_ratio(first: Sequence[float], second: Sequence[float]) -> Ratio | N
     second_logs = [log(value) for value in second if value > 0]
     if not first_logs or not second_logs:
         return None
-    n, m = len(first_logs), len(second_logs)
+    n = len(first_logs)
+    m = len(second_logs)
     bound = int(n * m / 2 - NORMAL_QUANTILE * sqrt(n * m * (n + m + 1) / 12))
     return _ratio([a - b for a, b in product(first_logs, second_logs)], bound)
 

@@ -32,13 +32,20 @@ from revstore_bench.workload import Workload, builtin_workloads
 WORKLOADS = builtin_workloads("sweep.toml")
 SIZES = ("20MB", "200MB", "2GB")
 SIZE_MIN = 1_000_000
-OVERWRITES, COMPACTIONS = 2, 40
-"""How often every key is overwritten on average, and the compactions meanwhile."""
-DISK_PER_BYTE, DISK_MIN = 4, 1_000_000_000
-"""Free space that each subject needs: per byte of data, and for a long reader."""
-CALLS_MAX, COLD_CALLS = 150_000, 1000
-PACED_MIN, PACED_EVERY = 500, 3
-"""Enough calls for a 99th percentile; the rounds per paced phase that spans a flush."""
+OVERWRITES = 2
+"""How often every key is overwritten on average, before a store is measured."""
+COMPACTIONS = 40
+"""The number of compactions meanwhile."""
+DISK_PER_BYTE = 4
+"""The free space that each subject needs for a byte of data."""
+DISK_MIN = 1_000_000_000
+"""The free space that it needs for a long reader."""
+CALLS_MAX = 150_000
+COLD_CALLS = 1000
+PACED_MIN = 500
+"""Enough calls for a 99th percentile."""
+PACED_EVERY = 3
+"""One round in this many has a paced phase that spans a flush."""
 WRITES_WEIGHT = 3
 """A round ends with a flush, so one with writes must outlast the flush interval."""
 IDLE_PERCENT = 10
@@ -86,7 +93,8 @@ class Stores:
 
     def __init__(self, size_bytes: int) -> None:
         unit, name = (1e9, "GB") if size_bytes >= 1e9 else (1e6, "MB")
-        self.size_bytes, self.size = size_bytes, f"{size_bytes / unit:g} {name}"
+        self.size_bytes = size_bytes
+        self.size = f"{size_bytes / unit:g} {name}"
         self.settled: dict[str, Path] = {}
         self.generator: Generator | None = None
         self.last_user: object = None
@@ -101,16 +109,21 @@ class SteadyBenchmark(WorkloadBenchmark):
     def __init__(self, workload: Workload, stores: Stores) -> None:
         super().__init__(workload, SERVER if workload.watchers else EMBEDDED)
         size = stores.size
-        name, title = f"{workload.name} {size}", f"{workload.title}, {size}"
+        name = f"{workload.name} {size}"
+        title = f"{workload.title}, {size}"
         self.comparison = replace(self.comparison, name=name, title=title, size=size)
         self._spans_flush = workload.writes and not workload.crash
         self.weight = WRITES_WEIGHT if self._spans_flush else 1
-        self.sample_max_s, self.rounds_max = 1.5 * self.weight, 100
-        self._stores, stores.last_user = stores, self
-        self._rounds, self._offered = 0, 0.0
+        self.sample_max_s = 1.5 * self.weight
+        self.rounds_max = 100
+        self._stores = stores
+        stores.last_user = self
+        self._rounds = 0
+        self._offered = 0.0
 
     def set_up(self, subject: Subject, directory: Path) -> None:
-        stores, load = self._stores, self.workload
+        stores = self._stores
+        load = self.workload
         self._generator.follow(stores.generator or self._generator)
         stores.generator = self._generator
         if subject.name not in stores.settled:
@@ -123,33 +136,38 @@ class SteadyBenchmark(WorkloadBenchmark):
         run_in_process(drop_history, replace(task, workload=Workload(mix={"put": 1})))
         if self.comparison.level == SERVER:
             cluster = self.clusters[subject.name] = self.start_cluster(subject, path, 1)
-            task.port, task.pids = cluster.leader().port, cluster.pids
+            task.port = cluster.leader().port
+            task.pids = cluster.pids
 
     def _settle(self, subject: Subject, path: Path) -> None:
         require_disk(path.parent, DISK_PER_BYTE * self._stores.size_bytes + DISK_MIN)
         shutil.rmtree(path, ignore_errors=True)
-        keys, value_bytes = self.workload.keys, self.workload.value_bytes
+        keys = self.workload.keys
+        value_bytes = self.workload.value_bytes
         load = Workload(mix={"put": 1}, keys=keys, value_bytes=value_bytes)
         load = replace(load, batch=largest_batch(load))
         run_in_process(settle, Task(subject, load, path / MEMBER, is_steady=True))
         self._stores.settled[subject.name] = path
 
     def start_round(self, subjects: Sequence[Subject], seconds: float) -> None:
-        rate, self._rates = min(self._rates, default=0.0), []
+        rate = min(self._rates, default=0.0)
+        self._rates = []
         self._rounds += 1
         if self._rounds <= self.warmups + 1:
             self._offered = rate / 2
         # Repeated calls would find their keys in a cache, so all are different.
         count = min(int(rate * seconds * (1 - PACED_FRACTION)), CALLS_MAX)
         count = COLD_CALLS if self.workload.cold else max(count, 100)
-        paced_s, number = seconds * PACED_FRACTION, self._rounds - self.warmups - 1
+        paced_s = seconds * PACED_FRACTION
+        number = self._rounds - self.warmups - 1
         if self._spans_flush:
             paced_s = 0 if number % PACED_EVERY else measure.FLUSH_WAIT_S
         is_paced = paced_s and number >= 0
         paced = max(int(self._offered * paced_s), PACED_MIN) if is_paced else 0
         operations = self._generator.take(count + paced)
         for task in self.tasks.values():
-            task.operations, task.paced = operations[:count], operations[count:]
+            task.operations = operations[:count]
+            task.paced = operations[count:]
             task.rate = self._offered
 
     def sample(self, subject: Subject) -> Sample:
@@ -254,7 +272,8 @@ def drop_history(task: Task) -> None:
 def settle(task: Task) -> None:
     """Fill a store, and overwrite random keys while compacting its history."""
     measure.fill(task)
-    driver, load = measure.open_driver(task), task.workload
+    driver = measure.open_driver(task)
+    load = task.workload
     generator = Generator(load)
     for _ in range(COMPACTIONS):
         count = OVERWRITES * load.keys // load.batch // COMPACTIONS + 1

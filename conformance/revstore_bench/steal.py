@@ -22,7 +22,8 @@ class StealMonitor:
 
     def __init__(self, patience_s: float = 0.0, wants_idle: bool = False) -> None:
         """With ``wants_idle``, the CPU time of other programs counts as stolen."""
-        self._patience_s, self._wants_idle = patience_s, wants_idle
+        self._patience_s = patience_s
+        self._wants_idle = wants_idle
         self._start = (0.0, 0.0)
         self._accepted_s = self._stolen_s = 0.0
         self.repeated_s = 0.0
@@ -33,8 +34,10 @@ class StealMonitor:
 
     def accept_round(self) -> bool:
         """End the round; return False if it should be repeated."""
-        (now, steal), (start, start_steal) = self._clocks(), self._start
-        round_s, stolen_s = now - start, steal - start_steal
+        now, steal = self._clocks()
+        start, start_steal = self._start
+        round_s = now - start
+        stolen_s = steal - start_steal
         if stolen_s > STEAL_MAX * round_s and self.repeated_s < self._patience_s:
             self.repeated_s += round_s
             return False

@@ -19,7 +19,9 @@ from revstore.plugin.options import OptionText
 RAW = ("raw-lmdb", "raw-rocksdb", "raw-sqlite", "raw-file")
 ETCD = "etcd"
 REVSTORE = (sys.executable, "-m", "revstore")
-EMBEDDED, SERVER, CLUSTER = "embedded", "server", "cluster"
+EMBEDDED = "embedded"
+SERVER = "server"
+CLUSTER = "cluster"
 LEVELS = {EMBEDDED: 0, SERVER: 1, CLUSTER: 3}
 """Ways to run a store, and the number of server processes in each."""
 DURABLE, RELAXED = "synced", "not synced"
@@ -53,7 +55,9 @@ class Subject(msgspec.Struct, frozen=True):
 
     def _sections(self) -> dict[str, dict[str, str]]:
         """Split the options into the server, WAL and backend config sections."""
-        server, wal, own = {}, {}, {}
+        server = {}
+        wal = {}
+        own = {}
         for name, text in self.options.items():
             if name in SETTINGS:
                 server[name] = text

@@ -75,7 +75,8 @@ def changes_table(old: Run, new: Run) -> list[Row]:
             better = (ratio.value > 1) is get_metric(metric).higher_is_better
             change = f"{ratio.value:.2f} x, {'better' if better else 'worse'}"
             values = [previous.format(metric), result.format(metric)]
-            workload, title = result.comparison.title, get_metric(metric).title
+            workload = result.comparison.title
+            title = get_metric(metric).title
             table.append([workload, result.subject, title, *values, change])
     if not table[1:]:
         table.append(["no significant change", "", "", "", "", ""])
@@ -124,12 +125,17 @@ class Target(msgspec.Struct, frozen=True):
         ratio = subject_ratio(results, self.metric)
         medians = {result.subject: result.typical(self.metric) for result in results}
         value = ratio.value if ratio and not self.subject else medians.get(self.subject)
-        baseline = next((r for c, r in comparisons if c.name == self.baseline), ())
-        units = {result.subject: result.typical(self.metric) for result in baseline}
-        unit = units.get(self.subject) if self.baseline else 1.0
+        unit = self._baseline_median(comparisons) if self.baseline else 1.0
         if value is None or not unit:
             return "NO RESULT"
         return "yes" if self.at_least <= value / unit <= self.at_most else "NO"
+
+    def _baseline_median(self, comparisons: Comparisons) -> float | None:
+        for comparison, results in comparisons:
+            for result in results:
+                if comparison.name == self.baseline and result.subject == self.subject:
+                    return result.typical(self.metric)
+        return None
 
 
 def target_table(comparisons: Comparisons, targets: Sequence[Target]) -> list[Row]:
@@ -140,7 +146,8 @@ def target_table(comparisons: Comparisons, targets: Sequence[Target]) -> list[Ro
     applicable = [t for t in targets if not t.baseline or t.subject in names]
     for comparison, results in comparisons:
         for metric in metric_names(results):
-            key, title = (comparison.name, metric), comparison.title
+            key = (comparison.name, metric)
+            title = comparison.title
             matching = [t for t in applicable if (t.comparison, t.metric) == key]
             if metric != comparison.decided_by or " during " in metric:
                 if not matching and not KEY_METRICS.match(metric):

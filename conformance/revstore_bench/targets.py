@@ -21,7 +21,8 @@ from revstore_bench.workload import Workload, builtin_workloads
 MEMBER_REMOVE = "/etcdserverpb.Cluster/MemberRemove"
 PUTS_PER_S = 80_000.0
 
-LMDB, ROCKSDB = Subject("lmdb", "lmdb"), Subject("rocksdb", "rocksdb")
+LMDB = Subject("lmdb", "lmdb")
+ROCKSDB = Subject("rocksdb", "rocksdb")
 FILE = Subject("raw-file", "raw-file")
 BOTH = LMDB, ROCKSDB
 

@@ -23,7 +23,8 @@ LEAD_MIN = 1.10
 """A smaller lead is a tie, however certain it is."""
 TIE_HIGH_MAX = 1.5
 """If the interval allows a larger lead, a tie has not been shown either."""
-TRADE_OFF_MIN, TIE_BREAK_MIN = 1.5, 1.25
+TRADE_OFF_MIN = 1.5
+TIE_BREAK_MIN = 1.25
 COSTS = {"disk_mb": "disk space", "written": "disk wear", "memory_mb": "memory"}
 """The metrics that may outweigh speed, in the order in which they break a tie."""
 BETTER = {
@@ -74,7 +75,8 @@ def find_winner(results: Sequence[Result]) -> Verdict | None:
     """Return a comparison's verdict, or None if there are no samples."""
     if not (measured := _rank(results)):
         return None
-    best, metric = measured[0], measured[0].comparison.decided_by
+    best = measured[0]
+    metric = measured[0].comparison.decided_by
     ratios = {r.subject: lead_over(best, r) for r in measured[1:]}
     losers = {name: ratio for name, ratio in ratios.items() if _is_lead(ratio)}
     winners = [result.subject for result in measured if result.subject not in losers]
@@ -133,14 +135,16 @@ def contradiction_report(old: Run, new: Run) -> str:
     It contradicts a lead if it shows the winner behind, or rules out a lead of
     ``LEAD_MIN``. It contradicts a tie if it shows that much of a lead for certain.
     """
-    titles, compared = [], 0
+    titles = []
+    compared = 0
     later = {result.key: result for result in new.results}
     for comparison, results in old.comparisons():
         pair = _rank(candidates(results))[:2]
         if len(pair) < 2 or any(result.key not in later for result in pair):
             continue
         compared += 1
-        before, now = lead_over(*pair), lead_over(*(later[r.key] for r in pair))
+        before = lead_over(*pair)
+        now = lead_over(*(later[r.key] for r in pair))
         if now and _is_lead(before) and now.high < LEAD_MIN:
             titles.append(f"{comparison.title}: {before}, now {now}")
         elif now and _is_tie(before) and max(now.low, 1 / now.high) > LEAD_MIN:

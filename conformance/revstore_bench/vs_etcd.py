@@ -106,7 +106,8 @@ def suite(flags: tuple[str, ...], small: bool) -> list[Entry]:
         for kind, path in ("puts", remote.PUT), ("gets", remote.RANGE):
             title = f"1000 {kind}, one key"
             benchmarks.append(H2loadBenchmark(f"h2load-{kind}", title, path))
-    loads, scale = builtin_workloads("suites.toml"), 0.1 if small else 1.0
+    loads = builtin_workloads("suites.toml")
+    scale = 0.1 if small else 1.0
     kubernetes = builtin_workloads()["kubernetes"]
 
     def variant(name: str, title: str) -> Workload:
@@ -143,18 +144,22 @@ class ToolBenchmark(Benchmark):
     """Generates load with etcd's ``benchmark`` tool."""
 
     warmups = 1
-    program, label = "benchmark", "etcd's benchmark"
+    program = "benchmark"
+    label = "etcd's benchmark"
 
     def __init__(self, name: str, title: str, load: str) -> None:
-        self._load, self._is_watch = load, load.startswith("watch")
+        self._load = load
+        self._is_watch = load.startswith("watch")
         metric = "p99_us" if self._is_watch else "rate"
         super().__init__(Comparison(name, f"{self.label}: {title}", SERVER, metric))
-        self._total, self._rates = INITIAL_CALLS, [0.0]
+        self._total = INITIAL_CALLS
+        self._rates = [0.0]
         self._writes = "put" in load.lower()
         # The last flush happens after the sample, so a sample needs several of them.
         self.weight = 2.5 if self._writes and not self._is_watch else 1.0
         if name in MORE_ROUNDS:
-            (self.weight, self.sample_max_s), self.rounds_max = MORE_ROUNDS[name], 100
+            self.weight, self.sample_max_s = MORE_ROUNDS[name]
+            self.rounds_max = 100
 
     def set_up(self, subject: Subject, directory: Path) -> None:
         super().set_up(subject, directory)
@@ -168,7 +173,8 @@ class ToolBenchmark(Benchmark):
     def sample(self, subject: Subject) -> Sample:
         cluster = self.clusters[subject.name]
         command = [self.program, *self._arguments(cluster)]
-        usage, before_s = Usage(cluster.pids), sum(os.times()[2:4])
+        usage = Usage(cluster.pids)
+        before_s = sum(os.times()[2:4])
         sample = self._parse(run_tool(command, cluster.members[0]))
         sample["generator_us"] = (sum(os.times()[2:4]) - before_s) * 1e6 / self._total
         if self._writes:
@@ -228,7 +234,8 @@ class SizeBenchmark(Benchmark):
     def sample(self, subject: Subject) -> Sample:
         (member,) = (cluster := self.clusters[subject.name]).members
         member.stop()
-        sample, start = {"disk_mb": disk_mb(cluster.directory)}, time.perf_counter()
+        sample = {"disk_mb": disk_mb(cluster.directory)}
+        start = time.perf_counter()
         member.restart()
         sample["open_ms"] = (time.perf_counter() - start) * 1e3
         return {**sample, "memory_mb": anonymous_mb(member.pid)}
@@ -237,7 +244,8 @@ class SizeBenchmark(Benchmark):
 class StartBenchmark(Benchmark):
     """CPU time from starting the process until it accepts a write."""
 
-    rounds_max, weight = 5, 0.5
+    rounds_max = 5
+    weight = 0.5
 
     def __init__(self, keys: int = 9000) -> None:
         title = f"CPU time to start with {keys:,} keys of 1 KB"
@@ -279,7 +287,8 @@ class IdleBenchmark(Benchmark):
 
     def _keep_alive(self, callers: Sequence[remote.Caller]) -> int:
         """Renew the leases at a steady rate; return the number of renewals."""
-        start, renewed = time.monotonic(), 0
+        start = time.monotonic()
+        renewed = 0
         while (elapsed := time.monotonic() - start) < self.sample_s:
             due = int(elapsed * self._count / RENEW_S)
             for lease in range(renewed, due):
