@@ -284,7 +284,7 @@ def reads_before_applied() -> Sequence[Patch]:
     def serve(self: Reads, applied: int) -> None:
         waiting = self._unapplied
         while waiting:
-            waiting.popleft()[1](None)
+            waiting.popleft().done(None)
 
     return [(Reads, "serve", serve), (Reads, "wait_applied", wait_applied)]
 

@@ -116,7 +116,8 @@ class Txns(Writes):
     def submit(
         self, call: Call, payload: bytes, plan: TxnPlan, info: AuthInfo | None
     ) -> None:
-        replica, propose = self.replica, super().submit
+        replica = self.replica
+        propose = super().submit
         if plan.is_read_only:
             self._reader.submit(call, plan, info, is_serializable(plan))
         elif (plan.is_nested or plan.has_ranges) and self._may_prescan(payload, plan):
@@ -151,7 +152,9 @@ class Txns(Writes):
 
 
 def _compact(context: RequestContext, request: rpc_pb2.CompactionRequest) -> None:
-    replica, call, info = context.replica, context.call, context.require_admin()
+    replica = context.replica
+    call = context.call
+    info = context.require_admin()
 
     def reply(result: ApplyResult) -> None:
         if not request.physical:

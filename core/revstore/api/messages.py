@@ -182,7 +182,8 @@ def join_in_steps(parts: list[bytes]) -> Steps[bytes]:
     if len(parts) == 1:
         return parts.pop()
     # BytesIO copies neither the initial bytes nor the result.
-    output, copied = BytesIO(bytes(size)), 0
+    output = BytesIO(bytes(size))
+    copied = 0
     parts.reverse()
     while parts:
         copied += output.write(parts.pop())

@@ -41,6 +41,9 @@ T = TypeVar("T")
 BATCH_RESPONSE_BYTES_MAX = 64 * 1024
 """Larger responses are sent one by one, so that they are not all in memory at once."""
 
+_KVS_FIELD = 2
+"""The number of ``RangeResponse.kvs``."""
+
 Response = bytes | Steps[bytes]
 """A response, or the steps that produce it, which must be exhausted or closed."""
 
@@ -56,7 +59,9 @@ class Reader:
         durations: Durations | None = None,
     ) -> None:
         """``read`` reads the local store, given the response header and the request."""
-        self.replica, self.read, self.authorize = replica, read, authorize
+        self.replica = replica
+        self.read = read
+        self.authorize = authorize
         self._durations = durations or Durations()
         polls = replica.mode.polls_after_reads
         self._busy_wait = BusyWait(replica.shell) if polls else None
@@ -116,6 +121,7 @@ class Reader:
             self._durations.share(perf_counter() - started_at, count, count)
             calls.reply(responses)
             return
+        # An error or a long response ends the batch; each call now goes its own way.
         ready = [*responses, response]
         each_s = (perf_counter() - started_at) / len(ready)
         for position, call in enumerate(calls.split()):
@@ -188,14 +194,16 @@ class _RangeResponse:
     def finish(self, totals: Totals) -> list[bytes]:
         tail = totals_body(*totals)
         if self._written is None:
-            return [messages_field(2, self._rows, self._header, tail)]
+            return [messages_field(_KVS_FIELD, self._rows, self._header, tail)]
         self._write(tail)
         return [self._written.getvalue()]
 
     def _write(self, tail: bytes) -> None:
         self._written = self._written or BytesIO()
-        self._written.write(messages_field(2, self._rows, self._header, tail))
-        self._header, self._rows, self._size = b"", [], 0
+        self._written.write(messages_field(_KVS_FIELD, self._rows, self._header, tail))
+        self._header = b""
+        self._rows = []
+        self._size = 0
 
 
 def txn_response(replica: Replica, header: bytes, plan: TxnPlan) -> Response:
@@ -215,6 +223,7 @@ def _in_steps(
 
     def respond() -> Steps[bytes]:
         parts = encode((yield from steps))
+        # The user may have lost the permission between two steps.
         if replica.auth.revision != auth_revision:
             raise errors.AUTH_OLD_REVISION.fresh()
         return (yield from join_in_steps(parts))

@@ -93,7 +93,7 @@ class WatchHandler(StreamHandler):
         try:
             if replica.auth.enabled:
                 info = replica.authenticate(self._stream.metadata())
-                key = request.key or b"\0"
+                key = request.key or b"\0"  # etcd reads an empty key as the lowest.
                 replica.auth.check_range(info, key, request.range_end)
         except ApiError as exc:
             self._watch.reject(status_text(exc))

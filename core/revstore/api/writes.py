@@ -45,7 +45,8 @@ class Writes:
 
     def __init__(self, replica: Replica, tag: Tag, check: Check) -> None:
         self.replica = replica
-        self._tag, self._check = int(tag), check
+        self._tag = int(tag)
+        self._check = check
 
     def method(self, path: str) -> Method:
         return Method(path, MethodKind.UNARY, self.serve, batch=self.serve_batch)
@@ -56,21 +57,18 @@ class Writes:
         try:
             is_valid = False
             if plan is None:
+                # The kernel validates as it decodes, so its plans skip ``_check``.
                 plan = maybe_decode_valid(self._tag, message, replica.max_txn_ops)
                 is_valid = plan is not None
             if plan is None:
                 message, plan = self.read(message)
+            # As in etcd, a full store is reported before an invalid request.
             if not self._has_space(len(message), (plan,)):
                 replica.reject_over_quota(call.fail)
             elif is_valid:
                 self._admit(call, message, plan)
-            elif (steps := self._check(plan)) and len(message) > LARGE_TXN_BYTES:
-                done = on_success(call, lambda _: self._admit(call, message, plan))
-                replica.long_reads.run(steps, done, call.cancelled)
             else:
-                if steps:
-                    finish(steps)
-                self._admit(call, message, plan)
+                self._validate_and_admit(call, message, plan)
         except ApiError as error:
             call.fail(error)
         except DecodeError as error:
@@ -82,16 +80,18 @@ class Writes:
         """Serve calls together, unless one would be rejected; see ``Method.batch``."""
         messages = list(messages)
         try:
-            plans, left = decode_valid(self._tag, messages, self.replica.max_txn_ops)
-            for position in left:
+            plans, declined = decode_valid(
+                self._tag, messages, self.replica.max_txn_ops
+            )
+            for position in declined:
                 messages[position], plans[position] = self.read(messages[position])
                 if self._check(plans[position]):
-                    return False
+                    return False  # Its check needs steps.
             if not self._has_space(max(map(len, messages)), plans):
                 return False
             info = self._authorize(calls, plans)
         except (ApiError, DecodeError, StorageError):
-            return False
+            return False  # ``serve`` then gives each call its own response.
         payloads = self.payloads(messages, plans)
         if not self.maybe_submit_all(calls, payloads, plans, info):
             for call, payload, plan in zip(calls.split(), payloads, plans, strict=True):
@@ -131,9 +131,21 @@ class Writes:
             self._tag, data, plans, _Replies(self.replica, calls), info
         )
 
+    def _validate_and_admit(self, call: Call, message: bytes, plan: Any) -> None:
+        steps = self._check(plan)
+        if steps and len(message) > LARGE_TXN_BYTES:
+            # In one go, this check would hold up all other clients.
+            done = on_success(call, lambda _: self._admit(call, message, plan))
+            self.replica.long_reads.run(steps, done, call.cancelled)
+            return
+        if steps:
+            finish(steps)
+        self._admit(call, message, plan)
+
     def _admit(self, call: Call, message: bytes, plan: Any) -> None:
         info = self._authorize(call, (plan,))
-        self.submit(call, self.payloads((message,), (plan,))[0], plan, info)
+        (payload,) = self.payloads((message,), (plan,))
+        self.submit(call, payload, plan, info)
 
     def _has_space(self, size_max: int, plans: Sequence[Any]) -> bool:
         """Check the quota. Like etcd, ignore writes in flight, and so each other."""
@@ -147,6 +159,7 @@ class Writes:
     def _authorize(
         self, caller: Call | CallBatch, plans: Sequence[Any]
     ) -> AuthInfo | None:
+        """Keep forbidden writes out of the log. Applying them checks once more."""
         auth = self.replica.auth
         if not auth.enabled:
             return None

@@ -15,9 +15,10 @@ from __future__ import annotations
 
 from collections import defaultdict, deque
 from collections.abc import Callable, Sequence
-from itertools import islice
 from operator import countOf
 from typing import Any
+
+import msgspec
 
 from revstore import errors
 from revstore.common import logs
@@ -40,7 +41,7 @@ from revstore.state.apply.dispatch import (
     StateMachine,
     decode_entry,
 )
-from revstore.state.apply.entries import FIELD_TAGS, DecodedRun, maybe_decode_run
+from revstore.state.apply.entries import FIELD_TAGS, maybe_decode_run
 from revstore.state.auth.info import AuthInfo
 from revstore.state.plans import STEP_OPS, TxnPlan, is_small, keys_to_fetch
 from revstore.types import ApplyResult, Entry, EntryType
@@ -49,31 +50,35 @@ LOG = logs.get(__name__)
 
 BATCH_MAX = 2_000
 """Maximum number of entries to apply per loop iteration."""
-AHEAD_ENTRIES, AHEAD_BYTES = 64, 1 << 20
-"""Number and size of the entries whose keys are fetched together."""
+AHEAD_ENTRIES = 64
+"""The keys of this many entries are fetched together."""
+AHEAD_BYTES = 1 << 20
+"""The size limit of those entries, which are all in memory in decoded form."""
 AHEAD_KEYS = 64
 """No entry is added after this many keys: even a short entry can replace large rows."""
 DEFERRED_MAX = 64
+"""Each result that is still being read may hold a view of the backend."""
 CALLBACK_FAILED = "unhandled exception in a completion callback"
 _COMPACTION = FIELD_TAGS[Tag.COMPACTION]
 
 
-class _PartialEntry:
+class _PartialEntry(msgspec.Struct):
     """A partially applied entry."""
 
-    __slots__ = ("entry", "proposal", "started_at", "work")
+    work: InProgress
+    entry: Entry
+    proposal: Proposal | None
+    started_at: float
 
-    def __init__(
-        self,
-        work: InProgress,
-        entry: Entry,
-        proposal: Proposal | None,
-        started_at: float,
-    ) -> None:
-        self.started_at = started_at
-        self.work = work
-        self.entry = entry
-        self.proposal = proposal
+
+class _Run(msgspec.Struct):
+    """The small requests of consecutive entries, of one kind and of one user."""
+
+    tag: int
+    info: AuthInfo | None
+    requests: list[Any]
+    proposals: list[Proposal | None]
+    """None for a request whose client does not wait at this member."""
 
 
 class Applier:
@@ -128,32 +133,8 @@ class Applier:
         if self._partial is not None:
             return
         replica = self._replica
-        store, entries = replica.store, self.entries
-        count = fetched_until = 0
         replica.apply_sequence += 1
-        while entries and count < BATCH_MAX and not store.overloaded():
-            if self._incremental and self._must_wait(entries[0]):
-                break
-            started_at = perf_counter()
-            if decoded := self._maybe_decode_run():
-                count += len(decoded.requests)
-                if not self._apply_decoded(decoded, started_at):
-                    break
-                continue
-            if entries[0].index > fetched_until:
-                fetched_until = self._look_ahead()
-            if group := self._pending.pop_group(entries):
-                count += len(group.data)
-                if not self._apply_group(group, started_at):
-                    break
-            elif len(entries) > 1 and (run := self._find_run(fetched_until)):
-                count += len(run)
-                if not self._apply_run(run, started_at):
-                    break
-            else:
-                count += 1
-                if not self._apply(entries.popleft(), started_at):
-                    break
+        count = self._apply_batch()
         # After a failure, ``apply_sequence`` stays odd: half a transaction may be
         # applied.
         if replica.stopped:
@@ -161,15 +142,52 @@ class Applier:
         replica.apply_sequence += 1
         if count:
             replica.has_background_work = True
-            replica.hub.notify(store.drain_events())
-        if entries and self._partial is None and not store.overloaded():
-            if entries[0].data.startswith(_COMPACTION):
-                replica.hub.end_pause()  # Or all later writes would wait for its timer.
+            replica.hub.notify(replica.store.drain_events())
+        # The end of a partial entry or of a flush pumps by itself.
+        if self.entries and self._partial is None and not replica.store.overloaded():
+            self._schedule_next_batch()
+
+    def _apply_batch(self) -> int:
+        """Apply entries until one has to wait; return how many were begun."""
+        store = self._replica.store
+        entries = self.entries
+        count = 0
+        fetched_until = 0
+        may_continue = True
+        # An overloaded store needs a flush first, or its overlay would grow unbounded.
+        while may_continue and entries and count < BATCH_MAX and not store.overloaded():
             if self._incremental and self._must_wait(entries[0]):
-                # Pumping at once would take the loop from the work that we wait for.
-                self._retry.start()
+                break
+            started_at = perf_counter()
+            group = None
+            run = self._maybe_decode_run()
+            if run is None:
+                if entries[0].index > fetched_until:
+                    fetched_until = self._look_ahead()
+                group = self._pending.pop_group(entries)
+                if group is None and len(entries) > 1:
+                    run = self._maybe_take_run(fetched_until)
+            if group is not None:
+                count += len(group.requests)
+                may_continue = self._apply_group(group, started_at)
+            elif run is not None:
+                count += len(run.requests)
+                may_continue = self._apply_run(run, started_at)
             else:
-                replica.shell.request_pump()
+                count += 1
+                may_continue = self._apply(entries.popleft(), started_at)
+        return count
+
+    def _schedule_next_batch(self) -> None:
+        entry = self.entries[0]
+        if entry.data.startswith(_COMPACTION):
+            # Otherwise, all later writes would wait for the timer of the hub's pause.
+            self._replica.hub.end_pause()
+        if self._incremental and self._must_wait(entry):
+            # Pumping at once would take the loop from the work that we wait for.
+            self._retry.start()
+        else:
+            self._replica.shell.request_pump()
 
     def _must_wait(self, entry: Entry) -> bool:
         """Return whether deferred work from earlier entries must finish first."""
@@ -184,38 +202,43 @@ class Applier:
     def _look_ahead(self) -> int:
         """Decode the next entries and fetch their keys; return the last one's index."""
         keys: list[bytes] = []
-        count, size, upcoming = 0, 0, iter(self.entries)
-        for entry in upcoming:
-            if own := self._pending.peek(entry.index):
-                keys += keys_to_fetch(own)
-                count += len(own)
-                size += len(own) * len(entry.data)
-                if len(own) > 1:
-                    deque(islice(upcoming, len(own) - 1), 0)
-            elif entry.data and entry.type is EntryType.NORMAL:
-                logged = self._decoded.get(entry.index) or decode_entry(entry.data)
-                self._decoded[entry.index] = logged
-                keys += keys_to_fetch((logged.request,))
-                count += 1
-                size += len(entry.data)
+        entries = self.entries
+        position = 0
+        count = 0
+        size = 0
+        while position < len(entries):
+            entry = entries[position]
+            requests = self._pending.peek(entry.index) or self._decode_ahead(entry)
+            keys += keys_to_fetch(requests)
+            count += len(requests)
+            # A group's first entry stands for all of them, which are skipped.
+            size += len(requests) * len(entry.data)
+            position += len(requests) or 1
             if count >= AHEAD_ENTRIES or size >= AHEAD_BYTES or len(keys) >= AHEAD_KEYS:
                 break
         self._replica.store.layers.prefetch(keys)
-        return entry.index + max(len(own) - 1, 0)
+        return entries[0].index + position - 1
 
-    def _maybe_decode_run(self) -> DecodedRun | None:
-        """Decode the next entries together, unless some were proposed or decoded here."""
+    def _decode_ahead(self, entry: Entry) -> Sequence[Any]:
+        """Return an entry's request, if it has one, and keep it until it is applied."""
+        if not entry.data or entry.type is not EntryType.NORMAL:
+            return ()
+        logged = self._decoded.get(entry.index) or decode_entry(entry.data)
+        self._decoded[entry.index] = logged
+        return (logged.request,)
+
+    def _maybe_decode_run(self) -> _Run | None:
+        """Let the kernel decode the next entries together, and fetch their keys."""
+        # Such a run would pass over the proposals and requests that are kept by index.
         if self._decoded or self._pending.has_indexed:
             return None
-        return maybe_decode_run(self.entries, AHEAD_KEYS, AHEAD_BYTES)
-
-    def _apply_decoded(self, run: DecodedRun, started_at: float) -> bool:
-        """Like ``_apply_run``, for entries that the kernel has decoded together."""
+        run = maybe_decode_run(self.entries, AHEAD_KEYS, AHEAD_BYTES)
+        if run is None:
+            return None
         self._replica.store.layers.prefetch(keys_to_fetch(run.requests))
         proposals = list(map(self._pending.pop_forwarded, run.request_ids))
         info = AuthInfo(run.username, run.auth_revision) if run.username else None
-        results = self._apply_all(run.tag, run.requests, info, started_at)
-        return self._complete_all(proposals, results, started_at)
+        return _Run(run.tag, info, run.requests, proposals)
 
     def _apply_group(self, group: ProposalGroup, started_at: float) -> bool:
         """Apply a group's entries, then report their results; False after a fault."""
@@ -231,9 +254,9 @@ class Applier:
     def _find_run(self, last_index: int) -> list[Proposal | LoggedRequest]:
         """Return the next requests that are small, of one kind and of one user."""
         run: list[Proposal | LoggedRequest] = []
-        ops, decoded, find = 0, self._decoded, self._pending.find
+        ops = 0
         for entry in self.entries:
-            item = decoded.get(entry.index) or find(entry)
+            item = self._decoded.get(entry.index) or self._pending.find(entry)
             if item is None or entry.index > last_index:
                 break
             if run and (item.tag != run[0].tag or item.info != run[0].info):
@@ -245,10 +268,11 @@ class Applier:
             run.append(item)
         return run
 
-    def _apply_run(
-        self, run: list[Proposal | LoggedRequest], started_at: float
-    ) -> bool:
-        """Like ``_apply_group``, for requests that arrived separately or in the log."""
+    def _maybe_take_run(self, last_index: int) -> _Run | None:
+        """Take the requests that ``_find_run`` finds out of their tables."""
+        run = self._find_run(last_index)
+        if not run:
+            return None
         pending = self._pending
         proposals: list[Proposal | None] = []
         for item, entry in zip(run, self.entries, strict=False):
@@ -258,20 +282,15 @@ class Applier:
                 del self._decoded[entry.index]
                 proposals.append(pending.pop_forwarded(item.request_id))
         requests = [item.request for item in run]
-        results = self._apply_all(run[0].tag, requests, run[0].info, started_at)
-        return self._complete_all(proposals, results, started_at)
+        return _Run(run[0].tag, run[0].info, requests, proposals)
 
-    def _complete_all(
-        self,
-        proposals: list[Proposal | None],
-        results: list[ApplyResult | ApiError],
-        started_at: float,
-    ) -> bool:
-        """Report a run's results to this member's clients; False after a fault."""
-        for proposal, result in zip(proposals, results, strict=True):
+    def _apply_run(self, run: _Run, started_at: float) -> bool:
+        """Like ``_apply_group``, for requests that arrived separately or in the log."""
+        results = self._apply_all(run.tag, run.requests, run.info, started_at)
+        for proposal, result in zip(run.proposals, results, strict=True):
             if proposal is not None:
                 _complete(proposal, result)
-        self._log_if_slow(proposals[-1], self._replica.applied, started_at)
+        self._log_if_slow(run.proposals[-1], self._replica.applied, started_at)
         return not self._replica.stopped
 
     def _apply_all(
@@ -288,6 +307,7 @@ class Applier:
             try:
                 self._machine.apply_all(tag, requests, info, results)
             finally:
+                # Even after a fault, the entries before it have taken effect.
                 if applied := [self.entries.popleft() for _ in results]:
                     replica.store.set_applied(applied[-1].index, applied[-1].term)
                     replica.applied = applied[-1].index
@@ -431,10 +451,10 @@ class Applier:
     def _log_if_slow(
         self, proposal: Proposal | ProposalGroup | None, index: int, started_at: float
     ) -> None:
-        duration_s, expected_s = perf_counter() - started_at, self._slow_s
-        if duration_s > expected_s:
+        duration_s = perf_counter() - started_at
+        if duration_s > self._slow_s:
             self.slow += 1
-            log_slow_apply(proposal, index, duration_s, expected_s)
+            log_slow_apply(proposal, index, duration_s, self._slow_s)
 
     def _fail(self, exc: Exception, proposal: Proposal | None) -> None:
         self._replica.fail(exc)

@@ -72,7 +72,8 @@ class BatchDelay:
         """Return the initial delay for a batch."""
         if not queued:
             return None
-        self._last_queued, self._quiet_iterations_left = 0, QUIET_ITERATIONS
+        self._last_queued = 0
+        self._quiet_iterations_left = QUIET_ITERATIONS
         self._uses_sleep = self._calls_arrive_singly and self._should_sleep(
             pending, is_only_member
         )
@@ -95,7 +96,8 @@ class BatchDelay:
 
     def next(self, now: float, queued: int) -> float | None:
         """Return the next delay once the previous one has elapsed."""
-        has_grown, self._last_queued = queued > self._last_queued, queued
+        has_grown = queued > self._last_queued
+        self._last_queued = queued
         if self._uses_sleep:
             keep_waiting = (
                 has_grown or queued < self._expected_requests
@@ -191,7 +193,8 @@ class Pump:
             self._run()
             return
         if delay_s and not self._sleeping:
-            self._sleeping, self._scheduled = True, False
+            self._sleeping = True
+            self._scheduled = False
         self._give_way()
         self._shell.schedule(self._check_queue, delay_s)
 

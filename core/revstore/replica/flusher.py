@@ -85,6 +85,7 @@ class Flusher:
             return
         if not self._store.can_flush:
             return  # Wait until the entry is fully applied.
+        # The log may be purged only up to what the backend has synced.
         job = self._store.begin_flush(sync=self._sync_soon or self._is_marker_due())
         if job is None:
             self._complete_waiting()
@@ -92,7 +93,8 @@ class Flusher:
         self._sync_soon = False
         self.started += 1
         self._job_bytes = self._log_appender.bytes
-        self._job, self._covered = job, len(self._waiting)
+        self._job = job
+        self._covered = len(self._waiting)
         # While the store is overloaded, all writes wait for this flush.
         run = partial(gil.run_with_urgency, job.run, self._store.overloaded)
         replica.shell.run_in_thread(run, self._on_flushed)
@@ -101,17 +103,12 @@ class Flusher:
         job, self._job = self._job, None
         assert job is not None
         if self._replica.installing:
-            return
+            return  # The snapshot replaces what this flush wrote.
         try:
             self._store.end_flush(job)
             self.commits.observe(job.write_s)
             self._flushed_puts += job.puts
-            is_due = (
-                self._store.durable_index > self._purged_to and self._is_marker_due()
-            )
-            # The loop waits for the marker's sync, so leave it to a later flush.
-            if is_due and not self._log_appender.is_late:
-                self._save_marker()
+            self._save_marker_if_due()
         except Exception as exc:
             self._replica.fail(exc)
             self._complete_waiting(self._replica.stop_error())
@@ -121,6 +118,7 @@ class Flusher:
         for done in covered:
             done(None)
         if len(job.overlay.events) > FREE_INLINE_MAX:
+            # Freeing that many objects at once would stall the loop.
             Task(self._replica.scheduler, partial(advance, job.overlay.free())).start()
         self._after_flush()
 
@@ -161,9 +159,16 @@ class Flusher:
         logged = self._log_appender.bytes - self._marker_bytes
         return entries >= settings.snapshot_count or logged >= settings.snapshot_bytes
 
+    def _save_marker_if_due(self) -> None:
+        is_due = self._store.durable_index > self._purged_to and self._is_marker_due()
+        # The loop waits for the marker's sync, so on a slow disk a later flush saves it.
+        if is_due and not self._log_appender.is_late:
+            self._save_marker()
+
     def _save_marker(self) -> None:
         """Write a snapshot marker at the durable index, and purge the log before it."""
-        replica, wal = self._replica, self._replica.wal
+        replica = self._replica
+        wal = self._replica.wal
         durable = self._store.durable_index
         term = wal.term(durable)
         conf = replica.cluster.conf_state() or ConfState()

@@ -62,8 +62,10 @@ class ProposalGroup(msgspec.Struct, eq=False):
     def split(self) -> list[Proposal]:
         """Return the ordinary proposals that replace this one."""
         parts = zip(self.data, self.requests, self.replies.split(), strict=True)
-        shared = self.info, self.term, self.deadline
-        return [Proposal(self.tag, *part, *shared) for part in parts]
+        return [
+            Proposal(self.tag, data, request, done, self.info, self.term, self.deadline)
+            for data, request, done in parts
+        ]
 
 
 def split_all(batch: Iterable[Proposal | ProposalGroup]) -> list[Proposal]:
@@ -106,7 +108,8 @@ class Proposals:
             self.split_groups()
             batch = split_all(batch)
         for item in batch:
-            item.term, item.deadline = term, deadline
+            item.term = term
+            item.deadline = deadline
             if isinstance(item, ProposalGroup):
                 self._groups[index] = item
                 self._grouped += len(item.data)
@@ -137,6 +140,7 @@ class Proposals:
             self._split_group(index)
         proposal = self._by_index.pop(index, None)
         if proposal is not None and proposal.term != term:
+            # Another leader's entry was committed at this index, so ours never will be.
             self.failed += 1
             proposal.done(errors.LEADER_CHANGED)
             return None
@@ -205,6 +209,7 @@ class Proposals:
         """Fail all proposals; their outcome is unknown."""
         self.split_groups()
         waiting = [*self._by_index.values(), *self._forwarded.values()]
-        self._by_index, self._forwarded = {}, {}
+        self._by_index = {}
+        self._forwarded = {}
         for proposal in waiting:
             proposal.done(error)

@@ -162,7 +162,8 @@ class Proposer:
         assert position is not None
         deadline = replica.clock.now() + self._timeout_s
         proposal = Proposal(tag, data, request, done, info)
-        self.pending.add(position[0], position[1], [proposal], deadline)
+        term, index = position
+        self.pending.add(term, index, [proposal], deadline)
         replica.shell.request_pump()
 
     def _root(self) -> AuthInfo | None:
@@ -195,15 +196,7 @@ class Proposer:
         try:
             position = replica.consensus.propose(data)
         except ProposalDropped:
-            has_leader = bool(replica.leader) or replica.is_changing_leader()
-            error = self.backlog.handle_dropped(data, has_leader, now, self._timeout_s)
-            if error is None:
-                # The next ``pump`` retries the batch.
-                self.queue, self.queued_data = batch, data
-                return
-            self.pending.failed += len(data)
-            for proposal in split_all(batch):
-                proposal.done(error)
+            self._on_dropped(batch, data, now)
             return
         self.backlog.since = None
         deadline = now + self._timeout_s
@@ -211,17 +204,38 @@ class Proposer:
             # Consensus has forwarded the batch to the leader.
             self.pending.add_forwarded(split_all(batch), deadline)
         else:
-            self.pending.add(position[0], position[1], batch, deadline)
+            term, index = position
+            self.pending.add(term, index, batch, deadline)
+
+    def _on_dropped(
+        self, batch: list[Proposal | ProposalGroup], data: list[bytes], now: float
+    ) -> None:
+        """Keep a batch for the next ``pump``, or fail it.
+
+        It is in no log, so neither our retry nor the client's can apply it twice.
+        """
+        has_leader = self._expects_leader()
+        error = self.backlog.handle_dropped(data, has_leader, now, self._timeout_s)
+        if error is None:
+            self.queue = batch
+            self.queued_data = data
+            return
+        self.pending.failed += len(data)
+        for proposal in split_all(batch):
+            proposal.done(error)
 
     def postpone(self, message: Message) -> bool:
         """Keep a forwarded proposal that consensus dropped, or return False."""
-        replica = self._replica
-        has_leader = bool(replica.leader) or replica.is_changing_leader()
-        return has_leader and self.backlog.maybe_postpone(message)
+        return self._expects_leader() and self.backlog.maybe_postpone(message)
+
+    def _expects_leader(self) -> bool:
+        return bool(self._replica.leader) or self._replica.is_changing_leader()
 
     def fail_queue(self, error: ApiError) -> None:
         """Fail the proposals that were not passed to consensus."""
-        queue, self.queue, self.queued_data = self.queue, [], []
+        queue = self.queue
+        self.queue = []
+        self.queued_data = []
         for proposal in split_all(queue):
             proposal.done(error)
 

@@ -9,6 +9,8 @@ from collections import deque
 from collections.abc import Iterator
 from struct import pack
 
+import msgspec
+
 from revstore import errors
 from revstore.errors import ApiError
 from revstore.interfaces.consensus import ProposalDropped, ReadState
@@ -18,6 +20,14 @@ from revstore.requests import OnFinished
 SEQUENCE_MAX = (1 << 64) - 1
 RETRIES_MAX = 1024
 """With this many batches pending, a drop may mean overload and is not retried."""
+
+
+class _Wait(msgspec.Struct):
+    """A caller that waits for an index to be applied."""
+
+    index: int
+    done: OnFinished
+    deadline: float
 
 
 class Reads:
@@ -30,9 +40,11 @@ class Reads:
         self.queue: list[OnFinished] = []
         """Reads waiting for the next ``confirm``."""
         self._unconfirmed: dict[bytes, tuple[list[OnFinished], float]] = {}
-        self._unapplied: deque[tuple[int, OnFinished, float]] = deque()
-        """Confirmed reads: index, callback and deadline."""
-        self._index_waits: list[tuple[int, float, OnFinished]] = []
+        """By context, the reads that wait for consensus, and their deadline."""
+        self._unapplied: deque[_Wait] = deque()
+        """Confirmed reads. Their indexes only grow, so the first is the next one due."""
+        self._index_waits: list[_Wait] = []
+        """The callers of ``wait_until``, in no order."""
         self._sequence = seed & SEQUENCE_MAX
         self.failed = 0
         """Number of batches that timed out without a confirmation."""
@@ -73,19 +85,20 @@ class Reads:
 
     def wait_applied(self, index: int, done: OnFinished) -> None:
         """Call ``done(None)`` once ``index`` has been applied."""
-        self._unapplied.append((index, done, self._replica.request_deadline()))
+        self._unapplied.append(_Wait(index, done, self._replica.request_deadline()))
 
     def wait_until(self, index: int, deadline: float, done: OnFinished) -> None:
         """Like ``wait_applied``, but for any index and deadline."""
-        self._index_waits.append((index, deadline, done))
+        self._index_waits.append(_Wait(index, done, deadline))
         self._replica.shell.request_pump()
 
     def confirm(self, deadline: float) -> None:
         """Request one confirmation for all queued reads."""
         if not self.queue:
             return
+        # A later read needs its own confirmation: a write may be acknowledged meanwhile.
         batch, self.queue = self.queue, []
-        self._sequence = self._sequence + 1 & SEQUENCE_MAX
+        self._sequence = (self._sequence + 1) & SEQUENCE_MAX
         context = pack(">QQ", self._replica.member_id, self._sequence)
         try:
             self._replica.consensus.read_index(context)
@@ -108,7 +121,7 @@ class Reads:
         """Handle a confirmation: its reads now wait for the read index."""
         batch, deadline = self._unconfirmed.pop(state.context, ((), 0.0))
         for done in batch:
-            self._unapplied.append((state.index, done, deadline))
+            self._unapplied.append(_Wait(state.index, done, deadline))
 
     def on_dropped(self, context: bytes) -> None:
         """Handle a batch that was dropped because the leader has changed."""
@@ -122,14 +135,14 @@ class Reads:
     def serve(self, applied: int) -> None:
         """Complete the reads whose index has been applied."""
         waiting = self._unapplied
-        while waiting and waiting[0][0] <= applied:
-            waiting.popleft()[1](None)
+        while waiting and waiting[0].index <= applied:
+            waiting.popleft().done(None)
         if self._index_waits:
             waits = self._index_waits
-            self._index_waits = [wait for wait in waits if wait[0] > applied]
-            for index, _, done in waits:
-                if index <= applied:
-                    done(None)
+            self._index_waits = [wait for wait in waits if wait.index > applied]
+            for wait in waits:
+                if wait.index <= applied:
+                    wait.done(None)
 
     def deadlines(self) -> Iterator[float]:
         """Return the deadlines of the unconfirmed batches, oldest first."""
@@ -138,25 +151,28 @@ class Reads:
     def expire(self, now: float) -> None:
         """Fail reads that have timed out."""
         waits = self._index_waits
-        self._index_waits = [wait for wait in waits if wait[1] > now]
-        for _, deadline, done in waits:
-            if deadline <= now:
-                done(errors.TIMEOUT_WAIT_APPLIED_INDEX)
-        while self._unapplied and self._unapplied[0][2] <= now:
-            self._unapplied.popleft()[1](errors.TIMEOUT)
+        self._index_waits = [wait for wait in waits if wait.deadline > now]
+        for wait in waits:
+            if wait.deadline <= now:
+                wait.done(errors.TIMEOUT_WAIT_APPLIED_INDEX)
+        while self._unapplied and self._unapplied[0].deadline <= now:
+            self._unapplied.popleft().done(errors.TIMEOUT)
         expired = [key for key, (_, at) in self._unconfirmed.items() if at <= now]
         self.failed += len(expired)
         for key in expired:
-            for done in self._unconfirmed.pop(key)[0]:
+            batch, _ = self._unconfirmed.pop(key)
+            for done in batch:
                 done(errors.TIMEOUT)
 
     def fail_all(self, error: ApiError) -> None:
         """Fail all reads."""
-        waiting = [*self.queue, *(done for _, done, _ in self._unapplied)]
-        waiting += [done for _, _, done in self._index_waits]
+        waiting = [*self.queue, *(wait.done for wait in self._unapplied)]
+        waiting += [wait.done for wait in self._index_waits]
         for batch, _ in self._unconfirmed.values():
             waiting += batch
-        self.queue, self._unconfirmed, self._index_waits = [], {}, []
+        self.queue = []
+        self._unconfirmed = {}
+        self._index_waits = []
         self._unapplied.clear()
         for done in waiting:
             done(error)

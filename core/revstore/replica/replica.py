@@ -180,6 +180,7 @@ class Replica(ReplicaView):
             try:
                 if not self.forks.admits(message):
                     continue
+                # A member that has lost its log may have voted in this term before.
                 if message.type in VOTE_TYPES and has_lost_log(self.cluster, message):
                     continue
                 self.consensus.step(message)
@@ -294,6 +295,7 @@ class Replica(ReplicaView):
     def _handle(self, ready: Ready) -> None:
         if ready.role is not None:
             self._on_role_changed(ready)
+        # These promise nothing, so followers can sync at the same time as the leader.
         if ready.messages:
             self._send(ready.messages)
         persist = ready.persist
@@ -387,9 +389,8 @@ class Replica(ReplicaView):
         self._set_term(self.consensus.status().term)
         # A leader that waits for its external log may resume its term, and its leases.
         may_resume = self.has_external_log and self.role is Role.CANDIDATE
-        if (was_leader or self.lessor.is_primary) and not (
-            self.is_leader or may_resume
-        ):
+        kept_leases = was_leader or self.lessor.is_primary
+        if kept_leases and not self.is_leader and not may_resume:
             self.leases.on_deposed()
         self.leadership.on_leader_changed()
         self.membership.on_leader_changed(self.leader)

@@ -83,9 +83,13 @@ class ReplicaView(ABC):
         self.multi_member = parts.consensus.capabilities.multi_member
         self.has_external_log = parts.consensus.capabilities.external_log
         self.authenticate = parts.auth.authenticate
-        self.store, self.wal, self.consensus = parts[1:4]
+        self.store = parts.store
+        self.wal = parts.wal
+        self.consensus = parts.consensus
         self.backend = parts.store.backend
-        self.hub, self.lessor, self.auth = parts[4:7]
+        self.hub = parts.hub
+        self.lessor = parts.lessor
+        self.auth = parts.auth
         self.alarms = Alarms(parts.store)
         self.cluster = ClusterState(parts.store)
         self.shell: Shell = GuardedShell(shell, self.fail)
