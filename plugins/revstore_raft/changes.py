@@ -115,6 +115,8 @@ def maybe_leave_joint(raft: Raft) -> None:
 
 def maybe_propose(raft: Raft, entries: Sequence[Entry]) -> bool:
     """Append proposed entries; return False if they were dropped."""
+    # A removed leader takes no new work. During a transfer, new entries would keep the
+    # target from catching up (thesis, section 3.10).
     if raft.tracker.get(raft.id) is None or raft.transfer_target != NONE:
         return False
     pending = raft.pending_change_index

@@ -35,18 +35,27 @@ def check_append(raft: Raft, message: Message) -> None:
     """Compare an append with the entries that it overlaps. Raises: DivergedError."""
     if not raft.config.detect_divergence:
         return
-    log, entries = raft.log, message.entries
+    log = raft.log
+    entries = message.entries
     _check_term(raft, message.index, message.log_term)
     if message.context:
         _check_fingerprint(raft, message.index, message.context)
     # The usual case: all entries are new.
     if not entries or message.index >= log.last_index:
         return
-    overlap = entries[: log.last_index - message.index]
+    _check_overlap(raft, entries[: log.last_index - message.index])
+
+
+def _check_overlap(raft: Raft, overlap: tuple[Entry, ...]) -> None:
+    """Compare the leader's entries with ours at the same indexes."""
     for entry in overlap:
         _check_term(raft, entry.index, entry.term)
-    first, end = max(overlap[0].index, log.first_index()), overlap[-1].index + 1
-    for own in (log.slice(first, end) or ()) if first < end else ():
+    first = max(overlap[0].index, raft.log.first_index())
+    end = overlap[-1].index + 1
+    # Compacted entries have no data left to compare.
+    if first >= end:
+        return
+    for own in raft.log.slice(first, end) or ():
         entry = overlap[own.index - overlap[0].index]
         if entry.term == own.term and entry.data != own.data and not _is_initial(own):
             _diverged(own.index)
@@ -57,7 +66,8 @@ def check_heartbeat(raft: Raft, message: Message) -> None:
 
     The leader only sends commit indexes that this member has acknowledged.
     """
-    log, index = raft.log, message.commit
+    log = raft.log
+    index = message.commit
     if index > log.last_index:
         raise OutdatedError(
             f"the leader has committed entry {index}, but the log ends at "

@@ -14,34 +14,43 @@ def handle_append(raft: Raft, message: Message) -> None:
     """Append the leader's entries, or reject them with a hint about where to retry."""
     divergence.check_append(raft, message)
     log = raft.log
-    sender, index = message.sender, message.index
     # A stale append must not replace committed entries. The logs match up to the commit
     # index, so the leader can continue from there.
-    if index < log.committed:
-        raft.send(MessageType.APP_RESP, sender, index=log.committed)
+    if message.index < log.committed:
+        raft.send(MessageType.APP_RESP, message.sender, index=log.committed)
         return
     is_commit_notice = not message.entries and message.commit > log.committed
-    last = log.maybe_append(message.log_term, index, message.entries, message.commit)
-    if last is not None:
-        position = raft.term, last
-        is_repeat = is_commit_notice and raft.acknowledged == position
-        if is_repeat and raft.config.skip_repeats:
-            # The earlier response may have been lost, so never skip two in a row.
-            raft.acknowledged = None
-        else:
-            raft.acknowledged = position
-            raft.send(MessageType.APP_RESP, sender, index=last)
+    last_index = log.maybe_append(
+        message.log_term, message.index, message.entries, message.commit
+    )
+    if last_index is None:
+        _reject_append(raft, message)
         return
-    # The logs differ at ``index``. Skip back over entries with a later term than the
-    # leader's entry, since they cannot match.
-    hint, term = log.conflict_by_term(min(index, log.last_index), message.log_term)
+    position = (raft.term, last_index)
+    is_repeat = is_commit_notice and raft.acknowledged == position
+    if is_repeat and raft.config.skip_repeats:
+        # A second response would tell the leader nothing. But the first may have been
+        # lost, so never skip two in a row.
+        raft.acknowledged = None
+        return
+    raft.acknowledged = position
+    # Our log may be longer, but the rest has not been compared with the leader's.
+    raft.send(MessageType.APP_RESP, message.sender, index=last_index)
+
+
+def _reject_append(raft: Raft, message: Message) -> None:
+    """Report that we lack the preceding entry, and where the logs may still match."""
+    # Our entries from a later term than that entry cannot match. Without the hint, each
+    # would cost the leader a round trip (paper, end of section 5.3).
+    search_from = min(message.index, raft.log.last_index)
+    hint_index, hint_term = raft.log.conflict_by_term(search_from, message.log_term)
     raft.send(
         MessageType.APP_RESP,
-        sender,
-        index=index,
-        log_term=term,
+        message.sender,
+        index=message.index,
+        log_term=hint_term,
         reject=True,
-        reject_hint=hint,
+        reject_hint=hint_index,
     )
 
 
@@ -56,6 +65,7 @@ def handle_heartbeat(raft: Raft, message: Message) -> None:
     divergence.check_heartbeat(raft, message)
     # We have acknowledged the entries up to this index, so they match the leader's.
     raft.log.commit_to(message.commit)
+    # With ``lease_reads``, the leader extends its lease when it gets the response.
     reads.promise_not_to_vote(raft)
     raft.send(MessageType.HEARTBEAT_RESP, message.sender, context=message.context)
 

@@ -172,13 +172,15 @@ class RaftLog:
         Matching entries are kept, because a delayed message must not truncate entries
         that a newer one has added (paper, figure 2, AppendEntries, step 3).
         """
-        # This check maintains the log matching property (paper, figure 3).
+        # Appending after a different entry would give two logs the same last entry but
+        # different histories, and votes compare only last entries (paper, section 5.3).
         if not self.matches(term, index):
             return None
         last_new = index + len(entries)
         conflict = self._find_conflict(entries)
         if conflict:
-            self.append(entries[conflict - index - 1 :])
+            matching_count = conflict - (index + 1)
+            self.append(entries[matching_count:])
         # Entries after ``last_new`` may differ from the leader's, and must not be
         # committed.
         self.commit_to(min(committed, last_new))
@@ -208,9 +210,10 @@ class RaftLog:
     def maybe_commit(self, term: int, index: int) -> bool:
         """Commit up to ``index`` if that entry is from ``term``; return True if so.
 
-        Paper, section 5.4.2: counting replicas is not enough to commit an entry from an
-        older term. Such an entry is committed together with the first entry of the
-        leader's term.
+        An entry from an older term is not safe even on a quorum: a candidate that lacks
+        it, but whose log ends in a later term, can still win and overwrite it. Once a
+        quorum has an entry from the leader's term, no such candidate can win, so that
+        commits the older entries too (paper, section 5.4.2 and figure 8).
         """
         if index <= self.committed or term == 0 or self.term(index) != term:
             return False
@@ -254,7 +257,8 @@ class RaftLog:
         """Return the last index that may be applied."""
         if allow_unstable:
             return self.committed
-        # The state machine must never get ahead of this member's durable log.
+        # A quorum can commit an entry before our own copy is durable. If we applied it,
+        # a crash could leave the state machine ahead of the log.
         return min(self.committed, self.unstable.offset - 1)
 
     def has_next_committed(self, allow_unstable: bool) -> bool:

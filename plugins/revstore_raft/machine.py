@@ -61,6 +61,16 @@ class _InFlight(msgspec.Struct):
     """Messages produced later that must also wait for this batch (C-02)."""
 
 
+class _Applying(msgspec.Struct, gc=False):
+    """A batch of committed entries that the shell has not applied completely."""
+
+    last_index: int
+    encoded_bytes: int
+    """Counts against ``committed_bytes_max``."""
+    payload_bytes: int
+    """Counts against ``uncommitted_bytes_max``."""
+
+
 class RaftConsensus(Consensus):
     """One Raft member; see ``Consensus`` for the contract."""
 
@@ -104,8 +114,8 @@ class RaftConsensus(Consensus):
         self._persisted = 0
         self._in_flight: deque[_InFlight] = deque()
         self._released_messages: list[Message] = []
-        self._to_apply: deque[tuple[int, int, int]] = deque()
-        """(last index, encoded bytes, payload bytes) of each batch being applied."""
+        """Messages whose batch has become durable, for the next ``Ready``."""
+        self._to_apply: deque[_Applying] = deque()
         self._reads: dict[bytes, _Epoch] = {}
         """This member's pending reads, oldest first."""
         self._dropped_reads: list[bytes] = []
@@ -119,9 +129,11 @@ class RaftConsensus(Consensus):
         step.tick(raft)
         if self._reads and raft.role is Role.FOLLOWER and raft.leader != NONE:
             retry_at = self._last_read_request + max(1, raft.config.election_ticks // 2)
-            # The last request or its response may have been lost.
+            # The last request or its response may have been lost. One retry serves all
+            # pending reads; see ``_take_confirmed_reads``.
             if raft.ticks >= retry_at:
-                self._request_read(next(reversed(self._reads)))
+                newest = next(reversed(self._reads))
+                self._request_read(newest)
 
     def step(self, message: Message) -> None:
         kind = message.type
@@ -141,12 +153,15 @@ class RaftConsensus(Consensus):
             raise UsageError("nothing to propose; pass at least one entry")
         raft = self._raft
         if raft.role is not Role.LEADER:
+            # The term and index stay 0 until the leader assigns them.
             entries = tuple([Entry(0, 0, item) for item in data])
             step.step(raft, Message(MessageType.PROP, sender=raft.id, entries=entries))
             return None
+        # The rest is ``changes.maybe_propose``, without building each entry twice.
         if raft.tracker.get(raft.id) is None or raft.transfer_target != NONE:
             raise ProposalDropped("leadership is being transferred")
-        term, first = raft.term, raft.log.last_index + 1
+        term = raft.term
+        first = raft.log.last_index + 1
         entries = tuple(
             [Entry(term, index, item) for index, item in enumerate(data, first)]
         )
@@ -231,27 +246,33 @@ class RaftConsensus(Consensus):
         output = self._output.take()
         read_states: tuple[ReadState, ...] = ()
         dropped: tuple[bytes, ...] = ()
+        epoch_term, _, _ = self._epoch
         if (
             output.read_states
             or self._dropped_reads
             or output.soft_state is not None
-            or self._epoch[0] != self._raft.term
+            or epoch_term != self._raft.term
         ):
-            read_states, dropped = self._take_reads(output.read_states)
+            read_states = self._take_confirmed_reads(output.read_states)
+            dropped = self._take_dropped_reads()
         if committed := output.committed:
             self._to_apply.append(
-                (committed[-1].index, output.committed_bytes, payload_size(committed))
+                _Applying(
+                    committed[-1].index, output.committed_bytes, payload_size(committed)
+                )
             )
         messages = output.messages
         after_persist: list[Message] = []
+        # Only a new term produces vote requests, and it changes the hard state.
         if output.hard_state is not None and messages:
-            # A vote request implies that the candidate voted for itself, so it must
-            # wait for the write too (C-01). Only a new term produces vote requests, so
-            # this scan rarely runs.
+            # Vote requests wait for the new term to be durable (C-01). After a crash,
+            # we could otherwise campaign in that term again with a shorter log, and
+            # count a vote that was granted to the longer one.
             after_persist = [m for m in messages if m.type is MessageType.VOTE]
             if after_persist:
                 messages = [m for m in messages if m.type is not MessageType.VOTE]
-        released, self._released_messages = self._released_messages, []
+        released = self._released_messages
+        self._released_messages = []
         persist, waiting = self._take_persist(output, after_persist)
         soft = output.soft_state
         return Ready(
@@ -273,10 +294,13 @@ class RaftConsensus(Consensus):
         needs_write = output.must_sync or output.snapshot is not None
         if not needs_write and not output.after_append and not after_persist:
             return None, ()
-        id = self._raft.id
+        own_id = self._raft.id
         self_responses: list[Message] = []
         for message in output.after_append:
-            (self_responses if message.to == id else after_persist).append(message)
+            if message.to == own_id:
+                self_responses.append(message)
+            else:
+                after_persist.append(message)
         if needs_write:
             self._sequence += 1
             state = self._output.hard_state
@@ -294,6 +318,8 @@ class RaftConsensus(Consensus):
             if self_responses:
                 self._step_all(self_responses)
             return None, tuple(after_persist)
+        # Nothing new has to be written, but these messages may vouch for a write that
+        # is still in progress, as the response to a repeated append does (C-02).
         newest = self._in_flight[-1]
         newest.self_responses += self_responses
         newest.peer_messages += after_persist
@@ -309,6 +335,7 @@ class RaftConsensus(Consensus):
         while in_flight and in_flight[0].sequence <= sequence:
             batch = in_flight.popleft()
             self._released_messages += batch.peer_messages
+            # Only now do our own vote and entries count toward a quorum (C-04).
             self._step_all(batch.self_responses)
             if batch.append_done is not None:
                 self._finish_append(batch.append_done)
@@ -319,7 +346,8 @@ class RaftConsensus(Consensus):
             # A snapshot replaces the state machine as well as the log, so it counts as
             # applied and supersedes any entries being applied.
             log = self._raft.log
-            log.applied_to(log.applied, sum(size for _, size, _ in self._to_apply))
+            superseded_bytes = sum(batch.encoded_bytes for batch in self._to_apply)
+            log.applied_to(log.applied, superseded_bytes)
             self._to_apply.clear()
             self._conf_state = append_done.snapshot.meta.conf_state
             self._latest_conf_state = self._conf_state
@@ -336,13 +364,14 @@ class RaftConsensus(Consensus):
                 f"{raft.log.applying}"
             )
         self._conf_state = self._latest_conf_state
-        size = payload = 0
-        while self._to_apply and self._to_apply[0][0] <= index:
-            _, batch_size, batch_payload = self._to_apply.popleft()
-            size += batch_size
-            payload += batch_payload
-        storage_reports.applied_to(raft, index, size)
-        storage_reports.release_uncommitted(raft, payload)
+        encoded_bytes = 0
+        payload_bytes = 0
+        while self._to_apply and self._to_apply[0].last_index <= index:
+            batch = self._to_apply.popleft()
+            encoded_bytes += batch.encoded_bytes
+            payload_bytes += batch.payload_bytes
+        storage_reports.applied_to(raft, index, encoded_bytes)
+        storage_reports.release_uncommitted(raft, payload_bytes)
 
     def status(self) -> Status:
         raft = self._raft
@@ -384,35 +413,44 @@ class RaftConsensus(Consensus):
         self._last_read_request = self._raft.ticks
         entry = Entry(0, 0, context, EntryType.NORMAL)
         # The response repeats our commit index, for ``divergence.check_read``.
-        kind, commit = MessageType.READ_INDEX, self._raft.log.committed
-        step.step(self._raft, Message(kind, entries=(entry,), commit=commit))
+        commit = self._raft.log.committed
+        request = Message(MessageType.READ_INDEX, entries=(entry,), commit=commit)
+        step.step(self._raft, request)
 
-    def _take_reads(
+    def _take_confirmed_reads(
         self, confirmed: list[ReadState]
-    ) -> tuple[tuple[ReadState, ...], tuple[bytes, ...]]:
-        """Return the confirmed reads and the dropped ones."""
+    ) -> tuple[ReadState, ...]:
+        """Remove and return the pending reads that these confirmations cover."""
         pending = self._reads
         states: list[ReadState] = []
         for state in confirmed:
+            # A retry can be answered twice, and a dropped read late.
             if state.context not in pending:
                 continue
-            # Confirming a read also confirms all earlier ones.
+            # The index was current after all earlier reads had arrived, so it is recent
+            # enough for them too (C-05).
             while pending:
                 oldest = next(iter(pending))
                 del pending[oldest]
                 states.append(ReadState(state.index, oldest))
                 if oldest == state.context:
                     break
+        return tuple(states)
+
+    def _take_dropped_reads(self) -> tuple[bytes, ...]:
+        """Remove and return the reads that the shell must retry or fail."""
+        pending = self._reads
         epoch = self._current_epoch()
         if epoch != self._epoch:
             self._epoch = epoch
-            # Reads from an earlier epoch may never be confirmed.
+            # A leader forgets its reads when it steps down, so they could wait forever.
             stale_reads = [context for context in pending if pending[context] != epoch]
             for context in stale_reads:
                 del pending[context]
             self._dropped_reads += stale_reads
-        dropped, self._dropped_reads = tuple(self._dropped_reads), []
-        return tuple(states), dropped
+        dropped = tuple(self._dropped_reads)
+        self._dropped_reads = []
+        return dropped
 
     def _snapshot_position(self) -> Snapshot | None:
         """Return an empty snapshot at the applied index, for a lagging follower.

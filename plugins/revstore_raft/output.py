@@ -50,7 +50,8 @@ class OutputCollector:
         raft = self._raft
         log = raft.log
         unstable = log.unstable
-        soft, hard = self._soft_state, self.hard_state
+        soft = self._soft_state
+        hard = self.hard_state
         return bool(
             raft.messages
             or raft.after_append
@@ -69,39 +70,51 @@ class OutputCollector:
         )
 
     def take(self) -> Output:
+        """Return what has changed since the last call, and mark it as in progress."""
         raft = self._raft
         log = raft.log
         unstable = log.unstable
+
+        soft = None
+        reported = self._soft_state
+        if reported.leader != raft.leader or reported.role is not raft.role:
+            soft = self._soft_state = raft.soft_state()
+
+        hard = None
         previous = self.hard_state
         term_or_vote_changed = previous.term != raft.term or previous.vote != raft.vote
-        soft = hard = append_done = snapshot = None
-        if self._soft_state.leader != raft.leader or (
-            self._soft_state.role is not raft.role
-        ):
-            soft = self._soft_state = raft.soft_state()
         if term_or_vote_changed or previous.commit != log.committed:
             hard = self.hard_state = raft.hard_state()
             _check_monotonic(previous, hard)
+
         entries: tuple[Entry, ...] = ()
+        snapshot = None
+        append_done = None
         if unstable.entries or unstable.snapshot is not None:
             entries = unstable.next_entries()
             snapshot = unstable.next_snapshot()
             append_done = self._append_done(snapshot)
             unstable.accept()
+        # Other members rely on the term, the vote and the entries. A lost commit index
+        # can be learned again (thesis, section 3.8).
+        must_sync = term_or_vote_changed or bool(entries)
+
         committed = log.next_committed(self._allow_unstable)
         is_limited = committed and log.applying_bytes_max < NO_LIMIT
+        committed_bytes = entries_size(committed) if is_limited else 0
+
         output = Output(
             soft,
             hard,
             entries,
             snapshot,
             committed,
-            entries_size(committed) if is_limited else 0,
+            committed_bytes,
             raft.messages,
             raft.after_append,
             append_done,
             raft.read_states,
-            term_or_vote_changed or bool(entries),
+            must_sync,
         )
         raft.messages = []
         raft.after_append = []
@@ -109,7 +122,7 @@ class OutputCollector:
             raft.read_states = []
         if committed:
             log.accept_applying(
-                committed[-1].index, output.committed_bytes, self._allow_unstable
+                committed[-1].index, committed_bytes, self._allow_unstable
             )
         return output
 

@@ -54,7 +54,8 @@ class Inflights:
         """Free all messages up to and including the acknowledged index."""
         items = self._items
         while items and items[0][0] <= index:
-            self._bytes -= items.popleft()[1]
+            _, size = items.popleft()
+            self._bytes -= size
 
     def full(self) -> bool:
         return len(self._items) >= self.count_max or self._bytes >= self.bytes_max
@@ -128,18 +129,22 @@ class Progress:
         """Record that ``count`` entries were sent, starting at ``next``."""
         if self.state is _REPLICATE:
             if count:
+                # Assume that the entries arrive, so that the next append need not wait
+                # for a round trip. A rejection undoes this (thesis, section 10.2.2).
                 self.next += count
                 self.inflights.add(self.next - 1, size)
-            # If the window is full, wait for a response.
+            # Without a limit, appends would pile up on the way to a slow follower.
             self.flow_paused = self.inflights.full()
         elif self.state is _PROBE:
             if count:
+                # ``next`` is a guess, so more entries could be sent in vain.
                 self.flow_paused = True
         else:
             raise InvariantViolation("an append was sent while a snapshot was pending")
 
     def maybe_update(self, index: int) -> bool:
         """Record an acknowledged index; return True if it is new."""
+        # Responses can arrive twice, or out of order.
         if index <= self.match:
             return False
         self.match = index

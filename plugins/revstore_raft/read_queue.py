@@ -17,6 +17,7 @@ import msgspec
 from revstore.interfaces.consensus import Message
 
 _CONTEXT = struct.Struct(">QQ")
+"""A round's number, and the leader's tick at its start."""
 
 
 class WaitingRead(msgspec.Struct, frozen=True):
@@ -49,10 +50,11 @@ class ReadQueue:
         return _CONTEXT.pack(self._round, tick)
 
     def add(self, index: int, request: Message) -> None:
+        """Queue a read for the next round, which the caller starts."""
         self.waiting.append(WaitingRead(self._round + 1, index, request))
 
     def acknowledge(self, member: int, context: bytes) -> bool:
-        """Record a heartbeat response; return False if it is stale."""
+        """Record a heartbeat response; return False if it names no round of ours."""
         if len(context) != _CONTEXT.size:
             return False
         round, tick = _CONTEXT.unpack(context)

@@ -18,7 +18,11 @@ from revstore_raft.state import NONE, Raft
 
 
 def handle_request(raft: Raft, message: Message) -> None:
-    """Handle a read request from this member or a follower."""
+    """Handle a read request from this member or a follower.
+
+    As in etcd, the request and its response carry the read's context as the data of
+    their only entry.
+    """
     # The sender retries if it gets no response.
     if len(message.entries) != 1 or raft.reads.size() >= REMOTE_READS_MAX:
         return
@@ -32,7 +36,8 @@ def release_postponed(raft: Raft) -> None:
     """Serve the reads that waited for the first commit of the term."""
     queue = raft.reads
     if queue.postponed and committed_in_term(raft):
-        released, queue.postponed = queue.postponed, []
+        released = queue.postponed
+        queue.postponed = []
         for message in released:
             _serve(raft, message)
 
@@ -53,6 +58,9 @@ def handle_confirmation(raft: Raft, message: Message) -> None:
         return
     while queue.waiting:
         round = queue.waiting[0].round
+        # A successor needs the vote of someone in this quorum, and all of them were
+        # still in our term after the read arrived. So no newer leader had committed
+        # anything by then (thesis, section 6.4).
         if not raft.tracker.is_quorum([raft.id, *queue.responders(round)]):
             return
         for read in queue.take(round):
@@ -68,8 +76,9 @@ def handle_response(raft: Raft, message: Message) -> None:
 
 
 def committed_in_term(raft: Raft) -> bool:
-    # A leader's commit index may lag until it commits an entry from its own term
-    # (thesis, section 6.4).
+    # A new leader has all committed entries, but does not know how far they go until it
+    # commits one itself. An earlier read could miss a write that its predecessor has
+    # acknowledged (thesis, section 6.4).
     return raft.log.committed >= raft.term_first_index
 
 
@@ -82,6 +91,8 @@ def has_lease(raft: Raft) -> bool:
     valid_ticks = election_ticks - 1 - max(1, election_ticks // 5)
     if valid_ticks < 1:
         return False
+    # Count from when a round was sent, which is before any promise began. Counting from
+    # a delayed response would let the lease outlast the promise.
     responders = raft.reads.responders_since(raft.ticks - valid_ticks + 1)
     return raft.tracker.is_quorum([raft.id, *responders])
 
@@ -95,18 +106,21 @@ def promise_not_to_vote(raft: Raft) -> None:
 
 
 def _serve(raft: Raft, message: Message) -> None:
+    """Respond with the current commit index, once our leadership is certain."""
     index = raft.log.committed
     if raft.tracker.is_sole_voter(raft.id) or has_lease(raft):
         _respond(raft, message, index)
         return
-    # The heartbeats must be sent after the index is recorded.
+    # We may have been deposed without knowing it. Responses to earlier heartbeats
+    # cannot rule that out, so the read is queued first and waits for a new round.
     raft.reads.add(index, message)
     replication.broadcast_heartbeat(raft)
 
 
 def _respond(raft: Raft, request: Message, index: int) -> None:
     if request.sender in (NONE, raft.id):
-        raft.read_states.append(ReadState(index, request.entries[0].data))
+        context = request.entries[0].data
+        raft.read_states.append(ReadState(index, context))
     else:
         progress = raft.tracker.get(request.sender)
         raft.send(

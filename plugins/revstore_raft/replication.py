@@ -37,10 +37,12 @@ def append_as_leader(raft: Raft, entries: tuple[Entry, ...]) -> bool:
         return False
     raft.uncommitted_bytes = uncommitted + size
     raft.log.append(entries)
-    id, last = raft.id, entries[-1].index
-    # The leader acknowledges its own entries just as a follower would, with a response
-    # that is delivered once they are durable.
-    raft.after_append.append(Message(_APP_RESP, id, id, raft.term, 0, last))
+    last_index = entries[-1].index
+    # The leader acknowledges its own entries as a follower would, once they are
+    # durable. Counting them now could commit an entry that a crash leaves on less than
+    # a quorum (thesis, section 10.2.1).
+    response = Message(_APP_RESP, raft.id, raft.id, raft.term, index=last_index)
+    raft.after_append.append(response)
     return True
 
 
@@ -58,7 +60,8 @@ def maybe_send_append(
     if progress.flow_paused or progress.state is _SNAPSHOT:
         return False
     log = raft.log
-    # The follower rejects the append unless it has this preceding entry.
+    # The follower rejects the append unless it has this preceding entry. By induction,
+    # accepting it shows that the logs match from their start (paper, section 5.3).
     previous = progress.next - 1
     previous_term = log.term(previous)
     if previous_term is None:
@@ -115,7 +118,6 @@ def _maybe_send_snapshot(raft: Raft, to: int, progress: Progress) -> bool:
 
 def maybe_commit(raft: Raft) -> bool:
     """Commit entries that are durable on a quorum; return True if there were any."""
-    # Only an entry from the current term can be committed (paper, section 5.4.2).
     return raft.log.maybe_commit(raft.term, raft.tracker.committed())
 
 
@@ -126,11 +128,16 @@ def broadcast_heartbeat(raft: Raft) -> None:
     for member, progress in raft.tracker.members:
         if member == raft.id:
             continue
-        # The follower must not commit entries after ``match``, because they may differ.
+        # A heartbeat names no preceding entry to check. After ``match``, the follower
+        # may still have a former leader's entries, and must not commit those.
         commit = min(progress.match, committed)
-        term = (raft.log.term(commit) or 0) if raft.config.detect_divergence else 0
+        log_term = (raft.log.term(commit) or 0) if raft.config.detect_divergence else 0
         raft.send(
-            MessageType.HEARTBEAT, member, log_term=term, commit=commit, context=context
+            MessageType.HEARTBEAT,
+            member,
+            log_term=log_term,
+            commit=commit,
+            context=context,
         )
         progress.sent_commit = commit
 

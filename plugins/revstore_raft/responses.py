@@ -37,27 +37,30 @@ def handle_append_response(raft: Raft, message: Message) -> None:
         # Reads have to wait for the first commit of the term.
         if raft.reads.postponed:
             reads.release_postponed(raft)
+        # Followers cannot apply the entries until they hear of the commit.
         broadcast_append(raft)
     elif is_follower and progress.can_bump_commit(raft.log.committed):
+        # This follower missed a commit, and would otherwise wait for a heartbeat.
         maybe_send_append(raft, member, progress, send_if_empty=True)
     if is_follower:
         # There may be room for several messages in the window.
         while maybe_send_append(raft, member, progress, send_if_empty=False):
             pass
+    # The transfer was waiting for its target to catch up (thesis, section 3.10).
     if member == raft.transfer_target and progress.match == raft.log.last_index:
         transfer.send_timeout_now(raft, member)
 
 
 def _advance(raft: Raft, progress: Progress, index: int) -> bool:
     """Record an acknowledged index; return True if the progress changed."""
-    if not progress.maybe_update(index) and not (
-        # A response to an empty append acknowledges no new entry, but shows that a
-        # follower in PROBE is reachable again.
-        progress.match == index and progress.state is _PROBE
-    ):
-        return False
-    # The logs match, so further appends can be sent without waiting for responses.
+    if not progress.maybe_update(index):
+        # A response to an empty append acknowledges no new entry. It must still end a
+        # probe, or an idle leader would probe this follower forever.
+        ends_probe = progress.match == index and progress.state is _PROBE
+        if not ends_probe:
+            return False
     if progress.state is _PROBE:
+        # The logs match, so further appends can be sent without waiting for responses.
         progress.become_replicate()
     elif progress.state is _REPLICATE:
         progress.inflights.free_up_to(index)
@@ -83,6 +86,7 @@ def _handle_rejection(raft: Raft, message: Message, progress: Progress) -> None:
 
 
 def handle_heartbeat_response(raft: Raft, message: Message) -> None:
+    """Resume replication to a follower that is behind, and confirm reads."""
     progress = raft.tracker.get(message.sender)
     if progress is None:
         return
@@ -90,7 +94,9 @@ def handle_heartbeat_response(raft: Raft, message: Message) -> None:
     # Allow one more append, so lost messages cannot stall the follower forever.
     progress.flow_paused = False
     if progress.match < raft.log.last_index or progress.state is _PROBE:
-        # An empty append reveals a loss. Reads cause many heartbeats in each tick.
+        # Appends have no timer: a lost one shows when the follower rejects the next, so
+        # send one even if it is empty. Once per tick is enough, although reads cause
+        # many more heartbeats.
         is_repeat = progress.state is _REPLICATE and progress.checked_at == raft.ticks
         send_if_empty = not (is_repeat and raft.config.skip_repeats)
         progress.checked_at = raft.ticks

@@ -59,6 +59,7 @@ def become_candidate(raft: Raft) -> None:
 
 
 def become_leader(raft: Raft) -> None:
+    """Lead the current term and append its first entry, which the caller sends."""
     _enter(raft, Role.LEADER)
     _reset(raft, raft.term)
     raft.leader = raft.id
@@ -67,13 +68,15 @@ def become_leader(raft: Raft) -> None:
         raise InvariantViolation("a non-member was elected leader")
     # The leader tracks its own progress the same way as a follower's.
     self_progress.become_replicate()
+    # The leader is part of the quorum that ``election.check_quorum`` looks for.
     self_progress.recent_active = True
     # The log may contain an unapplied membership change. It is cheaper to block new
     # changes until the existing entries are applied than to search for it.
     raft.pending_change_index = raft.log.last_index
     raft.term_first_index = raft.log.last_index + 1
-    # Older entries can only be committed along with one from this term, so append
-    # one right away (paper, sections 5.4.2 and 8).
+    # Older entries can only be committed along with one from this term. Without this
+    # entry, they and all reads would wait for the next write (paper, sections 5.4.2 and
+    # 8).
     empty_entry = Entry(raft.term, raft.term_first_index)
     if not replication.append_as_leader(raft, (empty_entry,)):
         raise InvariantViolation("a new leader's empty entry was rejected")
@@ -86,18 +89,40 @@ def _enter(raft: Raft, role: Role) -> None:
 
 
 def _reset(raft: Raft, term: int) -> None:
+    """Move to ``term``, and forget what belonged to the previous role."""
+    _set_term(raft, term)
+    raft.leader = NONE
+    raft.tracker.votes.clear()
+    raft.election_elapsed = 0
+    randomize_election_timeout(raft)
+    _reset_leader_state(raft)
+    _reset_progress(raft)
+
+
+def _set_term(raft: Raft, term: int) -> None:
     if term < raft.term:
         raise InvariantViolation(f"term went backwards from {raft.term} to {term}")
+    # The vote outlives a role change within its term. A candidate that has given up
+    # could otherwise vote a second time (paper, section 5.2).
     if term != raft.term:
         raft.term = term
         raft.vote = NONE
-    raft.leader = NONE
-    raft.election_elapsed = 0
+
+
+def _reset_leader_state(raft: Raft) -> None:
     raft.heartbeat_elapsed = 0
-    randomize_election_timeout(raft)
     raft.transfer_target = NONE
     raft.lease_invalidated = False
-    raft.tracker.votes.clear()
+    raft.pending_change_index = 0
+    # Existing entries are not counted, which ``release_uncommitted`` allows for.
+    raft.uncommitted_bytes = 0
+    # Responses to an earlier term's heartbeats do not show who leads this one.
+    raft.reads = ReadQueue()
+
+
+def _reset_progress(raft: Raft) -> None:
+    # Another leader may replace what the followers have acknowledged, so each term
+    # probes their logs anew, backwards from the end of ours (paper, section 5.3).
     next_index = raft.log.last_index + 1
     for member, progress in raft.tracker.members:
         progress.reset(next_index)
@@ -105,10 +130,6 @@ def _reset(raft: Raft, term: int) -> None:
             # The last entries may not be durable yet. This is safe, because only
             # entries from the new term are committed by counting replicas.
             progress.match = raft.log.last_index
-    raft.pending_change_index = 0
-    # Existing entries are not counted, which ``release_uncommitted`` allows for.
-    raft.uncommitted_bytes = 0
-    raft.reads = ReadQueue()
 
 
 def randomize_election_timeout(raft: Raft) -> None:

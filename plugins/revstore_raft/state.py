@@ -40,6 +40,7 @@ _CAMPAIGN_TYPES = frozenset(
     }
 )
 _LOG_ID_TYPES = _CAMPAIGN_TYPES | {MessageType.HEARTBEAT}
+"""Messages whose ``vote`` field carries the sender's log ID; see ``ConsensusStart``."""
 _TERMLESS_TYPES = frozenset({MessageType.PROP, MessageType.READ_INDEX})
 """Requests that carry no term, because they go to whichever member is leader."""
 _AFTER_APPEND_TYPES = frozenset(
@@ -86,13 +87,16 @@ class Raft:
 
     # Volatile state on leaders.
     term_first_index: int = 0
+    """Index of the empty entry that began this term. Reads wait for its commit."""
     heartbeat_elapsed: int = 0
     transfer_target: int = NONE
+    """The member that is to take over. Proposals are dropped while it is set."""
     lease_invalidated: bool = False
     """Set by a leadership transfer, whose target may be elected despite the lease."""
     pending_change_index: int = 0
     """The next membership change can be proposed once this index is applied."""
     uncommitted_bytes: int = 0
+    """Payload appended in this term. It is released on apply, not on commit."""
     reads: ReadQueue = field(default_factory=ReadQueue)
 
     # Output.
@@ -160,7 +164,8 @@ class Raft:
             reject_hint,
             context,
         )
-        # The term, vote and log must be durable before we respond.
+        # The receiver counts these toward a quorum. If a crash could undo them, a term
+        # could get two leaders, or a committed entry be lost (thesis, section 3.8).
         if kind in _AFTER_APPEND_TYPES:
             self.after_append.append(message)
         elif to == self.id:

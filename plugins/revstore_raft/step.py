@@ -61,13 +61,18 @@ _FROM_LEADER = frozenset({MessageType.APP, MessageType.HEARTBEAT, MessageType.SN
 
 
 def tick(raft: Raft) -> None:
+    """Advance the member's only clock by one tick."""
     raft.ticks += 1
     if raft.role is Role.LEADER:
         _tick_leader(raft)
-        return
+    else:
+        _tick_election(raft)
+
+
+def _tick_election(raft: Raft) -> None:
     raft.election_elapsed += 1
-    # If we have not heard from the leader for a full election timeout, assume it has
-    # failed (paper, section 5.2).
+    # Silence for this long means that the leader has probably failed, or that the last
+    # election had no winner (paper, section 5.2).
     if raft.election_elapsed >= raft.randomized_election_ticks and raft.promotable():
         raft.election_elapsed = 0
         step(raft, Message(MessageType.HUP, sender=raft.id))
@@ -80,7 +85,8 @@ def _tick_leader(raft: Raft) -> None:
         raft.election_elapsed = 0
         if raft.config.check_quorum:
             election.check_quorum(raft)
-        # A leadership transfer that takes longer than an election timeout is aborted.
+        # A transfer blocks proposals, so give up on a target that has not taken over by
+        # now (thesis, section 3.10).
         raft.transfer_target = NONE
     # The quorum check may have made this member a follower.
     if raft.role is not Role.LEADER:
@@ -94,15 +100,9 @@ def step(raft: Raft, message: Message) -> None:
     """Process a message. Raises: ProposalDropped."""
     kind = message.type
     if message.term != 0:
-        if kind in _VOTE_REQUESTS and message.context != CAMPAIGN_TRANSFER:
-            # The leader relies on this promise to serve reads without a quorum check.
-            if reads.has_promised_not_to_vote(raft):
-                return
-            # A removed or partitioned member must not disrupt the leader (thesis,
-            # section 4.2.3).
-            if message.term > raft.term and election.in_lease(raft):
-                return
-        # Our term is stale (paper, section 5.1).
+        # This comes first, because the request's term alone would depose the leader.
+        if kind in _VOTE_REQUESTS and _ignores_candidate(raft, message):
+            return
         if message.term > raft.term:
             _handle_higher_term(raft, message)
         elif message.term < raft.term:
@@ -113,7 +113,22 @@ def step(raft: Raft, message: Message) -> None:
         handler(raft, message)
 
 
+def _ignores_candidate(raft: Raft, request: Message) -> bool:
+    """Return True if a vote request must be dropped to protect the current leader."""
+    # The leader has asked for this election, and has given up its lease.
+    if request.context == CAMPAIGN_TRANSFER:
+        return False
+    # The leader serves reads on this promise. They would miss the writes of a successor
+    # that is elected before it expires (thesis, section 6.4.1).
+    if reads.has_promised_not_to_vote(raft):
+        return True
+    # A removed or partitioned member gets no heartbeats, and would depose a working
+    # leader after each of its timeouts (thesis, section 4.2.3).
+    return request.term > raft.term and election.in_lease(raft)
+
+
 def _handle_higher_term(raft: Raft, message: Message) -> None:
+    """Step down, because the newer term may have a leader (paper, section 5.1)."""
     kind = message.type
     # A pre-vote carries a future term, which must not change ours.
     if kind is MessageType.PRE_VOTE:
@@ -127,6 +142,11 @@ def _handle_higher_term(raft: Raft, message: Message) -> None:
 
 
 def _handle_lower_term(raft: Raft, message: Message) -> None:
+    """Tell a stale sender our term, if it might not learn it otherwise.
+
+    Its request is never followed, or a deposed leader could overwrite its successor's
+    entries (paper, section 5.1).
+    """
     kind = message.type
     config = raft.config
     if kind in (MessageType.HEARTBEAT, MessageType.APP):
@@ -151,6 +171,7 @@ def _handle_lower_term(raft: Raft, message: Message) -> None:
 
 
 def _hup(raft: Raft, message: Message) -> None:
+    """Handle HUP, which is etcd's name for a member's own request to campaign."""
     kind = Campaign.PRE_VOTE if raft.config.pre_vote else Campaign.ELECTION
     election.start_campaign(raft, kind)
 
@@ -185,6 +206,7 @@ def _follow_sender(handler: Handler) -> Handler:
     """Wrap a candidate's handler to step down and follow the sender first."""
 
     def handle(raft: Raft, message: Message) -> None:
+        # The sender has won this term, so we no longer can (paper, section 5.2).
         roles.become_follower(raft, message.term, message.sender)
         handler(raft, message)
 
@@ -210,7 +232,8 @@ def _forget_leader(raft: Raft, message: Message) -> None:
 
 
 def _timeout_now(raft: Raft, message: Message) -> None:
-    # The leader itself has requested the election, so skip the pre-vote.
+    # Skip the pre-vote. It protects a working leader, and this one wants to be
+    # replaced.
     election.start_campaign(raft, Campaign.TRANSFER)
 
 

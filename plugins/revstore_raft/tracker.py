@@ -71,7 +71,8 @@ class Tracker:
 
     def committed(self) -> int:
         """Return the highest index that is durable on a quorum."""
-        incoming, outgoing = self._incoming, self._outgoing
+        incoming = self._incoming
+        outgoing = self._outgoing
         if len(incoming) == 1 and not outgoing:
             return incoming[0].match
         matches = [progress.match for progress in incoming]
@@ -102,9 +103,10 @@ def majority_committed(acknowledged: Collection[int]) -> int:
     count = len(acknowledged)
     if count == 0:
         return NO_LIMIT
-    # A quorum is n // 2 + 1 voters (paper, section 5.3). In ascending order, that many
-    # have acknowledged this index or a later one.
-    return sorted(acknowledged)[count - (count // 2 + 1)]
+    # More than half, so that the voters of any later election include one that has the
+    # entry (paper, section 5.4.1).
+    quorum = count // 2 + 1
+    return sorted(acknowledged)[-quorum]
 
 
 def joint_committed(incoming: Collection[int], outgoing: Collection[int]) -> int:

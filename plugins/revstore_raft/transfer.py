@@ -16,15 +16,20 @@ def handle_transfer(raft: Raft, message: Message) -> None:
     """Transfer leadership to ``message.sender``."""
     target = message.sender
     progress = raft.tracker.get(target)
-    if progress is None or progress.learner or raft.transfer_target == target:
+    if progress is None or progress.learner:
         return
-    raft.transfer_target = NONE
+    # A repeated request must not extend the time for which proposals are dropped.
+    if target == raft.transfer_target:
+        return
+    # A transfer to the leader itself cancels the one in progress.
     if target == raft.id:
+        raft.transfer_target = NONE
         return
-    # The transfer is aborted after one election timeout.
+    # The transfer is aborted when this timer expires, so give it a whole timeout.
     raft.election_elapsed = 0
     raft.transfer_target = target
-    # The target must catch up first, or it could lose the election.
+    # Voters would reject a target whose log is behind theirs. If it has to catch up,
+    # ``responses.handle_append_response`` continues the transfer.
     if progress.match == raft.log.last_index:
         send_timeout_now(raft, target)
     else:

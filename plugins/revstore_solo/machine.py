@@ -61,6 +61,7 @@ class SoloConsensus(Consensus):
         self._hard_state: HardState | None = HardState(
             self._term, self._id, self._commit
         )
+        """The new term and vote, until the first batch takes them to the log."""
         self._role_changed = True
         self._waiting_reads: list[bytes] = []
         self._read_states: list[ReadState] = []
@@ -74,7 +75,8 @@ class SoloConsensus(Consensus):
         """Ignore the message: there are no other members."""
 
     def propose(self, data: Sequence[bytes]) -> tuple[int, int]:
-        term, first = self._term, self._last_index + 1
+        term = self._term
+        first = self._last_index + 1
         self._last_index += len(data)
         self._new_entries += map(Entry, repeat(term), count(first), data)
         return term, first
@@ -90,6 +92,8 @@ class SoloConsensus(Consensus):
         return self._conf_state
 
     def read_index(self, context: bytes) -> None:
+        # The stored commit index lags behind the log. Until this term's first commit, a
+        # read at that index could miss writes acknowledged before the restart.
         if self._commit >= self._term_first_index:
             self._read_states.append(ReadState(self._commit, context))
         else:
@@ -121,7 +125,8 @@ class SoloConsensus(Consensus):
     def ready(self) -> Ready:
         read_states = tuple(self._read_states)
         self._read_states.clear()
-        role_changed, self._role_changed = self._role_changed, False
+        role_changed = self._role_changed
+        self._role_changed = False
         return Ready(
             persist=self._take_persist() if self._new_entries else None,
             committed=self._take_committed(),
@@ -135,7 +140,8 @@ class SoloConsensus(Consensus):
         entries = tuple(self._new_entries)
         self._new_entries.clear()
         self._in_flight.append(entries)
-        hard_state, self._hard_state = self._hard_state, None
+        hard_state = self._hard_state
+        self._hard_state = None
         return Persist(self._sequence, hard_state, entries)
 
     def _take_committed(self) -> tuple[Entry, ...]:
@@ -156,12 +162,12 @@ class SoloConsensus(Consensus):
         return entries
 
     def persisted(self, sequence: int) -> None:
-        # Even a lone member must not commit entries before they are durable (etcd
-        # #14370).
         if not self._persisted <= sequence <= self._sequence:
             raise InvariantViolation(
                 f"persisted({sequence}) after {self._persisted} of {self._sequence}"
             )
+        # The only disk is the whole quorum. Committing before it has synced would
+        # acknowledge writes that a crash can lose (C-04, etcd #14370).
         for _ in range(sequence - self._persisted):
             self._committed += self._in_flight.popleft()
         self._persisted = sequence

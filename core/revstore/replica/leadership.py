@@ -22,6 +22,7 @@ class Leadership:
         self._replica = replica
         self._elected_at = -inf
         self._leaderless_since: float | None = None
+        """None while there is a leader; infinite once its loss has been reported."""
         self._leader = 0
         self._term = replica.term
         self.changes = 0
@@ -30,16 +31,20 @@ class Leadership:
     def on_leader_changed(self) -> None:
         """Record that the leader has changed."""
         replica = self._replica
-        leader, now = replica.leader, replica.clock.now()
+        leader = replica.leader
+        now = replica.clock.now()
         if leader:
             self._elected_at = now
-            self.changes += leader != self._leader
+            if leader != self._leader:
+                self.changes += 1
         if self._leader and replica.term > self._term:
             # The leader was not just lost: its successor is being elected.
             self._expect_new_leader()
-        self._leader, self._term = leader, replica.term
+        self._leader = leader
+        self._term = replica.term
 
     def _expect_new_leader(self) -> None:
+        """Let requests wait for the election, instead of failing for lack of a leader."""
         replica = self._replica
         timeout_s = replica.settings.election_timeout_s
         replica.leader_changes_until = replica.clock.now() + timeout_s
@@ -50,14 +55,15 @@ class Leadership:
         status = replica.consensus.status()
         is_reachable = replica.is_reachable or (lambda member: True)
         voters = set(status.conf_state.voters) - {replica.member_id}
-        rows = [
-            row
-            for row in status.progress
-            if row.id in voters and row.recent_active and row.match >= index
+        peers = [
+            peer
+            for peer in status.progress
+            if peer.id in voters and peer.recent_active and peer.match >= index
         ]
-        # A member that has just stopped still counts as active.
-        rows.sort(key=lambda row: (not is_reachable(row.id), -row.match))
-        return [row.id for row in rows]
+        # A member that has just stopped still counts as active, so prefer connected
+        # ones. Then prefer the longest log: writes wait while the target catches up.
+        peers.sort(key=lambda peer: (not is_reachable(peer.id), -peer.match))
+        return [peer.id for peer in peers]
 
     def hand_over(self, successor: int) -> None:
         """Start a transfer to one of the ``successors``; needs ``transfer_leader``."""
@@ -67,20 +73,31 @@ class Leadership:
 
     def tick(self, now: float) -> None:
         """Campaign if this is the only voter, and report leader loss."""
-        replica = self._replica
-        if replica.leader:
+        if self._replica.leader:
             self._leaderless_since = None
             return
+        self._campaign_if_only_voter()
+        self._report_lost_leader(now)
+
+    def _campaign_if_only_voter(self) -> None:
+        """Skip the election timeout, since there is no other leader to wait for."""
+        replica = self._replica
         status = replica.consensus.status()
         is_only_voter = status.conf_state.voters == (replica.member_id,)
+        # A candidate is waiting for its vote to be durable. Starting over on each tick
+        # would keep a member with a slow disk from winning.
         if is_only_voter and status.role == Role.FOLLOWER:
             replica.consensus.campaign()
+
+    def _report_lost_leader(self, now: float) -> None:
+        """Call ``on_leader_lost`` once, when an election should have ended."""
+        replica = self._replica
         if self._leaderless_since is None:
             self._leaderless_since = now
         timeout = replica.settings.election_timeout_s
         lost_at = self._leaderless_since + LEADER_LOST_TIMEOUTS * timeout
         if now >= lost_at and replica.on_leader_lost is not None:
-            self._leaderless_since = inf  # Fire only once.
+            self._leaderless_since = inf
             replica.on_leader_lost()
 
     def timeout_error(self, started_at: float) -> ApiError:
