@@ -205,6 +205,9 @@ class RaftConsensus(Consensus):
         self._reads[context] = self._current_epoch()
         self._request_read(context)
 
+    def report_late_tick(self) -> None:
+        self._raft.lease_first_tick = self._raft.ticks + 1
+
     def read_index_now(self) -> int | None:
         return reads.index_now(self._raft)
 

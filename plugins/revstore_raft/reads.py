@@ -93,7 +93,8 @@ def has_lease(raft: Raft) -> bool:
         return False
     # Count from when a round was sent, which is before any promise began. Counting from
     # a delayed response would let the lease outlast the promise.
-    responders = raft.reads.responders_since(raft.ticks - valid_ticks + 1)
+    first_tick = max(raft.ticks - valid_ticks + 1, raft.lease_first_tick)
+    responders = raft.reads.responders_since(first_tick)
     return raft.tracker.is_quorum([raft.id, *responders])
 
 

@@ -93,6 +93,8 @@ class Raft:
     """The member that is to take over. Proposals are dropped while it is set."""
     lease_invalidated: bool = False
     """Set by a leadership transfer, whose target may be elected despite the lease."""
+    lease_first_tick: int = 0
+    """Earlier rounds give no lease: a tick was late, so their real age is unknown."""
     pending_change_index: int = 0
     """The next membership change can be proposed once this index is applied."""
     uncommitted_bytes: int = 0

@@ -56,11 +56,11 @@ class VirtualMember(VirtualShell):
         replica = self.open(
             self.path,
             name=self.name,
-            consensus=PluginChoice("raft"),
             peer_urls=(f"http://{self.name}:2380",),
             initial_cluster=self.cluster.urls,
             seed=sum(self.name.encode()),
-            **{"mode": Mode(uses_steps=True)} | options,
+            **{"mode": Mode(uses_steps=True), "consensus": PluginChoice("raft")}
+            | options,
         )
         self.id = replica.member_id
         replica.send, replica.send_call = self._send, self._send_call

@@ -291,6 +291,14 @@ class Consensus(ABC):
     def tick(self) -> None:
         """Advance the logical clock by one tick. Raises: nothing."""
 
+    def report_late_tick(self) -> None:
+        """Learn that more time has passed than the ticks say, as after a pause.
+
+        A leader lease that is counted in ticks must end. Until the late tick, this is
+        called before each read and each batch of messages. Raises: nothing.
+        """
+        return
+
     @abstractmethod
     def step(self, message: Message) -> None:
         """Process a message from a peer, ignoring stale or unexpected ones.

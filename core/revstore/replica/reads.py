@@ -20,6 +20,8 @@ from revstore.requests import OnFinished
 SEQUENCE_MAX = (1 << 64) - 1
 RETRIES_MAX = 1024
 """With this many batches pending, a drop may mean overload and is not retried."""
+LATE_TICK_HEARTBEATS = 1.1
+"""A tick is late after this many intervals. Shorter delays count as clock drift."""
 
 
 class _Wait(msgspec.Struct):
@@ -46,6 +48,7 @@ class Reads:
         self._index_waits: list[_Wait] = []
         """The callers of ``wait_until``, in no order."""
         self._sequence = seed & SEQUENCE_MAX
+        self._tick_late_at = 0.0
         self.failed = 0
         """Number of batches that timed out without a confirmation."""
 
@@ -79,9 +82,23 @@ class Reads:
         """Return a read index without a round trip, if the plugin can be sure of it."""
         replica = self._replica
         consensus = replica.consensus
-        if replica.is_only_member or consensus.capabilities.lease_read:
+        if replica.is_only_member:
             return consensus.read_index_now()
-        return None
+        if not consensus.capabilities.lease_read:
+            return None
+        self.check_clock()
+        return consensus.read_index_now()
+
+    def check_clock(self) -> None:
+        """Keep a paused leader from serving reads on a lease that has really expired."""
+        if self._replica.clock.now() > self._tick_late_at:
+            self._replica.consensus.report_late_tick()
+
+    def before_tick(self, now: float) -> None:
+        """Check this tick's delay, and begin to wait for the next one."""
+        self.check_clock()
+        heartbeat_s = self._replica.settings.heartbeat_s
+        self._tick_late_at = now + LATE_TICK_HEARTBEATS * heartbeat_s
 
     def wait_applied(self, index: int, done: OnFinished) -> None:
         """Call ``done(None)`` once ``index`` has been applied."""

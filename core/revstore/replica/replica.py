@@ -168,6 +168,7 @@ class Replica(ReplicaView):
         """Process messages from other members, in order."""
         if self.stopped:
             return
+        self.reads.check_clock()  # A message may be a follower's read.
         for message in messages:
             is_snapshot = message.type is MessageType.SNAP
             if is_snapshot and not self.snapshots.is_expected(message):
@@ -417,6 +418,7 @@ class Replica(ReplicaView):
         self.pump()
 
     def _tick(self, now: float) -> None:
+        self.reads.before_tick(now)
         self.stalls.tick(now)
         self.rebuild.tick()
         if not self.rebuild.active:  # Without ticks, consensus never campaigns.
