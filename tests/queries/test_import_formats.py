@@ -325,6 +325,9 @@ def test_a_bad_line_is_reported_with_its_number(line, message):
         ("key,value,note\na,red,green,\n", "line 2: a cell has no column"),
         ("key,value\n,ms\na,1\n", "line 2: .* units"),
         ("```\nkey,value\n```\nThanks, Kim\n", "line 4: .* fence"),
+        (",key,value\n0,a,1\n", "line 2: the first column has no name"),
+        ('key,value\na, "b,c"\n', "line 2: .* no space before"),
+        ('"My keys\nkey,value\na,1"\n', "line 1: .* inside this row's quotes"),
         ("key,value,leese\n", "did you mean 'lease'"),
         ("key,value,value\n", "appears twice"),
         ("a,1\nb,2\n", "CSV without a header"),
@@ -499,6 +502,9 @@ def test_a_parquet_time_out_of_range_is_refused():
         ('```csv\nkey,value\n/a,1\n/b," x"\n```\n', "spaces around a cell"),
         ('Report,\n,\nMy keys\nkey,value\n/a,1\n/b," x"', "above the header"),
         ('# By: us, today\nkey,value\n/a,1\n/b," x"', "above the header"),
+        ('# name, key, value\nkey,value\n/a,1\n/b," x"', "above the header"),
+        ('#,key,value\n1,/a,1\n2,/b," x"', "column '#'"),
+        ('row,key,value\n1,/a,1\n2,/b," x"', "column 'row'"),
         ('key,Description,value\n/a,ok,1\n/b,," x"', "column 'description'"),
         ('key, value\n/a, 1\n/b, " x"', "spaces after its separators"),
     ],
@@ -508,3 +514,10 @@ def test_tables_as_people_save_them(content, warning, separator):
     records, warnings = read(content.replace(",", separator))
     assert [record[1:3] for record in records] == [(b"/a", b"1"), (b"/b", b" x")]
     assert warning in warnings
+
+
+def test_a_comment_below_the_header_is_a_key():
+    """A key may begin with #, but the user may have meant to leave the row out."""
+    records, warnings = read("key,value\n#/old,1\n")
+    assert records[0].key == b"#/old"
+    assert "a comment, which is kept (first in line 2)" in warnings

@@ -42,6 +42,8 @@ TOO_LARGE = (
 )
 _HEADER_LINES_MAX = 50
 _FENCE = "```"
+_COMMENT = re.compile(r"\ufeff*#\s*\S")
+"""A first cell that is only ``#`` heads a column of row numbers."""
 # With another separator, a spreadsheet starts a cell after ";". Some trim spaces, and
 # some drop the first apostrophe, after which a second one would be taken for it.
 _FRAGILE = re.compile(r";|^[' ]| \Z")
@@ -98,7 +100,7 @@ def find_header(head: str) -> Header | None:
             with suppress(csv.Error):
                 cells = next(csv.reader([line], delimiter=separator), [])
                 names = {re.sub("_(base64|escaped)$", "", _name(c)) for c in cells}
-                if names >= {"key", "value"}:
+                if names >= {"key", "value"} and not _COMMENT.match(cells[0]):
                     is_spaced = all(cell[:1] in ("", " ") for cell in cells[1:])
                     return Header(number, separator, is_spaced)
     return None
@@ -134,6 +136,10 @@ def read_table(
                 yield columns.parse(number, cells)
             elif number == header.line:
                 columns = _Columns(cells, findings)
+            elif rows.line_num >= header.line:
+                raise ValueError(
+                    f"the header (line {header.line}) is inside this row's quotes; close them above it"
+                )
             elif not re.match(r"\ufeff*sep=", cells[0]):  # Excel's hint.
                 _check_is_title(cells, header)
                 findings.warn("has text above the header, which is skipped", number)
@@ -220,6 +226,8 @@ class _Columns:
             )
         if _TOTAL.fullmatch(key):
             self._findings.warn("has what looks like a total, which is kept", number)
+        if key.startswith("#"):
+            self._findings.warn("has what looks like a comment, which is kept", number)
         for name in REVISION_FIELDS:
             if not _NUMBER.fullmatch(row.get(name, "")):
                 raise ValueError(
@@ -236,13 +244,18 @@ class _Columns:
         row = dict(zip(names, cells, strict=False))
         if all(cell.lower().strip('\ufeff "') == name for name, cell in row.items()):
             raise ValueError("the header appears again; remove this line")
+        if not names[0] and cells[0].strip():
+            raise ValueError(
+                "the first column has no name; if it numbers the rows, remove it, or "
+                "name it 'row' to skip it"
+            )
         unnamed = [c for n, c in enumerate(cells) if n >= width or not names[n]]
         # The end of a value that lacks its quotes would vanish in an ignored column.
         is_shifted = self._ignored and len(cells) > self._header_cells
         if is_shifted or any(cell.strip() for cell in unnamed):
             raise ValueError(
                 "a cell has no column in the CSV header; put a value that contains the "
-                "separator in quotes"
+                "separator in quotes, with no space before them"
             )
         for name in ("", *self._ignored):
             row.pop(name, None)
