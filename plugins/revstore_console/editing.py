@@ -14,12 +14,12 @@ class DeleteQuery(Query, frozen=True):
     key: str
     mod_revision: Revision
     """The key's revision when the user read it; 0 if it must not exist."""
-
-
-class PutQuery(DeleteQuery, frozen=True):
-    value: bytes
     check: bool = False
     """If True, a renderer's objection rejects the write."""
+
+
+class PutQuery(DeleteQuery, frozen=True, kw_only=True):
+    value: bytes
 
 
 async def put(context: Context, query: PutQuery) -> Json:
@@ -27,9 +27,8 @@ async def put(context: Context, query: PutQuery) -> Json:
     client, key = context.client, unescape(query.key)
     # Changing the lease changes mod_revision, so the comparison covers it.
     pair = await client.get(key)
-    write = ProposedWrite(key, query.value, pair.value if pair else None)
-    if query.check and (objections := await find_objections([write])):
-        raise RejectedError(409, "objection", "\n".join(objections))
+    if query.check:
+        await _check(ProposedWrite(key, query.value, pair.value if pair else None))
     result = await client.replace(
         key,
         query.value,
@@ -43,11 +42,18 @@ async def put(context: Context, query: PutQuery) -> Json:
 
 async def delete(context: Context, query: DeleteQuery) -> Json:
     key = unescape(query.key)
+    if query.check and (pair := await context.client.get(key)):
+        await _check(ProposedWrite(key, None, pair.value))
     unchanged = Compare.mod(key, "=", query.mod_revision)
     result = await context.client.txn([unchanged], [Delete(key)])
     if not result.succeeded:
         raise _conflict(query)
     return {"revision": str(result.revision)}
+
+
+async def _check(write: ProposedWrite) -> None:
+    if objections := await find_objections([write]):
+        raise RejectedError(409, "objection", "\n".join(objections))
 
 
 def _conflict(query: DeleteQuery) -> RejectedError:

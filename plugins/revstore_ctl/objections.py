@@ -16,28 +16,40 @@ BATCH_WRITES = 500
 BATCH_BYTES = 1 << 20
 
 
+class Objections:
+    """The reasons so far, each with its first key and the number of its keys."""
+
+    def __init__(self) -> None:
+        self._first_keys: dict[str, bytes] = {}
+        self._counts = Counter[str]()
+
+    async def check(self, batch: list[ProposedWrite]) -> None:
+        from revstore_ctl.rendering import check_writes  # Few commands need it.
+
+        for key, text in await asyncio.to_thread(check_writes, batch):
+            has_room = text in self._counts or len(self._counts) < REASONS_MAX
+            reason = text if has_room else OTHER_REASONS
+            self._first_keys.setdefault(reason, key)
+            self._counts[reason] += 1
+
+    def lines(self) -> Iterator[str]:
+        """Yield an escaped line for each reason."""
+        for reason, count in self._counts.items():
+            more = f" and {count - 1:,} more" if count > 1 else ""
+            yield f"'{escape(self._first_keys[reason])}'{more}: {escape(reason)}"
+
+
 async def find_objections(
     writes: Iterable[ProposedWrite], progress: Progress = no_progress
 ) -> list[str]:
-    """Return an escaped line for each reason, with its first key and their number."""
-    from revstore_ctl.rendering import check_writes  # Plain commands do not need it.
-
-    first_keys: dict[str, bytes] = {}
-    counts = Counter[str]()
+    """Check all writes, and return ``Objections.lines``."""
+    objections = Objections()
     done = 0
     for batch in _batches(writes):
         progress("checking values", done)
-        for key, text in await asyncio.to_thread(check_writes, batch):
-            has_room = text in counts or len(counts) < REASONS_MAX
-            reason = text if has_room else OTHER_REASONS
-            first_keys.setdefault(reason, key)
-            counts[reason] += 1
+        await objections.check(batch)
         done += len(batch)
-    lines = []
-    for reason, count in counts.items():
-        more = f" and {count - 1:,} more" if count > 1 else ""
-        lines.append(f"'{escape(first_keys[reason])}'{more}: {escape(reason)}")
-    return lines
+    return list(objections.lines())
 
 
 def _batches(writes: Iterable[ProposedWrite]) -> Iterator[list[ProposedWrite]]:

@@ -224,6 +224,20 @@ def test_objections_precede_writes(page, store):
     page.expect_failures(409)
 
 
+def test_objection_precedes_a_deletion(page, store):
+    """The key stays until the user insists."""
+    key = "/registry/configmaps/shop/copy"
+    store.put(key, '{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"a"}}')
+    page.go("keys", key=key)
+    page.click(".detail button", "Delete")
+    page.driver.switch_to.alert.accept()
+    page.find(".detail .notice", "hides the original")
+    assert store.get(key) is not None
+    page.click("button", "Delete anyway")
+    page.find(".detail", "does not exist")
+    page.expect_failures(409)
+
+
 def test_rendered_value_is_never_saved(page, store):
     """A compressed value is decoded in its view and live, but edited as its bytes."""
     page.go("keys", prefix="/gz/")

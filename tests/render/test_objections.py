@@ -5,6 +5,7 @@ import json
 import cbor2
 import pytest
 
+from revstore.cli import output
 from revstore.hookspecs import ProposedWrite
 from revstore_render.kubernetes import checks
 from tests.render.values import config_map
@@ -64,22 +65,53 @@ def test_other_programs_keys_are_left_alone():
 
 
 @pytest.mark.slow
-def test_every_command_warns(cli, revstore_url, own_store, tmp_path):
-    """A dry run shows the objection, so it precedes the question and the write."""
+@pytest.mark.parametrize("is_dry_run", [True, False])
+def test_every_command_warns(
+    is_dry_run, cli, revstore_url, own_store, tmp_path, monkeypatch
+):
+    """The objection precedes the first write, and does not stop a script."""
+    warn = output.warn
+
+    def revision():
+        return own_store.txn([], []).revision
+
+    def warn_with_revision(*lines):
+        warn(*(f"{line} at {revision()}." for line in lines))
+
+    monkeypatch.setattr(output, "warn", warn_with_revision)
     ctl = cli.ctl(revstore_url)
     key = "/registry/secrets/shop/db"
     broken = own_store.put(key, "text").revision
     own_store.put(key, ENCRYPTED)
     (tmp_path / "in.csv").write_bytes(b"key,value\n%b2,%b" % (key.encode(), ENCRYPTED))
     for line, harm in {
-        f"copy {key} {key}.old --dry-run": checks.TIED,
-        "move /registry/secrets/shop/ /registry/secrets/a/ --prefix --dry-run": checks.TIED,
-        f"revert {key} --exact --to-revision {broken} --dry-run": checks.UNREADABLE,
-        "import in.csv --dry-run": checks.TIED,
+        f"copy {key} {key}.old --yes": checks.TIED,
+        "move /registry/secrets/shop/ /registry/secrets/a/ --prefix --yes": checks.TIED,
+        f"revert {key} --exact --to-revision {broken} --yes": checks.UNREADABLE,
+        "import in.csv": checks.TIED,
     }.items():
-        code, _, errors = ctl.run(line)
+        before = revision()
+        code, _, errors = ctl.run(line + " --dry-run" * is_dry_run)
         assert code == 0, errors
-        assert harm in errors, line
+        assert f"{harm} at {before}." in errors, line
+        assert (revision() == before) == is_dry_run
+
+
+@pytest.mark.slow
+def test_import_checks_what_it_would_change(cli, revstore_url, own_store, tmp_path):
+    """Only the old value shows whose key it is; a key that stays is not objected to."""
+    replaced = b"/kubernetes.io/configmaps/shop/settings"
+    same = b"/registry/secrets/shop/db"
+    own_store.put_many([(replaced, FORMS["protobuf"]), (same, ENCRYPTED)])
+    rows = b"key,value\n%b,text\n%b,%b" % (replaced, same, ENCRYPTED)
+    (tmp_path / "in.csv").write_bytes(rows)
+    for existing in ("skip", "overwrite"):
+        code, _, errors = cli.ctl(revstore_url).run(
+            f"import in.csv --existing={existing}"
+        )
+        assert code == 0, errors
+        assert (checks.UNREADABLE in errors) == (existing == "overwrite")
+        assert checks.TIED not in errors
 
 
 @pytest.mark.slow

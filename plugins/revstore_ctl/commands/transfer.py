@@ -15,7 +15,6 @@ import msgspec
 
 from revstore.cli import output
 from revstore.errors import ConfigError, RevstoreError, UsageError
-from revstore.hookspecs import ProposedWrite
 from revstore.interfaces.plugin_tools import escape, unescape, wrong_kind
 from revstore_ctl.commands.history import explain_revisions
 from revstore_ctl.commands.progress import show_progress
@@ -27,7 +26,6 @@ from revstore_ctl.commands.session import (
 )
 from revstore_ctl.commands.signals import cancel_on_sigterm
 from revstore_ctl.commands.values import count_keys, ttl_seconds
-from revstore_ctl.objections import find_objections
 from revstore_ctl.transfer import target
 from revstore_ctl.transfer.base64_choice import Base64
 from revstore_ctl.transfer.export import export_keys
@@ -205,12 +203,12 @@ def import_keys(
     )
 
     async def run(session: Session) -> None:
-        with cancel_on_sigterm(), show_progress() as progress:
-            importer = Importer(session.client, staged, *policies, progress)
-            with _nothing_written():
+        with cancel_on_sigterm():
+            with _nothing_written(), show_progress() as progress:
+                importer = Importer(session.client, staged, *policies, progress)
                 await importer.check(is_dry_run=dry_run)
-            writes = (ProposedWrite(each.key, each.value) for each in staged.records())
-            output.warn(*await find_objections(writes, progress))
+            # A progress bar would run into these lines.
+            output.warn(*importer.objections.lines())
             if not dry_run:
                 await _write(importer)
         counts = importer.counts
@@ -246,7 +244,9 @@ def _warnings(staged: StagedFile, leases: Leases) -> Iterator[str]:
 
 async def _write(importer: Importer) -> None:
     try:
-        await importer.write()
+        with show_progress() as progress:
+            importer.progress = progress
+            await importer.write()
     except BaseException:
         output.warn(
             f"the import stopped after writing {count_keys(importer.counts.written)}, and "

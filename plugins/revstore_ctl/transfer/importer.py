@@ -19,7 +19,9 @@ import msgspec
 from revstore import Compare, Get, KeyValue, Put, RangeResult, errors
 from revstore.client import AsyncClient
 from revstore.errors import ApiError
+from revstore.hookspecs import ProposedWrite
 from revstore_ctl.batches import Batches, is_too_large
+from revstore_ctl.objections import Objections
 from revstore_ctl.progress import Progress, no_progress
 from revstore_ctl.rehearsal import check_access, check_leases, fits
 from revstore_ctl.transfer.new_leases import with_new_leases
@@ -75,7 +77,11 @@ class Importer:
         progress: Progress = no_progress,
     ) -> None:
         self.counts = ImportCounts()
-        self._client, self._staged, self._progress = client, staged, progress
+        self.objections = Objections()
+        """``check`` collects them, for the keys that ``write`` would write."""
+        self.progress = progress
+        self._client = client
+        self._staged = staged
         self._existing, self._leases = existing, leases
         self._batches = Batches(_size)
         self._lease_digest = staged.lease_digest() if leases is Leases.NEW else b""
@@ -131,8 +137,7 @@ class Importer:
             await check_access(self._client, (record.key for record in batch))
             if attaches:
                 await check_leases(self._client, ((r.key, r.lease) for r in batch))
-            if self._existing is not Existing.OVERWRITE:
-                await self._find_absent(batch)
+            await self.objections.check(await self._find_writes(batch))
         except ApiError as error:
             if error != errors.PERMISSION_DENIED:
                 raise
@@ -144,6 +149,30 @@ class Importer:
                 raise self._staged.error(batch[0], problem) from error
             for record in batch:
                 await self._check_batch([record], attaches)
+
+    async def _find_writes(self, batch: list[Record]) -> list[ProposedWrite]:
+        if self._existing is not Existing.OVERWRITE:
+            absent, _ = await self._find_absent(batch)
+            return [ProposedWrite(record.key, record.value) for record in absent]
+        try:
+            present = await self._read(batch)
+        except ApiError as error:
+            # Overwriting must also work where reading does not.
+            if error != errors.PERMISSION_DENIED:
+                raise
+            present = {}
+        old = {key: pair.value for key, pair in present.items()}
+        return [
+            ProposedWrite(each.key, each.value, old.get(each.key)) for each in batch
+        ]
+
+    async def _read(self, batch: list[Record]) -> dict[bytes, KeyValue]:
+        found = await self._client.txn([], [Get(record.key) for record in batch])
+        present = {}
+        for result in found.results:
+            assert isinstance(result, RangeResult)
+            present.update({pair.key: pair for pair in result.kvs})
+        return present
 
     async def _write_batch(self, batch: list[Record]) -> None:
         if self._existing is Existing.OVERWRITE:
@@ -192,13 +221,12 @@ class Importer:
 
     async def _find_absent(self, batch: list[Record]) -> tuple[list[Record], int]:
         """Return the records whose keys do not exist, and the number of equal ones."""
-        found = await self._client.txn([], [Get(record.key) for record in batch])
+        present = await self._read(batch)
         absent, unchanged = [], 0
-        for record, result in zip(batch, found.results, strict=True):
-            assert isinstance(result, RangeResult)
-            if not result.kvs:
+        for record in batch:
+            if record.key not in present:
                 absent.append(record)
-            elif self._is_equal(result.kvs[0], record):
+            elif self._is_equal(present[record.key], record):
                 unchanged += 1
             elif self._existing is Existing.FAIL:
                 problem = (
@@ -218,7 +246,7 @@ class Importer:
         self, phase: str, handle: Callable[[list[Record]], Awaitable[None]]
     ) -> None:
         await self._batches.for_each(
-            self._staged.records(), handle, lambda done: self._progress(phase, done)
+            self._staged.records(), handle, lambda done: self.progress(phase, done)
         )
 
 

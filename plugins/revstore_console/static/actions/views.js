@@ -6,7 +6,7 @@ import { diffView, kindBadge } from "../keys/difference.js";
 import { revealButton } from "../keys/value.js";
 import { name, visible } from "../text.js";
 import { button, meter } from "../widgets/parts.js";
-import { empty, loading, notice } from "../widgets/states.js";
+import { empty, loading, notice, objection } from "../widgets/states.js";
 
 const VERBS = { added: "create", changed: "change", removed: "delete" };
 const CHANGES_OPEN = 3;
@@ -34,7 +34,7 @@ export function hasWritten(outcome) {
 export function previewView(action, plan, reveal, revise) {
   const total = totalOf(plan);
   const warnings = [plan.skipped > 0 && skipped(action, plan, revise), plan.detached > 0 && detached(plan, revise)];
-  for (const text of plan.objections) warnings.push(notice("bad", "This may do harm", h("p", {}, visible(text))));
+  for (const text of plan.objections) warnings.push(objection(text));
   if (plan.later) warnings.push(notice("warn", `Skipping ${plural(plan.later, "key")} that changed again afterwards`));
   if (!total) return [warnings, empty("Nothing to write", !plan.skipped && !plan.later && "The keys are already as this would leave them.")];
   const counts = Object.entries(VERBS).map(([kind, verb]) => plan.counts[kind] > 0 && kindBadge(kind, `${count(plan.counts[kind])} to ${verb}`));

@@ -9,7 +9,7 @@ import { count, size } from "../format.js";
 import { href } from "../router.js";
 import { name } from "../text.js";
 import { button } from "../widgets/parts.js";
-import { empty, failure, notice, show } from "../widgets/states.js";
+import { empty, failure, notice, objection, show } from "../widgets/states.js";
 import { editor } from "./editor.js";
 import { history } from "./history.js";
 import { valueViewer } from "./value.js";
@@ -90,14 +90,20 @@ export function keyDetail({ place, session, signal, onWrite }) {
     body.querySelector("textarea")?.focus();
   }
 
-  async function remove() {
-    const query = { key, mod_revision: pair.mod_revision };
-    if (!confirm(`Delete ${key}?`)) return;
+  function remove() {
+    const query = { key, mod_revision: pair.mod_revision, check: true };
+    if (confirm(`Delete ${key}?`)) sendDeletion(query);
+  }
+
+  async function sendDeletion(query) {
     try {
       await call("delete", query, signal);
       written();
     } catch (error) {
-      if (!signal.aborted) fill(message, failure(error), button("Reload", load));
+      if (signal.aborted) return;
+      if (error.kind !== "objection") return fill(message, failure(error), button("Reload", load));
+      const proceed = button("Delete anyway", () => sendDeletion({ ...query, check: false }));
+      fill(message, objection(`${error.message}\nNothing was deleted.`, proceed));
     }
   }
 

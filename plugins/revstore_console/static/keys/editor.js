@@ -7,7 +7,7 @@ import { count, size } from "../format.js";
 import { guardLeaving, mayLeave } from "../router.js";
 import { visible } from "../text.js";
 import { button } from "../widgets/parts.js";
-import { failure, notice } from "../widgets/states.js";
+import { failure, notice, objection } from "../widgets/states.js";
 import { notationFor, NOTATIONS } from "./draft.js";
 import { isJson, jsonProblem } from "./json.js";
 import { valueViewer } from "./value.js";
@@ -53,8 +53,7 @@ export function editor({ key, bytes, modRevision, signal, onSaved, onCancel }) {
   }
 
   function showObjection(text, expected) {
-    const detail = [...text.split("\n"), "Nothing was saved."].map((line) => h("p", {}, visible(line)));
-    fill(message, notice("bad", "This may do harm", detail, button("Save anyway", () => save(expected, false))));
+    fill(message, objection(`${text}\nNothing was saved.`, button("Save anyway", () => save(expected, false))));
     message.scrollIntoView({ block: "nearest" });
     // The consent is only for the key and the value that were checked.
     submit.form.addEventListener("input", () => fill(message), { once: true });

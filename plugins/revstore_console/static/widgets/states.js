@@ -52,3 +52,8 @@ export async function show(element, signal, load) {
     if (!signal.aborted) fill(element, failure(error, () => show(element, signal, load)));
   }
 }
+
+export function objection(text, ...actions) {
+  const lines = text.split("\n").map((line) => h("p", {}, visible(line)));
+  return notice("bad", "This may do harm", lines, ...actions);
+}
