@@ -19,10 +19,11 @@ from revstore.plugin.manager import PluginManager
 from revstore.replica.external.cache import is_cache
 from revstore.replica.rebuild import is_rebuilding, publishes
 from revstore.replica.repair import find_restriction
-from revstore.replica.repair_files import DAMAGED, RepairFiles
+from revstore.replica.repair_files import RepairFiles
 from revstore.replica.snapshot_inbox import FileInbox
 from revstore.replica.startup.bootstrap import MemberStorage, check_log_range
 from revstore.replica.startup.conf_entries import draft_store
+from revstore.replica.startup.manifest import DAMAGED
 from revstore.replica.startup.stopped_member import (
     NO_OPTIONS,
     OPTIONS_HINT,

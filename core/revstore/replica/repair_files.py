@@ -40,10 +40,9 @@ from revstore.replica.startup.datadir import (
     list_contents,
     write_file,
 )
-from revstore.replica.startup.manifest import Manifest, read_manifest
+from revstore.replica.startup.manifest import DAMAGED, Manifest, read_manifest
 
-DAMAGED = "damaged"
-MOVING = "damaged.tmp"
+MOVING = f"{DAMAGED}.tmp"
 ELSEWHERE = ".damaged"
 
 

@@ -21,8 +21,8 @@ MANIFEST = "revstore.json"
 UNFINISHED = "revstore.json.new"
 SPARE = "member/manifest.spare"
 CHILDREN_MAX = 1000
-SET_ASIDE = "damaged"
-"""The start of the names under which a repair keeps the member's old files."""
+DAMAGED = "damaged"
+"""The directory in which a repair keeps the member's old files."""
 
 Manifest = dict[str, Any]
 
@@ -88,7 +88,7 @@ def has_data(path: Path) -> bool:
 def nested_stores(path: Path) -> list[Path]:
     """Return the stores around a directory, and directly in it. Raises: OSError."""
     children = islice(path.iterdir(), CHILDREN_MAX)
-    inner = [child for child in children if not child.name.startswith(SET_ASIDE)]
+    inner = [child for child in children if not child.name.startswith(DAMAGED)]
     return list(filter(_is_store, (*path.parents, *inner)))
 
 
