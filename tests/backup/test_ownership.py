@@ -1,6 +1,7 @@
 """Offline commands that root runs on another user's directories."""
 
 import os
+import re
 
 import pytest
 
@@ -74,3 +75,18 @@ def test_roots_own_files_stay(tmp_path):
         write_and_fail()
     assert taken(member / "new") == []
     assert {path.stat().st_uid for path in (*kept, tmp_path / "other")} == {0}
+
+
+@pytest.mark.parametrize("premade", ["data", "log", "unrelated"])
+def test_a_directory_that_root_made_is_named(premade, tmp_path, capsys, caplog):
+    """After 'sudo mkdir' or a mount, the service could not write there."""
+    revstore.open(tmp_path / "old").close()
+    home = tmp_path / "service"
+    home.mkdir()
+    give_away(home)
+    (home / premade).mkdir()
+    places = f"--data-dir={home}/data", f"--wal-dir={home}/log"
+    run(capsys, "migrate", f"{tmp_path}/old", *places)
+    named = re.findall("chown -R 10001:10002 (.*?)'", caplog.text)
+    assert named == [f"{home / name}" for name in ("data", "log") if taken(home / name)]
+    assert bool(named) == (premade != "unrelated")

@@ -19,7 +19,7 @@ import msgspec
 
 from revstore.errors import ConfigError
 from revstore.interfaces.backend import Backend
-from revstore.offline.ownership import keeping_owner
+from revstore.offline.ownership import keeping_owner, warn_if_locked_out
 from revstore.replica import repair_files as files
 from revstore.replica.settings import MemberSettings
 from revstore.replica.snapshot_inbox import FileInbox
@@ -105,6 +105,7 @@ def new_directory(
         for name in marks:
             files.RepairFiles(path).write_note(name, b"")
         directory.complete()
+    warn_if_locked_out(path, settings.wal_dir)
 
 
 @dataclass

@@ -39,6 +39,22 @@ def keeping_owner(
         yield
 
 
+def warn_if_locked_out(path: Path, wal_dir: Path | None) -> None:
+    """Name a directory of root's in which a new store's likely user cannot write.
+
+    Root made or mounted it beforehand, so only root may decide to give it away.
+    """
+    owner = _find_owner(path) or _find_owner(path.parent)
+    if owner is None or os.geteuid() != ROOT:
+        return
+    for place in filter(None, (path, wal_dir)):
+        if place.stat().st_uid == ROOT:
+            LOG.warn(
+                f"{place} belongs to root; if the member runs as user {owner.st_uid}, "
+                f"run 'chown -R {owner.st_uid}:{owner.st_gid} {place}' before you start it"
+            )
+
+
 def _find_owner(path: Path) -> os.stat_result | None:
     # The directory itself may be a volume that belongs to root.
     status = _nearest(path / MEMBER).stat()
