@@ -156,7 +156,7 @@ class SegmentWal(Wal):
         return self._recovery
 
     def stats(self) -> WalStats:
-        return WalStats(syncs=self._writer.syncs)
+        return WalStats(syncs=self._writer.syncs, writes=self._writer.writes)
 
     # Appending.
 

@@ -164,6 +164,8 @@ class SegmentWriter:
         self.synced = offset
         """Durable length of the segment."""
         self.syncs = Histogram(DISK_BOUNDS_S)
+        self.writes = Histogram(DISK_BOUNDS_S)
+        self._posted_at = 0.0
         self._files = files
         self._syncer = syncer
         self._directory = directory
@@ -244,12 +246,15 @@ class SegmentWriter:
         data = b"".join([header, *pieces])
         offset = self._reserve(len(data))
         witness = encode_witness(self.segment.sequence, self.offset)
+        self._posted_at = native.perf_counter()
         self._syncer.post(self._handle, data, offset, self._witness_handle, witness)
         return offset + len(header)
 
     def finish(self) -> None:
         """Wait until the posted batch is durable."""
-        self.syncs.observe(self._syncer.finish())
+        sync_s = self._syncer.finish()
+        self.syncs.observe(sync_s)
+        self.writes.observe(native.perf_counter() - self._posted_at - sync_s)
         self.synced = self.offset
         self._witness_is_synced = False
 

@@ -138,13 +138,20 @@ def test_values_match_etcd(pages: tuple[Families, Families]) -> None:
         "etcd_debugging_auth_revision",
     ):
         assert value(ours, name) == value(theirs, name), name
-    syncs = "etcd_disk_wal_fsync_duration_seconds"
+
+
+@pytest.mark.parametrize("call", ["fsync", "write"])
+def test_log_latencies(pages, call):
+    """They have etcd's buckets, and count each batch."""
+    ours, theirs = pages
+    name = f"etcd_disk_wal_{call}_duration_seconds"
     bounds = [
-        [sample.labels["le"] for sample in side[syncs].samples if "le" in sample.labels]
+        [sample.labels["le"] for sample in side[name].samples if "le" in sample.labels]
         for side in (ours, theirs)
     ]
     assert bounds[0] == bounds[1]
-    assert value(ours, f"{syncs}_count") >= 7
+    assert value(ours, f"{name}_count") >= 7
+    assert value(ours, f"{name}_sum") > 0
 
 
 def test_absent_metrics_are_those_documented(pages):

@@ -94,6 +94,8 @@ class WalStats(msgspec.Struct, frozen=True):
 
     syncs: Histogram = msgspec.field(default_factory=lambda: Histogram(DISK_BOUNDS_S))
     """Sync durations in seconds."""
+    writes: Histogram = msgspec.field(default_factory=lambda: Histogram(DISK_BOUNDS_S))
+    """The seconds that each synced batch took to write, apart from its sync."""
 
 
 class Wal(ABC):

@@ -318,6 +318,8 @@ def _disk(replica: Replica) -> Iterator[Metric]:
     appended = replica.log_appender.bytes
     yield counter("revstore_wal_appended_bytes_total", "Entry data written.", appended)
     yield gauge("etcd_disk_wal_write_bytes_total", "Entry data written.", appended)
+    writes = wal.stats().writes
+    yield histogram("etcd_disk_wal_write_duration_seconds", "WAL write time.", writes)
     syncs, commits = wal.stats().syncs, replica.flusher.commits
     yield histogram("etcd_disk_wal_fsync_duration_seconds", "WAL sync latency.", syncs)
     yield histogram(
