@@ -232,6 +232,8 @@ def test_a_user_sees_only_permitted_keys(store, any_url, cli, tmp_path):
         lines = (json.dumps({"key": key, "value": ""}) for key in ("/a/new", "/b/2"))
         (tmp_path / "in").write_text("\n".join(lines))
         assert "line 2: key '/b/2' needs" in ctl.error("import in --user amy:a")
+        (tmp_path / "in").write_text("key,value\n/c/1,never read")
+        assert ctl.json("import in --user amy:a --existing=overwrite")["written"] == 1
     finally:
         ctl.out("auth disable --user root:r")
         for line in ("user delete amy", "user delete root", "role delete app"):
