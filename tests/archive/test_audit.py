@@ -1,9 +1,14 @@
 """Followers notice a leader that does not archive, and only that."""
 
+import json
+import shutil
+
 import pytest
 
 from revstore.proto.raft_internal_pb2 import InternalRaftRequest
 from tests.archive.simulation import World
+from tests.support.process import run_command
+from tests.tidy.files import REPOSITORY
 
 pytestmark = pytest.mark.slow
 
@@ -49,3 +54,32 @@ def test_healthy_cluster_is_quiet(interval, tmpfs_path, monkeypatch):
     assert [member.metric("failures_total") for member in world.members] == [0] * 3
     assert 0 < world.requests["c", "LIST"] <= 8 * 4  # Eight looks of four listings.
     assert world.requests["c", "PUT"] == 0
+
+
+@pytest.mark.skipif(not shutil.which("promtool"), reason="needs promtool")
+def test_the_shipped_alert_fires_and_clears(tmpfs_path, monkeypatch):
+    """Prometheus evaluates the lag that a follower reports, a sample each minute."""
+    world = World(1, tmpfs_path, monkeypatch)
+    former, follower, leader = world.members
+    leader.stop()
+    lags = []
+    for elected, minutes in ((former, 1), (leader, 8), (former, 1)):
+        world.elect(elected)
+        for _ in range(minutes):
+            run(world, 60)
+            lags.append(f"{follower.metric('lag_seconds'):.0f}")
+    firing = 'count(ALERTS{alertname="RevstoreArchiveLagging",alertstate="firing"})'
+    checks = [
+        {"expr": firing, "eval_time": at, "exp_samples": samples}
+        for at, samples in {
+            "0m": [],
+            "8m": [{"labels": "{}", "value": 1}],
+            "9m": [],
+        }.items()
+    ]
+    series = {"series": "revstore_archive_lag_seconds", "values": " ".join(lags)}
+    test = {"interval": "1m", "input_series": [series], "promql_expr_test": checks}
+    rules = REPOSITORY / "docs" / "prometheus-alerts.yaml"
+    path = tmpfs_path / "test.yaml"
+    path.write_text(json.dumps({"rule_files": [f"{rules}"], "tests": [test]}))
+    run_command("promtool", "test", "rules", path)

@@ -23,7 +23,7 @@ def run_for(world, seconds):
             world.commit(request.SerializeToString())
         world.sleep(1 - 50e-6)
         for member in world.members:
-            member.step()
+            member.step(member.archiver.workers)
 
 
 @pytest.mark.timeout(0)
@@ -45,14 +45,17 @@ def test_a_day(interval_s, may_delete, tmpfs_path, monkeypatch, long_run):
         run_for(world, 130)
         world.requests.clear()
         run_for(world, seconds)
-        counts = dict(world.requests)
+        counts = world.requests.copy()
         world.leader.stop()
         monkeypatch.setattr(downloads, "DOWNLOADS", 6)
         assert world.restore()[0] == world.store.hashes()
     fetched = world.requests["restore", "GET"] + world.requests["restore", "LIST"]
-    billed = (counts["a", "PUT"] + counts.get(("a", "LIST"), 0)) * interval_s / seconds
+    billed = (counts["a", "PUT"] + counts["a", "LIST"]) * interval_s / seconds
     print(counts, f"{billed=:.3f} {fetched=} stored={len(world.objects)}")  # noqa: T201
-    assert {actor for actor, _ in counts} == {"a"}  # test_audit.py counts the audits.
+    for follower in "bc":
+        assert {kind for actor, kind in counts if actor == follower} == {"GET", "LIST"}
+        # Five early audits, and then one in ten minutes at most; each has four listings.
+        assert counts[follower, "LIST"] <= 4 * (5 + seconds / 600)
     assert 0.95 < billed <= 1.1
     assert fetched <= 500
     assert len(world.objects) <= 500 or not may_delete
