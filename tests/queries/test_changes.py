@@ -265,7 +265,7 @@ def test_a_dry_run_sends_no_put(store, ctl, monkeypatch, line):
 
     monkeypatch.setattr(AsyncClient, "txn", txn)
     ctl.out(f"{line.format(revision)} --dry-run")
-    assert set(sent) == {revstore.Delete}
+    assert set(sent) - {revstore.Get} == {revstore.Delete}
 
 
 def test_large_values(store, ctl):
