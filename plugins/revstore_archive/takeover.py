@@ -142,63 +142,91 @@ class Takeover:
     def _start_timeline(
         self, related: Tail | None, relations: list[Relation]
     ) -> tuple[Tail, OpenBackup] | None:
-        archive, feed, known_span = self._archive, self._feed, self._receipt.span
+        """Begin a timeline; ``related`` is one that may be this store's past."""
+        archive = self._archive
+        # The new span's receipt will replace this one.
+        known_span = self._receipt.span
         is_gap = relations == [Relation.UNPROVEN]
-        origin = Origin(secrets.token_hex(8))
-        if related is None:
-            origin = self._receipt.restored_from or origin
-        elif is_gap and (len(feed.store_ids()) > 1 or not feed.has_local_log):
-            # A single member would have a receipt, but here another one was the writer.
-            origin = Origin(related.header.origin.family)
+        origin = self._choose_family(related, is_gap)
         tails = [] if catalog.is_empty(archive) else list(catalog.tails(archive))
-        if related is None and any(
-            t.header.store_ids & feed.store_ids() for t in tails
-        ):
+        store_ids = self._feed.store_ids()
+        if related is None and any(tail.header.store_ids & store_ids for tail in tails):
             return None  # An earlier listing was incomplete.
         if tails:
             self._check_encryption(related or tails[0])
             origin = replace(origin, seen=(tails[0].span, tails[0].number))
-        parent = origin.parent
-        parents = [t for t in tails if parent and parent.span.startswith(t.timeline)]
-        if not parents:  # The store may have been restored from another URL.
-            origin = replace(origin, parent=None if feed.start.index else Parent())
-        span = catalog.span_name(catalog.new_timeline(archive), 1)
-        if (started := self._start_span(span, origin, None)) is None:
-            return None
-        others = [t for t in tails if t.header.origin.family != origin.family]
-        if related is not None and relations == [Relation.FORKED]:
-            self._report_fork(related, started[0])
-            family = related.header.origin.family
-            others = [t for t in others if t.header.origin.family != family]
-        elif related is not None:
-            LOG.warn(
-                "cannot prove that the archive's timeline is this store's past; started "
-                "a new one",
-                old=related.timeline,
-                new=started[0].timeline,
+        parent = _find_parent(origin, tails)
+        if parent is None:  # The store may have been restored from another URL.
+            origin = replace(
+                origin, parent=None if self._feed.start.index else Parent()
             )
-            if is_gap:
-                self._report_gap(related, started[0])
-        elif known_span:
+        span = catalog.span_name(catalog.new_timeline(archive), 1)
+        started = self._start_span(span, origin, None)
+        if started is None:
+            return None
+
+        new, _ = started
+        own_families = {origin.family}
+        if related is None:
+            self._report_missing_past(origin, parent, known_span)
+        elif relations == [Relation.FORKED]:
+            self._report_fork(related, new)
+            own_families.add(related.header.origin.family)
+        else:
+            self._report_unproven(related, new, is_gap)
+        others = [t for t in tails if t.header.origin.family not in own_families]
+        if others:
+            self._report_other_store(new, others[0], is_gap)
+        return started
+
+    def _choose_family(self, related: Tail | None, is_gap: bool) -> Origin:
+        """Return the origin that says whose history a new timeline continues."""
+        fresh = Origin(secrets.token_hex(8))
+        if related is None:
+            return self._receipt.restored_from or fresh
+        # A single member would have a receipt, but here another one was the writer.
+        has_other_writers = (
+            len(self._feed.store_ids()) > 1 or not self._feed.has_local_log
+        )
+        if is_gap and has_other_writers:
+            return Origin(related.header.origin.family)
+        return fresh
+
+    def _report_missing_past(
+        self, origin: Origin, parent: Tail | None, known_span: str
+    ) -> None:
+        """Warn if the archive lacks this store's timeline, or the store lacks writes."""
+        if known_span:
             LOG.warn(
                 "this store's timeline is not in the archive; if that is unexpected, "
                 "check the URL, and that its file system is mounted",
-                url=archive.url,
+                url=self._archive.url,
                 timeline=known_span.partition("/")[0],
             )
-        elif parents and (warning := later_writes(origin, parents[0].header)):
+        elif parent is not None and (warning := later_writes(origin, parent.header)):
             self.gaps += 1
             LOG.warn(warning)
-        if others:
-            self.gaps += not is_gap
-            LOG.warn(
-                "the archive also has another store's timeline, so a restore needs "
-                "--timeline; give each store its own URL",
-                own=started[0].timeline,
-                other=others[0].timeline,
-                other_revision=others[0].header.end.revision,
-            )
-        return started
+
+    def _report_unproven(self, old: Tail, new: Tail, is_gap: bool) -> None:
+        LOG.warn(
+            "cannot prove that the archive's timeline is this store's past; started "
+            "a new one",
+            old=old.timeline,
+            new=new.timeline,
+        )
+        if is_gap:
+            self._report_gap(old, new)
+
+    def _report_other_store(self, own: Tail, other: Tail, is_gap: bool) -> None:
+        if not is_gap:  # A gap has been counted already.
+            self.gaps += 1
+        LOG.warn(
+            "the archive also has another store's timeline, so a restore needs "
+            "--timeline; give each store its own URL",
+            own=own.timeline,
+            other=other.timeline,
+            other_revision=other.header.end.revision,
+        )
 
     def _report_fork(self, old: Tail, new: Tail) -> None:
         """Name the writes that a forced survivor, or a restored disk or database, lacks."""
@@ -236,7 +264,8 @@ class Takeover:
         if startup and startup.stream.position.index < oldest_index:
             self.close_startup_view()
         backup = self._startup or open_backup(self._feed)
-        end, elapsed_us = backup.stream.position, self._stopwatch.elapsed_us()
+        end = backup.stream.position
+        elapsed_us = self._stopwatch.elapsed_us()
         steps = (
             order_times(previous, end.index, [backup.time_us], elapsed_us)[1]
             if previous
@@ -256,7 +285,8 @@ class Takeover:
             steps,
             has_peers=self._feed.has_peers(),
         )
-        tail, is_started = Tail(span, 0, header), False
+        tail = Tail(span, 0, header)
+        is_started = False
         try:
             if not self._write(tail):
                 return None
@@ -266,7 +296,8 @@ class Takeover:
                     f"{self._archive.url} ignores conditional writes (If-None-Match), "
                     "so two members could overwrite each other; upgrade the server"
                 )
-            is_started, self._startup = True, None
+            is_started = True
+            self._startup = None
         finally:
             if not is_started and backup is not self._startup:
                 backup.stream.close()
@@ -280,3 +311,11 @@ class Takeover:
         if (parent := origin.parent) and parent.revision == revision:
             return replace(origin, parent=replace(parent, is_start=True))
         return replace(origin, revision=revision)  # The restore may have bumped it.
+
+
+def _find_parent(origin: Origin, tails: list[Tail]) -> Tail | None:
+    """Return the end of the timeline that the store was restored from."""
+    if origin.parent is None:
+        return None
+    span = origin.parent.span
+    return next((tail for tail in tails if span.startswith(tail.timeline)), None)
