@@ -7,6 +7,7 @@ import shutil
 import pytest
 
 from tests.support.cluster import Cluster, MemberProcess, free_host
+from tests.support.releases import last_release
 
 pytestmark = [pytest.mark.etcd, pytest.mark.slow]
 
@@ -81,3 +82,64 @@ def test_founder_restores_the_archive(tmp_path):
         shutil.rmtree(cluster.members["a"].data_dir)
         cluster.start()
         assert cluster.ctl("get", "kept") == "kept\n1\n"
+
+
+def lose_directory(member):
+    member.kill()
+    shutil.rmtree(member.data_dir)
+    member.spawn()
+
+
+def test_forcing_once(tmp_path):
+    """A request that stays in the flags splits nothing, even on the wrong member."""
+    with Cluster(tmp_path, ("lmdb", "lmdb"), ["--auto-membership"]) as cluster:
+        cluster.start()
+        survivor, lost = cluster.members.values()
+        cluster.ctl("put", "kept", "1")
+        for member in (survivor, lost):
+            member.command.append("--force-new-cluster-once=1")
+        lose_directory(lost)
+        wait_for_text(survivor, "has not joined yet")
+        survivor.restart(kill=True)
+        cluster.await_ready(lost)
+        members = cluster.ctl("member", "list")
+        cluster.kill()
+        cluster.start()
+        for member in (survivor, lost):
+            assert cluster.ctl("member", "list", on=member) == members
+            assert cluster.ctl("get", "kept", on=member) == "kept\n1\n"
+            assert "refusing a member" not in member.log_text
+
+
+def test_adoption_in_a_rolling_upgrade(tmp_path, long_run):
+    """The last release's members keep their seats, despite lost disks and stale flags."""
+    if not long_run:
+        pytest.skip("needs --long")
+    old_program = last_release(tmp_path / "release")
+    with Cluster(tmp_path, ("lmdb",) * 3) as cluster:
+        for member in cluster.members.values():
+            member.command[:1] = old_program
+        cluster.start()
+        cluster.ctl("put", "kept", "1")
+        members = cluster.ctl("member", "list")
+        leader = cluster.leader()
+        follower, lost = cluster.followers()
+        for member in cluster.members.values():
+            member.command = cluster.command(member, "--auto-membership")
+        follower.restart()
+        lose_directory(lost)
+        wait_for_text(lost, "has a leader, but it does not respond")
+        leader.restart()
+        cluster.await_ready(lost)
+
+        last = cluster.members["c"]
+        last.command.append("--force-new-cluster-once=1")
+        last.restart(kill=True)
+        assert "because the peers have a leader" in last.run_log_text
+
+        last.command[-1] = f"--initial-cluster=c={last.peer_url}"
+        lose_directory(last)
+        cluster.await_ready(last)
+        for member in cluster.members.values():
+            assert cluster.ctl("member", "list", on=member) == members
+            assert cluster.ctl("get", "kept", on=member) == "kept\n1\n"

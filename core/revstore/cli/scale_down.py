@@ -9,6 +9,7 @@ import click
 from revstore.cli import output
 from revstore.common import logs
 from revstore.config import load_config, parse_flags
+from revstore.config.checks import omits_members
 from revstore.config.formats import Format, parse_value
 from revstore.errors import Unavailable, UsageError
 from revstore.plugin.manager import PluginManager
@@ -33,8 +34,15 @@ def _duration(text: str) -> float:
     metavar="DURATION",
     help="Give up after this time; the default is 4m.",
 )
+@click.option(
+    "--if-shorter",
+    is_flag=True,
+    help="Do nothing unless --initial-cluster omits a member of --previous-cluster.",
+)
 @click.argument("serve_flags", nargs=-1, type=click.UNPROCESSED)
-def scale_down(timeout_s: float, serve_flags: tuple[str, ...]) -> None:
+def scale_down(
+    timeout_s: float, if_shorter: bool, serve_flags: tuple[str, ...]
+) -> None:
     """Remove the members that --initial-cluster omits.
 
     Pass the flags of a member that stays, with the shorter --initial-cluster. The
@@ -50,6 +58,11 @@ def scale_down(timeout_s: float, serve_flags: tuple[str, ...]) -> None:
     # The default lists one member, so a forgotten flag would remove all others.
     if loaded.origins["initial-cluster"].startswith("derived"):
         raise UsageError("list the members that stay in --initial-cluster")
+    if if_shorter and not omits_members(
+        config.initial_cluster, config.previous_cluster
+    ):
+        click.echo("Nothing to do: --initial-cluster has all of --previous-cluster.")
+        return
     output.warn(*loaded.warnings)
     settings = member_settings(loaded)
     peers = peer_settings(

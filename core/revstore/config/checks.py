@@ -6,6 +6,7 @@ We reject and warn about the same combinations as etcd.
 from __future__ import annotations
 
 import re
+from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
 
@@ -37,6 +38,7 @@ _MUTUALLY_EXCLUSIVE = (
     ("initial-cluster", "discovery-srv", "discovery-token"),
     ("auto-membership", "discovery-srv"),
     ("auto-membership", "discovery-token"),
+    ("force-new-cluster", "force-new-cluster-once"),
     ("client-cert-allowed-cn", "client-cert-allowed-hostname"),
     ("peer-cert-allowed-cn", "peer-cert-allowed-hostname"),
 )
@@ -45,6 +47,11 @@ _MUTUALLY_EXCLUSIVE = (
 def default_data_dir(name: str) -> str:
     """Return the directory of a member that has no ``data-dir``."""
     return str(parse_value(Format.PATH, f"./{name}.revstore"))
+
+
+def omits_members(members: Collection[str], previous: Collection[str]) -> bool:
+    """Return whether a list of members lacks a name of the previous list."""
+    return any(name not in members for name in previous)
 
 
 def derive_defaults(config: ConfigBuilder) -> None:
@@ -63,6 +70,9 @@ def derive_defaults(config: ConfigBuilder) -> None:
     if not config["initial-cluster"]:
         members = {config["name"]: config[_PEER_URLS]}
         config.set("initial-cluster", members, f"{_DERIVED} name and {_PEER_URLS}")
+    if omits_members(config["initial-cluster"], config["previous-cluster"]):
+        # The omitted members may be the only ones with data.
+        config.set("initial-cluster-state", "existing", f"{_DERIVED} previous-cluster")
     retention, mode = "auto-compaction-retention", config["auto-compaction-mode"]
     if config.is_set(retention):
         text = config[retention].strip()
@@ -159,6 +169,8 @@ def _check_cluster(config: ConfigBuilder) -> None:
     if config["discovery-token"] and config["initial-cluster-state"] != "new":
         reason = "must be new with discovery-token; use initial-cluster to join"
         config.reject("initial-cluster-state", reason)
+    if config["force-new-cluster-once"] and not config["auto-membership"]:
+        config.reject("force-new-cluster-once", "needs auto-membership")
     heartbeat, election = config["heartbeat-interval"], config["election-timeout"]
     if election < HEARTBEATS_PER_ELECTION_MIN * heartbeat:
         reason = (

@@ -198,6 +198,18 @@ class ServerConfig:
         "Create, join, rejoin or leave the cluster as needed; initial-cluster lists "
         "the wanted members.",
     )
+    previous_cluster: Mapping[str, tuple[str, ...]] = _cluster(
+        {},
+        "The members before a scale-down; while initial-cluster omits one of them, "
+        "no cluster is created.",
+        Format.CLUSTER,
+    )
+    force_new_cluster_once: int = _cluster(
+        0,
+        "With auto-membership, force a new cluster if the peers have no leader, and "
+        "this number is higher than at any earlier start.",
+        low=0,
+    )
     discovery_srv: str = _cluster(
         "", "Domain for DNS SRV discovery; replaces initial-cluster."
     )

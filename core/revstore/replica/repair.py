@@ -49,7 +49,9 @@ MIGRATED = "migrated"
 """The data comes from etcd, and has not been compared with the peers' yet."""
 REMOVED = "removed.json"
 """The ``Contacts`` of a member that has left its cluster; see ``auto_membership``."""
-NOTES = (CONTACTS, HISTORY, SUSPECT, OUTDATED, DIVERGED, MIGRATED, REMOVED)
+FORCED = "forced"
+"""The highest number that ``--force-new-cluster-once`` has had."""
+NOTES = (CONTACTS, HISTORY, SUSPECT, OUTDATED, DIVERGED, MIGRATED, REMOVED, FORCED)
 
 WAIT_TIMEOUTS, WAIT_MIN_S = 15, 10.0
 """How long to wait for peers: this many election timeouts, but at least this time."""

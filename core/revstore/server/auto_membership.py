@@ -7,6 +7,8 @@ from collections.abc import Callable, Collection
 from functools import partial
 from random import SystemRandom
 
+from msgspec.structs import replace
+
 from revstore.common import logs
 from revstore.common.clock import MonotonicClock
 from revstore.common.detached import run_detached
@@ -14,6 +16,7 @@ from revstore.errors import ConfigError, RevstoreError, TransportError, Unavaila
 from revstore.interfaces.peers import PeerOptions
 from revstore.plugin.manager import PluginManager
 from revstore.replica.auto_membership.decision import Found
+from revstore.replica.auto_membership.forcing import ForceRequest, is_quorum_lost
 from revstore.replica.auto_membership.newcomer import (
     Newcomer,
     needs_identity,
@@ -21,7 +24,7 @@ from revstore.replica.auto_membership.newcomer import (
 )
 from revstore.replica.auto_membership.resident import Resident
 from revstore.replica.mode import Mode
-from revstore.replica.peers.peering import PeerSettings
+from revstore.replica.peers.peering import NO_CLUSTER, PeerSettings
 from revstore.replica.repair_files import RepairFiles
 from revstore.replica.settings import MemberSettings
 from revstore.replica.startup.bootstrap import JoinInfo
@@ -75,6 +78,7 @@ class AutoOpener:
         peers: PeerSettings | None,
         mode: Mode,
         restore: initial_restore.Restore | None,
+        force_number: int,
     ) -> None:
         """Raises: ConfigError if the plugins are unsuitable."""
         self._settings = settings
@@ -82,6 +86,7 @@ class AutoOpener:
         self._restore_history = restore
         self._messenger = PeerMessenger(peers)
         self._files = RepairFiles.of(settings)
+        self._force = ForceRequest(self._files, force_number)
         self._open = partial(AsyncNode.open, plugins=plugins, peers=peers, mode=mode)
         consensus = plugins.find("consensus", settings.consensus.name)
         if not (consensus.capabilities.learner and consensus.capabilities.rebuild):
@@ -91,8 +96,9 @@ class AutoOpener:
             )
         require_arrow()
 
-    def needs_identity(self) -> bool:
-        return needs_identity(self._files)
+    def opens_unchecked(self) -> bool:
+        """Return whether ``open`` itself deals with the notes about earlier damage."""
+        return needs_identity(self._files) or self._force.is_pending
 
     async def open(
         self,
@@ -101,9 +107,12 @@ class AutoOpener:
     ) -> AsyncNode:
         """Like ``AsyncNode.open``. Also raises RemovedError."""
         outcome: Found | JoinInfo | None = joining
-        if outcome is None and self.needs_identity():
-            outcome = await self._find_identity()
-        settings = opening_settings(self._settings, outcome)
+        settings = self._settings
+        if self._force.is_pending and await is_quorum_lost(settings, self._messenger):
+            settings = replace(settings, force_new_cluster=True)
+        if outcome is None and needs_identity(self._files):
+            outcome = await self._find_identity(settings)
+        settings = opening_settings(settings, outcome)
         if isinstance(outcome, Found):
             restore = partial(self._restore, settings)
             await asyncio.wrap_future(run_detached(restore, "restore"))
@@ -113,6 +122,7 @@ class AutoOpener:
 
         def attach(node: AsyncNode) -> None:
             nodes.append(node)
+            self._force.use_up()
             self._attach_resident(node)
             on_opened(node)
 
@@ -123,8 +133,7 @@ class AutoOpener:
                 raise RemovedError("the member was removed") from exc
             raise
 
-    async def _find_identity(self) -> Found | JoinInfo:
-        settings = self._settings
+    async def _find_identity(self, settings: MemberSettings) -> Found | JoinInfo:
         if settings.name not in settings.initial_cluster:
             LOG.warn("this member was removed, and --initial-cluster does not list it")
             raise RemovedError("the member was removed")
@@ -133,7 +142,9 @@ class AutoOpener:
         nonce = random.randrange(1, 1 << 64)
         newcomer = Newcomer(settings, self._files, self._messenger, nonce)
         # No caller has these IDs, so only queries get through.
-        options = PeerOptions(nonce, nonce, tuple(peers.urls), random, tls=peers.tls)
+        options = PeerOptions(
+            NO_CLUSTER, nonce, tuple(peers.urls), random, tls=peers.tls
+        )
         links = await peers.transport.join(options, newcomer)
         try:
             return await newcomer.run()

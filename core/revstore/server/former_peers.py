@@ -11,7 +11,7 @@ from random import SystemRandom
 from revstore.config.load import LoadedConfig
 from revstore.interfaces.peers import PeerHandler, PeerOptions
 from revstore.plugin.manager import PluginManager
-from revstore.replica.peers.peering import PeerSettings
+from revstore.replica.peers.peering import NO_CLUSTER, PeerSettings
 from revstore.replica.startup.bootstrap import initial_member_id, initial_members
 from revstore.server.server import member_settings, peer_settings
 
@@ -40,10 +40,8 @@ def find_former_peer(loaded: LoadedConfig) -> int | None:
 
 async def _wait_for_caller(member_id: int, peers: PeerSettings) -> int | None:
     random = SystemRandom()
-    # No caller has this cluster ID, so none is admitted.
-    cluster_id = random.randrange(1, 1 << 64)
     options = PeerOptions(
-        cluster_id, member_id, tuple(peers.urls), random, tls=peers.tls
+        NO_CLUSTER, member_id, tuple(peers.urls), random, tls=peers.tls
     )
     handler = _FirstCaller()
     links = await peers.transport.join(options, handler)

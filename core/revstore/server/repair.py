@@ -71,13 +71,14 @@ class Repairs:
         mode = server_mode(groups_calls=groups_calls(listeners), may_block=may_block)
         self._open: Callable[..., Awaitable[AsyncNode]]
         self._open = partial(AsyncNode.open, settings, plugins, peers=peers, mode=mode)
-        self._needs_identity: Callable[[], bool] = lambda: False
+        self._opens_unchecked: Callable[[], bool] = lambda: False
         if config.auto_membership:
             from revstore.server.auto_membership import AutoOpener
 
-            opener = AutoOpener(settings, plugins, peers, mode, restore)
+            force_number = config.force_new_cluster_once
+            opener = AutoOpener(settings, plugins, peers, mode, restore, force_number)
             self._open = opener.open
-            self._needs_identity = opener.needs_identity
+            self._opens_unchecked = opener.opens_unchecked
         self._report = partial(report_damage, listeners, config)
         self._probes = partial(serve_startup_probes, listeners, config, plugins)
         self._refusal = "" if config.self_repair else "it runs with --self-repair=false"
@@ -96,7 +97,7 @@ class Repairs:
             CorruptionError: the data cannot be repaired; the message says what to do.
             RevstoreError: see ``AsyncNode.open``.
         """
-        if damage is None and not self._needs_identity():
+        if damage is None and not self._opens_unchecked():
             damage = self.repair.before_start()
         if damage is None:
             try:

@@ -34,7 +34,12 @@ EMPTY_SURVEYS = 6
 """Two satisfy rule 4. The others give members outside the roster time to call."""
 RECOVERY = (
     "start the other members, or if a majority has lost its data, start the one with "
-    "the newest data once with --force-new-cluster"
+    "the newest data with --force-new-cluster-once=NUMBER (in the Helm chart, that is "
+    "the pod's annotation force-new-cluster)"
+)
+SILENT_LEADER = (
+    "the cluster has a leader, but it does not respond; check that it is reachable, and "
+    "runs with --auto-membership and the same --initial-cluster-token"
 )
 
 Survey = Mapping[str, Report | None]
@@ -73,6 +78,11 @@ def find_leader(survey: Survey) -> Report | None:
     return next((report for report in _reports(survey) if report.is_leader), None)
 
 
+def has_leader(survey: Survey) -> bool:
+    """Return whether a peer has a leader, even if that one does not respond."""
+    return any(report.is_leader or report.is_healthy for report in _reports(survey))
+
+
 # ----- a member without a log
 
 
@@ -92,6 +102,8 @@ def decide_start(
         )
     if leader := find_leader(survey):
         return _decide_join(own, leader)
+    if has_leader(survey):
+        return Wait(SILENT_LEADER)
     if obstacle := _founding_obstacle(own, survey):
         return Wait(obstacle)
     if not may_found:
@@ -208,6 +220,8 @@ def decide_removal(
     if not reports:
         return Wait(f"no member with --auto-membership responds at {', '.join(survey)}")
     if (leader := find_leader(survey)) is None:
+        if has_leader(survey):
+            return Wait(SILENT_LEADER)
         return Wait(f"there is no leader; {RECOVERY}")
     unwanted = surplus(leader, roster)
     candidates = [seat for seat in unwanted if only in (0, seat.id)]

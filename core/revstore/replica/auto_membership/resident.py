@@ -119,10 +119,19 @@ class Resident:
             is_growing = own.is_leader and any(seat.is_learner for seat in own.seats)
             self._may_promote = is_growing and not await self._would_restore_alone()
         urls = own.roster[decision.founder(own.roster)]
-        seat = own.find(urls)
-        is_reachable = self._replica.is_reachable
-        if urls != own.urls and not (seat and is_reachable and is_reachable(seat.id)):
+        # Alone if it is away, because a peer that times out would delay the next query.
+        if urls == own.urls or self._is_linked(own.find(urls)):
+            # Any member is the founder of a roster that lists only itself.
+            unlinked = [seat for seat in own.seats if not self._is_linked(seat)]
+            urls = tuple(url for seat in unlinked for url in seat.urls)
+        if urls:
             await self._surveyor.ask(urls)
+
+    def _is_linked(self, seat: Seat | None) -> bool:
+        replica = self._replica
+        if seat is None or replica.is_reachable is None:
+            return False
+        return seat.id == replica.member_id or replica.is_reachable(seat.id)
 
     def _note_removal(self) -> None:
         note = repair.encode_contacts(self._replica)

@@ -58,6 +58,10 @@ SMALL_CALL_BYTES = 64 * 1024
 MEMBER_LIST_REQUEST = b"members"
 """Requests the member list; the response is an etcdserverpb.MemberListResponse."""
 
+NO_CLUSTER = (1 << 64) - 1
+"""The cluster ID of a process that listens before it has data. It admits no member, and
+the reason that it gives has this ID."""
+
 OTHER_ORIGIN_ADVICE = (
     "restore every member from the same backup, or from the same --timeline and "
     "--to-revision of an archive, with the same flags and release. If a majority already "
@@ -317,6 +321,9 @@ class Peering(PeerHandler):
 
     def on_refused(self, member: int, reason: str) -> None:
         """See ``PeerHandler`` and invariant 2."""
+        if reason.startswith(OTHER_CLUSTER) and f"{NO_CLUSTER:x}" in reason:
+            LOG.info("a peer has not joined yet; see its log", member=f"{member:x}")
+            return
         LOG.warn("rejected by peer", member=f"{member:x}", reason=reason)
         if reason == REMOVED:
             self._replica.membership.removal.on_rejected(member)
