@@ -6,7 +6,7 @@ import pytest
 import yaml
 
 from revstore.version import __version__
-from tests.support.chart import CHART, helm, needs_helm, render
+from tests.support.chart import CHART, Release, helm, needs_helm, render
 from tests.support.kubernetes import needs_apiserver, start_apiserver
 from tests.support.process import wait_for
 from tests.support.server import start_server
@@ -16,7 +16,7 @@ pytestmark = [pytest.mark.slow, needs_helm]
 ARCHIVE = "s3://bucket/prod?endpoint=http://127.0.0.1:9"
 OPTIONS = [
     {},
-    {"replicas": 1, "disruptionBudget": False, "scaleDownJob": False},
+    {"replicas": 1, "disruptionBudget": False, "enabled": True},
     {"backend": "rocksdb", "profile": "kubernetes", "autoCompactionRetention": ""},
     {"tls": {"enabled": True, "serverSecret": "a", "peerSecret": "b"}},
     {"tls": {"enabled": True, "issuer": {"name": "ca"}}},
@@ -40,6 +40,9 @@ OPTIONS = [
         "image": {"pullSecrets": ["a"]},
         "storage": {"className": "b"},
         "serviceAccountName": "default",
+        "jobs": {"podAnnotations": {"a": "b"}},
+        "extraVolumes": [{"name": "a", "configMap": {"name": "a"}}],
+        "extraVolumeMounts": [{"name": "a", "mountPath": "/a"}],
     },
 ]
 CUSTOM_KINDS = {
@@ -64,6 +67,8 @@ def test_lint(values):
     [
         {"replica": 3},
         {"replicas": 0},
+        {"extraArgs": ["--force-new-cluster"]},
+        {"extraArgs": ["--peer-transport", "grpc"]},
         {"backend": "memory"},
         {"auth": {"rootSecret": "a"}},
         {"tls": {"peerSecret": "a"}},
@@ -79,6 +84,24 @@ def test_scaling_restarts_no_pod():
     """The pod template does not depend on the number of replicas."""
     three, five = (spec_of("StatefulSet", {"replicas": n}) for n in (3, 5))
     assert three["template"] == five["template"]
+
+
+def test_each_object_is_rendered_once():
+    """Kustomize and Argo CD cannot deploy two objects of the same name."""
+    objects = render({"tls": {"enabled": True}, "auth": {"rootSecret": "a"}})
+    names = {(item["kind"], item["metadata"]["name"]) for item in objects}
+    assert len(names) == len(objects)
+
+
+@pytest.mark.parametrize("is_installed", [False, True])
+def test_upgrade_hooks_need_no_cluster(tmp_path, is_installed):
+    """Without pods or Secrets, Argo CD can install, and Helm can correct a bad value."""
+    release = Release(tmp_path)
+    objects = render({"tls": {"enabled": True}})
+    if is_installed:
+        release.publish(objects)
+    release.run_hooks(objects, "pre-upgrade")
+    assert "Nothing to do" in (tmp_path / "revstore-scale-down.log").read_text()
 
 
 def test_chart_follows_the_release():

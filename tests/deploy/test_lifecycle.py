@@ -15,7 +15,7 @@ from revstore.client import ChannelTls
 from revstore.errors import ApiError, RevstoreError
 from tests.postgres.support import running_server
 from tests.support.certificates import key_pem, make_identity, make_key
-from tests.support.chart import DOMAIN, Release, needs_helm
+from tests.support.chart import DOMAIN, Release, hook_annotation, needs_helm, render
 from tests.support.process import REVSTORE, run_command
 
 pytestmark = [pytest.mark.slow, needs_helm, pytest.mark.timeout(900)]
@@ -88,12 +88,6 @@ def release(tmp_path):
         yield release
 
 
-@pytest.fixture
-def long_only(long_run):
-    if not long_run:
-        pytest.skip("needs --long")
-
-
 def test_lost_volume_and_scale_down(release):
     """The first pod replaces itself; only a member's certificate can remove members."""
     release.apply()
@@ -104,6 +98,7 @@ def test_lost_volume_and_scale_down(release):
         members = release.check()
         release.lose_volumes(0)
         release.wait_ready()
+        assert "refusing a member" not in release.pods[1].log_text
         url = f"https://{release.hosts[0]}:2380"
         run_command(
             *(REVSTORE, "scale-down", "--timeout=2s", *release.pods[0].command[2:]),
@@ -154,11 +149,23 @@ def test_lost_majority(release):
     release.wait(lambda: "--force-new-cluster" in release.pods[0].run_log_text)
     assert not release.passes(0, "readiness")
     assert release.passes(0, "liveness")
-    release.forced.add(2)
+    release.forced[2] = "1"
     release.restart(2)
     release.wait_ready()
     with release.traffic():
-        release.check()
+        members = release.check()
+        release.restart(2)
+        assert release.check() == members
+
+
+@pytest.mark.usefixtures("long_only")
+def test_failed_scale_down_creates_no_cluster(release):
+    """The first pod waits if its new list omits the unreachable members with data."""
+    release.apply(replicas=2)
+    release.pods.pop(1).kill()
+    release.publish(filter(hook_annotation, render(release.values | {"replicas": 1})))
+    release.lose_volumes(0)
+    release.wait(lambda: "require existing data" in release.pods[0].run_log_text)
 
 
 @pytest.mark.usefixtures("long_only")

@@ -35,6 +35,10 @@ def render(values):
     return [item for item in yaml.safe_load_all(text) if item]
 
 
+def hook_annotation(item, suffix=""):
+    return item["metadata"].get("annotations", {}).get(f"helm.sh/hook{suffix}", "")
+
+
 class Release:
     """Plays Helm, the StatefulSet controller and the kubelet."""
 
@@ -43,8 +47,8 @@ class Release:
         self.hosts = [free_host() for _ in range(5)]
         self.values = {}
         self.pods = {}
-        self.forced = set()
-        """The pods that have the annotation force-new-cluster."""
+        self.forced = {}
+        """The annotation force-new-cluster, by pod."""
         self.exits = []
         """The statuses of the containers that have stopped by themselves."""
         self._specs = {}
@@ -65,7 +69,8 @@ class Release:
         event = "upgrade" if self.pods else "install"
         self.values |= values
         objects = render(self.values)
-        self._run_hooks(objects, f"pre-{event}")
+        self.run_hooks(objects, f"pre-{event}")
+        self.publish(item for item in objects if not hook_annotation(item))
         (stateful,) = (o["spec"] for o in objects if o["kind"] == "StatefulSet")
         wanted = range(stateful["replicas"])
         spec = stateful["template"]["spec"]
@@ -80,7 +85,7 @@ class Release:
                 self._specs[number] = spec
                 self.restart(number)
                 self.wait_ready()
-        self._run_hooks(objects, f"post-{event}")
+        self.run_hooks(objects, f"post-{event}")
 
     def uninstall(self):
         """Stop all pods, and delete all volumes."""
@@ -130,17 +135,18 @@ class Release:
             getattr(error, "close", bool)()
             return False
 
-    def _run_hooks(self, objects, event):
-        def annotation(item, suffix=""):
-            return (
-                item["metadata"].get("annotations", {}).get(f"helm.sh/hook{suffix}", "")
-            )
+    def publish(self, objects):
+        """Create or replace the ConfigMaps among some objects."""
+        for item in objects:
+            if item["kind"] == "ConfigMap":
+                self._config_maps[item["metadata"]["name"]] = item["data"]
 
-        hooks = [item for item in objects if event in annotation(item)]
-        for hook in sorted(hooks, key=lambda item: annotation(item, "-weight")):
+    def run_hooks(self, objects, event):
+        hooks = [item for item in objects if event in hook_annotation(item)]
+        for hook in sorted(hooks, key=lambda item: hook_annotation(item, "-weight")):
             name = hook["metadata"]["name"]
             if hook["kind"] == "ConfigMap":
-                self._config_maps[name] = hook["data"]
+                self.publish([hook])
                 continue
             with self._spawn(hook["spec"]["template"]["spec"], name, 0) as job:
                 self.wait(lambda: job.returncode is not None)
@@ -154,11 +160,12 @@ class Release:
     def _environment(self, container, name, number):
         env = {}
         for source in container.get("envFrom") or ():
-            env |= self._config_maps[source["configMapRef"]["name"]]
+            reference = source["configMapRef"]
+            if reference["name"] in self._config_maps or not reference.get("optional"):
+                env |= self._config_maps[reference["name"]]
         fields = {
             "metadata.name": name,
-            "metadata.annotations['force-new-cluster']": "true"
-            * (number in self.forced),
+            "metadata.annotations['force-new-cluster']": self.forced.get(number, ""),
         }
         for item in container["env"]:
             if "value" in item:

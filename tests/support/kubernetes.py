@@ -40,6 +40,8 @@ class ApiServer(LoggingProcess):
         (path / "tokens").write_text(f"{self._token},admin,admin,system:masters\n")
         self._tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         self._tls.load_verify_locations(ca.crt)
+        self.kubeconfig = path / "kubeconfig"
+        self._write_kubeconfig(str(ca.crt))
         options = {
             "etcd_servers": ",".join(endpoints),
             "bind_address": "127.0.0.1",
@@ -57,6 +59,20 @@ class ApiServer(LoggingProcess):
         }
         command = [APISERVER, *format_flags(**options)]
         super().__init__(command, path / "apiserver.log", None)
+
+    def _write_kubeconfig(self, ca_file: str) -> None:
+        url = f"https://127.0.0.1:{self.port}"
+        cluster = {"server": url, "certificate-authority": ca_file}
+        config = {
+            "clusters": [{"name": "test", "cluster": cluster}],
+            "users": [{"name": "test", "user": {"token": self._token}}],
+            "contexts": [
+                {"name": "test", "context": {"cluster": "test", "user": "test"}}
+            ],
+            "current-context": "test",
+        }
+        self.kubeconfig.touch(0o600)
+        self.kubeconfig.write_text(json.dumps(config))
 
     def start(self) -> None:
         """Start the server and wait until it is ready, killing it on failure."""

@@ -5,9 +5,6 @@ image:
 
 # Change this with 'helm upgrade', never with 'kubectl scale'.
 replicas: 3
-# Before each upgrade, a job removes the surplus members. It needs a leader, so turn it
-# off to upgrade a cluster that is down, and do not lower 'replicas' meanwhile.
-scaleDownJob: true
 
 # lmdb or rocksdb; empty follows the profile. A change converts one member at a time.
 backend: ""
@@ -15,9 +12,13 @@ backend: ""
 profile: ""
 # Empty disables compaction, as a Kubernetes API server requires.
 autoCompactionRetention: 24h
-# More flags for 'revstore serve'.
+# More flags for 'revstore serve', each as --name=value.
 extraArgs: []
+# For example, the database's CA, or a file:// archive that all pods share.
+extraVolumes: []
+extraVolumeMounts: []
 
+# Kubernetes refuses to change these in an upgrade; resize the claims instead.
 storage:
   # Room for the quota, the log, and a second copy during a conversion or a repair.
   size: 10Gi
@@ -27,6 +28,13 @@ resources:
 # An existing account, for example one that has a role for the archive's bucket.
 serviceAccountName: ""
 
+# The hooks that remove members and enable authentication.
+jobs:
+  resources:
+    requests: {cpu: 100m, memory: 128Mi}
+  # For example, to keep out a sidecar that never exits.
+  podAnnotations: {}
+
 # Mutual TLS for clients and members. Choose it at installation.
 tls:
   enabled: false
@@ -34,7 +42,9 @@ tls:
   serverSecret: ""
   peerSecret: ""
   # With a name, cert-manager creates both Secrets.
-  issuer: {name: "", kind: Issuer}
+  issuer: {name: "", kind: Issuer, group: cert-manager.io}
+  # For the full names in the server's certificate.
+  clusterDomain: cluster.local
 
 auth:
   # A Secret with the key 'password'. A job creates root and enables authentication.
@@ -49,7 +59,7 @@ archive:
   credentialsSecret: ""
   # A Secret with the key 'archive.key', from 'revstore archive keygen'.
   keySecret: ""
-  # Restore the newest state if every member is empty.
+  # Restore the newest state if every member is empty; otherwise, they start a new store.
   restore: false
 
 # Keep the log in PostgreSQL; the members then need no volumes. Choose it at installation.

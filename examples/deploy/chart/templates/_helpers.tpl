@@ -16,6 +16,17 @@
 {app.kubernetes.io/name: revstore, app.kubernetes.io/instance: {{ quote .Release.Name }}}
 {{- end }}
 
+{{/* The services and the disruption budget must not select a job's pod. */}}
+{{- define "revstore.jobMetadata" -}}
+labels: {app.kubernetes.io/name: revstore-job, app.kubernetes.io/instance: {{ quote .Release.Name }}}
+annotations: {{ toJson .Values.jobs.podAnnotations }}
+{{- end }}
+
+{{/* The choices that a rolling restart cannot change. */}}
+{{- define "revstore.fixedValues" -}}
+tls={{ .Values.tls.enabled }} postgres={{ not (empty .Values.postgres.url) }}
+{{- end }}
+
 {{/* The value of --initial-cluster. */}}
 {{- define "revstore.roster" -}}
 {{- range $number := until (int .Values.replicas) -}}

@@ -8,12 +8,15 @@ metadata:
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
   template:
+    metadata:
+      {{- include "revstore.jobMetadata" . | nindent 6 }}
     spec:
       {{- include "revstore.pod" . | nindent 6 }}
       restartPolicy: Never
       containers:
         - name: auth
           {{- include "revstore.container" . | nindent 10 }}
+          resources: {{ toJson .Values.jobs.resources }}
           env:
             - name: ROOT_PASSWORD
               valueFrom:

@@ -17,6 +17,8 @@ spec:
     - {{ $name }}
     - {{ $name }}.{{ $.Release.Namespace }}
     - {{ $name }}.{{ $.Release.Namespace }}.svc
+    - {{ $name }}.{{ $.Release.Namespace }}.svc.{{ $.Values.tls.clusterDomain }}
+    - "*.{{ include "revstore.domain" $ }}.{{ $.Values.tls.clusterDomain }}"
     - localhost
     {{- end }}
 {{- end }}

@@ -1,11 +1,5 @@
 {{- $name := include "revstore.name" . }}
 {{- $scheme := include "revstore.scheme" . }}
-{{- if and .Values.archive.restore (or .Values.postgres.url (not .Values.archive.url)) }}
-{{- fail "archive.restore needs archive.url, and excludes postgres.url" }}
-{{- end }}
-{{- if and (not .Values.tls.enabled) (or .Values.auth.rootSecret .Values.tls.issuer.name .Values.tls.serverSecret .Values.tls.peerSecret) }}
-{{- fail "authentication and certificates need tls.enabled; without it, the peer port is open to all" }}
-{{- end }}
 {{- $secrets := dict }}
 {{- if .Values.tls.enabled }}
 {{- range list "server" "peer" }}{{ $_ := set $secrets . (include "revstore.tlsSecret" (list $ .)) }}{{ end }}
@@ -17,6 +11,8 @@ kind: StatefulSet
 metadata:
   name: {{ $name }}
   labels: {{ include "revstore.labels" . }}
+  annotations:
+    revstore/fixed-values: {{ include "revstore.fixedValues" . }}
 spec:
   serviceName: {{ $name }}-peers
   replicas: {{ .Values.replicas }}
@@ -46,6 +42,7 @@ spec:
           envFrom:
             {{- if not .Values.postgres.url }}
             - configMapRef: {name: {{ $name }}-roster}
+            - configMapRef: {name: {{ $name }}-deployed}
             {{- end }}
             {{- range compact (list .Values.archive.credentialsSecret .Values.postgres.credentialsSecret) }}
             - secretRef: {name: {{ quote . }}}
@@ -54,10 +51,12 @@ spec:
             - name: POD
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
+            {{- if not .Values.postgres.url }}
             # Lets an operator force one pod, after a majority has lost its data.
-            - name: REVSTORE_FORCE_NEW_CLUSTER
+            - name: REVSTORE_FORCE_NEW_CLUSTER_ONCE
               valueFrom:
                 fieldRef: {fieldPath: "metadata.annotations['force-new-cluster']"}
+            {{- end }}
           args:
             - serve
             {{- include "revstore.peerArgs" . | nindent 12 }}
@@ -127,7 +126,13 @@ spec:
             {{- range $volume, $_ := $secrets }}
             - {name: {{ $volume }}, mountPath: /etc/revstore/{{ $volume }}}
             {{- end }}
+            {{- range .Values.extraVolumeMounts }}
+            - {{ toJson . }}
+            {{- end }}
       volumes:
+        {{- range .Values.extraVolumes }}
+        - {{ toJson . }}
+        {{- end }}
         - {name: tmp, emptyDir: {}}
         {{- range $volume, $secret := $secrets }}
         - {name: {{ $volume }}, secret: {secretName: {{ quote $secret }}}}
