@@ -20,25 +20,25 @@ def every_member_founds() -> Sequence[Patch]:
     return [(decision, "is_founder", lambda own, survey: True)]
 
 
-@mutant("joins", seeds=(11,))
+@mutant("joins", seeds=(14,))
 def silent_peer_is_empty() -> Sequence[Patch]:
     """The founder takes a peer that does not respond to be empty."""
     return [(decision, "silent_urls", lambda own, survey: [])]
 
 
-@mutant("joins", seeds=(3,))
+@mutant("joins", seeds=(14,))
 def founder_trusts_its_roster() -> Sequence[Patch]:
     """A member asks only the peers in its own roster."""
     return [(Surveyor, "include", lambda self, urls: None)]
 
 
-@mutant("joins", seeds=(1,))
+@mutant("joins", seeds=(6,))
 def one_survey_is_enough() -> Sequence[Patch]:
     """The founder acts on reports that were never all true at the same time."""
     return [(decision, "is_confirmed", lambda own, surveys: True)]
 
 
-@mutant("joins", seeds=(0,))
+@mutant("joins", seeds=(1,))
 def seat_taken_without_fence() -> Sequence[Patch]:
     """A member that lost its disk takes its seat as if it had never had a log."""
 
@@ -48,7 +48,7 @@ def seat_taken_without_fence() -> Sequence[Patch]:
     return [(decision, "take_seat", take_seat)]
 
 
-@mutant("joins", seeds=(4,))
+@mutant("joins", seeds=(2,))
 def learner_promoted_early() -> Sequence[Patch]:
     """A learner asks for its promotion before it could vote."""
     original = decision.decide_promotion
@@ -65,7 +65,7 @@ def founder_serves_alone() -> Sequence[Patch]:
     return [(decision, "may_begin_serving", lambda own: True)]
 
 
-@mutant("joins", seeds=(3,))
+@mutant("joins", seeds=(0,))
 def silent_member_removed() -> Sequence[Patch]:
     """A scale-down also removes a listed member that is only restarting."""
     original = decision.decide_removal
@@ -79,7 +79,7 @@ def silent_member_removed() -> Sequence[Patch]:
     return [(decision, "decide_removal", decide_removal)]
 
 
-@mutant("joins", seeds=(3,))
+@mutant("joins", seeds=(43,))
 def removal_ignores_health() -> Sequence[Patch]:
     """A scale-down goes ahead although a member that stays has lost its disk."""
     return [(decision, "keeps_quorum", lambda seats, healthy: True)]
