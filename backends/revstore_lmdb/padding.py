@@ -15,16 +15,21 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import TYPE_CHECKING
 
 from lmdb import CorruptedError
 
 from revstore.interfaces.backend import Pair
 from revstore.interfaces.plugin_tools import Kernel
 
+if TYPE_CHECKING:
+    from revstore_lmdb import walk_kernel
+
+
 PADDING = b"......"
 """Has no zero byte, because the name of a database is a C string."""
 
-_KERNEL = Kernel("revstore_lmdb", "walk")
+_KERNEL: Kernel[walk_kernel.Code] = Kernel("revstore_lmdb", "walk")
 
 
 def database_names(padding: bytes, keyspace: str) -> tuple[bytes, bytes]:
@@ -53,11 +58,13 @@ def pad_range(
 
 
 def pad_rows(padding: bytes, rows: Iterable[Pair]) -> list[Pair]:
-    """Pad rows whose keys are not empty."""
+    """Pad rows whose keys are not empty.
+
+    Kernel: ``walk_kernel.pad_rows`` (tests/kernels/compare_padding.py).
+    """
     if _KERNEL.code is None:
         return [(padding + key, value) for key, value in rows]
-    padded: list[Pair] = _KERNEL.code.pad_rows(padding, rows)
-    return padded
+    return _KERNEL.code.pad_rows(padding, rows)
 
 
 def unpad(padding: bytes, stored: bytes) -> bytes:
@@ -74,8 +81,10 @@ def unpad_keys(padding: bytes, keys: list[bytes]) -> list[bytes]:
 
 
 def unpad_rows(padding: bytes, rows: list[Pair]) -> list[Pair]:
-    """Remove the padding. A damaged one stays, so that the row fails its checksum."""
+    """Remove the padding. A damaged one stays, so that the row fails its checksum.
+
+    Kernel: ``walk_kernel.unpad_rows`` (tests/kernels/compare_padding.py).
+    """
     if _KERNEL.code is None:
         return [(stored.removeprefix(padding), value) for stored, value in rows]
-    unpadded: list[Pair] = _KERNEL.code.unpad_rows(padding, rows)
-    return unpadded
+    return _KERNEL.code.unpad_rows(padding, rows)

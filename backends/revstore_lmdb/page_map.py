@@ -15,7 +15,7 @@ from bisect import bisect
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from struct import Struct
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import lmdb
 from lmdb import CorruptedError
@@ -40,7 +40,11 @@ from revstore_lmdb.pages import (
     decode_meta,
 )
 
-WALK = Kernel("revstore_lmdb", "walk")
+if TYPE_CHECKING:
+    from revstore_lmdb import walk_kernel
+
+
+WALK: Kernel[walk_kernel.Code] = Kernel("revstore_lmdb", "walk")
 _KINDS = BRANCH | LEAF | OVERFLOW
 _NUMBER = Struct("=Q")
 _HEADERS = {"0.9": Struct("=Q2xHHH"), "1.0": Struct("=Q10xHHH")}
@@ -175,14 +179,17 @@ class PageMap:
 
         LMDB copies a page without looking at it, and the copy of a damaged page can look
         intact. The original stays in the file, on the free list, for another commit.
+
+        Kernel: ``walk_kernel.check_freed`` (tests/kernels/compare_walk.py).
         """
         newest, previous = self._metas()
         pages = min(previous.pages, len(self._source) // self._page_bytes)
         record = self._freed_by(newest)
         if WALK.code is not None:
-            if WALK.code.are_intact(self.layout, self.data, pages, record):
+            reason = WALK.code.check_freed(self.layout, self.data, pages, record)
+            if reason is None:
                 return
-            WALK.decline("damage")
+            WALK.decline(reason)
         numbers = memoryview(record).cast("Q").tolist() or [0]
         self.count_nodes(self._tree_pages(numbers[numbers[0] : 0 : -1], pages))
 

@@ -51,6 +51,7 @@ from revstore_lmdb.pages import PageError, decode_tree
 from revstore_lmdb.tree_check import TreeCheck
 
 if TYPE_CHECKING:
+    from revstore_lmdb import walk_kernel
     from revstore_lmdb.backend import LmdbBackend
     from revstore_lmdb.views import OldFile
 
@@ -121,7 +122,7 @@ class LmdbSnapshot(Snapshot):
         self._spaces = spaces
         self._mapped = mapped
         self._checks: dict[lmdb._Database, TreeCheck] = {}
-        self._trees: dict[str, Any] = {}
+        self._trees: dict[str, walk_kernel.Tree] = {}
         """By keyspace, the kernel's ``Tree`` of its rows."""
         self._rows = {name: space.rows for name, space in spaces.items()}
 
@@ -258,7 +259,7 @@ class LmdbSnapshot(Snapshot):
                     return None
                 tree = self._trees.get(keyspace) or self._open_tree(keyspace, mapped)
                 runs = tree.locate(mapped.data, starts, hi, limit)
-                if type(runs) is str:
+                if isinstance(runs, str):
                     WALK.decline(runs)
                     return None
                 result = use(mapped.data, runs)
@@ -293,12 +294,13 @@ class LmdbSnapshot(Snapshot):
         except _FAILURES as exc:
             self._fail(exc)
 
-    def _open_tree(self, keyspace: str, mapped: PageMap) -> Any:
+    def _open_tree(self, keyspace: str, mapped: PageMap) -> walk_kernel.Tree:
         check = self._check(keyspace, self._rows[keyspace])
         assert check is not None
-        # Reading beyond the end of the file would fault.
+        assert WALK.code is not None
         root, depth = check.tree.root, check.tree.depth
         padding = self._spaces[keyspace].padding
+        # It needs the file's size, because reading beyond the end would fault.
         tree = WALK.code.Tree(
             mapped.layout, self.file_bytes, root, depth, padding, self.txn.id()
         )

@@ -71,7 +71,10 @@ class TreeCheck:
         """The rows in recent ranges. A transaction's data never changes."""
 
     def confirm(self, lo: bytes, hi: bytes | None, rows: int) -> None:
-        """Verify that the pages hold this many rows with lo <= key < hi."""
+        """Verify that the pages hold this many rows with lo <= key < hi.
+
+        Kernel: ``walk_kernel.Tree.locate`` (tests/kernels/compare_walk.py).
+        """
         stored = self._counts.get((lo, hi)) if self.tree.depth else 0
         if stored is None:
             stored = self._count(self.tree.root, self.tree.depth, lo, hi, _UNBOUNDED)

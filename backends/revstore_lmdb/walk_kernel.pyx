@@ -6,41 +6,69 @@ Invariants:
 
 1. The nodes of a *checked* page fill it exactly, and each has one pointer.
 2. Every page on the way to a row is checked and sorted, and every leaf lies within the
-   bounds that its parents give it. A lookup of one row skips the order of leaves, and all
-   checks if it finds its key: the row proves itself.
+   bounds that its parents give it. A lookup of one row skips the order of leaves, and
+   all checks if it finds its key: the row proves itself.
 3. The map is borrowed only during a call, and a borrowed ``PageMap`` cannot be closed.
    Nothing allocates a container meanwhile, which could run a destructor.
 4. The view's lock keeps other threads away from a ``Tree``, with or without the GIL.
 """
 
 cimport cython
+from cpython.buffer cimport PyBuffer_Release
+from libc.stdint cimport uint8_t, uint64_t
 from libc.string cimport memset
 
-from revstore.common.spans cimport *
+from revstore.common.spans cimport (
+    Span, Writer, blank, borrow, bytes_of, compare, crc32c, equals, finish, is_missing,
+    little_endian, missing, part, prefetch, put_little_endian, put_span, rest, span_of,
+    written_since,
+)
 from revstore.common.trees cimport (
-    AT_END, DOUBT, FIND_KEYS_MAX, FOUND, LONG_KEY, Outcome, TreeCalls, capsule_of,
+    AT_END, DOUBT, FIND_KEYS_MAX, FOUND, LONG_KEY, PLACE_BYTES, PLACE_FIELD_BYTES,
+    Outcome, TreeCalls, capsule_of,
 )
 
-cdef enum:
+cdef enum:  # The file's layout, which ``pages`` explains under the same names.
     BRANCH = 1
     LEAF = 2
     OVERFLOW = 4
     BIG_VALUE = 1
     META_PAGES = 2
     DEPTH_MAX = 32
-    PAGE_BYTES_MAX = 65536
+    WORD_BYTES = 2
+    NUMBER_BYTES = 8
+    FLAGS_BACK = 6
+    LOWER_BACK = 4
+    UPPER_BACK = 2
+    UPPER_SHIFT = 16
     NODE_BYTES = 8
-    DIRECT_BYTES_MAX = 510
-    PLACE_BYTES = 32
+    NODE_KEY_SIZE_AT = 6
+
+cdef enum:  # The rest of the layout, most of which Python reads with a ``Struct``.
+    PAGE_BYTES_MAX = 65536
+    OLD_HEADER_BYTES = 16  # In version 0.9.
+    TRANSACTION_AT = 8  # In a page's header, in version 1.0.
+    BOUNDS_BYTES = 4  # ``lower`` and ``upper``, or else the number of overflow pages.
+    NODE_SIZE_BYTES = 4  # A leaf's node begins with the size of its value,
+    NODE_CHILD_BYTES = 6  # and a branch's with a page number.
+    NODE_FLAGS_AT = 4
+    DIRECT_BYTES_MAX = 510  # As in ``long_keys``.
+
+cdef enum:
+    RUN_ROWS_MAX = 1 << 20
+    UNLOCKED_PAGES_MIN = 16
     REMEMBERED_BRANCHES = 1024
+    # A fingerprint: a page's number, its CRC, and a 1 that tells it from an empty slot.
+    FINGERPRINT_NUMBER_SHIFT = 33
+    FINGERPRINT_CRC_SHIFT = 1
+    # Nodes start at even offsets, so one byte of a bitmap covers 16 of a page.
+    BITMAP_SHIFT = 4
+    BITMAP_STRIDE = 1 << BITMAP_SHIFT
     PREFETCH_HEAD_BYTES = 128
     PREFETCH_NODE_BYTES = 40
     PREFETCH_VALUE_BYTES_MAX = 512
-    OLD_HEADER_BYTES = 16
-    TRANSACTION_AT = 8
-    # Offsets from the end of a page's header.
-    FLAGS_BACK = 6
-    PAGE_COUNT_BACK = 4
+    PREFETCH_FAR_LEAF = 4
+    PREFETCH_NEAR_LEAF = 2
 
 cdef struct Layout:
     size_t page_bytes, header_bytes, origin, link_bytes, key_padding
@@ -76,7 +104,10 @@ cdef class Tree:
     ):
         if not 0 <= depth <= DEPTH_MAX or not 0 < layout.page_bytes <= PAGE_BYTES_MAX:
             raise ValueError("invalid depth or page size")
-        self.layout, self.file_bytes, self.root, self.depth = layout, file_bytes, root, depth
+        self.layout = layout
+        self.file_bytes = file_bytes
+        self.root = root
+        self.depth = depth
         self.transaction = transaction
         self.padding_owner = padding
         self.padding = span_of(padding)
@@ -84,14 +115,18 @@ cdef class Tree:
         self.capsule = capsule_of(&self.calls)
 
     def locate(self, data, list starts, bytes hi, size_t limit):
-        """Return the runs of ``Snapshot.lend_rows``, or the reason to decline."""
+        """Return the runs of ``Snapshot.lend_rows``, or the reason to decline.
+
+        Python: ``tree_check.TreeCheck.confirm``.
+        """
         cdef Py_buffer view
         cdef Writer empty, writer
         cdef Outcome outcome
         cdef list runs = []
-        if not 0 < limit <= 1 << 20:
+        if not 0 < limit <= RUN_ROWS_MAX:
             return "limit"
-        scratch = blank((limit + 1) * PLACE_BYTES, &empty)
+        # One more place for the row before the range. ``_scratch`` owns the bytes.
+        _scratch = blank((limit + 1) * PLACE_BYTES, &empty)
         self.begin(borrow(data, &view), limit == 1, False)
         try:
             for start in starts:
@@ -107,23 +142,28 @@ cdef class Tree:
             self.file = missing()
             PyBuffer_Release(&view)
 
-    cdef void begin(self, Span file, bint is_lookup, bint checks_overflow) noexcept nogil:
+    cdef void begin(
+        self, Span file, bint is_lookup, bint checks_overflow
+    ) noexcept nogil:
         self.file = part(file, 0, min(file.size, self.file_bytes))
         self.is_lookup = is_lookup
         self.checks_overflow = checks_overflow
 
-    cdef Outcome find(self, const Span* keys, size_t count, Span* values) noexcept nogil:
+    cdef Outcome find(
+        self, const Span* keys, size_t count, Span* values
+    ) noexcept nogil:
         """Descend for all keys level by level, so that their cache misses overlap."""
         cdef uint8_t buffer[FIND_KEYS_MAX * DIRECT_BYTES_MAX]
         cdef Writer writer = Writer(&buffer[0], sizeof(buffer), False)
         cdef Span stored[FIND_KEYS_MAX]
         cdef Page pages[FIND_KEYS_MAX]
-        cdef size_t index
+        cdef size_t index, key_bytes
         cdef int level
         if count > FIND_KEYS_MAX:
             return DOUBT
         for index in range(count):
-            if not keys[index].size or self.padding.size + keys[index].size > DIRECT_BYTES_MAX:
+            key_bytes = keys[index].size
+            if not key_bytes or self.padding.size + key_bytes > DIRECT_BYTES_MAX:
                 return LONG_KEY
             before = writer
             put_span(&writer, self.padding)
@@ -136,7 +176,7 @@ cdef class Tree:
                 page = &pages[index]
                 if index and page.number == pages[index - 1].number:
                     page[0] = pages[index - 1]
-                elif not open_page(&self.layout, self.file, page.number, self.kind_at(level), page):
+                elif not self.open(page.number, level, page):
                     return DOUBT
             search_together(pages, stored, count)
             if level < self.depth - 1:
@@ -147,11 +187,13 @@ cdef class Tree:
 
     cdef void choose_children(self, Page* pages, size_t count) noexcept nogil:
         """Replace the number of each branch with that of its current child."""
+        cdef uint64_t offset
         cdef size_t index
         for index in range(count):
             page = &pages[index]
             page.number = child_at(page, page.index)
-            prefetch(part(self.file, page.number * self.layout.page_bytes, PREFETCH_HEAD_BYTES))
+            offset = page.number * self.layout.page_bytes
+            prefetch(part(self.file, offset, PREFETCH_HEAD_BYTES))
 
     cdef Span value_in(self, Page* leaf, Span key) noexcept nogil:
         cdef uint64_t offset
@@ -161,8 +203,10 @@ cdef class Tree:
         prefetch(part(value, 0, min(value.size, <size_t>PREFETCH_VALUE_BYTES_MAX)))
         return value
 
-    cdef Outcome write_run(self, Writer* writer, Span start, Span hi, size_t limit) noexcept nogil:
-        """Write the places of the row before ``start`` and of the rows from there on."""
+    cdef Outcome write_run(
+        self, Writer* writer, Span start, Span hi, size_t limit
+    ) noexcept nogil:
+        """Write the places of the row before ``start`` and of those from there on."""
         cdef uint8_t buffer[DIRECT_BYTES_MAX]
         cdef Writer empty = Writer(&buffer[0], DIRECT_BYTES_MAX, False)
         cdef Writer stored = empty
@@ -177,9 +221,12 @@ cdef class Tree:
         if not self.descend(start):
             return DOUBT
         cdef Page* leaf = &self.path[self.depth - 1]
-        cdef bint is_exact = leaf.index < leaf.count and equals(key_at(leaf, leaf.index), start)
+        cdef bint is_exact = (
+            leaf.index < leaf.count and equals(key_at(leaf, leaf.index), start)
+        )
         if not (is_exact and self.is_lookup) and not self.check_path():
             return DOUBT
+        # Unless ``start`` has a row, the row before it proves that none was skipped.
         cdef Outcome outcome = AT_END if is_exact else self.step(-1)
         if outcome == FOUND:
             # After a damaged separator, this row would pass for the first of the range.
@@ -191,11 +238,14 @@ cdef class Tree:
         elif outcome == AT_END:
             outcome = FOUND
         while outcome == FOUND:
-            outcome, limit = self.write_place(writer, padding), limit - 1
+            outcome = self.write_place(writer, padding)
+            limit -= 1
             if outcome != FOUND or not limit:
                 break
-            if not is_missing(hi) and compare(rest(key_at(leaf, leaf.index), padding.size), hi) >= 0:
-                break
+            # The first row after the range is included, as proof that it has ended.
+            if not is_missing(hi):
+                if compare(rest(key_at(leaf, leaf.index), padding.size), hi) >= 0:
+                    break
             outcome = self.step(1)
         return outcome
 
@@ -206,7 +256,7 @@ cdef class Tree:
         cdef int level
         for level in range(self.depth):
             page = &self.path[level]
-            if not open_page(&self.layout, self.file, number, self.kind_at(level), page):
+            if not self.open(number, level, page):
                 return False
             if level == self.depth - 1:
                 page.index = search(page, key, 0, False)
@@ -220,7 +270,9 @@ cdef class Tree:
         """Move to the next or the previous row; at either end, stay."""
         cdef int level = self.depth - 1
         cdef Page* page
-        while level >= 0 and not 0 <= self.path[level].index + by < self.path[level].count:
+        while level >= 0:
+            if 0 <= self.path[level].index + by < self.path[level].count:
+                break
             level -= 1
         if level < 0:
             return AT_END
@@ -230,7 +282,7 @@ cdef class Tree:
         for level in range(level + 1, self.depth):
             page = &self.path[level]
             number = child_at(&self.path[level - 1], self.path[level - 1].index)
-            if not open_page(&self.layout, self.file, number, self.kind_at(level), page):
+            if not self.open(number, level, page):
                 return DOUBT
             if not self.check(level):
                 return DOUBT
@@ -244,13 +296,16 @@ cdef class Tree:
         cdef Layout* layout = &self.layout
         cdef Page leaf
         cdef int index
-        prefetch(part(self.file, child_at(parent, parent.index + 4) * layout.page_bytes, 1))
-        if open_page(layout, self.file, child_at(parent, parent.index + 2), LEAF, &leaf):
+        cdef uint64_t far = child_at(parent, parent.index + PREFETCH_FAR_LEAF)
+        prefetch(part(self.file, far * layout.page_bytes, 1))
+        cdef uint64_t near = child_at(parent, parent.index + PREFETCH_NEAR_LEAF)
+        if open_page(layout, self.file, near, LEAF, &leaf):
             for index in range(leaf.count):
                 prefetch(part(leaf.body, pointer_at(&leaf, index), NODE_BYTES))
 
-    cdef inline int kind_at(self, int level) noexcept nogil:
-        return LEAF if level == self.depth - 1 else BRANCH
+    cdef inline bint open(self, uint64_t number, int level, Page* page) noexcept nogil:
+        cdef int kind = LEAF if level == self.depth - 1 else BRANCH
+        return open_page(&self.layout, self.file, number, kind, page)
 
     cdef bint check_path(self) noexcept nogil:
         cdef int level
@@ -272,9 +327,13 @@ cdef class Tree:
                 and (self.is_lookup or is_sorted(page, 0))
             )
         # The CRC reveals damage that arrives after the page was checked.
-        cdef uint64_t fingerprint = page.number << 33 | <uint64_t>crc32c(0, page.head) << 1 | 1
+        cdef uint64_t fingerprint = page.number << FINGERPRINT_NUMBER_SHIFT | 1
+        fingerprint |= <uint64_t>crc32c(0, page.head) << FINGERPRINT_CRC_SHIFT
         if self.checked[page.number % REMEMBERED_BRANCHES] != fingerprint:
-            if not (page.count > 1 and is_tiled(&self.layout, page, BRANCH) and is_sorted(page, 1)):
+            # LMDB leaves no branch with a single child.
+            if page.count < 2 or not is_tiled(&self.layout, page, BRANCH):
+                return False
+            if not is_sorted(page, 1):
                 return False
             self.checked[page.number % REMEMBERED_BRANCHES] = fingerprint
         return True
@@ -283,7 +342,7 @@ cdef class Tree:
         """Check the transaction that a page of LMDB 1.0 names, as LMDB does."""
         if self.layout.header_bytes == OLD_HEADER_BYTES:
             return True
-        return little_endian(header, TRANSACTION_AT, 8) <= self.transaction
+        return little_endian(header, TRANSACTION_AT, NUMBER_BYTES) <= self.transaction
 
     cdef bint is_in_place(self, Span key) noexcept nogil:
         """Return whether the path's branches lead to this key."""
@@ -296,7 +355,7 @@ cdef class Tree:
         return True
 
     cdef Outcome write_place(self, Writer* writer, Span padding) noexcept nogil:
-        """Write where the current row's key and value are, if that is within the file."""
+        """Write where the current row's key and value are, if within the file."""
         cdef Layout* layout = &self.layout
         cdef Page* leaf = &self.path[self.depth - 1]
         cdef Span key = key_at(leaf, leaf.index)
@@ -311,23 +370,24 @@ cdef class Tree:
             return DOUBT
         cdef uint64_t origin = leaf.number * layout.page_bytes + layout.origin
         cdef size_t node = pointer_at(leaf, leaf.index)
-        put_little_endian(writer, origin + node + NODE_BYTES + padding.size, 8)
-        put_little_endian(writer, key.size - padding.size, 8)
-        put_little_endian(writer, value_offset, 8)
-        put_little_endian(writer, value.size, 8)
+        cdef uint64_t key_offset = origin + node + NODE_BYTES + padding.size
+        put_little_endian(writer, key_offset, PLACE_FIELD_BYTES)
+        put_little_endian(writer, key.size - padding.size, PLACE_FIELD_BYTES)
+        put_little_endian(writer, value_offset, PLACE_FIELD_BYTES)
+        put_little_endian(writer, value.size, PLACE_FIELD_BYTES)
         return FOUND
 
     cdef inline Span value_at(self, Page* leaf, uint64_t* offset) noexcept nogil:
         """Return the value of a leaf's current row, and its offset in the file."""
         cdef Layout* layout = &self.layout
         cdef size_t node = pointer_at(leaf, leaf.index)
-        cdef uint64_t size = little_endian(leaf.body, node, 4)
-        cdef uint64_t flags = little_endian(leaf.body, node + 4, 2)
+        cdef uint64_t size = little_endian(leaf.body, node, NODE_SIZE_BYTES)
+        cdef uint64_t flags = word_at(leaf.body, node + NODE_FLAGS_AT)
         cdef size_t key_bytes = key_at(leaf, leaf.index).size
-        cdef size_t after_key = node + NODE_BYTES + key_bytes + (key_bytes & layout.key_padding)
+        cdef size_t after_key = node + value_start(layout, key_bytes)
         cdef uint64_t number
         if flags == BIG_VALUE:
-            number = little_endian(leaf.body, after_key, 8)
+            number = little_endian(leaf.body, after_key, NUMBER_BYTES)
             if number >= self.file.size // layout.page_bytes:
                 return missing()
             if self.checks_overflow and not self.is_overflow(number, size):
@@ -335,16 +395,17 @@ cdef class Tree:
             offset[0] = number * layout.page_bytes + layout.header_bytes
         else:
             offset[0] = leaf.number * layout.page_bytes + layout.origin + after_key
+        # Other flags mark duplicates and nested databases, which no keyspace has.
         return part(self.file, offset[0], size) if flags <= BIG_VALUE else missing()
 
     cdef bint is_overflow(self, uint64_t number, uint64_t size) noexcept nogil:
         """Check the header of the pages that hold a large value."""
         cdef size_t header = self.layout.header_bytes
         cdef Span pages = rest(self.file, number * self.layout.page_bytes)
-        cdef uint64_t count = little_endian(pages, header - PAGE_COUNT_BACK, 4)
+        cdef uint64_t count = little_endian(pages, header - LOWER_BACK, BOUNDS_BYTES)
         return (
-            little_endian(pages, 0, 8) == number
-            and little_endian(pages, header - FLAGS_BACK, 2) == OVERFLOW
+            little_endian(pages, 0, NUMBER_BYTES) == number
+            and word_at(pages, header - FLAGS_BACK) == OVERFLOW
             and self.is_committed(pages)
             and header + size <= count * self.layout.page_bytes <= pages.size
         )
@@ -365,47 +426,58 @@ cdef Outcome locate_in_tree(
     return DOUBT if places.has_overflowed else outcome
 
 
-def are_intact(Layout layout, data, uint64_t pages, bytes freed):
-    """Return whether the branches and leaves among freed pages pass, without the GIL.
+def check_freed(Layout layout, data, uint64_t pages, bytes freed):
+    """Check the branches and leaves among freed pages; return None if they pass.
 
     ``freed`` is a record of the free list: a count, then page numbers, descending.
+
+    Python: ``page_map.PageMap.check_replaced_pages``.
     """
     cdef Py_buffer view
-    cdef Span numbers = span_of(freed), file
+    cdef Span numbers = span_of(freed)
+    cdef Span file
     cdef bint is_intact
     if not 0 < layout.page_bytes <= PAGE_BYTES_MAX:
-        return False
+        return "damage"
     file = borrow(data, &view)
     pages = min(pages, file.size // layout.page_bytes)
     # Getting the GIL back can take longer than checking a few pages.
-    if numbers.size < 8 * 16:
-        is_intact = check_freed(&layout, file, pages, numbers)
+    if numbers.size < NUMBER_BYTES * UNLOCKED_PAGES_MIN:
+        is_intact = are_all_tiled(&layout, file, pages, numbers)
     else:
         with nogil:
-            is_intact = check_freed(&layout, file, pages, numbers)
+            is_intact = are_all_tiled(&layout, file, pages, numbers)
     PyBuffer_Release(&view)
-    return is_intact
+    return None if is_intact else "damage"
 
 
-cdef bint check_freed(Layout* layout, Span file, uint64_t pages, Span numbers) noexcept nogil:
+cdef bint are_all_tiled(
+    Layout* layout, Span file, uint64_t pages, Span numbers
+) noexcept nogil:
     """See ``PageMap._tree_pages``."""
-    cdef uint64_t number, flags, bounds, end = META_PAGES, count = little_endian(numbers, 0, 8)
+    cdef uint64_t end = META_PAGES
+    cdef uint64_t count = little_endian(numbers, 0, NUMBER_BYTES)
+    cdef uint64_t number, flags, bounds
+    # The bounds of a root that has lost its last row.
     cdef uint64_t empty = layout.header_bytes - layout.origin
     cdef Span raw
     cdef Page page
     cdef int kind
-    empty |= layout.page_bytes - layout.origin << 16
-    if numbers.size and count >= numbers.size // 8:
+    empty |= (layout.page_bytes - layout.origin) << UPPER_SHIFT
+    if numbers.size and count >= numbers.size // NUMBER_BYTES:
         return False
     while count:
-        number, count = little_endian(numbers, 8 * count, 8), count - 1
+        number = little_endian(numbers, NUMBER_BYTES * count, NUMBER_BYTES)
+        count -= 1
         raw = part(file, number * layout.page_bytes, layout.page_bytes)
-        if not end <= number < pages or little_endian(raw, 0, 8) != number:
+        # The commit may have freed pages of its own, which were never written.
+        if not end <= number < pages or little_endian(raw, 0, NUMBER_BYTES) != number:
             continue
-        flags = little_endian(raw, layout.header_bytes - FLAGS_BACK, 2)
-        bounds = little_endian(raw, layout.header_bytes - 4, 4)
+        flags = word_at(raw, layout.header_bytes - FLAGS_BACK)
+        bounds = little_endian(raw, layout.header_bytes - LOWER_BACK, BOUNDS_BYTES)
         kind = LEAF if flags & LEAF else BRANCH
         if flags & OVERFLOW:
+            # The pages that continue a large value have no header.
             end = number + bounds
         elif bounds != empty:
             if not open_page(layout, file, number, kind, &page):
@@ -420,43 +492,53 @@ cdef bint open_page(
 ) noexcept nogil:
     """Read a page's header; return whether it is valid."""
     cdef Span raw = part(file, number * layout.page_bytes, layout.page_bytes)
-    cdef size_t header = layout.header_bytes, lower = little_endian(raw, header - 4, 2)
-    page.number, page.upper = number, little_endian(raw, header - 2, 2)
-    page.head, page.body = part(raw, 0, layout.origin + lower), rest(raw, layout.origin)
+    cdef size_t header = layout.header_bytes
+    cdef size_t lower = word_at(raw, header - LOWER_BACK)
+    page.number = number
+    page.upper = word_at(raw, header - UPPER_BACK)
+    page.head = part(raw, 0, layout.origin + lower)
+    page.body = rest(raw, layout.origin)
     page.pointers = rest(page.head, header)
-    page.count = page.pointers.size // 2
+    page.count = page.pointers.size // WORD_BYTES
     return (
         number >= META_PAGES
-        and not number >> 48
-        and little_endian(raw, 0, 8) == number
-        and little_endian(raw, header - FLAGS_BACK, 2) == <uint64_t>kind
+        and not number >> 8 * NODE_CHILD_BYTES
+        and little_endian(raw, 0, NUMBER_BYTES) == number
+        and word_at(raw, header - FLAGS_BACK) == <uint64_t>kind
         and page.count > 0
-        and not lower & 1
+        and not lower % WORD_BYTES
         and lower <= page.upper
     )
 
 
 cdef bint is_tiled(Layout* layout, Page* page, int kind) noexcept nogil:
     """Check invariant 1."""
-    cdef uint8_t starts[PAGE_BYTES_MAX >> 4]  # One bit for each even offset.
-    cdef size_t node, size, key_bytes, total = 0, end = page.body.size
+    cdef uint8_t starts[PAGE_BYTES_MAX >> BITMAP_SHIFT]
+    cdef size_t total = 0
+    cdef size_t end = page.body.size
+    cdef size_t node, size, key_bytes
     cdef int index
-    memset(starts, 0, (end + 15) // 16)
+    memset(starts, 0, (end + BITMAP_STRIDE - 1) >> BITMAP_SHIFT)
     for index in range(page.count):
         node = pointer_at(page, index)
-        if node & 1 or node < page.upper or node + NODE_BYTES > end or has_bit(starts, node):
+        if node % WORD_BYTES or node < page.upper or node + NODE_BYTES > end:
             return False
-        starts[node >> 4] |= 1 << (node >> 1 & 7)
+        if has_bit(starts, node):
+            return False
+        set_bit(starts, node)
     for index in range(page.count):
         node = pointer_at(page, index)
-        key_bytes = little_endian(page.body, node + 6, 2)
-        size = NODE_BYTES + key_bytes + (key_bytes & layout.key_padding)
-        if kind == LEAF and little_endian(page.body, node + 4, 2) & BIG_VALUE:
+        key_bytes = word_at(page.body, node + NODE_KEY_SIZE_AT)
+        size = value_start(layout, key_bytes)
+        if kind == LEAF and word_at(page.body, node + NODE_FLAGS_AT) & BIG_VALUE:
             size += layout.link_bytes
         elif kind == LEAF:
-            size += little_endian(page.body, node, 4)
-        size += size & 1
-        if node + size > end or (node + size < end and not has_bit(starts, node + size)):
+            size += little_endian(page.body, node, NODE_SIZE_BYTES)
+        size += size % WORD_BYTES
+        if node + size > end:
+            return False
+        # A gap after a node could hold a row that has lost its pointer.
+        if node + size < end and not has_bit(starts, node + size):
             return False
         total += size
     return page.upper + total == end and has_bit(starts, page.upper)
@@ -471,21 +553,38 @@ cdef bint is_sorted(Page* page, int first) noexcept nogil:
 
 
 cdef inline bint has_bit(const uint8_t* starts, size_t offset) noexcept nogil:
-    return starts[offset >> 4] >> (offset >> 1 & 7) & 1
+    return starts[offset >> BITMAP_SHIFT] >> (offset // WORD_BYTES % 8) & 1
+
+
+cdef inline void set_bit(uint8_t* starts, size_t offset) noexcept nogil:
+    starts[offset >> BITMAP_SHIFT] |= 1 << (offset // WORD_BYTES % 8)
+
+
+cdef inline uint64_t word_at(Span span, uint64_t offset) noexcept nogil:
+    return little_endian(span, offset, WORD_BYTES)
+
+
+cdef inline size_t value_start(Layout* layout, size_t key_bytes) noexcept nogil:
+    """Return a value's offset in its node. Version 1.0 pads keys to an even size."""
+    return NODE_BYTES + key_bytes + (key_bytes & layout.key_padding)
 
 
 cdef inline size_t pointer_at(Page* page, int index) noexcept nogil:
-    return little_endian(page.pointers, 2 * index, 2)
+    return word_at(page.pointers, WORD_BYTES * index)
 
 
 cdef inline Span key_at(Page* page, int index) noexcept nogil:
     cdef size_t node = pointer_at(page, index)
-    return part(page.body, node + NODE_BYTES, little_endian(page.body, node + 6, 2))
+    return part(
+        page.body, node + NODE_BYTES, word_at(page.body, node + NODE_KEY_SIZE_AT)
+    )
 
 
 cdef inline uint64_t child_at(Page* page, int index) noexcept nogil:
     """Return a child's page number, or 0 after the last child."""
-    return little_endian(page.body, pointer_at(page, index), 6) if index < page.count else 0
+    if index >= page.count:
+        return 0
+    return little_endian(page.body, pointer_at(page, index), NODE_CHILD_BYTES)
 
 
 cdef inline bint leads_to(Page* branch, int index, Span key) noexcept nogil:
@@ -496,10 +595,11 @@ cdef inline bint leads_to(Page* branch, int index, Span key) noexcept nogil:
 
 
 cdef void search_together(Page* pages, const Span* keys, size_t count) noexcept nogil:
-    """Move each page to its last node that is not after its key, or else to its first."""
+    """Move each page to its last node that is not after its key, or to its first."""
     cdef int widths[FIND_KEYS_MAX]
     cdef int half
-    cdef size_t index, first = 0
+    cdef size_t first = 0
+    cdef size_t index
     cdef bint is_unfinished = True
     cdef int shared = search(pages, keys[0], 1, True) - 1 if count else 0
     # Consecutive keys often take the same way.
@@ -518,7 +618,9 @@ cdef void search_together(Page* pages, const Span* keys, size_t count) noexcept 
             page = &pages[index]
             half = widths[index] // 2
             if half:
-                page.index += half * (compare(key_at(page, page.index + half), keys[index]) <= 0)
+                middle = key_at(page, page.index + half)
+                # The processor would mispredict an ``if`` half of the time.
+                page.index += half * (compare(middle, keys[index]) <= 0)
                 widths[index] -= half
                 prefetch_node(page, page.index + widths[index] // 2)
                 is_unfinished = True
@@ -533,7 +635,8 @@ cdef inline void prefetch_node(Page* page, int index) noexcept nogil:
 
 cdef int search(Page* page, Span key, int first, bint is_after) noexcept nogil:
     """Return the first node whose key is at or after ``key``, or strictly after it."""
-    cdef int middle, end = page.count
+    cdef int end = page.count
+    cdef int middle
     while first < end:
         middle = (first + end) // 2
         if compare(key_at(page, middle), key) < is_after:
@@ -546,12 +649,12 @@ cdef int search(Page* page, Span key, int first, bint is_after) noexcept nogil:
 # ----- padding; a kernel of its own would slow down every start
 
 def pad_rows(bytes padding not None, rows):
-    """See ``padding.pad_rows``."""
+    """Python: ``padding.pad_rows``."""
     return [(padded(padding, key), value) for key, value in rows]
 
 
 def unpad_rows(bytes padding not None, list rows not None):
-    """See ``padding.unpad_rows``."""
+    """Python: ``padding.unpad_rows``."""
     return [(unpadded(span_of(padding), stored), value) for stored, value in rows]
 
 

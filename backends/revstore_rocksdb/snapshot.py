@@ -27,9 +27,10 @@ from revstore.interfaces.plugin_tools import Kernel, native
 from revstore_rocksdb.engine import is_not_found, storage_error
 
 if TYPE_CHECKING:
+    from revstore_rocksdb import scan_kernel
     from revstore_rocksdb.backend import RocksdbBackend
 
-SCAN = Kernel("revstore_rocksdb", "scan")
+SCAN: Kernel[scan_kernel.Code] = Kernel("revstore_rocksdb", "scan")
 MULTI_GET_KEYS_MIN = 4
 """Minimum number of keys for which multi-get is faster."""
 BLOCK_BYTES_MAX = 4 * 1024 * 1024
@@ -358,7 +359,10 @@ class RocksdbSnapshot(Snapshot):
 def _read_pairs(
     cursor: Any, stop: bytes, rows_max: int, bytes_left: int
 ) -> tuple[list[Pair], bytes | None]:
-    """Read a block of rows below ``stop``; also return the last row key seen."""
+    """Read a block of rows below ``stop``; also return the last row key seen.
+
+    Kernel: ``scan_kernel.read_pairs`` (tests/kernels/compare_ranges.py).
+    """
     key, value, step = cursor.key, cursor.value, cursor.next
     block: list[Pair] = []
     row = key()

@@ -9,6 +9,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Sequence
 from functools import lru_cache
+from typing import TYPE_CHECKING
 
 import msgspec
 from google_crc32c import extend as crc32c_extend
@@ -17,6 +18,10 @@ from revstore.errors import InvariantViolation
 from revstore.interfaces.plugin_tools import Kernel
 from revstore.proto.varint import varint, varints
 from revstore.types import ConfState, Entry, HardState, SnapshotMeta
+
+if TYPE_CHECKING:
+    from revstore_wal import records_kernel
+
 
 METADATA = 1
 ENTRY = 2
@@ -32,7 +37,7 @@ OFFSET_MAX = (1 << 32) - 1
 """Maximum file offset that a header can contain."""
 
 _WORD = struct.Struct("<Q")
-_RECORDS = Kernel("revstore_wal", "records")
+_RECORDS: Kernel[records_kernel.Code] = Kernel("revstore_wal", "records")
 
 
 def length_word(size: int) -> tuple[bytes, bytes]:
@@ -143,12 +148,18 @@ class EncodedRecords(msgspec.Struct, eq=False):
 def encode_entries(
     entries: Sequence[Entry], crc: int, sample_bytes: int
 ) -> EncodedRecords:
-    """Encode entries, which must have consecutive indexes."""
+    """Encode entries, which must have consecutive indexes.
+
+    Kernel: ``records_kernel.encode_entries`` (tests/kernels/compare_records.py).
+    """
     if _RECORDS.code is not None:
-        if found := _RECORDS.code.encode_entries(entries, crc, sample_bytes):
-            records, end_crc, *rest = found
-            return EncodedRecords(crc, end_crc, [records], len(records), *rest)
-        _RECORDS.decline("large", len(entries))
+        found = _RECORDS.code.encode_entries(entries, crc, sample_bytes)
+        if not isinstance(found, str):
+            records, end_crc, data_bytes, samples, terms = found
+            return EncodedRecords(
+                crc, end_crc, [records], len(records), data_bytes, samples, terms
+            )
+        _RECORDS.decline(found, len(entries))
     encoded = EncodedRecords(crc, crc)
     size, sample_at, prefix = 0, sample_bytes, b""
     first = entries[0].index if entries else 0

@@ -1,10 +1,24 @@
 """Encodes a batch of entries as records; see ``encode.encode_entries``."""
 
-from revstore.common.spans cimport *
+from libc.stdint cimport uint32_t, uint64_t
+
+from revstore.common.spans cimport (
+    Span, Writer, blank, crc32c, field_size, finish, number_size, put_little_endian,
+    put_number, put_span, put_zeros, span_of, written_since,
+)
+from revstore.proto.field_tags cimport ENTRY_DATA, ENTRY_INDEX, ENTRY_TERM, ENTRY_TYPE
+
+cdef enum:  # The tags of walpb.Record.
+    RECORD_TYPE = 0x08
+    RECORD_CRC = 0x10
+    RECORD_DATA = 0x1A
 
 cdef enum:
-    ENTRY = 2
+    ENTRY = 2  # A record's type.
+    # A length word precedes each record. Its top byte has the size of any padding.
     WORD_BYTES = 8
+    PADDING_SHIFT = 56
+    IS_PADDED = 0x80
     # Three varint fields, and the tag and length of the data.
     HEAD_BYTES_MAX = 44
     # The length word, the record's three fields before the entry, and padding.
@@ -16,35 +30,47 @@ cdef enum:
 def encode_entries(entries, uint32_t crc, size_t sample_bytes):
     """Return the records, the checksum, the data's size, the samples and the terms.
 
-    Returns None if the entries are large, or their indexes are not consecutive.
+    Declines entries that are large, or whose indexes are not consecutive.
+
+    Python: ``encode.encode_entries``.
     """
-    cdef list batch = list(entries), samples = [], terms = []
+    cdef list batch = list(entries)
+    cdef list samples = []
+    cdef list terms = []
     cdef Py_ssize_t data_bytes = measure(batch)
     if data_bytes < 0:
-        return None
+        return "large"
     cdef Writer writer, head_writer, head_start
     cdef size_t room = data_bytes + len(batch) * (HEAD_BYTES_MAX + FRAME_BYTES_MAX)
-    cdef bytes output = blank(room, &writer), data
-    cdef bytes scratch = blank(HEAD_BYTES_MAX, &head_start)
+    cdef bytes output = blank(room, &writer)
+    cdef bytes data
+    cdef bytes _scratch = blank(HEAD_BYTES_MAX, &head_start)  # Owns those bytes.
     cdef Writer start = writer
-    cdef size_t offset, sample_at = sample_bytes
-    cdef uint64_t index, term, kind, last_term = 0, last_kind = 0
+    cdef size_t sample_at = sample_bytes
+    cdef size_t offset
+    cdef uint64_t last_term = 0
+    cdef uint64_t last_kind = 0
+    cdef uint64_t index, term, kind
     cdef Span head
     for entry in batch:
-        index, term, kind, data = entry.index, entry.term, entry.type, entry.data
+        index = entry.index
+        term = entry.term
+        kind = entry.type
+        data = entry.data
         offset = start.room - writer.room
         if offset >= sample_at:
             samples.append((index, offset, crc))
             sample_at = offset + sample_bytes
         if not terms or term != last_term or kind != last_kind:
             terms.append((index, term))
-            last_term, last_kind = term, kind
+            last_term = term
+            last_kind = kind
         head_writer = head_start
-        put_number(&head_writer, 0x08, kind)
-        put_number(&head_writer, 0x10, term)
-        put_number(&head_writer, 0x18, index)
+        put_number(&head_writer, ENTRY_TYPE, kind)
+        put_number(&head_writer, ENTRY_TERM, term)
+        put_number(&head_writer, ENTRY_INDEX, index)
         if data:
-            put_number(&head_writer, 0x22, len(data))
+            put_number(&head_writer, ENTRY_DATA, len(data))
         head = written_since(&head_writer, head_start)
         crc = crc32c(crc32c(crc, head), span_of(data))
         put_record(&writer, crc, head, span_of(data))
@@ -65,12 +91,14 @@ cdef Py_ssize_t measure(list entries) except -2:
 
 
 cdef void put_record(Writer* writer, uint32_t crc, Span head, Span data) noexcept:
-    cdef size_t size = 3 + varint_size(crc) + field_size(head.size + data.size)
+    cdef size_t size = number_size(ENTRY) + number_size(crc)
+    size += field_size(head.size + data.size)
     cdef uint64_t padding = -size % WORD_BYTES
-    put_little_endian(writer, size | ((0x80 | padding) << 56 if padding else 0), WORD_BYTES)
-    put_number(writer, 0x08, ENTRY)
-    put_number(writer, 0x10, crc)
-    put_number(writer, 0x1A, head.size + data.size)
+    cdef uint64_t top_byte = IS_PADDED | padding if padding else 0
+    put_little_endian(writer, top_byte << PADDING_SHIFT | size, WORD_BYTES)
+    put_number(writer, RECORD_TYPE, ENTRY)
+    put_number(writer, RECORD_CRC, crc)
+    put_number(writer, RECORD_DATA, head.size + data.size)
     put_span(writer, head)
     put_span(writer, data)
     put_zeros(writer, padding)

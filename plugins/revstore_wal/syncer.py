@@ -8,17 +8,24 @@ from __future__ import annotations
 
 import os
 import sys
+from typing import TYPE_CHECKING, cast
 
 from revstore.interfaces.plugin_tools import Kernel, native
 from revstore_wal.files import Files, OsFiles
 
-_KERNEL = Kernel("revstore_wal", "syncer")
+if TYPE_CHECKING:
+    from revstore_wal import syncer_kernel
+
+
+_KERNEL: Kernel[syncer_kernel.Code] = Kernel("revstore_wal", "syncer")
 
 
 class Syncer:
     """Holds one posted write, and lets the log's thread sleep until there is work.
 
     One thread at a time may post or finish, and only one thread may wait.
+
+    Kernel: ``syncer_kernel.Syncer`` (tests/kernels/compare_records.py).
     """
 
     writes_on_wake = False
@@ -65,5 +72,5 @@ def make_syncer(files: Files, *, threaded: bool) -> Syncer:
         or not (threaded and is_linux)
     ):
         return Syncer(files)
-    compiled: Syncer = _KERNEL.code.Syncer()
-    return compiled
+    # It has the same methods, but a compiled class cannot inherit them.
+    return cast(Syncer, _KERNEL.code.Syncer())

@@ -6,12 +6,16 @@ that lock.
 """
 
 cimport cython
-from cpython.pythread cimport *
+from cpython.pythread cimport (
+    WAIT_LOCK, PyThread_acquire_lock, PyThread_allocate_lock, PyThread_free_lock,
+    PyThread_release_lock, PyThread_type_lock,
+)
 from libc.errno cimport EINTR, errno
+from libc.stdint cimport uint64_t
 from posix.time cimport CLOCK_MONOTONIC, clock_gettime, timespec
 from posix.unistd cimport pwrite
 
-from revstore.common.spans cimport *
+from revstore.common.spans cimport Span, rest, span_of
 
 from os import strerror
 
@@ -26,7 +30,10 @@ cdef extern from "unistd.h" nogil:
 
 @cython.final
 cdef class Syncer:
-    """See ``syncer.Syncer``. ``wait`` performs a posted write before it returns."""
+    """``wait`` performs a posted write before it returns.
+
+    Python: ``syncer.Syncer``.
+    """
 
     writes_on_wake = True
 
@@ -39,7 +46,8 @@ cdef class Syncer:
     cdef double sync_s
 
     def __cinit__(self):
-        self.write_lock, self.wake_lock = PyThread_allocate_lock(), PyThread_allocate_lock()
+        self.write_lock = PyThread_allocate_lock()
+        self.wake_lock = PyThread_allocate_lock()
         if self.write_lock == NULL or self.wake_lock == NULL:
             raise MemoryError
         PyThread_acquire_lock(self.wake_lock, WAIT_LOCK)
@@ -50,12 +58,17 @@ cdef class Syncer:
         if self.wake_lock != NULL:
             PyThread_free_lock(self.wake_lock)
 
-    def post(self, int handle, bytes data, uint64_t offset, int witness_handle, bytes witness):
+    def post(
+        self, int handle, bytes data, uint64_t offset, int witness_handle, bytes witness
+    ):
         if self.write is not None:
             raise AssertionError("the previous write is not finished")
         self.write = data, witness
-        self.data, self.witness = span_of(data), span_of(witness)
-        self.handle, self.offset, self.witness_handle = handle, offset, witness_handle
+        self.data = span_of(data)
+        self.witness = span_of(witness)
+        self.handle = handle
+        self.offset = offset
+        self.witness_handle = witness_handle
         # Nothing is due, so the other holder can only be looking.
         PyThread_acquire_lock(self.write_lock, WAIT_LOCK)
         self.is_due = True
@@ -88,6 +101,7 @@ cdef class Syncer:
             started_at = now()
             self.error = self.error or sync(self.handle)
             self.sync_s = now() - started_at
+            # The witness must never claim more than is durable, so it comes last.
             self.error = self.error or write_all(self.witness_handle, self.witness, 0)
             self.is_due = False
         PyThread_release_lock(self.write_lock)
@@ -99,7 +113,8 @@ cdef int write_all(int handle, Span data, uint64_t offset) noexcept nogil:
     while data.size:
         written = pwrite(handle, data.at, data.size, offset)
         if written >= 0:
-            data, offset = rest(data, written), offset + written
+            data = rest(data, written)
+            offset += written
         elif errno != EINTR:
             return errno
     return 0

@@ -132,7 +132,8 @@ def compare_malformed_rows(rng):
         row = bytearray(records.encode_kv(b"key", 2, 300, 4, bytes(200), 7))
         row[rng.randrange(16)] = rng.randrange(256)
         row = bytes(row[: rng.choice((999, rng.randrange(20)))])
-        if stripped := records.RANGES.code.strip_values([row]):
+        stripped = records.RANGES.code.strip_values([row])
+        if stripped != "damage":
             assert stripped == [records.strip_value(row)], row
 
 

@@ -174,7 +174,7 @@ def compare_blocks(rng):
             expected = Decoder(100).decode(block).pairs()
         except (HpackError, HeaderListTooLargeError):
             expected = None
-        assert (ours and ours.headers.pairs()) == expected, block
+        assert (None if ours == "headers" else ours.headers.pairs()) == expected, block
 
 
 def compare_traffic(rng, pieces, seed):

@@ -118,10 +118,10 @@ def find_sums(view, rows, wanted):
 def check_as_freed(pages, number):
     """If the kernel passes a replaced page, so does Python; return whether it did."""
     record = pack("=QQ", 1, number)
-    is_intact = WALK.code.are_intact(pages.layout, pages.data, number + 1, record)
-    if is_intact:
+    reason = WALK.code.check_freed(pages.layout, pages.data, number + 1, record)
+    if reason is None:
         pages.count_nodes(pages._tree_pages([number], number + 1))
-    return is_intact
+    return reason is None
 
 
 def compare(seed):

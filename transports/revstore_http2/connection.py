@@ -74,11 +74,13 @@ class Connection(Role, ABC):
         self.pending: list[Event] = []
         """Events for the next ``receive``, ``tick`` or ``take_pending`` to return."""
         table: dict[int, Stream | None] = {}
-        self._rates = RateLimiter(limits, now)
+        self._rates = RateLimiter(limits, now)  # Used by unary_kernel.
         self._sender = Sender(limits, self.pending, limits.output_bytes_max)
+        # Used by unary_kernel.
         self._receiver = Receiver(
             limits, table, self.pending, self._sender, limits.unfinished_bytes_max
         )
+        # Used by unary_kernel.
         self._streams = Streams(
             table,
             self._sender,
@@ -97,12 +99,12 @@ class Connection(Role, ABC):
             credits=self._streams.credits,
         )
         self._reader = FrameReader()
-        self._blocks = HeaderBlocks(limits)
-        self._last_stream = 0
+        self._blocks = HeaderBlocks(limits)  # Used by unary_kernel.
+        self._last_stream = 0  # Used by unary_kernel.
         """The highest stream id the remote side has used."""
         self._accepted_id_max = STREAM_ID_MAX
         """Streams with higher ids are ignored."""
-        self._opened = 0
+        self._opened = 0  # Used by unary_kernel.
         """Number of streams opened by either side."""
         self._timeouts = Timeouts(
             limits, self._reader, self._blocks, self._control, self._streams, now, now
@@ -184,6 +186,8 @@ class Connection(Role, ABC):
 
         Returns the number of bytes queued on the stream, or -1 if it is closed. If the
         count reaches ``stream_high_bytes``, a ``Writable`` event will follow.
+
+        Kernel: ``unary_kernel.write_messages`` (tests/kernels/compare_unary.py).
         """
         stream = self._streams.find(stream_id)
         if stream is None or stream.trailers is not None:
@@ -196,7 +200,10 @@ class Connection(Role, ABC):
         return stream.queued
 
     def send_all(self, stream_id: int, messages: Sequence[bytes]) -> int:
-        """Like ``send``, for small messages that follow others; they share frames."""
+        """Like ``send``, for small messages that follow others; they share frames.
+
+        Kernel: ``unary_kernel.write_messages`` (tests/kernels/compare_unary.py).
+        """
         stream = self._streams.find(stream_id)
         if stream is None or stream.trailers is not None:
             return -1
@@ -366,6 +373,10 @@ class Connection(Role, ABC):
         self._handle_headers(stream_id, headers, bool(flags & Flag.END_STREAM))
 
     def _on_data(self, flags: int, stream_id: int, payload: bytes) -> None:
+        """Handle a DATA frame (6.1).
+
+        Kernel: ``unary_kernel.Calls.on_stream_data`` (tests/kernels/compare_unary.py).
+        """
         size = len(payload)
         self._receiver.received += size
         end = bool(flags & Flag.END_STREAM)
@@ -410,6 +421,10 @@ class Connection(Role, ABC):
         )
 
     def _on_rst_stream(self, flags: int, stream_id: int, payload: bytes) -> None:
+        """Handle a RST_STREAM frame (6.4).
+
+        Kernel: ``unary_kernel.Calls.on_reset`` (tests/kernels/compare_unary.py).
+        """
         if len(payload) != 4:
             raise frame_size_error("RST_STREAM must be 4 bytes (6.4)")
         stream = self._streams.find(stream_id)

@@ -132,7 +132,7 @@ STATIC_FIELDS = tuple(
 """The static table (appendix A), which covers indexes 1 to 61."""
 _FIELD_INDEX = {(f.name, f.value): i for i, f in enumerate(STATIC_FIELDS, 1)}
 _NAME_INDEX = {name: i for (name, _), i in reversed(_FIELD_INDEX.items())}
-_TIMEOUT_PLACEHOLDER = _make_field(b"grpc-timeout", b"")
+_TIMEOUT_PLACEHOLDER = _make_field(b"grpc-timeout", b"")  # Used by hpack_kernel.
 
 
 def encode_plain(fields: Iterable[tuple[bytes, bytes]]) -> bytes:
@@ -173,18 +173,22 @@ class Decoder:
         self.header_list_max = header_list_max
         self.timeout: bytes | None = None
         """The ``grpc-timeout`` value from the last block, if any."""
-        self._table_max = TABLE_SIZE
-        self._entries: list[Field] = []
+        self._table_max = TABLE_SIZE  # Used by hpack_kernel.
+        self._entries: list[Field] = []  # Used by hpack_kernel.
         """The dynamic table. The newest entry is last and has index 62."""
-        self._size = 0
+        self._size = 0  # Used by hpack_kernel.
         """Invariant: the total size of ``_entries``, at most ``_table_max``."""
+        # Used by unary_kernel.
         self._static_blocks: dict[bytes, tuple[Headers, bytes | None]] = {}
+        # Used by hpack_kernel and unary_kernel.
         self._dynamic_blocks: dict[bytes, tuple[Headers, bytes | None]] = {}
-        self._lists: dict[tuple[Field, ...], Headers] = {}
+        self._lists: dict[tuple[Field, ...], Headers] = {}  # Used by hpack_kernel.
         self._literals: dict[tuple[bytes, bytes], Field] = {}
 
     def decode(self, block: bytes) -> Headers:
         """Decode a complete header block and set ``timeout``.
+
+        Kernel: ``unary_kernel.Calls.decode`` (tests/kernels/compare_unary.py).
 
         Raises:
             HpackError: the block is invalid, and the decoder is no longer usable.
@@ -201,6 +205,10 @@ class Decoder:
             raise HpackError("truncated header block or invalid table index") from None
 
     def _read(self, block: bytes) -> Headers:
+        """Decode a block that is not cached.
+
+        Kernel: ``hpack_kernel.read_block`` (tests/kernels/compare_unary.py).
+        """
         entries = self._entries
         fields: list[Field] = []
         position, end = 0, len(block)
@@ -247,6 +255,7 @@ class Decoder:
             self._remember(block, headers, self.timeout, dynamic)
         return headers
 
+    # Used by hpack_kernel.
     def _remember(
         self, block: bytes, headers: Headers, timeout: bytes | None, dynamic: bool
     ) -> None:
@@ -256,6 +265,7 @@ class Decoder:
                 blocks.clear()
             blocks[block] = headers, timeout
 
+    # Used by hpack_kernel.
     def _intern_list(self, fields: tuple[Field, ...], timeout: bytes | None) -> Headers:
         headers = self._lists.get(fields)
         if headers is None:
@@ -288,6 +298,7 @@ class Decoder:
             return Field(name, value, size, True), position
         return self._intern_field(name, value), position
 
+    # Used by hpack_kernel.
     def _intern_field(self, name: bytes, value: bytes) -> Field:
         field = self._literals.get((name, value))
         if field is None:
@@ -299,6 +310,10 @@ class Decoder:
         return field
 
     def _table_changed(self) -> None:
+        """Drop the blocks that refer to the table, and evict what no longer fits.
+
+        Kernel: ``hpack_kernel.Block`` (tests/kernels/compare_unary.py).
+        """
         if self._dynamic_blocks:
             self._dynamic_blocks.clear()
         # An entry larger than the whole table empties it (section 4.4).

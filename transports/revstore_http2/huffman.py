@@ -19,6 +19,7 @@ SHORT_BYTES = 64
 """Maximum length for which concatenating bytes is faster than joining a list."""
 
 # Code lengths in bits for symbols 0-255 and EOS. They define the canonical code.
+# Used by hpack_kernel.
 _LENGTHS = bytes.fromhex(
     "0d171c1c1c1c1c1c1c181e1c1c1e1c1c1c1c1c1c1c1c1e1c1c1c1c1c1c1c1c1c"
     "060a0a0c0d06080b0a0a080b080606060505050606060606060607080f060c0a"
@@ -63,7 +64,10 @@ _START = _state(1)
 
 
 def decode(text: bytes) -> bytes:
-    """Decode a string, raising ``HpackError`` if it is invalid."""
+    """Decode a string, raising ``HpackError`` if it is invalid.
+
+    Kernel: ``hpack_kernel.put_symbols`` (tests/kernels/compare_unary.py).
+    """
     state = _START
     if len(text) <= SHORT_BYTES:
         decoded = b""

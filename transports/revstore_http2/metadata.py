@@ -15,6 +15,7 @@ from revstore_http2.events import Pairs
 from revstore_http2.hpack import Fields
 
 TIMEOUT_DIGITS_MAX = 8
+# Used by unary_kernel.
 _UNITS = {b"n": 1e-9, b"u": 1e-6, b"m": 1e-3, b"S": 1.0, b"M": 60.0, b"H": 3600.0}
 _UNITS_PER_SECOND = [(unit, 1 / seconds) for unit, seconds in _UNITS.items()]
 
@@ -39,7 +40,10 @@ RESERVED = frozenset(
 
 
 def decode_timeout(value: bytes) -> float:
-    """Decode ``grpc-timeout``, returning -1 if it is malformed."""
+    """Decode ``grpc-timeout``, returning -1 if it is malformed.
+
+    Kernel: ``unary_kernel.seconds`` (tests/kernels/compare_unary.py).
+    """
     digits = value[:-1]
     if digits.isdigit() and len(digits) <= TIMEOUT_DIGITS_MAX:
         unit = _UNITS.get(value[-1:])

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from struct import Struct
+from typing import TYPE_CHECKING
 
 from revstore.interfaces.plugin_tools import Kernel
 from revstore_http2 import frames
@@ -27,7 +28,11 @@ from revstore_http2.sender import Sender
 from revstore_http2.stream import NO_TRAILERS, Stream, Trailers
 from revstore_http2.streams import Streams
 
-UNARY = Kernel("revstore_http2", "unary")
+if TYPE_CHECKING:
+    from revstore_http2 import unary_kernel
+
+
+UNARY: Kernel[unary_kernel.Code] = Kernel("revstore_http2", "unary")
 
 STATUS_CHARS_MAX = 2048
 """Status messages are truncated, because some clients accept only 8 KB of trailers."""
@@ -71,7 +76,10 @@ class Responder:
         self.reply_all((stream_id,), (message,))
 
     def reply_all(self, stream_ids: Sequence[int], messages: Sequence[bytes]) -> None:
-        """Like ``reply``, for several calls."""
+        """Like ``reply``, for several calls.
+
+        Kernel: ``unary_kernel.write_replies`` (tests/kernels/compare_unary.py).
+        """
         sender, streams = self._sender, self._open
         is_large = len(messages) == 1 and len(messages[0]) > COPIED_BYTES_MAX
         if UNARY.code is not None and not is_large:

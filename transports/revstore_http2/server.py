@@ -1,8 +1,8 @@
 """The server side of a connection.
 
 Nearly all calls consist of one message in one frame. They take a fast path that
-allocates one event and no ``Stream`` object; ``_read_frames`` is deliberately one long
-function, for speed. All other calls take the slow path, which produces the same events.
+allocates one event and no ``Stream`` object. All other calls take the slow path, which
+produces the same events.
 """
 
 from __future__ import annotations
@@ -76,7 +76,8 @@ class ServerConnection(Connection):
         now: float,
     ) -> None:
         super().__init__(limits or Limits(), now)
-        responder = self._responder = Responder(self._sender, self._streams)
+        responder = Responder(self._sender, self._streams)
+        self._responder = responder  # Used by unary_kernel.
         # Bind these directly to avoid a wrapper call on every request.
         self.reply = responder.reply
         self.reply_all = responder.reply_all
@@ -87,11 +88,12 @@ class ServerConnection(Connection):
         self.send_body = responder.send_body
         self.end_body = responder.end_body
         self._route = route
-        self._streams_max = self.limits.streams_max
+        self._streams_max = self.limits.streams_max  # Used by unary_kernel.
         """Maximum number of open streams; 0 once we stop accepting new streams."""
         self._drain_deadline = inf
         """When to send the final GOAWAY if the drain ping is not acknowledged."""
         self._preface_seen = False
+        # Used by unary_kernel.
         self._awaiting_body: dict[int, tuple[ParsedHead, float | None]] = {}
         """Unary calls whose headers have arrived but whose message has not."""
         limits = self.limits
@@ -103,19 +105,18 @@ class ServerConnection(Connection):
     def send(self, stream_id: int, message: bytes) -> int:
         stream, head = self._streams.open.get(stream_id), self._responder.head_block
         kernel = UNARY.code
-        if kernel and kernel.write_messages(self._sender, stream, (message,), head):
-            return 0
+        if kernel is not None:
+            reason = kernel.write_messages(self._sender, stream, (message,), head)
+            if reason is None:
+                return 0
         return super().send(stream_id, message)
 
     def send_all(self, stream_id: int, messages: Sequence[bytes]) -> int:
         stream, kernel = self._streams.open.get(stream_id), UNARY.code
-        if (
-            kernel
-            and stream
-            and stream.head_sent
-            and kernel.write_messages(self._sender, stream, messages, b"")
-        ):
-            return 0
+        if kernel is not None and stream is not None and stream.head_sent:
+            reason = kernel.write_messages(self._sender, stream, messages, b"")
+            if reason is None:
+                return 0
         return super().send_all(stream_id, messages)
 
     def drain(self, now: float) -> None:
@@ -154,79 +155,109 @@ class ServerConnection(Connection):
         return len(PREFACE)
 
     def _read_frames(self, data: bytes, position: int) -> int:
-        size, frame_max = len(data), self.limits.frame_bytes_max
-        decoder, pending, kernel = self._blocks.decoder, self.pending, UNARY.code
-        streams, waiting = self._streams.open, self._awaiting_body
+        """Handle the whole frames from ``position`` on; return where they end.
+
+        Kernel: ``unary_kernel.read_calls`` (tests/kernels/compare_unary.py).
+        """
+        size = len(data)
+        frame_max = self.limits.frame_bytes_max
+        waiting = self._awaiting_body
+        kernel = UNARY.code
         while (start := position + FRAME_HEADER_BYTES) <= size:
-            word, flags, stream_id = _unpack_header(data, position)
-            length, kind = word >> 8, word & 0xFF
+            length_and_kind, flags, stream_id = _unpack_header(data, position)
+            length = length_and_kind >> 8
+            kind = length_and_kind & 0xFF
             end = start + length
             if end > size or length > frame_max:
                 check_length(length, frame_max)
                 break
-            stream_id &= STREAM_ID_MAX
+            stream_id &= STREAM_ID_MAX  # The top bit is reserved (4.1).
+            # DATA, HEADERS and RST_STREAM are among the lowest frame types.
             if kernel is not None and (kind <= _RST_STREAM or stream_id in waiting):
-                before, position = position, kernel.read_calls(self, data, position)
-                if position > before:
+                reached = kernel.read_calls(self, data, position)
+                if reached > position:
+                    position = reached
                     continue
                 if kind == _HEADERS or stream_id in waiting:  # Once per call.
                     UNARY.decline("headers" if kind == _HEADERS else "body")
             position = end
-            if kind == _WINDOW_UPDATE and self._keep_credit(stream_id, data[start:end]):
-                continue
             if stream_id in waiting:
-                parsed, timeout = waiting.pop(stream_id)
-                message_bytes = length - MESSAGE_PREFIX_BYTES
-                if (
-                    kind == _DATA
-                    and flags == _END_STREAM
-                    and 0 <= message_bytes <= self.limits.message_bytes_max
-                    and _unpack_prefix(data, start) == (0, message_bytes)
-                    and parsed.content_length in (None, length)
-                ):
-                    self._receiver.received += length
-                    streams[stream_id] = None
-                    message = data[end - message_bytes : end]
-                    pending.append(Request(stream_id, parsed.head, timeout, message))
+                if self._read_call_body(kind, flags, stream_id, data, start, end):
                     continue
-                self._start(stream_id, parsed, timeout)
-            elif (
-                kind == _HEADERS
-                and flags == _END_HEADERS
-                and stream_id > self._last_stream
-                and stream_id & 1
+            elif kind == _HEADERS and self._read_call_head(
+                flags, stream_id, data[start:end]
             ):
-                try:
-                    headers = decoder.decode(data[start:end])
-                except HeaderListTooLargeError:
-                    self._open(stream_id, None, False)
-                    continue
-                parsed = headers.memo or self._parse_head(headers)
-                raw_timeout = decoder.timeout
-                timeout = None if raw_timeout is None else decode_timeout(raw_timeout)
-                if (
-                    parsed.head is not None
-                    and (timeout is None or timeout > 0)
-                    and len(streams) + len(waiting) < self._streams_max
-                ):
-                    self._last_stream = stream_id
-                    self._opened += 1
-                    if parsed.fast:
-                        waiting[stream_id] = parsed, timeout
-                    else:
-                        self._start(stream_id, parsed, timeout)
-                else:
-                    self._open(stream_id, parsed, False)
                 continue
             self._dispatch_frame(kind, flags, stream_id, data[start:end])
             if self._blocks.stream_id:
-                break
+                break  # Only CONTINUATION may follow an unfinished header block (6.10).
         return position
 
+    def _read_call_head(self, flags: int, stream_id: int, block: bytes) -> bool:
+        """Handle a new call's whole header block; return False for any other HEADERS.
+
+        Kernel: ``unary_kernel.Calls.on_headers`` (tests/kernels/compare_unary.py).
+        """
+        # A client's stream ids are odd, and ascend (5.1.1).
+        if flags != _END_HEADERS or stream_id <= self._last_stream or not stream_id & 1:
+            return False
+        decoder = self._blocks.decoder
+        try:
+            headers = decoder.decode(block)
+        except HeaderListTooLargeError:
+            self._open(stream_id, None, False)
+            return True
+        parsed = headers.memo or self._parse_head(headers)
+        timeout = None if decoder.timeout is None else decode_timeout(decoder.timeout)
+        if (
+            parsed.head is None
+            or (timeout is not None and timeout <= 0)
+            or len(self._streams.open) + len(self._awaiting_body) >= self._streams_max
+        ):
+            # Decoding may have changed the HPACK table, so it must not be repeated.
+            self._open(stream_id, parsed, False)
+            return True
+        self._last_stream = stream_id
+        self._opened += 1
+        if parsed.fast:
+            self._awaiting_body[stream_id] = parsed, timeout
+        else:
+            self._start(stream_id, parsed, timeout)
+        return True
+
+    def _read_call_body(
+        self, kind: int, flags: int, stream_id: int, data: bytes, start: int, end: int
+    ) -> bool:
+        """Handle a frame of a call that awaits its message, in ``data[start:end]``.
+
+        Returns False if the frame needs the slow path; the call then has a ``Stream``.
+
+        Kernel: ``unary_kernel.Calls.on_data`` (tests/kernels/compare_unary.py).
+        """
+        if kind == _WINDOW_UPDATE and self._keep_credit(stream_id, data[start:end]):
+            return True
+        parsed, timeout = self._awaiting_body.pop(stream_id)
+        length = end - start
+        message_bytes = length - MESSAGE_PREFIX_BYTES
+        is_whole_message = (
+            kind == _DATA
+            and flags == _END_STREAM
+            and 0 <= message_bytes <= self.limits.message_bytes_max
+            and _unpack_prefix(data, start) == (0, message_bytes)  # Not compressed.
+            and parsed.content_length in (None, length)
+        )
+        if not is_whole_message:
+            self._start(stream_id, parsed, timeout)
+            return False
+        self._receiver.received += length
+        self._streams.open[stream_id] = None  # Open, but without a ``Stream``.
+        message = data[end - message_bytes : end]
+        self.pending.append(Request(stream_id, parsed.head, timeout, message))
+        return True
+
+    # Used by unary_kernel.
     def _keep_credit(self, stream_id: int, payload: bytes) -> bool:
         """Remember a valid WINDOW_UPDATE if it is the first before a call's message."""
-        if stream_id not in self._awaiting_body:
-            return False
         credits, increment = self._streams.credits, int.from_bytes(payload)
         room = WINDOW_MAX - self._sender.peer_window
         if len(payload) != 4 or not 0 < increment <= room or stream_id in credits:
@@ -234,6 +265,7 @@ class ServerConnection(Connection):
         credits[stream_id] = increment
         return True
 
+    # Used by unary_kernel.
     def _parse_head(self, headers: Headers) -> ParsedHead:
         parsed = parse_head(headers.pairs(), self._route, self.limits.plain_http)
         headers.memo = parsed
@@ -296,6 +328,7 @@ class ServerConnection(Connection):
         except StreamError as error:
             self._on_stream_error(stream_id, error)
 
+    # Used by unary_kernel.
     def _start(
         self, stream_id: int, parsed: ParsedHead, timeout: float | None
     ) -> Stream:

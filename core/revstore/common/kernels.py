@@ -1,6 +1,7 @@
 """Loads the optional compiled kernels, and counts the work that they leave to Python.
 
-A kernel either succeeds, or declines and changes nothing (docs/design/kernels.md).
+A kernel either succeeds, or declines: it changes nothing, and returns its reason as a
+``str`` (docs/design/kernels.md).
 """
 
 from __future__ import annotations
@@ -12,8 +13,17 @@ from contextlib import contextmanager
 from functools import cache
 from importlib import import_module
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 from zlib import crc32
+
+T = TypeVar("T")
+if TYPE_CHECKING:
+    import typing_extensions
+
+    # ``typing`` has defaults only from Python 3.13 on.
+    Code = typing_extensions.TypeVar("Code", default=Any)
+else:
+    Code = TypeVar("Code")
 
 VARIABLE = "REVSTORE_KERNELS"
 IN_USE = "compiled"
@@ -25,8 +35,11 @@ _kernels: list[Kernel] = []
 _is_suspended = False
 
 
-class Kernel:
-    """The compiled module ``NAME_kernel`` of a package."""
+class Kernel(Generic[Code]):
+    """The compiled module ``NAME_kernel`` of a package.
+
+    ``Code`` describes the module to a type checker; see the stubs ``NAME_kernel.pyi``.
+    """
 
     __slots__ = ("_module", "code", "name")
 
@@ -34,7 +47,7 @@ class Kernel:
         self.name = name
         path = f"{package}.{name}_kernel"
         self._module = _load(path) if status() == IN_USE else None
-        self.code: Any = None if _is_suspended else self._module
+        self.code: Code | None = None if _is_suspended else self._module
         """The module, or None if Python does all the work. Read it at each use."""
         _kernels.append(self)
 
@@ -42,7 +55,7 @@ class Kernel:
         """Count calls that the kernel left to Python; ``reason`` is a fixed word."""
         declines[self.name, reason] += calls
 
-    def accept(self, result: object) -> Any:
+    def accept(self, result: T | str) -> T | None:
         """Return a kernel's result, or count it and return None if it is a reason."""
         if isinstance(result, str):
             self.decline(result)
@@ -50,7 +63,7 @@ class Kernel:
         return result
 
 
-class LazyKernel(Kernel):
+class LazyKernel(Kernel[Code]):
     """A kernel that a start does not need, and that is loaded on first use."""
 
     __slots__ = ("_path",)
@@ -61,7 +74,7 @@ class LazyKernel(Kernel):
         self._module = None
 
     @property
-    def code(self) -> Any:
+    def code(self) -> Code | None:  # type: ignore[override]  # Nothing assigns to it.
         if self._module is None and status() == IN_USE:
             self._module = _load(self._path)
         return None if _is_suspended else self._module
@@ -106,7 +119,7 @@ def _is_outdated(record: Path) -> bool:
     return False
 
 
-def _load(path: str) -> object:
+def _load(path: str) -> Any:
     try:
         return import_module(path)
     except ImportError as error:

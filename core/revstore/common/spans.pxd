@@ -1,15 +1,17 @@
 """Bounds-checked reading and writing of bytes, for every kernel.
 
-Kernels touch the bytes of requests, rows and pages only through these functions, so this
-file holds all the pointer arithmetic that has to be right (docs/design/kernels.md).
+Kernels touch the bytes of requests, rows and pages only through these functions, so
+this file has all the pointer arithmetic that must be right (docs/design/kernels.md).
 
 A read outside a ``Span`` gives zero, False or a missing span. A write outside a
 ``Writer`` is dropped, and ``finish`` then raises.
 """
 
-from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer
-from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
-from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
+from cpython.buffer cimport PyBUF_SIMPLE, PyObject_GetBuffer
+from cpython.bytes cimport (
+    PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE,
+)
+from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free, realloc
 from libc.string cimport memcmp, memcpy, memset
 
@@ -19,6 +21,19 @@ cdef extern from "crc32c.h" nogil:
 
 cdef extern from * nogil:
     void __builtin_prefetch(const void* address)
+
+cdef enum:
+    CACHE_LINE_BYTES = 64
+    BUFFER_BYTES_MIN = 4096
+    SIGN_BIT = 63  # Of an int64.
+
+cdef enum:  # Protobuf's encoding.
+    TAG_BYTES = 1  # For fields 1 to 15.
+    WIRE_TYPE_BITS = 3  # The low bits of a tag; the others are the field's number.
+    VARINT_BITS = 7  # In each byte, lowest first.
+    VARINT_MASK = 0x7F
+    VARINT_MORE = 0x80  # Set in each byte but the last.
+    VARINT_BYTES_MAX = 10
 
 cdef struct Span:
     # Bytes that something else keeps alive. A missing span has no address and no size.
@@ -60,6 +75,7 @@ cdef inline bytes bytes_of(Span span):
     return PyBytes_FromStringAndSize(<const char*>span.at, span.size)
 
 cdef inline Span part(Span span, uint64_t offset, uint64_t size) noexcept nogil:
+    # ``offset + size`` could overflow.
     if span.at == NULL or offset > span.size or size > span.size - offset:
         return missing()
     return Span(span.at + offset, size)
@@ -79,8 +95,8 @@ cdef inline bint equals(Span a, Span b) noexcept nogil:
 cdef inline void prefetch(Span span) noexcept nogil:
     """Start loading bytes into the processor's cache. This has no other effect."""
     cdef size_t line
-    for line in range((span.size + 63) // 64):
-        __builtin_prefetch(span.at + 64 * line)
+    for line in range((span.size + CACHE_LINE_BYTES - 1) // CACHE_LINE_BYTES):
+        __builtin_prefetch(span.at + CACHE_LINE_BYTES * line)
 
 cdef inline uint32_t crc32c(uint32_t seed, Span span) noexcept nogil:
     return extend_crc32c(seed, span.at, span.size)
@@ -88,9 +104,11 @@ cdef inline uint32_t crc32c(uint32_t seed, Span span) noexcept nogil:
 
 # ----- numbers at an offset; the kernels run only on little-endian processors
 
-cdef inline uint64_t little_endian(Span span, uint64_t offset, size_t size) noexcept nogil:
+cdef inline uint64_t little_endian(
+    Span span, uint64_t offset, size_t size
+) noexcept nogil:
     cdef uint64_t number = 0
-    if size <= 8 and size <= span.size and offset <= span.size - size and size:
+    if 0 < size <= sizeof(number) and size <= span.size and offset <= span.size - size:
         memcpy(&number, span.at + offset, size)
     return number
 
@@ -120,11 +138,12 @@ cdef inline bint take_varint(Span* span, uint64_t* number) noexcept nogil:
     cdef size_t index
     cdef uint8_t byte
     number[0] = 0
-    for index in range(span.size if span.size < 10 else 10):
+    for index in range(min(span.size, <size_t>VARINT_BYTES_MAX)):
         byte = span.at[index]
-        number[0] |= <uint64_t>(byte & 127) << 7 * index
-        if byte < 128:
-            if (index and not byte) or (index == 9 and byte > 1):
+        number[0] |= <uint64_t>(byte & VARINT_MASK) << VARINT_BITS * index
+        if byte < VARINT_MORE:
+            # A final zero is padding, and the tenth byte has room for only one bit.
+            if (index and not byte) or (index == VARINT_BYTES_MAX - 1 and byte > 1):
                 break
             span[0] = Span(span.at + index + 1, span.size - index - 1)
             return True
@@ -133,7 +152,7 @@ cdef inline bint take_varint(Span* span, uint64_t* number) noexcept nogil:
 
 cdef inline bint take_number(Span* span, uint8_t tag, uint64_t* number) noexcept nogil:
     """Read a varint field if it comes next; otherwise its value is 0."""
-    cdef Span after = rest(span[0], 1)
+    cdef Span after = rest(span[0], TAG_BYTES)
     number[0] = 0
     if is_missing(after) or span.at[0] != tag or not take_varint(&after, number):
         return False
@@ -152,14 +171,18 @@ cdef inline bint take_field(Span* span, uint8_t tag, Span* field) noexcept nogil
 
 cdef inline size_t varint_size(uint64_t number) noexcept nogil:
     cdef size_t size = 1
-    while number >= 128:
-        number >>= 7
+    while number >= VARINT_MORE:
+        number >>= VARINT_BITS
         size += 1
     return size
 
+cdef inline size_t number_size(uint64_t number) noexcept nogil:
+    """Return the size of a varint field with a tag of one byte."""
+    return TAG_BYTES + varint_size(number)
+
 cdef inline size_t field_size(size_t size) noexcept nogil:
     """Return the size of a length-delimited field with a tag of one byte."""
-    return 1 + varint_size(size) + size
+    return TAG_BYTES + varint_size(size) + size
 
 
 # ----- writing
@@ -204,10 +227,14 @@ cdef inline void put_byte(Writer* writer, uint8_t byte) noexcept nogil:
     if start != NULL:
         start[0] = byte
 
-cdef inline void put_little_endian(Writer* writer, uint64_t number, size_t size) noexcept nogil:
-    put_span(writer, part(Span(<const uint8_t*>&number, 8), 0, size))
+cdef inline void put_little_endian(
+    Writer* writer, uint64_t number, size_t size
+) noexcept nogil:
+    put_span(writer, part(Span(<const uint8_t*>&number, sizeof(number)), 0, size))
 
-cdef inline void put_big_endian(Writer* writer, uint64_t number, size_t size) noexcept nogil:
+cdef inline void put_big_endian(
+    Writer* writer, uint64_t number, size_t size
+) noexcept nogil:
     cdef uint8_t* start = _reserve(writer, size)
     while start != NULL and size:
         size -= 1
@@ -215,12 +242,14 @@ cdef inline void put_big_endian(Writer* writer, uint64_t number, size_t size) no
         number >>= 8
 
 cdef inline void put_varint(Writer* writer, uint64_t number) noexcept nogil:
-    while number >= 128:
-        put_byte(writer, <uint8_t>(number | 128))
-        number >>= 7
+    while number >= VARINT_MORE:
+        put_byte(writer, <uint8_t>(number | VARINT_MORE))
+        number >>= VARINT_BITS
     put_byte(writer, <uint8_t>number)
 
-cdef inline void put_number(Writer* writer, uint8_t tag, uint64_t number) noexcept nogil:
+cdef inline void put_number(
+    Writer* writer, uint8_t tag, uint64_t number
+) noexcept nogil:
     put_byte(writer, tag)
     put_varint(writer, number)
 
@@ -239,8 +268,10 @@ cdef inline void free_buffer(Buffer* buffer) noexcept nogil:
     buffer[0] = empty_buffer()
 
 cdef inline Writer extend(Buffer* buffer, size_t size) noexcept nogil:
-    """Add bytes, which the writer must fill. Earlier spans and writers become invalid."""
-    cdef size_t capacity = max(2 * buffer.capacity, buffer.size + size, <size_t>4096)
+    """Add bytes for the writer to fill. Earlier spans and writers become invalid."""
+    cdef size_t capacity = max(
+        2 * buffer.capacity, buffer.size + size, <size_t>BUFFER_BYTES_MIN
+    )
     cdef uint8_t* moved
     if buffer.at == NULL or size > buffer.capacity - buffer.size:
         moved = <uint8_t*>realloc(buffer.at, capacity) if capacity >= size else NULL

@@ -10,16 +10,19 @@ from revstore.common.spans cimport Span, Writer
 
 cdef enum:
     FIND_KEYS_MAX = 32
+    # A row's place in ``Snapshot.lend_rows``: the offset and size of key and value.
+    PLACE_FIELD_BYTES = 8
+    PLACE_BYTES = 4 * PLACE_FIELD_BYTES
 
 cdef enum Outcome:
     FOUND
     AT_END
-    DOUBT
-    LONG_KEY
+    DOUBT  # A check failed. Python decides whether that is damage.
+    LONG_KEY  # The key is empty, or too long to be stored directly.
 
 cdef struct TreeCalls:
     void* tree
-    # Looks up to ``FIND_KEYS_MAX`` keys. Nothing is verified: a value must prove itself
+    # Finds up to ``FIND_KEYS_MAX`` keys. Nothing is verified: a value must prove itself
     # by its checksum, and a missing one proves nothing.
     Outcome (*find)(
         void* tree, Span file, const Span* keys, size_t count, Span* values

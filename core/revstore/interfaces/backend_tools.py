@@ -29,6 +29,10 @@ from revstore.interfaces.backend import (
     WriteBatch,
 )
 
+if TYPE_CHECKING:
+    from revstore.interfaces import survey_kernel
+
+
 __all__ = [
     "FORKED",
     "KEY_BYTES_MAX",
@@ -50,7 +54,7 @@ FORKED = (
 )
 """The error message for B-13."""
 
-_SURVEY = Kernel("revstore.interfaces", "survey")
+_SURVEY: Kernel[survey_kernel.Code] = Kernel("revstore.interfaces", "survey")
 
 
 class Survey(NamedTuple):
@@ -65,9 +69,14 @@ class Survey(NamedTuple):
 
 
 def survey(pairs: Sequence[Pair]) -> Survey:
-    """Measure pairs in one pass, pausing as ``paced`` does."""
-    if _SURVEY.code is not None and (found := _SURVEY.code.survey(paced(pairs))):
-        return Survey._make(found)
+    """Measure pairs in one pass, pausing as ``paced`` does.
+
+    Kernel: ``survey_kernel.survey`` (tests/kernels/compare_flush.py).
+    """
+    if _SURVEY.code is not None:
+        found = _SURVEY.code.survey(paced(pairs))
+        if not isinstance(found, str):
+            return Survey._make(found)
     key_bytes_max = value_bytes_max = size_bytes = 0
     is_ascending, previous = True, b""
     for key, value in paced(pairs):

@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 from revstore.common.kernels import Kernel
 from revstore.proto.varint import varint
 from revstore.types import ApplyResult
 
+if TYPE_CHECKING:
+    from revstore.replica import headers_kernel
+
+
 TAG = b"\x0a"
 REVISION_BYTES_MAX = 10
-_KERNEL = Kernel("revstore.replica", "headers")
+_KERNEL: Kernel[headers_kernel.Code] = Kernel("revstore.replica", "headers")
 
 
 class Headers:
@@ -45,11 +50,13 @@ class Headers:
         return self._cached
 
     def responses(self, results: Sequence[ApplyResult], current: int) -> list[bytes]:
-        """Return whole responses; ``current`` is for results without a revision."""
+        """Return whole responses; ``current`` is for results without a revision.
+
+        Kernel: ``headers_kernel.responses`` (tests/kernels/compare_writes.py).
+        """
         if (code := _KERNEL.code) is None:
             return [self.with_revision(r.revision or current) + r.body for r in results]
-        messages: list[bytes] = code.responses(self._ids, self._term, results, current)
-        return messages
+        return code.responses(self._ids, self._term, results, current)
 
     def without_revision(self) -> bytes:
         """Return a header without a revision, for cluster calls."""

@@ -1,22 +1,29 @@
 """Builds the responses to a group of writes; see ``headers``."""
 
-from revstore.common.spans cimport *
+from libc.stdint cimport uint64_t
 
-cdef enum:
-    RESPONSE_HEADER = 0x0A
-    HEADER_REVISION = 0x18
+from revstore.common.spans cimport (
+    Writer, blank, field_size, finish, number_size, put_number, put_span, span_of,
+)
+from revstore.proto.field_tags cimport HEADER_REVISION, RESPONSE_HEADER
 
 
-def responses(bytes ids not None, bytes term not None, results, uint64_t current_revision):
-    """Put a header before each result's body. ``ids`` and ``term`` are encoded fields."""
+def responses(
+    bytes ids not None, bytes term not None, results, uint64_t current_revision
+):
+    """Put a header before each result's body. ``ids`` and ``term`` are encoded.
+
+    Python: ``headers.Headers.responses``.
+    """
     cdef list messages = []
     cdef bytes body
     cdef uint64_t revision
     cdef size_t size
     cdef Writer writer
     for result in results:
-        body, revision = result.body, result.revision or current_revision
-        size = len(ids) + 1 + varint_size(revision) + len(term)
+        body = result.body
+        revision = result.revision or current_revision
+        size = len(ids) + number_size(revision) + len(term)
         message = blank(field_size(size) + len(body), &writer)
         put_number(&writer, RESPONSE_HEADER, size)
         put_span(&writer, span_of(ids))

@@ -14,8 +14,14 @@ from revstore.state.mvcc.batches import Column, RowBatch
 cdef enum:
     PAGE_BYTES = 4096
     LEAF = 0x02
+    # A page's header: its number, its kind, and counts of its rows and further pages.
     HEADER_BYTES = 16
-    COUNT_AT = 10
+    NUMBER_BYTES = 8
+    KIND_BYTES = 2
+    COUNT_AT = NUMBER_BYTES + KIND_BYTES
+    COUNT_BYTES = 2
+    OVERFLOW_BYTES = 4
+    # One element for each row. The key's position is relative to the element.
     ELEMENT_BYTES = 16
     FIELD_BYTES = 4
     FLAGS_AT = 0
@@ -35,7 +41,7 @@ cdef struct Slice:
 
 
 def encode(uint64_t number, list slices, uint32_t flags):
-    """See ``pages.leaf``."""
+    """Python: ``pages.leaf``."""
     cdef Totals totals = Totals(0, 0, 0)
     cdef Writer writer
     for each in slices:
@@ -44,10 +50,10 @@ def encode(uint64_t number, list slices, uint32_t flags):
     cdef size_t size = HEADER_BYTES + position + totals.key_bytes + totals.value_bytes
     cdef size_t pages = (size + PAGE_BYTES - 1) // PAGE_BYTES
     cdef bytes data = blank(pages * PAGE_BYTES, &writer)
-    put_little_endian(&writer, number, 8)
-    put_little_endian(&writer, LEAF, 2)
-    put_little_endian(&writer, totals.rows, 2)
-    put_little_endian(&writer, pages - 1, 4)
+    put_little_endian(&writer, number, NUMBER_BYTES)
+    put_little_endian(&writer, LEAF, KIND_BYTES)
+    put_little_endian(&writer, totals.rows, COUNT_BYTES)
+    put_little_endian(&writer, pages - 1, OVERFLOW_BYTES)
     for each in slices:
         position = put_elements(&writer, slice_of(each), flags, position)
     for each in slices:
@@ -58,7 +64,7 @@ def encode(uint64_t number, list slices, uint32_t flags):
 
 
 def join(list slices):
-    """See ``pages.join_rows``."""
+    """Python: ``pages.join_rows``."""
     cdef Totals totals = Totals(0, 0, 0)
     cdef Writer writer
     for each in slices:
@@ -71,15 +77,16 @@ def join(list slices):
 
 
 def decode(list leaves, uint32_t flags, bytes floor):
-    """See ``BoltFile._decode``; return None for damage."""
+    """Python: ``reader.BoltFile._decode``."""
     cdef Totals totals = Totals(0, 0, 0)
-    cdef Span leaf, last = span_of(floor)
+    cdef Span last = span_of(floor)
+    cdef Span leaf
     cdef Builder keys, values
     cdef Row row
     cdef size_t index
     for _, data in leaves:
         if not check_leaf(span_of(data), flags, &last, &totals):
-            return None
+            return "damage"
     key_buffers = begin_column(&keys, totals.rows, totals.key_bytes)
     value_buffers = begin_column(&values, totals.rows, totals.value_bytes)
     for _, data in leaves:
@@ -89,7 +96,8 @@ def decode(list leaves, uint32_t flags, bytes floor):
             add_item(&keys, row.key)
             add_item(&values, row.value)
     return RowBatch(
-        Column(*end_column(&keys, key_buffers)), Column(*end_column(&values, value_buffers))
+        Column(*end_column(&keys, key_buffers)),
+        Column(*end_column(&values, value_buffers)),
     )
 
 
@@ -138,7 +146,7 @@ cdef void put_rows(Writer* writer, Slice rows) noexcept nogil:
 # ----- decoding
 
 cdef inline size_t row_count(Span leaf) noexcept nogil:
-    return little_endian(leaf, COUNT_AT, 2)
+    return little_endian(leaf, COUNT_AT, COUNT_BYTES)
 
 
 cdef inline Row row_at(Span leaf, size_t index, uint32_t flags) noexcept nogil:
@@ -150,12 +158,17 @@ cdef inline Row row_at(Span leaf, size_t index, uint32_t flags) noexcept nogil:
     cdef size_t value_bytes = little_endian(element, VALUE_SIZE_AT, FIELD_BYTES)
     if is_missing(element) or little_endian(element, FLAGS_AT, FIELD_BYTES) != flags:
         return Row(missing(), missing())
-    return Row(part(leaf, key_at, key_bytes), part(leaf, key_at + key_bytes, value_bytes))
+    return Row(
+        part(leaf, key_at, key_bytes), part(leaf, key_at + key_bytes, value_bytes)
+    )
 
 
-cdef bint check_leaf(Span leaf, uint32_t flags, Span* last, Totals* totals) noexcept nogil:
+cdef bint check_leaf(
+    Span leaf, uint32_t flags, Span* last, Totals* totals
+) noexcept nogil:
     """Check and count a leaf's rows. Only the very first key may equal ``last``."""
-    cdef size_t index, size = 0
+    cdef size_t size = 0
+    cdef size_t index
     cdef Row row
     for index in range(row_count(leaf)):
         row = row_at(leaf, index, flags)
@@ -164,4 +177,5 @@ cdef bint check_leaf(Span leaf, uint32_t flags, Span* last, Totals* totals) noex
         last[0] = row.key
         size += row.key.size + row.value.size
         count_row(totals, row)
+    # Overlapping rows could make a small file fill the memory.
     return max(size, <size_t>HEADER_BYTES) <= leaf.size

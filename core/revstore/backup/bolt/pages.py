@@ -19,13 +19,17 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from itertools import pairwise
 from struct import Struct, pack
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from revstore.common.kernels import Kernel
 from revstore.interfaces.backend import Pair
 from revstore.state.mvcc.batches import Column, RowBatch
 
-LEAVES = Kernel("revstore.backup.bolt", "leaves")
+if TYPE_CHECKING:
+    from revstore.backup.bolt import leaves_kernel
+
+
+LEAVES: Kernel[leaves_kernel.Code] = Kernel("revstore.backup.bolt", "leaves")
 Slice = tuple[RowBatch, int, int]
 """A batch's rows from one index up to another."""
 
@@ -88,11 +92,10 @@ def pages_for(content_bytes: int) -> int:
 def leaf(number: int, slices: list[Slice], flags: int = 0) -> bytes:
     """Encode a leaf page; ``flags`` apply to every element.
 
-    Kernel: ``leaves``, compared in ``compare_leaves``.
+    Kernel: ``leaves_kernel.encode`` (tests/kernels/compare_leaves.py).
     """
     if LEAVES.code is not None:
-        encoded: bytes = LEAVES.code.encode(number, slices, flags)
-        return encoded
+        return LEAVES.code.encode(number, slices, flags)
     rows = [row for each in slices for row in _pairs(*each)]
     numbers: list[int] = []
     parts: list[bytes] = []
@@ -110,11 +113,10 @@ def leaf(number: int, slices: list[Slice], flags: int = 0) -> bytes:
 def join_rows(slices: list[Slice]) -> bytes:
     """Return each key followed by its value, as in a leaf.
 
-    Kernel: ``leaves``, compared in ``compare_leaves``.
+    Kernel: ``leaves_kernel.join`` (tests/kernels/compare_leaves.py).
     """
     if LEAVES.code is not None:
-        joined: bytes = LEAVES.code.join(slices)
-        return joined
+        return LEAVES.code.join(slices)
     return b"".join(key + value for each in slices for key, value in _pairs(*each))
 
 

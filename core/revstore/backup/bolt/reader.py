@@ -193,13 +193,13 @@ class BoltFile(Closing):
     def _decode(self, leaves: list[Leaf], flags: int, floor: bytes) -> RowBatch:
         """Return the rows of consecutive leaves, whose keys must ascend from ``floor``.
 
-        Kernel: ``leaves``, compared in ``compare_leaves``.
+        Kernel: ``leaves_kernel.decode`` (tests/kernels/compare_leaves.py).
         """
         if pages.LEAVES.code is not None:
-            batch: RowBatch | None = pages.LEAVES.code.decode(leaves, flags, floor)
-            if batch is not None:
+            batch = pages.LEAVES.code.decode(leaves, flags, floor)
+            if not isinstance(batch, str):
                 return batch
-            pages.LEAVES.decline("damage")
+            pages.LEAVES.decline(batch)
         pairs: list[Pair] = []
         for number, data in leaves:
             rows, faults = _leaf_rows(data, flags, floor)

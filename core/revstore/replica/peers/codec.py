@@ -7,6 +7,7 @@ in field number order, and empty bytes fields are omitted.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 from google.protobuf.message import DecodeError
 from google.protobuf.unknown_fields import UnknownFieldSet
@@ -20,6 +21,10 @@ from revstore.proto import raft_pb2
 from revstore.proto.varint import varint
 from revstore.state.apply.cluster import decode_conf_state
 from revstore.types import Entry, EntryType, SnapshotMeta
+
+if TYPE_CHECKING:
+    from revstore.replica.peers import codec_kernel
+
 
 SENT_TYPES = frozenset(
     {
@@ -52,7 +57,7 @@ PREFIXES_MAX = 1024
 _NOT_REJECTED = b"\x50\x00\x58\x00"
 """reject=false and rejectHint=0, the common case."""
 _NO_VOTE = b"\x68\x00"
-_KERNEL = Kernel("revstore.replica.peers", "codec")
+_KERNEL: Kernel[codec_kernel.Code] = Kernel("revstore.replica.peers", "codec")
 _parse = raft_pb2.Message.FromString
 
 
@@ -135,12 +140,15 @@ def encode_message(message: Message) -> bytes:
 
 
 def encode_entries(entries: Sequence[Entry]) -> bytes:
-    """Encode entries as the repeated field 7 of raftpb.Message."""
+    """Encode entries as the repeated field 7 of raftpb.Message.
+
+    Kernel: ``codec_kernel.encode_entries`` (tests/kernels/compare_records.py).
+    """
     if _KERNEL.code is not None:
-        encoded: bytes | None = _KERNEL.code.encode_entries(entries)
-        if encoded is not None:
+        encoded = _KERNEL.code.encode_entries(entries)
+        if not isinstance(encoded, str):
             return encoded
-        _KERNEL.decline("unusual")
+        _KERNEL.decline(encoded)
     parts: list[bytes] = []
     term = kind = -1
     prefix = b""
@@ -165,12 +173,15 @@ def _encode_snapshot(snapshot: Snapshot) -> bytes:
 
 
 def decode_message(payload: bytes) -> Message:
-    """Decode and validate an untrusted message. Raises: TransportError."""
+    """Decode and validate an untrusted message. Raises: TransportError.
+
+    Kernel: ``codec_kernel.decode_message`` (tests/kernels/compare_records.py).
+    """
     if _KERNEL.code is not None:
-        message: Message | None = _KERNEL.code.decode_message(payload, _SENT)
-        if message is not None:
+        message = _KERNEL.code.decode_message(payload, _SENT)
+        if not isinstance(message, str):
             return message
-        _KERNEL.decline("unusual")
+        _KERNEL.decline(message)
     try:
         return _convert_message(_parse(payload))
     except DecodeError as exc:

@@ -1,11 +1,17 @@
 """Encodes the entries of Raft messages, and decodes routine messages; see ``codec``."""
 
-from revstore.common.spans cimport *
+from libc.stdint cimport uint64_t
+
+from revstore.common.spans cimport (
+    Span, Writer, blank, bytes_of, field_size, finish, number_size, put_field,
+    put_number, span_of, take_field, take_number,
+)
+from revstore.proto.field_tags cimport ENTRY_DATA, ENTRY_INDEX, ENTRY_TERM, ENTRY_TYPE
 
 from revstore.interfaces.consensus import Message
 from revstore.types import Entry, EntryType
 
-cdef enum:
+cdef enum:  # The tags of raftpb.Message.
     TYPE = 0x08
     TO = 0x10
     FROM = 0x18
@@ -18,23 +24,19 @@ cdef enum:
     REJECT_HINT = 0x58
     CONTEXT = 0x62
     VOTE = 0x68
-    ENTRY_TYPE = 0x08
-    ENTRY_TERM = 0x10
-    ENTRY_INDEX = 0x18
-    ENTRY_DATA = 0x22
 
 cdef tuple ENTRY_TYPES = tuple(EntryType)
 
 
 def encode_entries(entries):
-    """See ``codec.encode_entries``; returns None if an entry's data is not bytes."""
+    """Python: ``codec.encode_entries``."""
     cdef tuple batch = tuple(entries)
     cdef size_t size = 0
     cdef Writer writer
     cdef bytes data
     for entry in batch:
         if type(entry.data) is not bytes:
-            return None
+            return "unusual"
         size += field_size(entry_size(entry))
     output = blank(size, &writer)
     for entry in batch:
@@ -50,15 +52,15 @@ def encode_entries(entries):
 
 
 def decode_message(payload, dict kinds not None):
-    """Return a message of one of these kinds, or None for an unusual encoding.
+    """Return a message of one of these kinds.
 
-    A message with a snapshot or with responses is unusual too.
+    Python: ``codec.decode_message``.
     """
     cdef uint64_t kind, to, sender, term, log_term, index, commit, reject, hint, vote
     cdef Span data, field, context
     cdef list entries = []
     if type(payload) is not bytes:
-        return None
+        return "unusual"
     data = span_of(payload)
     take_number(&data, TYPE, &kind)
     take_number(&data, TO, &to)
@@ -69,15 +71,16 @@ def decode_message(payload, dict kinds not None):
     while take_field(&data, ENTRIES, &field):
         entry = decode_entry(field)
         if entry is None:
-            return None
+            return "unusual"
         entries.append(entry)
     take_number(&data, COMMIT, &commit)
     take_number(&data, REJECT, &reject)
     take_number(&data, REJECT_HINT, &hint)
     take_field(&data, CONTEXT, &context)
     take_number(&data, VOTE, &vote)
+    # Bytes remain if there is a snapshot, a response or a field out of order.
     if data.size or reject > 1 or kind not in kinds:
-        return None
+        return "unusual"
     return Message(
         kinds[kind], to, sender, term, log_term, index, tuple(entries), commit, vote,
         None, reject == 1, hint, bytes_of(context),
@@ -86,8 +89,9 @@ def decode_message(payload, dict kinds not None):
 
 cdef size_t entry_size(entry) except 0:
     cdef size_t data_bytes = len(entry.data)
-    cdef size_t size = varint_size(entry.type) + varint_size(entry.term) + varint_size(entry.index)
-    return 3 + size + (field_size(data_bytes) if data_bytes else 0)
+    cdef size_t size = number_size(entry.type) + number_size(entry.term)
+    size += number_size(entry.index)
+    return size + (field_size(data_bytes) if data_bytes else 0)
 
 
 cdef object decode_entry(Span data):

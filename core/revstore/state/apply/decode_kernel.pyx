@@ -1,19 +1,24 @@
 """Decodes and validates small writes; see ``requests``, ``validate`` and ``plans``.
 
-Only the canonical encoding is accepted (see ``wire``): known fields, in order, once each,
-without default values, and with the shortest varints. Every function returns a plan that
-equals Python's, or the reason for declining.
-Deletions are checked here, and then parsed by protobuf.
+Only the canonical encoding is accepted (see ``wire``): known fields, in order, once
+each, without default values, and with the shortest varints. Anything else stays unread,
+so each function checks at its end that no bytes remain. Deletions are checked here, and
+then parsed by protobuf.
 """
 
-from revstore.common.spans cimport *
+from libc.stdint cimport uint8_t, uint64_t
+
+from revstore.common.spans cimport (
+    WIRE_TYPE_BITS, Span, byte_at, bytes_of, span_of, take_field, take_number,
+)
+from revstore.proto.field_tags cimport OP_DELETE, OP_PUT, OP_RANGE, OP_TXN
 
 from revstore.proto.rpc_pb2 import DeleteRangeRequest
 from revstore.requests import Tag
 from revstore.state.mvcc.query import RangeQuery
 from revstore.state.plans import STEP_OPS, ComparePlan, PutPlan, TxnPlan
 
-cdef enum:
+cdef enum:  # The tags of requests.
     PUT_KEY = 0x0A
     PUT_VALUE = 0x12
     PUT_LEASE = 0x18
@@ -34,17 +39,15 @@ cdef enum:
     COMPARE_KEY = 0x1A
     COMPARE_VERSION = 0x20  # The other targets' fields follow, in the targets' order.
     COMPARE_VALUE = 0x3A
-    TARGET_VALUE = 3
-    TARGET_MAX = 4
-    RESULT_MAX = 3
-    COMPARE_END_FIRST_BYTE = 0x82
-    OP_RANGE = 0x0A
-    OP_PUT = 0x12
-    OP_DELETE = 0x1A
-    OP_TXN = 0x22
+    COMPARE_END_FIRST_BYTE = 0x82  # The tag of field 64 has two bytes.
     TXN_COMPARE = 0x0A
     TXN_SUCCESS = 0x12
     TXN_FAILURE = 0x1A
+
+cdef enum:  # Values of Compare.target and Compare.result.
+    TARGET_VALUE = 3
+    TARGET_MAX = 4
+    RESULT_MAX = 3
 
 cdef str UNUSUAL = "unusual"
 cdef str RANGE = "range"
@@ -52,12 +55,17 @@ cdef str NESTED = "nested"
 cdef str WIDE = "wide"
 cdef str REPEATED_KEY = "repeated_key"
 
-cdef long PUT_TAG = Tag.PUT, DELETE_TAG = Tag.DELETE_RANGE, TXN_TAG = Tag.TXN
+cdef long PUT_TAG = Tag.PUT
+cdef long DELETE_TAG = Tag.DELETE_RANGE
+cdef long TXN_TAG = Tag.TXN
 cdef object parse_delete = DeleteRangeRequest.FromString
 
 
 cpdef object decode(long tag, object message, object ops_max):
-    """Return the plan of a put, a deletion or a transaction, or a reason."""
+    """Return the plan of a put, a deletion or a transaction, or a reason.
+
+    Python: ``requests.read_request``.
+    """
     cdef Span key
     if type(message) is not bytes:
         return UNUSUAL
@@ -66,13 +74,18 @@ cpdef object decode(long tag, object message, object ops_max):
     if tag == DELETE_TAG:
         return decode_delete(span_of(message), &key)
     if tag == TXN_TAG:
+        # The limit is any Python integer, and must fit a C one.
         return decode_txn(span_of(message), max(-1, min(ops_max, STEP_OPS)))
     return UNUSUAL
 
 
 def decode_all(long tag, messages, ops_max):
-    """Return what ``decode`` does for each message, and the positions of the reasons."""
-    cdef list plans = [], declined = []
+    """Call ``decode`` for each message; also return the positions of the reasons.
+
+    Python: ``requests.decode_valid``.
+    """
+    cdef list plans = []
+    cdef list declined = []
     for message in messages:
         plan = decode(tag, message, ops_max)
         if type(plan) is str:
@@ -82,6 +95,7 @@ def decode_all(long tag, messages, ops_max):
 
 
 cdef object decode_put(Span data):
+    """Python: ``plans.plan_put``, ``validate.check_put_request``."""
     cdef Span key, value
     cdef uint64_t lease, prev_kv, ignore_value, ignore_lease
     take_field(&data, PUT_KEY, &key)
@@ -93,6 +107,7 @@ cdef object decode_put(Span data):
     take_nonzero(&data, PUT_IGNORE_LEASE, &ignore_lease)
     if data.size or not key.size or (prev_kv | ignore_value | ignore_lease) > 1:
         return UNUSUAL
+    # Python rejects these, with the right error.
     if (ignore_value and value.size) or (ignore_lease and lease):
         return UNUSUAL
     return PutPlan(
@@ -106,6 +121,7 @@ cdef object decode_put(Span data):
 
 
 cdef object decode_delete(Span message, Span* key):
+    """Python: ``validate.check_delete_request``."""
     cdef Span data = message
     cdef uint64_t prev_kv
     take_field(&data, RANGE_KEY, key)
@@ -116,6 +132,7 @@ cdef object decode_delete(Span message, Span* key):
 
 
 cdef object decode_get(Span data):
+    """Python: ``plans.make_query``, ``validate.check_query``."""
     cdef Span key
     cdef uint64_t limit, revision, serializable, keys_only, count_only
     take_field(&data, RANGE_KEY, &key)
@@ -139,6 +156,7 @@ cdef object decode_get(Span data):
 
 
 cdef object decode_compare(Span data):
+    """Python: ``validate._check_compares``."""
     cdef Span key, value
     cdef uint64_t result, target, number
     take_nonzero(&data, COMPARE_RESULT, &result)
@@ -150,15 +168,21 @@ cdef object decode_compare(Span data):
         take_field(&data, COMPARE_VALUE, &value)
         operand = bytes_of(value) if value.size else b""
     else:
-        take_number(&data, COMPARE_VERSION + 8 * target, &number)
+        # A member of a oneof is encoded even if it is zero.
+        take_number(&data, COMPARE_VERSION + (target << WIRE_TYPE_BITS), &number)
         operand = <long long>number
     if data.size or not key.size:
         return RANGE if byte_at(data, 0) == COMPARE_END_FIRST_BYTE else UNUSUAL
     return ComparePlan(bytes_of(key), b"", target, result, operand)
 
 
-cdef object decode_branch(Span* data, uint8_t tag, Py_ssize_t width_max, bint* has_writes):
-    """Return the operations that come next, each of which changes a different key."""
+cdef object decode_branch(
+    Span* data, uint8_t tag, Py_ssize_t width_max, bint* has_writes
+):
+    """Return the operations that come next, each of which changes a different key.
+
+    Python: ``validate._own_changes``.
+    """
     cdef Span wrapped, inner, deleted
     cdef list ops = []
     cdef set changed = set()
@@ -190,6 +214,7 @@ cdef object decode_branch(Span* data, uint8_t tag, Py_ssize_t width_max, bint* h
 
 
 cdef object decode_txn(Span data, Py_ssize_t width_max):
+    """Python: ``plans.plan_txn``, ``validate.check_txn_request``."""
     cdef Span inner
     cdef list compares = []
     cdef bint has_writes = False
@@ -213,7 +238,7 @@ cdef object decode_txn(Span data, Py_ssize_t width_max):
 
 
 cdef inline void take_nonzero(Span* data, uint8_t tag, uint64_t* number) noexcept:
-    """Like ``take_number``, but leave a zero unread, so that the request is declined."""
+    """Like ``take_number``, but leave a zero unread, which declines the request."""
     cdef Span after = data[0]
     if take_number(&after, tag, number) and number[0]:
         data[0] = after

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 from google.protobuf.message import DecodeError
@@ -43,6 +43,10 @@ from revstore.state.mvcc.store import Store
 from revstore.state.plans import STEP_OPS
 from revstore.types import ApplyResult
 
+if TYPE_CHECKING:
+    from revstore.state.apply import apply_kernel
+
+
 LOG = logs.get(__name__)
 
 Apply = Callable[[Any], ApplyResult | Steps[Applied]]
@@ -50,7 +54,7 @@ Apply = Callable[[Any], ApplyResult | Steps[Applied]]
 NOTHING = ApplyResult(0)
 
 _ANNOUNCEMENT = int(Tag.CLUSTER_MEMBER_ATTR_SET)
-_KERNEL = Kernel("revstore.state.apply", "apply")
+_KERNEL: Kernel[apply_kernel.Code] = Kernel("revstore.state.apply", "apply")
 _KERNEL_TAGS = frozenset(
     map(int, (Tag.PUT, Tag.DELETE_RANGE, Tag.TXN, Tag.LEASE_GRANT))
 )
@@ -89,7 +93,10 @@ class Oversized(msgspec.Struct):
 
 
 def decode_entry(data: bytes) -> LoggedRequest:
-    """Decode an entry. If this version would not propose it, its tag is 0."""
+    """Decode an entry. If this version would not propose it, its tag is 0.
+
+    Kernel: ``entries_kernel.decode_run`` (tests/kernels/compare_writes.py).
+    """
     request_id = 0
     try:
         entry = entries.decode(data)
@@ -190,6 +197,8 @@ class StateMachine:
         """Like ``apply``, for several requests of one kind and one user.
 
         ``results`` starts out empty. After a fault, it shows how many were applied.
+
+        Kernel: ``apply_kernel.apply_all`` (tests/kernels/compare_writes.py).
         """
         while len(results) < len(requests):
             self._apply_compiled(tag, requests, info, results)

@@ -12,7 +12,7 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 from google.protobuf.message import DecodeError
@@ -27,7 +27,11 @@ from revstore.proto.varint import varint
 from revstore.state.auth.info import AuthInfo
 from revstore.types import Entry
 
-_KERNEL = Kernel("revstore.state.apply", "entries")
+if TYPE_CHECKING:
+    from revstore.state.apply import entries_kernel
+
+
+_KERNEL: Kernel[entries_kernel.Code] = Kernel("revstore.state.apply", "entries")
 _SEED_MASK = (1 << 63) - (1 << 14)
 """The bits of the first request ID that come from the seed."""
 
@@ -89,15 +93,17 @@ class RequestEncoder:
     def encode_all(
         self, tag: int, payloads: Sequence[bytes], info: AuthInfo | None = None
     ) -> list[bytes]:
-        """Like ``encode``, for several requests of one kind."""
+        """Like ``encode``, for several requests of one kind.
+
+        Kernel: ``entries_kernel.wrap_all`` (tests/kernels/compare_writes.py).
+        """
         first, field, user = self._next_id, FIELD_TAGS[tag], b""
         self._next_id += len(payloads)
         if info is not None:
             user = tags.wrap(tags.ENTRY_USERNAME, info.username.encode())
             user += tags.ENTRY_AUTH_REVISION + varint(info.revision)
         if _KERNEL.code is not None:
-            wrapped: list[bytes] = _KERNEL.code.wrap_all(field, payloads, first, user)
-            return wrapped
+            return _KERNEL.code.wrap_all(field, payloads, first, user)
         return [
             tags.wrap(field, payload)
             + tags.wrap(tags.ENTRY_HEADER, tags.ENTRY_ID + varint(request_id) + user)
@@ -108,13 +114,16 @@ class RequestEncoder:
 def decode(data: bytes) -> DecodedEntry:
     """Decode an entry, but leave the request as bytes.
 
+    Kernel: ``entries_kernel.unwrap`` (tests/kernels/compare_writes.py).
+
     Raises:
         DecodeError: the bytes are not an InternalRaftRequest.
     """
     if _KERNEL.code is not None:
-        if fields := _KERNEL.code.unwrap(data):
+        fields = _KERNEL.code.unwrap(data)
+        if not isinstance(fields, str):
             return DecodedEntry(*fields)
-        _KERNEL.decline("unusual")
+        _KERNEL.decline(fields)
     message = _Entry.FromString(data)
     header = message.header
     tag, request = 0, b""
@@ -139,8 +148,11 @@ def maybe_decode_run(
     It stops once it has ``ops_wanted`` operations. ``bytes_max`` must be too small for
     a ``size_error``.
     """
-    found = _KERNEL.code and _KERNEL.code.decode_run(entries, ops_wanted, bytes_max)
-    return DecodedRun(*found) if found else None
+    if _KERNEL.code is None:
+        return None
+    found = _KERNEL.code.decode_run(entries, ops_wanted, bytes_max)
+    # The decline is counted when the entry is decoded by itself.
+    return None if isinstance(found, str) else DecodedRun(*found)
 
 
 def encode_metadata(member_id: int, cluster_id: int, log_id: int = 0) -> bytes:

@@ -46,7 +46,10 @@ def apply_range(store: Store, request: rpc_pb2.RangeRequest) -> ApplyResult:
 
 
 def key_body(query: RangeQuery, row: bytes | None) -> bytes:
-    """Serialize the RangeResponse for one key; ``row`` is None if it is absent."""
+    """Serialize the RangeResponse for one key; ``row`` is None if it is absent.
+
+    Kernel: ``apply_kernel.get_body`` (tests/kernels/compare_writes.py).
+    """
     if row is None:
         return b""
     is_filtered = query.min_mod or query.max_mod or query.min_create or query.max_create
@@ -59,6 +62,8 @@ def key_body(query: RangeQuery, row: bytes | None) -> bytes:
 
 def apply_put(store: Store, request: PutPlan) -> ApplyResult:
     """Execute a Put.
+
+    Kernel: ``apply_kernel.Writes.apply_one`` (tests/kernels/compare_writes.py).
 
     Raises:
         ApiError: LEASE_NOT_FOUND, or KEY_NOT_FOUND if ``ignore_value`` or
@@ -78,6 +83,8 @@ def apply_delete_range(
     store: Store, request: rpc_pb2.DeleteRangeRequest
 ) -> ApplyResult | Steps[Applied]:
     """Delete a key at once, or a range of keys in steps.
+
+    Kernel: ``apply_kernel.Writes.apply_one`` (tests/kernels/compare_writes.py).
 
     Raises:
         StorageError: the backend failed.
@@ -105,7 +112,12 @@ def apply_compaction(store: Store, request: rpc_pb2.CompactionRequest) -> ApplyR
 
 
 def check_put(txn: WriteTxn, request: PutPlan) -> None:
-    """Raises: ApiError (LEASE_NOT_FOUND, KEY_NOT_FOUND), StorageError."""
+    """Check a put against the store.
+
+    Kernel: ``apply_kernel.Writes.check`` (tests/kernels/compare_writes.py).
+
+    Raises: ApiError (LEASE_NOT_FOUND, KEY_NOT_FOUND), StorageError.
+    """
     if request.lease and not txn.has_lease(request.lease):
         raise errors.LEASE_NOT_FOUND.fresh()
     if (request.ignore_value or request.ignore_lease) and txn.get(request.key) is None:
@@ -114,6 +126,8 @@ def check_put(txn: WriteTxn, request: PutPlan) -> None:
 
 def put(txn: WriteTxn, request: PutPlan) -> bytes | None:
     """Execute a put that has passed its checks; return the previous row.
+
+    Kernel: ``apply_kernel.Writes.put`` (tests/kernels/compare_writes.py).
 
     Raises:
         ApiError: DUPLICATE_KEY; the transaction must be aborted.
@@ -127,7 +141,10 @@ def put(txn: WriteTxn, request: PutPlan) -> bytes | None:
 
 
 def delete_key(txn: WriteTxn, request: rpc_pb2.DeleteRangeRequest) -> bytes:
-    """Like ``delete_range``, for a request without a range end."""
+    """Like ``delete_range``, for a request without a range end.
+
+    Kernel: ``apply_kernel.Writes.delete`` (tests/kernels/compare_writes.py).
+    """
     row = txn.delete_key(request.key)
     if row is None:
         return b""

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from google.protobuf.message import DecodeError
 from google.protobuf.message_factory import GetMessageClass
@@ -29,12 +29,16 @@ from revstore.state.apply import wire
 from revstore.state.apply.wire import TXN_DEPTH_MAX
 from revstore.state.plans import plan_put, plan_txn
 
+if TYPE_CHECKING:
+    from revstore.state.apply import decode_kernel
+
+
 _DEEP_LEVELS = 25
 """Half of the nested transactions that protobuf's parser accepts."""
 _TXN_SUCCESS = tags.tag(rpc_pb2.TxnRequest, "success")
 _OP_TXN = tags.tag(rpc_pb2.RequestOp, "request_txn")
 
-_KERNEL = Kernel("revstore.state.apply", "decode")
+_KERNEL: Kernel[decode_kernel.Code] = Kernel("revstore.state.apply", "decode")
 _KERNEL_TAGS = frozenset(map(int, (Tag.PUT, Tag.DELETE_RANGE, Tag.TXN)))
 
 
@@ -52,17 +56,22 @@ def maybe_decode_valid(tag: int, message: bytes, ops_max: int) -> Any:
 def decode_valid(
     tag: int, messages: Sequence[bytes], ops_max: int
 ) -> tuple[list[Any], Sequence[int]]:
-    """Like ``maybe_decode_valid``; also return the positions that are left to fill."""
+    """Like ``maybe_decode_valid``; also return the positions that are left to fill.
+
+    Kernel: ``decode_kernel.decode_all`` (tests/kernels/compare_writes.py).
+    """
     if _KERNEL.code is None or tag not in _KERNEL_TAGS:
         return [None] * len(messages), range(len(messages))
     plans, declined = _KERNEL.code.decode_all(tag, messages, ops_max)
     for position in declined:
-        _KERNEL.decline(plans[position])
+        _KERNEL.decline(str(plans[position]))
     return plans, declined
 
 
 def read_request(tag: int, data: bytes, ops_max: int) -> tuple[bytes, Any]:
     """Parse a client's request; return the bytes to propose, and their plan.
+
+    Kernel: ``decode_kernel.decode`` (tests/kernels/compare_writes.py).
 
     Raises:
         DecodeError: the bytes are not a request of this kind.

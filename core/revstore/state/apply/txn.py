@@ -78,6 +78,8 @@ def apply_txn(
 ) -> ApplyResult | Steps[Applied]:
     """Execute a transaction.
 
+    Kernel: ``apply_kernel.Writes.apply_txn`` (tests/kernels/compare_writes.py).
+
     Raises:
         ApiError: LEASE_NOT_FOUND, KEY_NOT_FOUND, COMPACTED or FUTURE_REV, before the
             first change; DUPLICATE_KEY if the request was not validated, with all
@@ -232,6 +234,10 @@ def _range(view: View, head: int, query: RangeQuery) -> Steps[list[bytes]]:
 
 
 def _check_ops(txn: WriteTxn, ops: Sequence[Op]) -> None:
+    """Raise what these operations would, before any of them runs (invariant 1).
+
+    Kernel: ``apply_kernel.Writes.check`` (tests/kernels/compare_writes.py).
+    """
     for op in ops:
         if type(op) is PutPlan:
             check_put(txn, op)
@@ -246,7 +252,10 @@ def _check_revisions(txn: ReadTxn, ops: Sequence[Op]) -> None:
 
 
 def _run_on_key(txn: WriteTxn, op: Op) -> bytes:
-    """Execute an operation on a single key; return its element of ``responses``."""
+    """Execute an operation on a single key; return its element of ``responses``.
+
+    Kernel: ``apply_kernel.Writes.run`` (tests/kernels/compare_writes.py).
+    """
     if type(op) is PutPlan:
         prev = put(txn, op)
         if prev is None or not op.prev_kv:

@@ -19,7 +19,10 @@ from revstore.types import ApplyResult
 def apply_grant(
     store: Store, lessor: Lessor, request: rpc_pb2.LeaseGrantRequest
 ) -> ApplyResult:
-    """Create a lease, raising its TTL to the minimum if necessary."""
+    """Create a lease, raising its TTL to the minimum if necessary.
+
+    Kernel: ``apply_kernel.apply_grant`` (tests/kernels/compare_writes.py).
+    """
     lease_id = request.ID
     if lease_id == 0:
         raise errors.LEASE_NOT_FOUND.fresh()

@@ -4,8 +4,6 @@ Invariants:
 
 1. A batch owns its bytes, and its rows have passed the checks of ``checked_view``.
 2. A batch ends with the row that reaches a limit, with or without the kernels.
-
-The kernel is ``checks_kernel``; tests/kernels/compare_history.py compares the two.
 """
 
 from __future__ import annotations
@@ -59,6 +57,10 @@ class Column(msgspec.Struct, frozen=True, gc=False):
 
     @classmethod
     def of(cls, items: Sequence[bytes]) -> Column:
+        """Return the column of these items.
+
+        Kernel: ``checks_kernel.pack`` (tests/kernels/compare_history.py).
+        """
         if CHECKS.code is not None:
             return cls(*CHECKS.code.pack(items))
         offsets = array("i", accumulate(map(len, items), initial=0))
@@ -101,9 +103,12 @@ class RowBatch(msgspec.Struct, frozen=True, gc=False):
         return list(zip(self.keys.items(), self.values.items(), strict=True))
 
     def extend_crc(self, crc: int) -> int:
-        """Continue a CRC-32C with the key and the value of each row."""
+        """Continue a CRC-32C with the key and the value of each row.
+
+        Kernel: ``checks_kernel.extend_crc`` (tests/kernels/compare_history.py).
+        """
         if CHECKS.code is not None:
-            return int(CHECKS.code.extend_crc(self, crc))
+            return CHECKS.code.extend_crc(self, crc)
         data = b"".join(chain.from_iterable(self.pairs()))
         return int(google_crc32c.extend(crc, data))
 
@@ -120,7 +125,10 @@ def read_batch(
     rows: int,
     bytes_max: int = BATCH_BYTES,
 ) -> Scanned:
-    """Return the first rows with lo <= key < hi. Raises: StorageError."""
+    """Return the first rows with lo <= key < hi. Raises: StorageError.
+
+    Kernel: ``checks_kernel.read_batch`` (tests/kernels/compare_history.py).
+    """
     if scanned := read_in_place(view, keyspace, lo, hi, rows, bytes_max):
         return scanned
     keys: list[bytes] = []
@@ -167,7 +175,10 @@ def _with_resume(batch: RowBatch, rows: int, bytes_max: int) -> Scanned:
 
 
 def add_to_tally(tally: Tally, ledger: Ledger, keyspace: str, batch: RowBatch) -> Tally:
-    """Return a tally with those of a batch's rows that the ledger covers."""
+    """Return a tally with those of a batch's rows that the ledger covers.
+
+    Kernel: ``checks_kernel.sum_checksums`` (tests/kernels/compare_history.py).
+    """
     if CHECKS.code is not None and keyspace not in ledger.unconverted:
         added = CHECKS.code.sum_checksums(batch, seed_of(keyspace), mask_of(keyspace))
         return Tally(tally.rows + len(batch), tally.checksum_sum + added)
@@ -177,7 +188,10 @@ def add_to_tally(tally: Tally, ledger: Ledger, keyspace: str, batch: RowBatch) -
 def find_checksums(
     view: CheckedView, keyspace: str, keys: Sequence[bytes]
 ) -> tuple[Sequence[bytes], list[int]]:
-    """Return those keys that have a row, and the rows' checksums. Raises: StorageError."""
+    """Return those keys that have a row, and the rows' checksums. Raises: StorageError.
+
+    Kernel: ``checks_kernel.find_checksums`` (tests/kernels/compare_history.py).
+    """
     present: list[bytes] = []
     sums: list[int] = []
     if CHECKS.code is not None and view.has_trees and keys:

@@ -1,9 +1,7 @@
 """Builds a ``batches.Column`` piece by piece, given upper bounds for its size."""
 
-from revstore.common.spans cimport (
-    Span, Writer, blank, put_little_endian, put_span,
-)
-from revstore.state.mvcc.columns cimport OFFSET_BYTES
+from revstore.common.spans cimport Span, Writer, blank, put_little_endian, put_span
+from revstore.state.mvcc.columns cimport DATA_BYTES_MAX, OFFSET_BYTES
 
 cdef struct Builder:
     Writer offsets, data
@@ -20,7 +18,9 @@ cdef inline tuple begin_column(Builder* builder, size_t items_max, size_t bytes_
 
 cdef inline void end_item(Builder* builder) noexcept nogil:
     """End the item whose pieces were put into ``builder.data``."""
-    put_little_endian(&builder.offsets, builder.bytes_max - builder.data.room, OFFSET_BYTES)
+    put_little_endian(
+        &builder.offsets, builder.bytes_max - builder.data.room, OFFSET_BYTES
+    )
 
 cdef inline void add_item(Builder* builder, Span last_piece) noexcept nogil:
     put_span(&builder.data, last_piece)
@@ -33,6 +33,6 @@ cdef inline tuple end_column(Builder* builder, tuple buffers):
 
 cdef inline bytes _filled(bytes buffer, Writer* writer):
     cdef size_t size = len(buffer) - writer.room
-    if writer.has_overflowed or size >> 31:
+    if writer.has_overflowed or size > DATA_BYTES_MAX:
         raise AssertionError("a kernel miscalculated the size of its output")
     return buffer[:size]

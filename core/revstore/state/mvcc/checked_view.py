@@ -22,7 +22,7 @@ from contextlib import suppress
 from functools import partial, reduce
 from itertools import chain, compress, filterfalse, repeat
 from operator import iadd, is_, lt
-from typing import Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from google_crc32c import extend
 
@@ -44,7 +44,11 @@ from revstore.state.mvcc.key_filter import KeyFilter
 from revstore.state.mvcc.meta_row import read_ledger
 from revstore.state.mvcc.tables import CURRENT, META
 
-CHECKS = Kernel("revstore.state.mvcc", "checks")
+if TYPE_CHECKING:
+    from revstore.state.mvcc import checks_kernel
+
+
+CHECKS: Kernel[checks_kernel.Code] = Kernel("revstore.state.mvcc", "checks")
 AUDIT_ROWS_MAX = 5000
 AUDIT_BYTES_MAX = 4 << 20
 """Limits of a small keyspace (invariant 3)."""
@@ -59,6 +63,7 @@ _AUDIT_CHUNK = 64
 _FILTER_CHUNK = 128
 _VALUE = slice(None, -CHECKSUM_BYTES)
 
+T = TypeVar("T")
 Report = Callable[[CorruptionError], None]
 Columns = tuple[list[bytes], list[bytes]]
 """The keys and the values of consecutive rows."""
@@ -148,8 +153,10 @@ class CheckedView(Snapshot):
             raise
 
     def get_many(self, keyspace: str, keys: Sequence[bytes]) -> list[bytes | None]:
-        """See ``Snapshot.get_many``."""
-        rows: list[bytes | None]
+        """See ``Snapshot.get_many``.
+
+        Kernel: ``checks_kernel.look_up`` (tests/kernels/compare_walk.py).
+        """
         code = CHECKS.code
         lent = code and self.read_lent(keyspace, list(keys), None, 1, code.look_up)
         try:
@@ -196,7 +203,10 @@ class CheckedView(Snapshot):
         try:
             for pairs in self.engine.scan(keyspace, lo, hi, limit=limit, chunk=chunk):
                 checked = pairs
-                if not (CHECKS.code and CHECKS.code.ascend(pairs, lo, hi)):
+                if (
+                    CHECKS.code is None
+                    or CHECKS.code.check_order(pairs, lo, hi) is not None
+                ):
                     columns = self._split(keyspace, pairs, lo, hi, reverse)
                     checked = list(zip(*columns, strict=True))
                 lo = checked[-1][0] + b"\0"
@@ -231,11 +241,12 @@ class CheckedView(Snapshot):
 
         Only the rows at both ends are verified: a damaged key between them is either
         out of order or does not change the count.
+
+        Kernel: ``checks_kernel.count`` (tests/kernels/compare_ranges.py).
         """
         # No key sorts between the empty key and a single zero byte.
         is_whole = lo <= b"\0" and hi is None
         if (code := CHECKS.code) and self._sealed and not is_whole:
-            counted: tuple[int, bytes | None] | None
             counted = self.read_lent(keyspace, [lo], hi, limit + 1, code.count)
             if counted:
                 return counted
@@ -263,8 +274,8 @@ class CheckedView(Snapshot):
         starts: list[bytes],
         hi: bytes | None,
         limit: int,
-        kernel: Callable[..., Any],
-    ) -> Any:
+        kernel: Callable[..., T | str],
+    ) -> T | None:
         """Return the result of a kernel that verifies lent rows, or None (invariant 5).
 
         It gets the seed, the arguments of ``Snapshot.lend_rows`` and the lent rows.
@@ -280,13 +291,14 @@ class CheckedView(Snapshot):
         except Exception as exc:
             handle_error(exc, self.report)
             raise
-        if result is False:
-            CHECKS.decline("damage")
-        return result or None
+        if isinstance(result, str):
+            CHECKS.decline(result)
+            return None
+        return result
 
     def read_trees(
-        self, keyspaces: Sequence[str], kernel: Kernel, read: Callable[..., Any]
-    ) -> Any:
+        self, keyspaces: Sequence[str], kernel: Kernel, read: Callable[..., T | str]
+    ) -> T | None:
         """Return the result of a kernel that reads without the GIL, or None (invariant 5).
 
         ``read`` gets the keyspaces' seeds, the file and the trees of ``trees.pxd``.
@@ -400,50 +412,92 @@ class CheckedView(Snapshot):
         reverse: bool,
         limit: int,
         chunk: int,
-    ) -> Iterator[tuple[list[bytes], list[bytes]]]:
-        """Yield each chunk's keys and values. [lo, hi) is what remains to be read."""
-        ledger, count, found = self.ledger, 0, EMPTY
+    ) -> Iterator[Columns]:
+        """Return an iterator over each chunk's keys and values."""
+        # Only a whole keyspace can be compared with its tally, and META has none.
         is_whole = not lo and hi is None and not limit and keyspace != META
+        found = EMPTY if is_whole else None
+        if CHECKS.code is not None and self.may_lend and not reverse:
+            return self._scan_lent(keyspace, lo, hi, limit, chunk, found)
+        return self._scan_engine(keyspace, lo, hi, reverse, limit, chunk, found)
+
+    def _scan_lent(
+        self,
+        keyspace: str,
+        lo: bytes,
+        hi: bytes | None,
+        limit: int,
+        chunk: int,
+        found: Tally | None,
+    ) -> Iterator[Columns]:
+        """Scan rows where they lie; after a decline, ``_scan_engine`` takes over."""
         # No engine lends the empty key. If it was lost, the tally shows that.
-        skips_empty_key = is_whole and self._sealed and self.may_lend and not reverse
-        if skips_empty_key and CHECKS.code and self.get(keyspace, b"") is None:
+        if found is not None and self._sealed and self.get(keyspace, b"") is None:
             lo = b"\0"
-        while (code := CHECKS.code) and not reverse and (hi is None or lo < hi):
-            wanted, read = (
-                min(limit or chunk, chunk),
-                partial(code.scan, _LENT_BYTES_MAX),
-            )
-            if not (lent := self.read_lent(keyspace, [lo], hi, wanted + 1, read)):
+        while (code := CHECKS.code) and (hi is None or lo < hi):
+            wanted = min(limit or chunk, chunk)
+            read = partial(code.scan, _LENT_BYTES_MAX)
+            # One more row tells where to resume.
+            lent = self.read_lent(keyspace, [lo], hi, wanted + 1, read)
+            if lent is None:
                 break
-            keys, values, lo, checksum_sum = lent
-            found = Tally(found.rows + len(keys), found.checksum_sum + checksum_sum)
+            keys, values, resume, checksum_sum = lent
             if keys:
                 yield keys, values
-            if lo is None and is_whole and found != ledger.tally(keyspace):
-                raise damaged(
-                    self, tally_finding(keyspace, found, ledger.tally(keyspace))
-                )
-            if lo is None or len(keys) == limit:
+            if found is not None:
+                found = Tally(found.rows + len(keys), found.checksum_sum + checksum_sum)
+                if resume is None and found != (
+                    expected := self.ledger.tally(keyspace)
+                ):
+                    raise damaged(self, tally_finding(keyspace, found, expected))
+            if resume is None or len(keys) == limit:
                 return
-            limit = limit and limit - len(keys)
+            lo = resume
+            if limit:
+                limit -= len(keys)
+        yield from self._scan_engine(keyspace, lo, hi, False, limit, chunk, found)
+
+    def _scan_engine(
+        self,
+        keyspace: str,
+        lo: bytes,
+        hi: bytes | None,
+        reverse: bool,
+        limit: int,
+        chunk: int,
+        found: Tally | None,
+    ) -> Iterator[Columns]:
+        """Verify the chunks of the engine's scan. [lo, hi) is what remains to be read.
+
+        In a scan of the whole keyspace, ``found`` adds up the rows so far (invariant 3).
+
+        Kernel: ``checks_kernel.scan`` (tests/kernels/compare_walk.py).
+        """
+        ledger = self.ledger
+        count = 0
         try:
             for pairs in self.engine.scan(
                 keyspace, lo, hi, reverse=reverse, limit=limit, chunk=chunk
             ):
                 keys, values = self._split(keyspace, pairs, lo, hi, reverse)
+                # A misled search starts too late, and skips rows (invariant 2).
                 if not count and reverse:
                     self._check_gap(keyspace, keys[0] + b"\0", hi)
                 elif not count and keys[0] != lo:
                     self._check_gap(keyspace, lo, keys[0])
-                lo, hi = (lo, keys[-1]) if reverse else (keys[-1] + b"\0", hi)
+                if reverse:
+                    hi = keys[-1]
+                else:
+                    lo = keys[-1] + b"\0"
                 count += len(keys)
-                if is_whole:
+                if found is not None:
                     found = found.plus(ledger.stored_checksums(keyspace, pairs))
                 yield keys, values
+            # Unless the limit ended the scan, damage may have ended it early.
             if not limit or count < limit:
                 self._seed(keyspace)
                 self._check_gap(keyspace, lo, hi)
-            if is_whole and found != ledger.tally(keyspace):
+            if found is not None and found != ledger.tally(keyspace):
                 raise tally_finding(keyspace, found, ledger.tally(keyspace)).error()
         except Exception as exc:
             handle_error(exc, self.report)
@@ -457,14 +511,16 @@ class CheckedView(Snapshot):
         hi: bytes | None,
         reverse: bool,
     ) -> tuple[list[bytes], list[bytes]]:
-        """Verify a chunk's checksums and order; return its keys and its values."""
+        """Verify a chunk's checksums and order; return its keys and its values.
+
+        Kernel: ``checks_kernel.split`` (tests/kernels/compare_ranges.py).
+        """
         seed = self._seed(keyspace)
         if CHECKS.code is not None and not reverse and (seed or not self._sealed):
-            columns: tuple[list[bytes], list[bytes]]
             columns = CHECKS.code.split(pairs, seed, lo, hi)
-            if columns:
+            if not isinstance(columns, str):
                 return columns
-            CHECKS.decline("damage")
+            CHECKS.decline(columns)
         flat: list[bytes] = reduce(iadd, pairs, [])
         keys, values = flat[::2], flat[1::2]
         # A zeroed row can have neither key nor value, and would not affect the CRC.
@@ -505,7 +561,10 @@ class CheckedView(Snapshot):
 
 
 def _check_order(keyspace: str, keys: list[bytes], lo: bytes, hi: bytes | None) -> None:
-    """Verify that keys ascend within [lo, hi), which also bounds every scan."""
+    """Verify that keys ascend within [lo, hi), which also bounds every scan.
+
+    Kernel: ``checks_kernel.check_order`` (tests/kernels/compare_ranges.py).
+    """
     if keys[0] < lo:
         key = keys[0]
     elif hi is not None and keys[-1] >= hi:

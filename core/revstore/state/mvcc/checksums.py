@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from functools import cache
 from operator import add, itemgetter
 from struct import Struct
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 from google.protobuf.message import DecodeError
@@ -24,7 +24,11 @@ from revstore.interfaces.backend import Pair
 from revstore.state.mvcc.records import decode_kv
 from revstore.state.mvcc.tables import CURRENT, REPLACED
 
-FLUSH = Kernel("revstore.state.mvcc", "flush")
+if TYPE_CHECKING:
+    from revstore.state.mvcc import flush_kernel
+
+
+FLUSH: Kernel[flush_kernel.Code] = Kernel("revstore.state.mvcc", "flush")
 CHECKSUM_BYTES = 4
 _CHECKSUM = Struct("<I")
 encode_checksum = _CHECKSUM.pack
@@ -132,12 +136,13 @@ def checksums(keyspace: str, pairs: Sequence[Pair]) -> list[int]:
 def seal(
     keyspace: str, pairs: Sequence[Pair], has_suffix: bool
 ) -> tuple[list[int], Sequence[Pair]]:
-    """Return the rows' checksums, and the rows, with the checksums if ``has_suffix``."""
+    """Return the rows' checksums, and the rows, with the checksums if ``has_suffix``.
+
+    Kernel: ``flush_kernel.seal`` (tests/kernels/compare_flush.py).
+    """
     seed, mask = seed_of(keyspace), mask_of(keyspace)
     if FLUSH.code is not None:
-        sealed: tuple[list[int], list[Pair]]
-        sealed = FLUSH.code.seal(pairs, seed, mask, has_suffix)
-        return sealed
+        return FLUSH.code.seal(pairs, seed, mask, has_suffix)
     sums = [extend(seed, key + value) ^ mask for key, value in paced(pairs)]
     if not has_suffix:
         return sums, pairs

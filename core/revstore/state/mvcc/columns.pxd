@@ -1,8 +1,8 @@
 """Reads and writes a ``batches.Column`` without an object per item."""
 
 from revstore.common.spans cimport (
-    Buffer, Span, Writer, buffer_bytes, empty_buffer, extend, free_buffer, little_endian,
-    missing, part, put_little_endian, put_span, span_of,
+    Buffer, Span, Writer, buffer_bytes, empty_buffer, extend, free_buffer,
+    little_endian, missing, part, put_little_endian, put_span, span_of,
 )
 
 cdef enum:

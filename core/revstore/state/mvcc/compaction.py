@@ -222,10 +222,9 @@ class Compactor:
 def obsolete_keys(changes: RowBatch, finished: int, goal: int) -> list[list[bytes]]:
     """Return the keys to delete from CHANGES, REPLACED and VERSIONS for these changes.
 
-    The kernel is ``pages_kernel.obsolete_keys``; see tests/kernels/compare_history.py.
+    Kernel: ``pages_kernel.obsolete_keys`` (tests/kernels/compare_history.py).
     """
     if PAGES.code is not None:
-        keys: list[list[bytes]] | None
         keys = PAGES.accept(PAGES.code.obsolete_keys(changes, finished, goal))
         if keys is not None:
             return keys

@@ -70,6 +70,8 @@ def _search(
     """Find historical rows, moving all searches back one step per pass.
 
     ``find_indexed`` returns a key's first indexed change after a revision, or 0.
+
+    Kernel: ``history_kernel.Join.on_row`` (tests/kernels/compare_history.py).
     """
     results = [_ABSENT] * len(searches)
     ends: dict[int, int] = {}
@@ -124,7 +126,10 @@ def _damaged(snapshot: Snapshot, key: bytes, revision: int, problem: str) -> Exc
 
 
 def next_indexed(snapshot: Snapshot, key: bytes, revision: int) -> int:
-    """Return a key's first change in VERSIONS after ``revision``, or 0."""
+    """Return a key's first change in VERSIONS after ``revision``, or 0.
+
+    Kernel: ``history_kernel.Join.seek_in_tree`` (tests/kernels/compare_history.py).
+    """
     lo = version_key(key, revision + 1)
     hi = version_key(key, _REVISION_MAX)
     for pairs in snapshot.scan(VERSIONS, lo, hi, limit=1, chunk=1):
@@ -135,7 +140,9 @@ def next_indexed(snapshot: Snapshot, key: bytes, revision: int) -> int:
 def find_written_rows(snapshot: Snapshot, changes: Sequence[Change]) -> list[Version]:
     """Return the row written by each consecutive change, and the key's next change.
 
-    For a deletion the row is None. The kernel is ``history_kernel.Join``.
+    For a deletion the row is None.
+
+    Kernel: ``history_kernel.Join.search_group`` (tests/kernels/compare_history.py).
 
     Raises:
         CorruptionError: a put's row is missing.
@@ -175,6 +182,8 @@ def find_replaced_rows(
     snapshot: Snapshot, changes: Sequence[Change], after: int
 ) -> list[bytes | None]:
     """Return the row that each change replaced, or None up to revision ``after``.
+
+    Kernel: ``history_kernel.Join.search_group`` (tests/kernels/compare_history.py).
 
     Raises:
         CorruptionError: a row is missing.
@@ -232,13 +241,15 @@ def live_page(
 def _split_by_revision(
     pairs: list[Pair], revision: int
 ) -> tuple[list[Pair], list[Search]]:
-    """Return the pairs written up to a revision, and a search for each of the others."""
+    """Return the pairs written up to a revision, and a search for each of the others.
+
+    Kernel: ``ranges_kernel.split_by_revision`` (tests/kernels/compare_ranges.py).
+    """
     if RANGES.code is not None:
-        parts: tuple[list[Pair], list[Search]]
         parts = RANGES.code.split_by_revision(pairs, revision)
-        if parts:
+        if not isinstance(parts, str):
             return parts
-        RANGES.decline("damage")
+        RANGES.decline(parts)
     old: list[Pair] = []
     searches: list[Search] = []
     for pair in pairs:

@@ -10,8 +10,6 @@ Invariants:
    so a false miss or a wrong hint can only make the join decline.
 2. A row is copied as soon as it is verified. The file is not read with the GIL.
 3. While the file is borrowed, no Python code runs on this thread.
-
-A function that declines returns the reason.
 """
 
 cimport cython
@@ -26,17 +24,16 @@ from revstore.common.spans cimport (
     put_little_endian, put_span, put_zeros, span_of, written_since,
 )
 from revstore.common.trees cimport (
-    DOUBT, FIND_KEYS_MAX, FOUND, Outcome, TreeCalls, calls_of, has_declined, reason_of,
+    DOUBT, FIND_KEYS_MAX, FOUND, PLACE_BYTES, Outcome, TreeCalls, calls_of,
+    has_declined, reason_of,
 )
+from revstore.proto.field_tags cimport KV_KEY
 from revstore.state.mvcc.columns cimport OFFSET_BYTES, Items, item, items_of
 from revstore.state.mvcc.formats cimport (
-    KEY_TAG, LOG_KEY_BYTES, NUMBER_BYTES, Change, Position, Stored, decode_change,
-    decode_row, indexed_revision, put_log_key, put_prefix, put_version_key,
-    version_key_size,
+    LOG_KEY_BYTES, NUMBER_BYTES, Change, Position, Stored, decode_change, decode_row,
+    indexed_revision, put_log_key, put_prefix, put_version_key, version_key_size,
 )
-from revstore.state.mvcc.runs cimport (
-    PLACE_BYTES, Row, Run, begin, is_below, is_intact, unsealed,
-)
+from revstore.state.mvcc.runs cimport Row, Run, begin, is_below, is_intact, unsealed
 
 cdef enum:
     # As in ``changes`` and ``log_pages``.
@@ -44,10 +41,17 @@ cdef enum:
     FIRST_GROUP_ROWS = 4
     GROUP_GROWTH = 8
     GROUP_ROWS_MAX = 256
+
+cdef enum:
     KEYSPACES = 3
+    SLOTS_PER_CHANGE = 3
+    CRC_BITS = 32
     HINTS_MIN = 1 << 10
     HINTS_MAX = 1 << 20
     HINTS_PER_BUCKET = 4
+    HINTS_PER_EVICTION = 16  # With more evictions, the table grows.
+    HINTS_GROWTH = 4
+    BUCKET_SHIFT = 40  # The high bits of a product are mixed best.
     PUTS_PER_WRONG_GUESS = 32
     GUESS_CREDIT_MAX = 4096
 
@@ -110,22 +114,24 @@ cdef class Hints:
         return 0
 
     cdef int grow_if_crowded(self) except -1:
-        if self.evictions > self.capacity // 16 and self.capacity < HINTS_MAX:
-            self.allocate(4 * self.capacity)
+        cdef bint is_crowded = self.evictions > self.capacity // HINTS_PER_EVICTION
+        if is_crowded and self.capacity < HINTS_MAX:
+            self.allocate(HINTS_GROWTH * self.capacity)
         return 0
 
     cdef Hint* bucket(self, Span key, uint64_t main, uint32_t* tag) noexcept nogil:
-        cdef uint64_t mixer = 0x9E3779B97F4A7C15ULL
+        cdef uint64_t mixer = 0x9E3779B97F4A7C15ULL  # 2**64 / the golden ratio
         cdef uint64_t code = (crc32c(0, key) ^ main * mixer) * mixer
         tag[0] = <uint32_t>code
-        return &self.slots[(code >> 40) * HINTS_PER_BUCKET & self.capacity - 1]
+        cdef size_t first = (code >> BUCKET_SHIFT) * HINTS_PER_BUCKET
+        return &self.slots[first & (self.capacity - 1)]
 
     cdef void add(self, Span key, uint64_t main, uint64_t end) noexcept nogil:
         cdef Hint hint = Hint(0, <uint32_t>(end - main))
         cdef Hint* bucket = self.bucket(key, main, &hint.tag)
         cdef size_t index
         if main + hint.distance != end:
-            return
+            return  # The distance does not fit.
         for index in range(HINTS_PER_BUCKET):
             if not bucket[index].distance or bucket[index].tag == hint.tag:
                 bucket[index] = hint
@@ -147,10 +153,12 @@ cdef class Hints:
 
 @cython.final
 cdef class Join:
-    """One attempt at ``log_pages._join``.
+    """One attempt at a page.
 
     The result has the fields of the key, row and previous columns, the ends and the
     next position.
+
+    Python: ``log_pages._join``.
     """
 
     cdef object owners
@@ -185,7 +193,7 @@ cdef class Join:
         self.rows_max = limits.rows
         self.bytes_max = limits.bytes_max
         self.searches = <Search*>calloc(self.change_keys.count + 1, sizeof(Search))
-        self.newest_slots = 3 * self.change_keys.count + 1
+        self.newest_slots = SLOTS_PER_CHANGE * self.change_keys.count + 1
         self.newest = <Search**>calloc(self.newest_slots, sizeof(Search*))
         if self.searches == NULL or self.newest == NULL:
             raise MemoryError
@@ -215,7 +223,7 @@ cdef class Join:
         return self.result(outcome)
 
     def in_view(self, get_many, next_indexed):
-        """Look the rows up with a ``get_many`` for each keyspace, which verifies them."""
+        """Look the rows up with each keyspace's ``get_many``, which verifies them."""
         self.is_lent = False
         self.get_many = get_many
         self.next_indexed = next_indexed
@@ -224,8 +232,10 @@ cdef class Join:
     # ----- the order of the work. An ``int`` is an outcome, or -1 for the view's error.
 
     cdef int run(self, size_t group_rows_max) except -1 nogil:
-        """See ``log_pages._fetch``."""
-        cdef size_t end, fitting, size = 0, group_rows = FIRST_GROUP_ROWS
+        """Python: ``log_pages._fetch``."""
+        cdef size_t size = 0
+        cdef size_t group_rows = FIRST_GROUP_ROWS
+        cdef size_t end, fitting
         cdef int outcome
         if not self.select():
             return DOUBT
@@ -258,13 +268,16 @@ cdef class Join:
                 continue
             if compare(change.key, self.lo) < 0 or not is_below(change.key, self.hi):
                 continue
-            self.searches[self.count] = Search(change, NOTHING, 0, False, Slice(0, 0), Slice(0, 0))
+            self.searches[self.count] = Search(
+                change, NOTHING, 0, False, Slice(0, 0), Slice(0, 0)
+            )
             self.count += 1
         return sort_revisions(self.searches, self.count) and self.link_changes()
 
     cdef bint link_changes(self) noexcept nogil:
-        """Note each put's next change in this page; return False if one is lost between."""
+        """Note each put's next change in this page; return False if one is lost."""
         cdef size_t index
+        cdef uint64_t live
         cdef Search** slot
         memset(self.newest, 0, self.newest_slots * sizeof(Search*))
         for index in range(self.count):
@@ -274,20 +287,27 @@ cdef class Join:
             slot[0] = &self.searches[index]
             if earlier == NULL:
                 continue
-            if change.replaced != (0 if earlier.change.is_deletion else earlier.change.at.main):
+            live = 0 if earlier.change.is_deletion else earlier.change.at.main
+            if change.replaced != live:
                 return False
             if change.replaced:
                 earlier.end = change.at.main
         return True
 
     cdef inline Search** slot_of(self, Span key) noexcept nogil:
-        cdef uint64_t index = <uint64_t>crc32c(0, key) * self.newest_slots >> 32
-        while self.newest[index] != NULL and not equals(self.newest[index].change.key, key):
+        # This scales the CRC to the table without a division.
+        cdef uint64_t index = <uint64_t>crc32c(0, key) * self.newest_slots >> CRC_BITS
+        while self.newest[index] != NULL:
+            if equals(self.newest[index].change.key, key):
+                break
             index = index + 1 if index + 1 < self.newest_slots else 0
         return &self.newest[index]
 
     cdef int search_group(self, Search* group, size_t count) except -1 nogil:
-        """Search for the first change of each revision, and then for its siblings."""
+        """Search for the first change of each revision, and then for its siblings.
+
+        Python: ``history.find_written_rows``, ``history.find_replaced_rows``.
+        """
         cdef bint may_guess = self.hints.credit >= 0
         cdef bint is_sibling[GROUP_ROWS_MAX]
         cdef uint64_t guess = 0
@@ -295,7 +315,9 @@ cdef class Join:
         self.hints.credit = min(self.hints.credit + <int>count, <int>GUESS_CREDIT_MAX)
         for index in range(count):
             main = group[index].change.at.main
-            is_sibling[index] = may_guess and index > 0 and main == group[index - 1].change.at.main
+            is_sibling[index] = (
+                may_guess and index > 0 and main == group[index - 1].change.at.main
+            )
             if not is_sibling[index]:
                 self.begin_search(&group[index], 0)
         cdef int outcome = self.finish_searches(group, count)
@@ -328,7 +350,9 @@ cdef class Join:
                         return outcome
         return FOUND
 
-    cdef int look_up(self, Lookup lookup, Search** waiting, size_t count) except -1 nogil:
+    cdef int look_up(
+        self, Lookup lookup, Search** waiting, size_t count
+    ) except -1 nogil:
         cdef Keyspace keyspace = CURRENT if lookup == NEWEST_ROW else REPLACED
         cdef Span keys[GROUP_ROWS_MAX]
         if lookup == NEXT_INDEXED:
@@ -340,8 +364,11 @@ cdef class Join:
             return self.get_from_tree(keyspace, waiting, count, keys)
         return self.get_from_view(keyspace, waiting, count, keys)
 
-    cdef void write_keys(self, Search** waiting, size_t count, Span* keys) noexcept nogil:
-        cdef size_t index, size = 0
+    cdef void write_keys(
+        self, Search** waiting, size_t count, Span* keys
+    ) noexcept nogil:
+        cdef size_t size = 0
+        cdef size_t index
         for index in range(count):
             size += 1 + NUMBER_BYTES + waiting[index].change.key.size
         self.keys.size = 0
@@ -389,7 +416,7 @@ cdef class Join:
         return FOUND
 
     cdef Outcome seek_in_tree(self, Search** waiting, size_t count) noexcept nogil:
-        """See ``history.next_indexed``."""
+        """Python: ``history.next_indexed``."""
         cdef TreeCalls* tree = self.trees[<int>VERSIONS]
         cdef uint8_t buffer[2 * PLACE_BYTES]
         cdef Writer empty = Writer(&buffer[0], sizeof(buffer), False)
@@ -424,7 +451,7 @@ cdef class Join:
                 return DOUBT
         return FOUND
 
-    # ----- one search; see ``history._search``. False means that the row is missing.
+    # ----- one search. False means that the row is missing.
 
     cdef void begin_search(self, Search* search, uint64_t guess) noexcept nogil:
         if search.change.is_deletion:
@@ -438,6 +465,7 @@ cdef class Join:
             search.lookup = GUESSED_ROW if guess else NEWEST_ROW
 
     cdef bint on_row(self, Search* search, Span row) noexcept nogil:
+        """Python: ``history._search``."""
         cdef Change* change = &search.change
         cdef Stored stored
         cdef bint is_far
@@ -468,7 +496,9 @@ cdef class Join:
         if search.end:
             self.hints.add(change.key, stored.mod, search.end)
         is_far = search.end != 0 and stored.version > INDEX_EVERY
-        search.lookup = NEXT_INDEXED if is_far and not search.has_used_index else OLDER_ROW
+        search.lookup = (
+            NEXT_INDEXED if is_far and not search.has_used_index else OLDER_ROW
+        )
         search.end = stored.mod
         return True
 
@@ -479,7 +509,7 @@ cdef class Join:
         elif change.is_deletion:
             search.row = Slice(self.rows.size, field_size(change.key.size))
             writer = extend(&self.rows, search.row.size)
-            put_field(&writer, KEY_TAG, change.key)
+            put_field(&writer, KV_KEY, change.key)
         else:
             search.row = self.keep(row)
         if change.replaced and change.at.main > self.previous_after:
@@ -508,7 +538,8 @@ cdef class Join:
 
     cdef tuple key_column(self):
         cdef Writer writer
-        cdef size_t index, size = 0
+        cdef size_t size = 0
+        cdef size_t index
         offsets = blank((self.done + 1) * OFFSET_BYTES, &writer)
         put_zeros(&writer, OFFSET_BYTES)
         for index in range(self.done):
@@ -523,7 +554,8 @@ cdef class Join:
 
     cdef tuple row_column(self, bint is_previous):
         cdef Writer writer
-        cdef size_t index, size = 0
+        cdef size_t size = 0
+        cdef size_t index
         offsets = blank((self.done + 1) * OFFSET_BYTES, &writer)
         put_zeros(&writer, OFFSET_BYTES)
         for index in range(self.done):
@@ -560,10 +592,14 @@ cdef bint on_indexed(Search* search, uint64_t indexed) noexcept nogil:
 
 cdef bint sort_revisions(Search* searches, size_t count) noexcept nogil:
     """Sort each revision's changes; return whether all positions then ascend."""
-    cdef size_t index, first = 0
+    cdef size_t first = 0
+    cdef size_t index
     cdef bint is_sorted = True
     for index in range(1, count + 1):
-        if index < count and searches[index].change.at.main == searches[first].change.at.main:
+        if (
+            index < count
+            and searches[index].change.at.main == searches[first].change.at.main
+        ):
             is_sorted &= by_position(&searches[index - 1], &searches[index]) < 0
             continue
         if not is_sorted:

@@ -55,7 +55,10 @@ class KeyFilter:
         return self._bits[code & self._last] & mask != mask
 
     def add(self, keys: Collection[bytes], stored_keys: int) -> None:
-        """Add keys. The first call sizes the filter for ``stored_keys``."""
+        """Add keys. The first call sizes the filter for ``stored_keys``.
+
+        Kernel: ``flush_kernel.add_to_filter`` (tests/kernels/compare_flush.py).
+        """
         with self._lock:
             if not self._bits:
                 self._bits = bytearray(_size_for(stored_keys))

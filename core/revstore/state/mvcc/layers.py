@@ -66,7 +66,10 @@ class Layers:
         return row
 
     def stored(self, key: bytes) -> bytes | None:
-        """Return a key's newest row, even if a range tombstone hides it."""
+        """Return a key's newest row, even if a range tombstone hides it.
+
+        Kernel: ``apply_kernel.Writes.find`` (tests/kernels/compare_writes.py).
+        """
         row = self.unflushed(key)
         if row is MISSING and (row := self.active.fetched.get(key, MISSING)) is MISSING:
             return self.snapshot.get(CURRENT, key)
@@ -235,16 +238,16 @@ class Layers:
         if RANGES.code is not None:
             changes = [layer.for_merge(revision) for layer in overlays]
             setup = changes, lo, revision, limit, PAGE_BYTES, keys_only
-            merged: _Merged | None = None
+            merged: _Merged | str | None = None
             if isinstance(snapshot, CheckedView) and snapshot.may_lend:
                 read = RANGES.code.Merge(*setup).lent
                 merged = snapshot.read_lent(CURRENT, [lo], hi, limit + 1, read)
-            if not merged:
+            if merged is None:
                 chunks = snapshot.scan(CURRENT, lo, hi, limit=limit, chunk=BLOCK_ROWS)
                 merged = RANGES.code.Merge(*setup).scanned(chunks, hi)
-            if merged:
+            if not isinstance(merged, str):
                 return merged
-            RANGES.decline("damage")
+            RANGES.decline(merged)
         rows, end, size = self._merge_in_python(overlays, lo, hi, revision, limit)
         rows = strip_values(rows) if keys_only else rows
         return rows, None if end == hi else end, size
@@ -257,7 +260,10 @@ class Layers:
         revision: int | None,
         limit: int,
     ) -> _Merged:
-        """Return the rows, the end of the range that they cover, and their size."""
+        """Return the rows, the end of the range that they cover, and their size.
+
+        Kernel: ``ranges_kernel.Merge`` (tests/kernels/compare_ranges.py).
+        """
         for layer in overlays:
             hi = layer.cut(lo, hi, limit)
         changed: dict[bytes, bytes | None] = {}

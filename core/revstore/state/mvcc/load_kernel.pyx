@@ -1,29 +1,32 @@
 """Turns batches of rows into a store's rows; see ``log_loader`` and ``refill``.
 
-Each function returns None for rows that are out of order or not encoded as usual.
+Each function declines rows that are out of order or not encoded as usual.
 """
 
 from libc.stdint cimport uint32_t, uint64_t
 
 from revstore.common.spans cimport (
-    Span, Writer, big_endian, blank, byte_at, bytes_of, compare, crc32c, equals, finish,
-    is_missing, missing, part, put_big_endian, put_byte, put_little_endian, put_span,
-    put_varint, put_zeros, rest, span_of, take, take_field, take_number,
+    SIGN_BIT, Span, Writer, big_endian, blank, byte_at, bytes_of, compare, crc32c,
+    equals, finish, is_missing, missing, part, put_big_endian, put_byte,
+    put_little_endian, put_span, put_varint, put_zeros, rest, span_of, take, take_field,
+    take_number,
+)
+from revstore.proto.field_tags cimport (
+    KV_CREATE, KV_KEY, KV_LEASE, KV_MOD, KV_VALUE, KV_VERSION,
 )
 from revstore.state.mvcc.builders cimport (
     Builder, add_item, begin_column, end_column, end_item,
 )
 from revstore.state.mvcc.columns cimport Items, item, items_of
 from revstore.state.mvcc.formats cimport (
-    CREATE_TAG, KEY_TAG, LEASE_TAG, LOG_KEY_BYTES, LOG_SUB_AT, MOD_TAG, NUMBER_BYTES,
-    VALUE_TAG, VERSION_TAG, put_log_key, put_version_key,
+    FLAG_BITS, LOG_KEY_BYTES, LOG_SUB_AT, NUMBER_BYTES, put_log_key, put_version_key,
 )
+from revstore.state.mvcc.runs cimport CHECKSUM_BYTES
 
 from revstore.state.mvcc import changes, tables
 from revstore.state.mvcc.batches import Column, RowBatch
 
 cdef enum:
-    CHECKSUM_BYTES = 4
     # A sort key: the user key in groups, main revision, sub revision, deletion.
     GROUP_BYTES = 16
     POSITION_BYTES = 17
@@ -37,7 +40,7 @@ cdef tuple NAMES = (
     tables.CHANGES, tables.VERSIONS, tables.LEASE_KEY,
 )
 cdef uint64_t INDEX_EVERY = changes.INDEX_EVERY
-cdef uint64_t SIGN = 1ULL << 63
+cdef uint64_t SIGN = 1ULL << SIGN_BIT
 
 cdef struct Record:
     Span row, key  # The row is missing if there is no record.
@@ -53,17 +56,22 @@ cdef struct Output:
 
 
 def examine(rows, bytes floor, uint32_t seed, uint32_t mask):
-    """See ``refill._examine``."""
-    cdef Items keys = items_of(rows.keys), values = items_of(rows.values)
-    cdef Span key, last = span_of(floor)
+    """Python: ``refill._examine``."""
+    cdef Items keys = items_of(rows.keys)
+    cdef Items values = items_of(rows.values)
+    cdef Span last = span_of(floor)
+    cdef Span key
     cdef Writer writer
     cdef bytes encoded = blank(CHECKSUM_BYTES * keys.count, &writer)
-    cdef uint64_t checksum, checksum_sum = 0
-    cdef size_t index, key_bytes_min = keys.data.size, key_bytes_max = 0
+    cdef uint64_t checksum_sum = 0
+    cdef uint64_t checksum
+    cdef size_t key_bytes_min = keys.data.size
+    cdef size_t key_bytes_max = 0
+    cdef size_t index
     for index in range(keys.count):
         key = item(&keys, index)
         if compare(key, last) < (index > 0):
-            return None
+            return "damage"
         last = key
         key_bytes_min = min(key_bytes_min, key.size)
         key_bytes_max = max(key_bytes_max, key.size)
@@ -75,8 +83,9 @@ def examine(rows, bytes floor, uint32_t seed, uint32_t mask):
 
 
 def stored_pairs(rows, bytes prefix, bytes suffixes):
-    """See ``refill._StoredRows.pairs``."""
-    cdef Items keys = items_of(rows.keys), values = items_of(rows.values)
+    """Python: ``refill._StoredRows.pairs``."""
+    cdef Items keys = items_of(rows.keys)
+    cdef Items values = items_of(rows.values)
     cdef list pairs = []
     cdef Span suffix
     cdef size_t index
@@ -96,19 +105,24 @@ cdef inline bytes joined(Span head, Span tail):
 
 
 def sort_keys(rows, bytes last_row_key):
-    """See ``log_loader.sort_keys``."""
-    cdef Items keys = items_of(rows.keys), values = items_of(rows.values)
-    cdef Span key, row_key, last = span_of(last_row_key)
+    """Python: ``log_loader.sort_keys``."""
+    cdef Items keys = items_of(rows.keys)
+    cdef Items values = items_of(rows.values)
+    cdef Span last = span_of(last_row_key)
+    cdef Span key, row_key
     cdef Builder out
-    cdef size_t index, size = 0
+    cdef size_t size = 0
+    cdef size_t index
     for index in range(keys.count):
         row_key = item(&keys, index)
-        if compare(row_key, last) <= 0 or not LOG_KEY_BYTES <= row_key.size <= LOG_KEY_BYTES + 1:
-            return None
+        if compare(row_key, last) <= 0:
+            return "row"
+        if not LOG_KEY_BYTES <= row_key.size <= LOG_KEY_BYTES + 1:
+            return "row"
         last = row_key
         key = user_key(item(&values, index))
         if is_missing(key):
-            return None
+            return "row"
         size += (key.size // GROUP_BYTES + 1) * (GROUP_BYTES + 1) + POSITION_BYTES
     buffers = begin_column(&out, keys.count, size)
     for index in range(keys.count):
@@ -122,21 +136,27 @@ def sort_keys(rows, bytes last_row_key):
 
 
 def derive(rows, bytes live_row, bytes following):
-    """See ``log_loader._derive``."""
-    cdef Items keys = items_of(rows.keys), values = items_of(rows.values)
+    """Python: ``log_loader._derive``."""
+    cdef Items keys = items_of(rows.keys)
+    cdef Items values = items_of(rows.values)
     cdef Output[<int>OUTPUTS] outputs
     cdef Record live
     cdef Span next_key
     cdef size_t index
     live.row = missing()
     if live_row is not None and not parse_put(span_of(live_row), &live):
-        return None
+        return "row"
     buffers = begin_outputs(outputs, &keys, values.data.size + live.row.size)
     for index in range(keys.count):
-        next_key = item(&keys, index + 1) if index + 1 < keys.count else span_of(following)
-        if not add_row(outputs, &live, item(&keys, index), item(&values, index), next_key):
-            return None
-    return end_outputs(outputs, buffers), None if is_missing(live.row) else bytes_of(live.row)
+        next_key = (
+            item(&keys, index + 1) if index + 1 < keys.count else span_of(following)
+        )
+        if not add_row(
+            outputs, &live, item(&keys, index), item(&values, index), next_key
+        ):
+            return "row"
+    next_live_row = None if is_missing(live.row) else bytes_of(live.row)
+    return end_outputs(outputs, buffers), next_live_row
 
 
 cdef list begin_outputs(Output* outputs, const Items* keys, size_t row_bytes):
@@ -146,7 +166,9 @@ cdef list begin_outputs(Output* outputs, const Items* keys, size_t row_bytes):
     cdef list buffers = []
     cdef int index
     for index in range(OUTPUTS):
-        value_bytes = row_bytes if index in (CURRENT, REPLACED, SUPERSEDED) else key_bytes
+        value_bytes = (
+            row_bytes if index in (CURRENT, REPLACED, SUPERSEDED) else key_bytes
+        )
         buffers.append((
             begin_column(&outputs[index].keys, keys.count, key_bytes),
             begin_column(&outputs[index].values, keys.count, value_bytes),
@@ -169,10 +191,14 @@ cdef dict end_outputs(Output* outputs, list buffers):
 cdef bint add_row(
     Output* outputs, Record* live, Span sort_key, Span row, Span next_key
 ) noexcept nogil:
-    """See ``log_loader._Deriver.add``; return False to decline."""
+    """Return False to decline.
+
+    Python: ``log_loader._Deriver.add``.
+    """
     cdef Change change
     if not parse_change(sort_key, row, &change):
         return False
+    # Only a key's last change in a revision counts; see ``write``.
     if differ_only_at_end(sort_key, next_key, AFTER_MAIN_BYTES):
         writer = &outputs[SUPERSEDED].keys.data
         put_log_key(writer, change.main, change.sub, change.is_deletion)
@@ -185,18 +211,21 @@ cdef bint add_row(
         put_version_key(&outputs[VERSIONS].keys.data, change.record.key, change.main)
         end_row(&outputs[VERSIONS], missing(), missing())
     if not is_missing(live.row):
-        put_revision(&outputs[REPLACED].keys.data, change.main << 1)
+        put_revision(&outputs[REPLACED].keys.data, change.main << FLAG_BITS)
         end_row(&outputs[REPLACED], change.record.key, live.row)
     add_change(&outputs[CHANGES], &change, live)
     live[0] = change.record
+    # After a key's last change, its live row is the current one.
     if not differ_only_at_end(sort_key, next_key, POSITION_BYTES):
         end_key(outputs, live)
     return True
 
 
-cdef void add_change(Output* out, const Change* change, const Record* live) noexcept nogil:
+cdef void add_change(
+    Output* out, const Change* change, const Record* live
+) noexcept nogil:
     cdef uint64_t replaced = 0 if is_missing(live.row) else live.mod
-    put_revision(&out.keys.data, change.main << 1 | change.is_deletion)
+    put_revision(&out.keys.data, change.main << FLAG_BITS | change.is_deletion)
     if change.is_deletion:
         put_big_endian(&out.keys.data, change.sub, NUMBER_BYTES)
         put_varint(&out.values.data, replaced)
@@ -204,7 +233,7 @@ cdef void add_change(Output* out, const Change* change, const Record* live) noex
         return
     if change.sub or not is_missing(live.row):
         put_varint(&out.values.data, replaced)
-        put_varint(&out.values.data, change.sub << 1 | change.is_indexed)
+        put_varint(&out.values.data, change.sub << FLAG_BITS | change.is_indexed)
     end_row(out, change.record.key, missing())
 
 
@@ -231,7 +260,7 @@ cdef inline bint differ_only_at_end(Span a, Span b, size_t size) noexcept nogil:
 
 cdef inline Span user_key(Span row) noexcept nogil:
     cdef Span key
-    take_field(&row, KEY_TAG, &key)
+    take_field(&row, KV_KEY, &key)
     return key
 
 
@@ -253,14 +282,14 @@ cdef bint parse_put(Span row, Record* record) noexcept nogil:
     cdef Span value
     record.row = row
     if not (
-        take_field(&row, KEY_TAG, &record.key)
-        and take_number(&row, CREATE_TAG, &create)
-        and take_number(&row, MOD_TAG, &record.mod)
-        and take_number(&row, VERSION_TAG, &record.version)
+        take_field(&row, KV_KEY, &record.key)
+        and take_number(&row, KV_CREATE, &create)
+        and take_number(&row, KV_MOD, &record.mod)
+        and take_number(&row, KV_VERSION, &record.version)
     ):
         return False
-    take_field(&row, VALUE_TAG, &value)
-    take_number(&row, LEASE_TAG, &record.lease)
+    take_field(&row, KV_VALUE, &value)
+    take_number(&row, KV_LEASE, &record.lease)
     return row.size == 0
 
 

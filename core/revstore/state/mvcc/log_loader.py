@@ -124,13 +124,15 @@ class LogLoader(Closing):
 def sort_keys(rows: RowBatch, last: bytes) -> Column:
     """Return the sort keys of log rows, which must follow the row key ``last``.
 
-    Kernel: ``load``, compared in ``compare_load``. Raises: CorruptionError.
+    Kernel: ``load_kernel.sort_keys`` (tests/kernels/compare_load.py).
+
+    Raises: CorruptionError.
     """
     if LOAD.code is not None:
-        column: Column | None = LOAD.code.sort_keys(rows, last)
-        if column is not None:
+        column = LOAD.code.sort_keys(rows, last)
+        if not isinstance(column, str):
             return column
-        LOAD.decline("row")
+        LOAD.decline(column)
     keys = []
     for row_key, row in rows.pairs():
         if row_key <= last or len(row_key) not in _LOG_KEY_SIZES:
@@ -162,13 +164,15 @@ def _derive(rows: RowBatch, live: bytes | None, following: bytes) -> Derived:
     """Return each keyspace's rows for sorted changes, and the next batch's ``live``.
 
     ``live`` is the row that the first change replaces, and ``following`` the sort key
-    after the last, if any. Kernel: ``load``, compared in ``compare_load``.
+    after the last, if any.
+
+    Kernel: ``load_kernel.derive`` (tests/kernels/compare_load.py).
     """
     if LOAD.code is not None:
-        derived: Derived | None = LOAD.code.derive(rows, live, following)
-        if derived is not None:
+        derived = LOAD.code.derive(rows, live, following)
+        if not isinstance(derived, str):
             return derived
-        LOAD.decline("row")
+        LOAD.decline(derived)
     deriver = _Deriver(live)
     for (sort_key, row), (next_key, _) in pairwise([*rows.pairs(), (following, b"")]):
         try:
@@ -191,6 +195,7 @@ class _Deriver:
         }
 
     def add(self, sort_key: bytes, row: bytes, next_key: bytes) -> None:
+        """Kernel: ``load_kernel.add_row`` (tests/kernels/compare_load.py)."""
         main, sub, deleted = _POSITION.unpack(sort_key[-_POSITION.size :])
         # etcd writes an empty row when a restore bumps the revision. We store it under
         # the empty key, which users cannot write.

@@ -5,9 +5,6 @@ Invariants:
 1. A page has consecutive changes in log order, as rows of etcd's ``key`` bucket.
 2. It ends with the row that reaches a limit. Only superseded changes come on top.
 3. Rows are fetched in growing groups, so that large values overshoot a limit by little.
-
-The kernels are ``history_kernel`` and ``pages_kernel``;
-tests/kernels/compare_history.py compares them with this module.
 """
 
 from __future__ import annotations
@@ -16,7 +13,7 @@ from array import array
 from collections.abc import Iterator, Sequence
 from functools import partial
 from itertools import starmap
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
@@ -46,8 +43,12 @@ from revstore.state.mvcc.tables import (
 )
 from revstore.types import Event
 
-HISTORY = LazyKernel("revstore.state.mvcc", "history")
-PAGES = LazyKernel("revstore.state.mvcc", "pages")
+if TYPE_CHECKING:
+    from revstore.state.mvcc import history_kernel, pages_kernel
+
+
+HISTORY: LazyKernel[history_kernel.Code] = LazyKernel("revstore.state.mvcc", "history")
+PAGES: LazyKernel[pages_kernel.Code] = LazyKernel("revstore.state.mvcc", "pages")
 JOINED = (CURRENT, REPLACED, VERSIONS)
 
 KeyRange = tuple[bytes, bytes | None]
@@ -111,9 +112,12 @@ class LogPage(msgspec.Struct, frozen=True, gc=False):
         return len(self.rows.values.data) + len(self.previous.data)
 
     def events(self) -> list[Event]:
+        """Return an event for each change.
+
+        Kernel: ``pages_kernel.events`` (tests/kernels/compare_history.py).
+        """
         if PAGES.code is not None:
-            events: list[Event] = PAGES.code.events(self)
-            return events
+            return PAGES.code.events(self)
         pairs = zip(self.rows.pairs(), self.previous.items(), strict=True)
         return [decode_event(*pair, previous or None) for pair, previous in pairs]
 
@@ -134,7 +138,7 @@ class LogReader:
         self._selection = selection
         self._changes = ChangeReader()
         self._fitting_rows = BATCH_ROWS
-        self._hints: object = None
+        self._hints: history_kernel.Hints | None = None
 
     def read(
         self,
@@ -208,7 +212,10 @@ def add_superseded(
 def _join(
     view: CheckedView, stored: RowBatch, selection: Selection, limits: PageLimits
 ) -> tuple[LogPage, Position]:
-    """Return the page for some rows of CHANGES, and the position after it."""
+    """Return the page for some rows of CHANGES, and the position after it.
+
+    Kernel: ``history_kernel.Join`` (tests/kernels/compare_history.py).
+    """
     changes = [
         change
         for change in sorted(decode_change(*pair) for pair in stored.pairs())
@@ -224,7 +231,10 @@ def _join(
 def _fetch(
     view: CheckedView, changes: list[Change], previous_after: int, bytes_max: int
 ) -> Iterator[Logged]:
-    """Yield the changes with their rows, until those reach ``bytes_max``."""
+    """Yield the changes with their rows, until those reach ``bytes_max``.
+
+    Kernel: ``history_kernel.Join.run`` (tests/kernels/compare_history.py).
+    """
     count = size = 0
     group_rows = _FIRST_GROUP_ROWS
     while group := changes[count : count + group_rows]:

@@ -137,10 +137,13 @@ class Overlay:
         return _cut(self._update_counted(), lo, hi, keys_max)
 
     def count_delta(self, lo: bytes, hi: bytes | None, revision: int | None) -> int:
-        """Return the number of live keys that this layer adds to the range."""
+        """Return the number of live keys that this layer adds to the range.
+
+        Kernel: ``ranges_kernel.count_delta`` (tests/kernels/compare_ranges.py).
+        """
         keys = _between(self._update_counted(), lo, hi)
         changes = self.records if revision is None else self._update_history()
-        delta: int = 0
+        delta = 0
         if RANGES.code is not None:
             delta = RANGES.code.count_delta(keys, changes, self.fresh, revision)
         elif revision is None:

@@ -1,4 +1,4 @@
-"""Turns pages of the history into events, a hash, or the keys that compaction deletes."""
+"""Turns pages of the history into events, a hash, or the keys to compact."""
 
 from libc.stdint cimport uint32_t, uint64_t
 
@@ -6,10 +6,11 @@ from revstore.common.spans cimport (
     Span, Writer, big_endian, blank, bytes_of, crc32c, finish, little_endian, put_span,
     span_of, take_field,
 )
+from revstore.proto.field_tags cimport KV_KEY
 from revstore.state.mvcc.columns cimport Items, item, items_of
 from revstore.state.mvcc.formats cimport (
-    KEY_TAG, LOG_KEY_BYTES, LOG_SUB_AT, NUMBER_BYTES, Change, decode_change,
-    prefix_size, put_prefix, put_version_key, version_key_size,
+    LOG_KEY_BYTES, LOG_SUB_AT, NUMBER_BYTES, Change, decode_change, prefix_size,
+    put_prefix, put_version_key, version_key_size,
 )
 from revstore.state.mvcc.runs cimport Row
 
@@ -18,8 +19,9 @@ from revstore.types import Event
 
 
 def events(page):
-    """See ``LogPage.events``."""
-    cdef Items keys = items_of(page.rows.keys), rows = items_of(page.rows.values)
+    """Python: ``log_pages.LogPage.events``."""
+    cdef Items keys = items_of(page.rows.keys)
+    cdef Items rows = items_of(page.rows.values)
     cdef Items previous = items_of(page.previous)
     cdef list result = []
     cdef size_t index
@@ -40,18 +42,23 @@ def events(page):
 
 
 def hash_page(running, page, rule):
-    """See ``hashing.hash_page``."""
-    cdef Items keys = items_of(page.rows.keys), rows = items_of(page.rows.values)
+    """Python: ``hashing.hash_page``."""
+    cdef Items keys = items_of(page.rows.keys)
+    cdef Items rows = items_of(page.rows.values)
     cdef Span ends = span_of(page.ends)
     cdef uint32_t crc = running.crc
-    cdef bint has_live_row = running.has_live_row, is_hashed
-    cdef uint64_t end, bound = rule.bound, first_uncompacted = rule.compact_revision + 1
+    cdef bint has_live_row = running.has_live_row
+    cdef bint is_hashed
+    cdef uint64_t bound = rule.bound
+    cdef uint64_t first_uncompacted = rule.compact_revision + 1
+    cdef uint64_t end
     cdef dict unflushed = rule.unflushed
     cdef size_t index
     for index in range(keys.count):
         log_key = item(&keys, index)
         row = item(&rows, index)
         is_hashed = big_endian(log_key, 0, NUMBER_BYTES) >= first_uncompacted
+        # A put before the compact revision is hashed only if its row is still live.
         if log_key.size == LOG_KEY_BYTES and not (is_hashed and has_live_row):
             end = little_endian(ends, index * NUMBER_BYTES, NUMBER_BYTES)
             if not end and unflushed:
@@ -64,9 +71,12 @@ def hash_page(running, page, rule):
 
 
 def obsolete_keys(changes, finished, uint64_t goal):
-    """See ``compaction.obsolete_keys``."""
-    cdef Items keys = items_of(changes.keys), values = items_of(changes.values)
-    cdef list in_changes = [], in_replaced = [], in_versions = []
+    """Python: ``compaction.obsolete_keys``."""
+    cdef Items keys = items_of(changes.keys)
+    cdef Items values = items_of(changes.values)
+    cdef list in_changes = []
+    cdef list in_replaced = []
+    cdef list in_versions = []
     cdef uint64_t first_unfinished = finished + 1
     cdef Change change
     cdef size_t index
@@ -76,6 +86,7 @@ def obsolete_keys(changes, finished, uint64_t goal):
             return "damage"
         if change.is_deletion and change.at.main < goal:
             in_changes.append(bytes_of(row.key))
+        # An earlier pass kept only this deletion, not the row that it replaced.
         if change.at.main < first_unfinished:
             continue
         if change.replaced:
@@ -88,7 +99,7 @@ def obsolete_keys(changes, finished, uint64_t goal):
 
 cdef inline bytes key_of(Span row):
     cdef Span key
-    if take_field(&row, KEY_TAG, &key):
+    if take_field(&row, KV_KEY, &key):
         return bytes_of(key)
     return decode_key(bytes_of(row))
 

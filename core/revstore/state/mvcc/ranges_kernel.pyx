@@ -1,22 +1,23 @@
 """Merges, sifts and frames the rows of a range; see ``layers``.
 
 A merge of lent rows keeps the GIL, runs no Python code and allocates no container, so
-they cannot change under it. Only the merging thread changes the overlays. A merge
-returns False for a damaged row.
+they cannot change under it. Only the merging thread changes the overlays.
 """
 
 cimport cython
+from cpython.buffer cimport PyBuffer_Release
+from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
-from revstore.common.spans cimport *
-from revstore.state.mvcc.runs cimport *
+from revstore.common.spans cimport (
+    SIGN_BIT, Span, Writer, blank, borrow, byte_at, bytes_of, compare, equals,
+    field_size, finish, is_missing, missing, part, put_field, put_span, rest, span_of,
+    take_field, take_number, take_varint,
+)
+from revstore.proto.field_tags cimport KV_CREATE, KV_KEY, KV_MOD, KV_VALUE, KV_VERSION
+from revstore.state.mvcc.formats cimport DELETION_FLAG
+from revstore.state.mvcc.runs cimport Row, Run, advance, begin, is_below, successor
 
 cdef enum:
-    # The tags of a KeyValue's fields.
-    KEY = 0x0A
-    CREATE = 0x10
-    MOD = 0x18
-    VERSION = 0x20
-    VALUE = 0x2A
     # A merge ends after this many keys without a live row.
     SKIPPED_MAX = 4096
 
@@ -24,6 +25,7 @@ cdef object UNCHANGED = object()
 
 
 @cython.final
+@cython.internal
 cdef class Changes:
     """A position among an overlay's changed keys; see ``Overlay.for_merge``."""
 
@@ -33,8 +35,10 @@ cdef class Changes:
     cdef bytes key  # None at the end.
 
     def __cinit__(self, list keys not None, dict changes not None, bytes lo):
-        cdef Py_ssize_t middle, end = len(keys)
-        self.keys, self.changes = keys, changes
+        cdef Py_ssize_t end = len(keys)
+        cdef Py_ssize_t middle
+        self.keys = keys
+        self.changes = changes
         while self.index < end:
             middle = (self.index + end) // 2
             if compare(span_of(keys[middle]), span_of(lo)) < 0:
@@ -61,46 +65,64 @@ cdef class Changes:
 
 @cython.final
 cdef class Merge:
-    """One page. ``lent`` and ``scanned`` return its rows, a resume key and its size."""
+    """One page. ``lent`` and ``scanned`` return its rows, a resume key and its size.
+
+    Python: ``layers.Layers._merge_in_python``.
+    """
 
     cdef list overlays, rows
-    cdef list pairs, earlier_pairs  # A scan's chunks. The last key may be in the earlier.
+    # A scan's chunks. The earlier one is kept because the last key may point into it.
+    cdef list pairs, earlier_pairs
     cdef object revision, chunks
     cdef size_t limit, bytes_max, size
     cdef bint keys_only
     cdef bytes resume
     cdef Run run
 
-    def __cinit__(self, overlays, bytes lo, revision, size_t limit, size_t bytes_max, keys_only):
+    def __cinit__(
+        self, overlays, bytes lo, revision, size_t limit, size_t bytes_max, keys_only
+    ):
         """``overlays`` are the results of ``Overlay.for_merge``, oldest first."""
         self.overlays = [Changes(keys, changes, lo) for keys, changes in overlays]
-        self.revision, self.limit, self.bytes_max = revision, limit, bytes_max
-        self.keys_only, self.rows = keys_only, []
+        self.revision = revision
+        self.limit = limit
+        self.bytes_max = bytes_max
+        self.keys_only = keys_only
+        self.rows = []
 
     def lent(self, uint32_t seed, list starts, bytes hi, size_t limit, data, list runs):
         """Verify and merge lent rows."""
-        cdef bytes lo = starts[0], places = runs[0]
+        cdef bytes lo = starts[0]
+        cdef bytes places = runs[0]
         cdef Py_buffer view
-        self.run.places, self.run.hi, self.run.seed = span_of(places), span_of(hi), seed
+        self.run.places = span_of(places)
+        self.run.hi = span_of(hi)
+        self.run.seed = seed
         self.run.data = borrow(data, &view)
         try:
             if not begin(&self.run, span_of(lo), limit) or not self.fill():
-                return False
+                return "damage"
         finally:
             PyBuffer_Release(&view)
         return self.rows, self.resume, self.size
 
     def scanned(self, chunks, bytes hi):
         """Merge the verified chunks of a scan that has the same limit."""
-        self.chunks, self.pairs, self.run.hi, self.run.stop = chunks, [], span_of(hi), self.limit
+        self.chunks = chunks
+        self.pairs = []
+        self.run.hi = span_of(hi)
+        self.run.stop = self.limit
         self.load_pair()
-        return self.fill() and (self.rows, self.resume, self.size)
+        if not self.fill():
+            return "damage"
+        return self.rows, self.resume, self.size
 
     cdef int load_pair(self) except -1:
         self.run.row = Row(missing(), missing())
         if self.run.index == <size_t>len(self.pairs):
             self.run.stop -= self.run.index
-            self.run.index, self.run.is_cut = 0, self.run.stop == 0
+            self.run.index = 0
+            self.run.is_cut = self.run.stop == 0
             self.earlier_pairs = self.pairs
             self.pairs = [] if self.run.is_cut else next(self.chunks, [])
         if self.pairs:
@@ -110,6 +132,7 @@ cdef class Merge:
 
     cdef Span next_key(self) except *:
         """Return the lowest key that remains in the range, or a missing span."""
+        # A missing key is no bound for ``is_below``, so any change precedes it.
         cdef Span key = self.run.row.key
         cdef Changes overlay
         for overlay in self.overlays:
@@ -119,12 +142,17 @@ cdef class Merge:
         return key
 
     cdef bint fill(self) except -1:
-        cdef Span key = self.next_key(), last
+        """Merge until the page is full; return False for a damaged row."""
+        cdef Span key = self.next_key()
+        cdef Span last
         cdef size_t skipped = 0
         cdef bint is_stored
         cdef Changes overlay
         while not is_missing(key):
-            is_stored = not is_missing(self.run.row.key) and equals(self.run.row.key, key)
+            is_stored = (
+                not is_missing(self.run.row.key) and equals(self.run.row.key, key)
+            )
+            # Every overlay moves past the key, and the newest change wins.
             row = UNCHANGED
             for overlay in self.overlays:
                 if overlay.key is not None and equals(span_of(overlay.key), key):
@@ -139,7 +167,9 @@ cdef class Merge:
                 self.load_pair()
             elif is_stored and not advance(&self.run):
                 return False
-            last, key = key, self.next_key()
+            last = key
+            key = self.next_key()
+            # After a cut, stored rows that were not read may precede the next key.
             if self.run.is_cut or (not is_missing(key) and self.is_full(skipped)):
                 self.resume = successor(last)
                 break
@@ -147,7 +177,9 @@ cdef class Merge:
 
     cdef inline bint is_full(self, size_t skipped) noexcept:
         cdef size_t count = len(self.rows)
-        return count >= self.limit or self.size >= self.bytes_max or skipped >= SKIPPED_MAX
+        return (
+            count >= self.limit or self.size >= self.bytes_max or skipped >= SKIPPED_MAX
+        )
 
     cdef bint add(self, row) except -1:
         """Add an overlay's row, or the stored one for ``UNCHANGED``."""
@@ -164,7 +196,7 @@ cdef class Merge:
 
 
 def count_delta(list keys, dict changes, set fresh, revision):
-    """See ``Overlay.count_delta``."""
+    """Python: ``overlay.Overlay.count_delta``."""
     cdef Changes overlay = Changes(keys, changes, b"")
     cdef Py_ssize_t delta = 0
     for key in keys:
@@ -175,20 +207,21 @@ def count_delta(list keys, dict changes, set fresh, revision):
 
 
 def strip_values(list rows):
-    """See ``records.strip_values``."""
+    """Python: ``records.strip_values``."""
     cdef list stripped = [without_value(span_of(row)) for row in rows]
-    return None not in stripped and stripped
+    return "damage" if None in stripped else stripped
 
 
 def split_by_revision(list pairs, long long revision):
-    """See ``history._split_by_revision``."""
-    cdef list old = [], searches = []
+    """Python: ``history._split_by_revision``."""
+    cdef list old = []
+    cdef list searches = []
     cdef bytes key, row
     cdef uint64_t mod
     for pair in pairs:
         key, row = pair
-        if is_missing(after_version(span_of(row), &mod)) or mod >> 63:
-            return False
+        if is_missing(after_version(span_of(row), &mod)) or mod >> SIGN_BIT:
+            return "damage"
         if <long long>mod <= revision:
             old.append(pair)
         else:
@@ -197,8 +230,9 @@ def split_by_revision(list pairs, long long revision):
 
 
 def created_and_deleted(list pairs):
-    """See ``undo._created_and_deleted`` and ``changes.decode_change``."""
-    cdef list created = [], deleted = []
+    """Python: ``undo._created_and_deleted``."""
+    cdef list created = []
+    cdef list deleted = []
     cdef bytes row_key, encoded
     cdef Span key, value
     cdef uint64_t replaced
@@ -206,11 +240,13 @@ def created_and_deleted(list pairs):
     cdef bint is_deletion
     for pair in pairs:
         row_key, encoded = pair
-        size, value, replaced = byte_at(span_of(row_key), 0), span_of(encoded), 0
+        size = byte_at(span_of(row_key), 0)
+        value = span_of(encoded)
+        replaced = 0
         key = rest(span_of(row_key), size + 1)
-        is_deletion = value.size and byte_at(span_of(row_key), size) & 1
+        is_deletion = value.size and byte_at(span_of(row_key), size) & DELETION_FLAG
         if is_missing(key) or (value.size and not take_varint(&value, &replaced)):
-            return False
+            return "damage"
         if is_deletion and replaced:
             deleted.append(bytes_of(value))
         elif not is_deletion and not replaced:
@@ -219,7 +255,7 @@ def created_and_deleted(list pairs):
 
 
 def frame(uint8_t tag, list messages, bytes head, bytes tail):
-    """See ``records.messages_field``."""
+    """Python: ``records.messages_field``."""
     cdef size_t size = len(head) + len(tail)
     cdef Writer writer
     cdef bytes message
@@ -238,9 +274,9 @@ cdef Span after_version(Span row, uint64_t* mod) noexcept:
     """Return what follows a live row's version, or a missing span."""
     cdef Span key
     cdef uint64_t number
-    take_field(&row, KEY, &key)
-    if take_number(&row, CREATE, &number) and take_number(&row, MOD, mod):
-        if take_number(&row, VERSION, &number):
+    take_field(&row, KV_KEY, &key)
+    if take_number(&row, KV_CREATE, &number) and take_number(&row, KV_MOD, mod):
+        if take_number(&row, KV_VERSION, &number):
             return row
     return missing()
 
@@ -249,9 +285,12 @@ cdef bytes without_value(Span row):
     """Return None unless the row is well-formed."""
     cdef uint64_t mod
     cdef Writer writer
-    cdef Span value, tail = after_version(row, &mod)
+    cdef Span tail = after_version(row, &mod)
+    cdef Span value
     cdef Span head = part(row, 0, row.size - tail.size)
-    if is_missing(tail) or (byte_at(tail, 0) == VALUE and not take_field(&tail, VALUE, &value)):
+    if is_missing(tail):
+        return None
+    if byte_at(tail, 0) == KV_VALUE and not take_field(&tail, KV_VALUE, &value):
         return None
     cdef bytes stripped = blank(head.size + tail.size, &writer)
     put_span(&writer, head)

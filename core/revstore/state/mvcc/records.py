@@ -13,13 +13,18 @@ from __future__ import annotations
 
 import re
 from functools import lru_cache
+from typing import TYPE_CHECKING
 
 from revstore.common.kernels import Kernel
 from revstore.errors import CorruptionError
 from revstore.proto import kv_pb2, tags
 from revstore.proto.varint import varint
 
-RANGES = Kernel("revstore.state.mvcc", "ranges")
+if TYPE_CHECKING:
+    from revstore.state.mvcc import ranges_kernel
+
+
+RANGES: Kernel[ranges_kernel.Code] = Kernel("revstore.state.mvcc", "ranges")
 _NUMBER = rb"[\x80-\xff]*[\x00-\x7f]"
 FIELDS = re.compile(rb"(\x10%b)\x18(%b)\x20(%b)" % (_NUMBER, _NUMBER, _NUMBER)).match
 """Groups: the create_revision field with its tag, mod_revision, version."""
@@ -197,22 +202,27 @@ def strip_value(row: bytes) -> bytes:
 
 
 def strip_values(rows: list[bytes]) -> list[bytes]:
-    """Return the rows without their values."""
+    """Return the rows without their values.
+
+    Kernel: ``ranges_kernel.strip_values`` (tests/kernels/compare_ranges.py).
+    """
     if RANGES.code is not None:
-        stripped: list[bytes] = RANGES.code.strip_values(rows)
-        if stripped or not rows:
+        stripped = RANGES.code.strip_values(rows)
+        if not isinstance(stripped, str):
             return stripped
-        RANGES.decline("damage")
+        RANGES.decline(stripped)
     return list(map(strip_value, rows))
 
 
 def messages_field(
     field: int, messages: list[bytes], head: bytes = b"", tail: bytes = b""
 ) -> bytes:
-    """Encode messages as a repeated field below 16, between ``head`` and ``tail``."""
+    """Encode messages as a repeated field below 16, between ``head`` and ``tail``.
+
+    Kernel: ``ranges_kernel.frame`` (tests/kernels/compare_ranges.py).
+    """
     if RANGES.code is not None:
-        framed: bytes = RANGES.code.frame(field << 3 | 2, messages, head, tail)
-        return framed
+        return RANGES.code.frame(field << 3 | 2, messages, head, tail)
     heads = _HEADS.get(field)
     if heads is None:
         tag = bytes([field << 3 | 2])

@@ -12,6 +12,7 @@ Invariants:
 from __future__ import annotations
 
 from operator import lt
+from typing import TYPE_CHECKING
 
 from revstore.common.kernels import Kernel
 from revstore.common.steps import Steps
@@ -31,7 +32,11 @@ from revstore.state.mvcc.checksums import (
 from revstore.state.mvcc.meta_row import STATE_KEY, StoreState, encode_state
 from revstore.state.mvcc.tables import META, ROW_KEYSPACES
 
-LOAD = Kernel("revstore.state.mvcc", "load")
+if TYPE_CHECKING:
+    from revstore.state.mvcc import load_kernel
+
+
+LOAD: Kernel[load_kernel.Code] = Kernel("revstore.state.mvcc", "load")
 BATCH_BYTES = 4 << 20
 """Approximate size of one write."""
 _ROW_OVERHEAD_BYTES = 64
@@ -98,10 +103,7 @@ class Refill:
 
 
 class _StoredRows:
-    """Rows as the engine stores them; see ``SortedRows``.
-
-    Kernel: ``load``, compared in ``compare_load``.
-    """
+    """Rows as the engine stores them; see ``SortedRows``."""
 
     def __init__(
         self, keyspace: str, rows: RowBatch, floor: bytes, has_suffix: bool
@@ -114,10 +116,13 @@ class _StoredRows:
         self.size_bytes = rows.size_bytes + len(self._suffixes)
 
     def pairs(self, prefix: bytes = b"") -> list[Pair]:
+        """Return the rows, with a prefix before each key.
+
+        Kernel: ``load_kernel.stored_pairs`` (tests/kernels/compare_load.py).
+        """
         suffixes = self._suffixes
         if LOAD.code is not None:
-            pairs: list[Pair] = LOAD.code.stored_pairs(self._rows, prefix, suffixes)
-            return pairs
+            return LOAD.code.stored_pairs(self._rows, prefix, suffixes)
         starts = range(0, CHECKSUM_BYTES * len(self._rows), CHECKSUM_BYTES)
         return [
             (prefix + key, value + suffixes[start : start + CHECKSUM_BYTES])
@@ -131,13 +136,14 @@ def _examine(
     """Check that keys ascend from ``floor``.
 
     Returns the encoded checksums, their sum, and the least and the greatest key size.
+
+    Kernel: ``load_kernel.examine`` (tests/kernels/compare_load.py).
     """
     if LOAD.code is not None:
-        result: tuple[bytes, int, int, int] | None
         result = LOAD.code.examine(rows, floor, seed_of(keyspace), mask_of(keyspace))
-        if result is not None:
+        if not isinstance(result, str):
             return result
-        LOAD.decline("damage")
+        LOAD.decline(result)
     pairs = rows.pairs()
     keys = [key for key, _ in pairs]
     if keys[0] < floor or not all(map(lt, keys, keys[1:])):

@@ -3,12 +3,18 @@
 A seed of 0 means that the values are not sealed, because the engine has checksums.
 """
 
-from revstore.common.spans cimport *
+from libc.stdint cimport uint32_t, uint64_t
+
+from revstore.common.spans cimport (
+    Span, Writer, blank, compare, crc32c, finish, is_missing, little_endian, missing,
+    part, prefetch, put_byte, put_span,
+)
+from revstore.common.trees cimport PLACE_BYTES, PLACE_FIELD_BYTES
 
 cdef enum:
+    PREFETCH_ROWS_AHEAD = 2
     PREFETCH_BYTES_MAX = 2048
     CHECKSUM_BYTES = 4
-    PLACE_BYTES = 32
 
 cdef struct Row:
     Span key, value
@@ -29,7 +35,9 @@ cdef inline Span lent_span(Run* run, size_t offset) noexcept nogil:
     cdef Span place = part(run.places, offset, PLACE_BYTES // 2)
     if is_missing(place):
         return place
-    return part(run.data, little_endian(place, 0, 8), little_endian(place, 8, 8))
+    cdef uint64_t start = little_endian(place, 0, PLACE_FIELD_BYTES)
+    cdef uint64_t size = little_endian(place, PLACE_FIELD_BYTES, PLACE_FIELD_BYTES)
+    return part(run.data, start, size)
 
 cdef inline Row row_at(Run* run, size_t index) noexcept nogil:
     cdef size_t offset = index * PLACE_BYTES
@@ -38,8 +46,10 @@ cdef inline Row row_at(Run* run, size_t index) noexcept nogil:
 cdef inline bint is_intact(Row row, uint32_t seed) noexcept nogil:
     if is_missing(row.key) or is_missing(row.value):
         return False
+    # A checksum is masked so that it brings the CRC of its row back to the seed.
     return not seed or (
-        row.value.size >= CHECKSUM_BYTES and crc32c(crc32c(seed, row.key), row.value) == seed
+        row.value.size >= CHECKSUM_BYTES
+        and crc32c(crc32c(seed, row.key), row.value) == seed
     )
 
 cdef inline Span unsealed(Span value, uint32_t seed) noexcept nogil:
@@ -72,15 +82,17 @@ cdef inline bint begin(Run* run, Span lo, size_t limit) noexcept nogil:
     return length(run) <= run.stop and _load(run, lo, 0)
 
 cdef inline bint advance(Run* run) noexcept nogil:
-    cdef Span ahead = row_at(run, run.index + 2).value
+    cdef Span ahead = row_at(run, run.index + PREFETCH_ROWS_AHEAD).value
     # Consecutive rows are rarely adjacent, so the processor cannot predict them.
     prefetch(part(ahead, 0, min(ahead.size, <size_t>PREFETCH_BYTES_MAX)))
     run.index += 1
     return _load(run, run.row.key, 1)
 
 cdef inline bint _load(Run* run, Span floor, int order_min) noexcept nogil:
+    """Verify the current row, whose key may equal ``floor`` if ``order_min`` is 0."""
     cdef Row row = row_at(run, run.index)
-    run.row, run.is_cut = Row(missing(), missing()), run.index == run.stop
+    run.row = Row(missing(), missing())
+    run.is_cut = run.index == run.stop
     if run.index == length(run):
         return True
     if not is_intact(row, run.seed) or compare(row.key, floor) < order_min:

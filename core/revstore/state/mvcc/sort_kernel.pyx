@@ -27,7 +27,10 @@ cdef struct Cursor:
 
 
 cdef class Sort:
-    """The rows of a list of batches, in order."""
+    """The rows of a list of batches, in order.
+
+    Python: ``sorter._sort``.
+    """
 
     cdef tuple batches  # Keeps the rows' bytes alive.
     cdef Row* rows
@@ -35,15 +38,18 @@ cdef class Sort:
 
     def __cinit__(self, list batches, size_t rows_max, size_t bytes_max):
         cdef Items keys, values
-        cdef size_t index, total = 0
+        cdef size_t total = 0
+        cdef size_t index
         self.batches = tuple(batches)
-        self.rows_max, self.bytes_max = rows_max, bytes_max
+        self.rows_max = rows_max
+        self.bytes_max = bytes_max
         for batch in self.batches:
             total += items_of(batch.keys).count
         # The second half is the sort's spare room.
         self.rows = <Row*>allocate(2 * total, sizeof(Row))
         for batch in self.batches:
-            keys, values = items_of(batch.keys), items_of(batch.values)
+            keys = items_of(batch.keys)
+            values = items_of(batch.values)
             for index in range(keys.count):
                 self.rows[self.count] = Row(item(&keys, index), item(&values, index))
                 self.count += 1
@@ -55,7 +61,8 @@ cdef class Sort:
 
     def next_batch(self):
         """Return the next rows, or None at the end."""
-        cdef size_t first = self.taken, size = 0
+        cdef size_t first = self.taken
+        cdef size_t size = 0
         cdef size_t stop = min(self.count, first + self.rows_max)
         while self.taken < stop and size < self.bytes_max:
             size += self.rows[self.taken].key.size + self.rows[self.taken].value.size
@@ -64,7 +71,10 @@ cdef class Sort:
 
 
 cdef class Merge:
-    """The rows of several iterators over sorted batches, in order."""
+    """The rows of several iterators over sorted batches, in order.
+
+    Python: ``sorter._merge``.
+    """
 
     cdef list runs
     cdef list batches  # Each run's current batch.
@@ -77,7 +87,8 @@ cdef class Merge:
         cdef size_t index
         self.runs = list(runs)
         self.batches = [None] * len(runs)
-        self.rows_max, self.bytes_max = rows_max, bytes_max
+        self.rows_max = rows_max
+        self.bytes_max = bytes_max
         self.cursors = <Cursor*>allocate(len(runs), sizeof(Cursor))
         self.heap = <Cursor**>allocate(len(runs), sizeof(Cursor*))
         self.rows = <Row*>allocate(rows_max, sizeof(Row))
@@ -97,7 +108,8 @@ cdef class Merge:
     def next_batch(self):
         """Return the next rows, or None at the end."""
         cdef list exhausted = []  # Batches that ``rows`` may still point into.
-        cdef size_t taken = 0, size = 0
+        cdef size_t taken = 0
+        cdef size_t size = 0
         while self.count and taken < self.rows_max and size < self.bytes_max:
             self.rows[taken] = self.heap[0].row
             size += self.rows[taken].key.size + self.rows[taken].value.size
@@ -114,11 +126,14 @@ cdef class Merge:
             batch = next(self.runs[cursor.run], None)
             if batch is None:
                 return False
-            cursor.keys, cursor.values = items_of(batch.keys), items_of(batch.values)
+            cursor.keys = items_of(batch.keys)
+            cursor.values = items_of(batch.values)
             cursor.next = 0
             exhausted.append(self.batches[cursor.run])
             self.batches[cursor.run] = batch
-        cursor.row = Row(item(&cursor.keys, cursor.next), item(&cursor.values, cursor.next))
+        cursor.row = Row(
+            item(&cursor.keys, cursor.next), item(&cursor.values, cursor.next)
+        )
         cursor.next += 1
         return True
 
@@ -134,7 +149,9 @@ cdef object gather(const Row* rows, size_t count):
     """Copy rows into a batch, or return None if there are none."""
     cdef Builder keys, values
     cdef Row ahead
-    cdef size_t index, key_bytes = 0, value_bytes = 0
+    cdef size_t key_bytes = 0
+    cdef size_t value_bytes = 0
+    cdef size_t index
     if not count:
         return None
     for index in range(count):
@@ -149,7 +166,8 @@ cdef object gather(const Row* rows, size_t count):
         add_item(&keys, rows[index].key)
         add_item(&values, rows[index].value)
     return RowBatch(
-        Column(*end_column(&keys, key_buffers)), Column(*end_column(&values, value_buffers))
+        Column(*end_column(&keys, key_buffers)),
+        Column(*end_column(&values, value_buffers)),
     )
 
 
@@ -187,7 +205,9 @@ cdef void radix_sort(
         for digit in range(1, DIGITS):
             start = ends[digit - 1]
             if ends[digit] - start > 1:
-                radix_sort(&rows[start], spare, ends[digit] - start, depth + 1, level + 1)
+                radix_sort(
+                    &rows[start], spare, ends[digit] - start, depth + 1, level + 1
+                )
 
 
 cdef void insertion_sort(Row* rows, size_t count) noexcept nogil:
@@ -204,8 +224,10 @@ cdef void insertion_sort(Row* rows, size_t count) noexcept nogil:
 
 cdef size_t shared_bytes(const Row* rows, size_t count, size_t known) noexcept nogil:
     """Return the length of the keys' common prefix, which is at least ``known``."""
-    cdef Span key, first = rows[0].key
-    cdef size_t index, shared = first.size
+    cdef Span first = rows[0].key
+    cdef Span key
+    cdef size_t shared = first.size
+    cdef size_t index
     for index in range(1, count):
         key = rows[index].key
         shared = min(shared, key.size)
@@ -226,7 +248,8 @@ cdef void distribute(
     Row* rows, Row* spare, size_t count, size_t depth, size_t* ends
 ) noexcept nogil:
     """Order rows by one digit, and set where the rows of each digit end."""
-    cdef size_t index, digit, size, start = 0
+    cdef size_t start = 0
+    cdef size_t index, digit, size
     for digit in range(DIGITS):
         ends[digit] = 0
     for index in range(count):

@@ -14,6 +14,7 @@ from functools import reduce
 from itertools import chain
 from pathlib import Path
 from tempfile import TemporaryFile
+from typing import TYPE_CHECKING
 
 from google_crc32c import extend
 
@@ -23,7 +24,11 @@ from revstore.errors import StorageError
 from revstore.interfaces.backend import Pair
 from revstore.state.mvcc.batches import Column, RowBatch
 
-SORT = Kernel("revstore.state.mvcc", "sort")
+if TYPE_CHECKING:
+    from revstore.state.mvcc import sort_kernel
+
+
+SORT: Kernel[sort_kernel.Code] = Kernel("revstore.state.mvcc", "sort")
 RUN_BYTES = 12 << 20
 BATCH_ROWS = 2048
 BATCH_BYTES = 256 << 10
@@ -143,14 +148,20 @@ class _Run:
 
 
 def _sort(batches: list[RowBatch]) -> Iterator[RowBatch]:
-    """Sort rows in memory. Kernel: ``sort``, compared in ``compare_load``."""
+    """Sort rows in memory.
+
+    Kernel: ``sort_kernel.Sort`` (tests/kernels/compare_load.py).
+    """
     if SORT.code is not None:
         return iter(SORT.code.Sort(batches, BATCH_ROWS, BATCH_BYTES).next_batch, None)
     return _pack(sorted(_unpack(batches)))
 
 
 def _merge(runs: list[Iterator[RowBatch]]) -> Iterator[RowBatch]:
-    """Merge sorted runs. Kernel: ``sort``, compared in ``compare_load``."""
+    """Merge sorted runs.
+
+    Kernel: ``sort_kernel.Merge`` (tests/kernels/compare_load.py).
+    """
     if SORT.code is not None:
         return iter(SORT.code.Merge(runs, BATCH_ROWS, BATCH_BYTES).next_batch, None)
     return _pack(heapq.merge(*map(_unpack, runs)))

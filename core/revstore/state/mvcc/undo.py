@@ -56,12 +56,15 @@ class Undo:
 
 
 def _created_and_deleted(pairs: list[Pair]) -> tuple[list[bytes], list[bytes]]:
-    """Return the keys that rows of CHANGES have created, and those deleted."""
+    """Return the keys that rows of CHANGES have created, and those deleted.
+
+    Kernel: ``ranges_kernel.created_and_deleted`` (tests/kernels/compare_ranges.py).
+    """
     if RANGES.code is not None:
-        keys: tuple[list[bytes], list[bytes]] = RANGES.code.created_and_deleted(pairs)
-        if keys:
+        keys = RANGES.code.created_and_deleted(pairs)
+        if not isinstance(keys, str):
             return keys
-        RANGES.decline("damage")
+        RANGES.decline(keys)
     changes = [decode_change(*pair) for pair in pairs]
     return (
         [

@@ -150,6 +150,8 @@ class WriteTxn:
     def put(self, key: bytes, value: bytes, lease: int = 0) -> bytes | None:
         """Put a key; return its previous row.
 
+        Kernel: ``apply_kernel.Writes.put`` (tests/kernels/compare_writes.py).
+
         Raises:
             ApiError: DUPLICATE_KEY if the transaction has already put this key; it must
                 be aborted.
@@ -240,7 +242,10 @@ class WriteTxn:
             rows[lease_key_prefix(new) + key] = b""
 
     def delete_key(self, key: bytes) -> bytes | None:
-        """Delete a key; return its row. Raises: StorageError."""
+        """Delete a key; return its row. Raises: StorageError.
+
+        Kernel: ``apply_kernel.Writes.delete`` (tests/kernels/compare_writes.py).
+        """
         row = self._layers.get(key)
         if row is not None:
             self._delete_rows([row], True)
@@ -357,7 +362,10 @@ class WriteTxn:
         self._has_deletes = self.changed = True
 
     def commit(self) -> int:
-        """Publish the changes as the newest revision; return the current revision."""
+        """Publish the changes as the newest revision; return the current revision.
+
+        Kernel: ``apply_kernel.Writes.commit`` (tests/kernels/compare_writes.py).
+        """
         store = self._store
         if self.changed:
             store.revision = self.revision

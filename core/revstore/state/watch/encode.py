@@ -10,7 +10,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 from itertools import accumulate
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from revstore import errors
 from revstore.common.kernels import LazyKernel
@@ -21,7 +21,11 @@ from revstore.proto.varint import varint
 from revstore.state.mvcc.store import Store
 from revstore.types import Event
 
-EVENTS = LazyKernel(__package__, "events")
+if TYPE_CHECKING:
+    from revstore.state.watch import events_kernel
+
+
+EVENTS: LazyKernel[events_kernel.Code] = LazyKernel(__package__, "events")
 
 NO_WATCH_ID = -1
 """The watch ID for responses that are not tied to a watcher."""
@@ -47,11 +51,10 @@ def reason_field(reason: str) -> bytes:
 def event_fields(events: list[Event], previous: list[bytes | None]) -> list[bytes]:
     """Encode each event with its previous pair.
 
-    The kernel is ``events_kernel.event_fields``; see tests/kernels/compare_events.py.
+    Kernel: ``events_kernel.event_fields`` (tests/kernels/compare_events.py).
     """
     if (kernel := EVENTS.code) is not None:
-        fields: list[bytes] = kernel.event_fields(events, previous)
-        return fields
+        return kernel.event_fields(events, previous)
     return list(map(event_field, events, previous))
 
 

@@ -3,32 +3,23 @@
 from libc.stdint cimport uint64_t
 
 from revstore.common.spans cimport (
-    Span,
-    Writer,
-    blank,
-    field_size,
-    finish,
-    is_missing,
-    put_field,
-    put_number,
-    put_span,
-    span_of,
-    varint_size,
+    Span, Writer, blank, field_size, finish, is_missing, number_size, put_field,
+    put_number, put_span, span_of,
 )
+from revstore.proto.field_tags cimport KV_MOD
+
+cdef enum:  # The tags of WatchResponse and mvccpb.Event.
+    WATCH_EVENTS = 0x5A
+    EVENT_TYPE = 0x08
+    EVENT_KV = 0x12
+    EVENT_PREV_KV = 0x1A
 
 cdef enum:
-    # Protobuf tags: the field's number, and 2 if it has a length.
-    WATCH_EVENTS = 11 << 3 | 2
-    EVENT_TYPE = 1 << 3
-    EVENT_KV = 2 << 3 | 2
-    EVENT_PREV_KV = 3 << 3 | 2
-    KV_MOD = 3 << 3
-
     TYPE_DELETE = 1
-    TAG_BYTES = 1
 
 
 def event_fields(list events, list previous):
+    """Python: ``encode.event_fields``."""
     return [
         event_field(event.kv, previous[position], event.deleted, event.revision)
         for position, event in enumerate(events)
@@ -43,8 +34,8 @@ cdef bytes event_field(bytes row, bytes previous_row, bint deleted, uint64_t rev
     cdef Writer writer
     if deleted:
         # A tombstone is stored without its revision.
-        pair_size += TAG_BYTES + varint_size(revision)
-        size += TAG_BYTES + varint_size(TYPE_DELETE)
+        pair_size += number_size(revision)
+        size += number_size(TYPE_DELETE)
     size += field_size(pair_size)
     if not is_missing(previous):
         size += field_size(previous.size)

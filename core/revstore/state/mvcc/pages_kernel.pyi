@@ -1,0 +1,20 @@
+from typing import type_check_only
+
+from revstore.state.mvcc.batches import RowBatch
+from revstore.state.mvcc.hashing import HashRule, RunningHash
+from revstore.state.mvcc.log_pages import LogPage
+from revstore.types import Event
+
+def events(page: LogPage) -> list[Event]: ...
+def hash_page(
+    running: RunningHash, page: LogPage, rule: HashRule
+) -> tuple[int, bool]: ...
+def obsolete_keys(
+    changes: RowBatch, finished: int, goal: int
+) -> list[list[bytes]] | str: ...
+
+@type_check_only
+class Code:
+    events = staticmethod(events)
+    hash_page = staticmethod(hash_page)
+    obsolete_keys = staticmethod(obsolete_keys)

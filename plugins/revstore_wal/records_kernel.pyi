@@ -1,0 +1,16 @@
+from collections.abc import Iterable
+from typing import TypeAlias, type_check_only
+
+from revstore.types import Entry
+
+_Encoded: TypeAlias = tuple[
+    memoryview, int, int, list[tuple[int, int, int]], list[tuple[int, int]]
+]
+
+def encode_entries(
+    entries: Iterable[Entry], crc: int, sample_bytes: int
+) -> _Encoded | str: ...
+
+@type_check_only
+class Code:
+    encode_entries = staticmethod(encode_entries)
