@@ -26,14 +26,24 @@ from revstore_lmdb.long_keys import MARKER_BYTES
 from revstore_lmdb.pages import (
     BIG_VALUE,
     BRANCH,
+    CHILD_HIGH_SHIFT,
     DEPTH_MAX,
+    FLAGS_BACK,
     HEADER_BYTES,
     LEAF,
+    LOWER_BACK,
     META_BYTES,
     META_PAGES,
     NO_PAGE,
     NODE,
+    NODE_BYTES,
+    NODE_KEY_SIZE_AT,
+    NUMBER,
+    NUMBER_BYTES,
     OVERFLOW,
+    UPPER_BACK,
+    UPPER_SHIFT,
+    WORD_BYTES,
     Meta,
     PageError,
     PageFile,
@@ -46,7 +56,11 @@ if TYPE_CHECKING:
 
 WALK: Kernel[walk_kernel.Code] = Kernel("revstore_lmdb", "walk")
 _KINDS = BRANCH | LEAF | OVERFLOW
-_NUMBER = Struct("=Q")
+# The same offsets in words, for ``PageMap._words``.
+_FLAGS_BACK_WORDS = FLAGS_BACK // WORD_BYTES
+_LOWER_BACK_WORDS = LOWER_BACK // WORD_BYTES
+_UPPER_BACK_WORDS = UPPER_BACK // WORD_BYTES
+_KEY_SIZE_WORD = NODE_KEY_SIZE_AT // WORD_BYTES
 _HEADERS = {"0.9": Struct("=Q2xHHH"), "1.0": Struct("=Q10xHHH")}
 """A page's number, flags, ``lower`` and ``upper``."""
 _LINK_BYTES = {"0.9": 8, "1.0": 24}
@@ -68,7 +82,7 @@ class PageMap:
         self._source = data
         self.data = memoryview(data).cast("B")
         """The whole map. ``close`` releases it, but would not release a slice."""
-        self._words = self.data[: len(data) & ~1].cast("H")
+        self._words = self.data[: len(data) - len(data) % WORD_BYTES].cast("H")
         self._page_bytes = page_bytes
         self._header_bytes = HEADER_BYTES[engine]
         self._read_header = _HEADERS[engine].unpack_from
@@ -93,11 +107,11 @@ class PageMap:
         start = number * self._page_bytes
         origin = start + self._origin
         found, flags, lower, upper = self._read_header(self.data, start)
-        is_ordered = lower <= upper <= self._page_bytes - self._origin - NODE.size
+        is_ordered = lower <= upper <= self._page_bytes - self._origin - NODE_BYTES
         if found != number or flags & _KINDS != kind or not is_ordered:
             raise CorruptedError(f"page {number} has an invalid header")
-        first = start + self._header_bytes >> 1
-        pointers = self._words[first : (origin + lower >> 1) + 1].tolist()
+        first = (start + self._header_bytes) // WORD_BYTES
+        pointers = self._words[first : (origin + lower) // WORD_BYTES + 1].tolist()
         # A count that is too low leaves a node's pointer just after the array.
         spare = pointers.pop() if pointers else 0
         unique = set(pointers)
@@ -119,7 +133,7 @@ class PageMap:
     ) -> bool:
         """Return whether ``spare`` is leftover data, rather than an unlisted node."""
         # Most leftovers point at bytes that cannot be a node's header.
-        if spare + NODE.size > self._page_bytes - self._origin:
+        if spare + NODE_BYTES > self._page_bytes - self._origin:
             return True
         _, flags, key_bytes = _read_node(self.data, origin + spare)
         if flags > BIG_VALUE or not 0 < key_bytes <= MARKER_BYTES:
@@ -132,46 +146,56 @@ class PageMap:
             size = 0
         elif flags & BIG_VALUE:
             size = self._link_bytes
-        size += NODE.size + key_bytes + (key_bytes & self._key_padding)
-        return spare < pointer + size + (size & 1)
+        size += NODE_BYTES + key_bytes + (key_bytes & self._key_padding)
+        return spare < pointer + size + size % WORD_BYTES
 
     def count_nodes(self, numbers: Iterable[int]) -> int:
         """Count the nodes of branch or leaf pages; only doubtful ones are opened."""
-        words, total = self._words, 0
-        page_words, skipped = self._page_bytes >> 1, self._header_bytes >> 1
-        relative, last = self._origin >> 1, self._page_bytes - self._origin - NODE.size
+        words = self._words
+        total = 0
+        page_words = self._page_bytes // WORD_BYTES
+        header_words = self._header_bytes // WORD_BYTES
+        origin_words = self._origin // WORD_BYTES
+        last = self._page_bytes - self._origin - NODE_BYTES
         for number in numbers:
             if number >= self._pages:
                 self._check_number(number)
             start = number * page_words
-            first, origin = start + skipped, start + relative
-            lower, upper = words[first - 2], words[first - 1]
+            first = start + header_words
+            origin = start + origin_words
+            lower = words[first - _LOWER_BACK_WORDS]
+            upper = words[first - _UPPER_BACK_WORDS]
             if not lower <= upper <= last:
                 raise CorruptedError(f"page {number} has an invalid header")
-            end = origin + (lower >> 1)
-            pointers, spare = set(words[first:end]), words[end]
+            end = origin + lower // WORD_BYTES
+            pointers = set(words[first:end])
+            spare = words[end]
+            spare_node = origin + spare // WORD_BYTES
             if (
                 not 0 < len(pointers) == end - first
                 or words[end - 1] < upper
                 or (
                     upper <= spare <= last
                     and spare not in pointers
-                    and 0 < words[origin + (spare >> 1) + 3] <= MARKER_BYTES
+                    and 0 < words[spare_node + _KEY_SIZE_WORD] <= MARKER_BYTES
                 )
             ):
-                self.open_page(number, LEAF if words[first - 3] & LEAF else BRANCH)
+                flags = words[first - _FLAGS_BACK_WORDS]
+                self.open_page(number, LEAF if flags & LEAF else BRANCH)
             total += end - first
         return total
 
     def key(self, node: int) -> bytes:
         """Return the key of the node at an offset."""
-        key: bytes = self._source[node + 8 : node + 8 + self._words[node + 6 >> 1]]
+        start = node + NODE_BYTES
+        size = self._words[(node + NODE_KEY_SIZE_AT) // WORD_BYTES]
+        key: bytes = self._source[start : start + size]
         return key
 
     def child(self, node: int) -> int:
         """Return the page number in the branch node at an offset."""
         low, high, _ = _read_node(self.data, node)
-        number: int = low | high << 32
+        number: int = low | high << CHILD_HIGH_SHIFT
         return number
 
     def check_replaced_pages(self) -> None:
@@ -195,7 +219,9 @@ class PageMap:
 
     def _tree_pages(self, numbers: list[int], pages: int) -> Iterator[int]:
         """Yield those of these freed pages that were branches or leaves."""
-        data, read_header, end = self.data, self._read_header, META_PAGES
+        data = self.data
+        read_header = self._read_header
+        end = META_PAGES
         # A root that lost its last row is written once more, as an empty page.
         empty = self._header_bytes - self._origin, self._page_bytes - self._origin
         for number in paced(numbers):
@@ -205,7 +231,7 @@ class PageMap:
                     data, number * self._page_bytes
                 )
                 if found == number and flags & OVERFLOW:
-                    end = number + (lower | upper << 16)
+                    end = number + (lower | upper << UPPER_SHIFT)
                 elif found == number and (lower, upper) != empty:
                     yield number
 
@@ -219,15 +245,15 @@ class PageMap:
             number = self.child(origin + pointers[-1])
         origin, pointers = self.open_page(number, LEAF)
         node = origin + pointers[-1]
-        if self.key(node) != _NUMBER.pack(meta.transaction):
+        if self.key(node) != NUMBER.pack(meta.transaction):
             return b""
         size, flags, key_bytes = _read_node(self.data, node)
-        start = node + NODE.size + key_bytes
+        start = node + NODE_BYTES + key_bytes
         if flags & BIG_VALUE:
-            number = _NUMBER.unpack_from(self.data, start)[0]
+            number = NUMBER.unpack_from(self.data, start)[0]
             start = number * self._page_bytes + self._header_bytes
         self._check_number((start + size - 1) // self._page_bytes)
-        record: bytes = self._source[start : start + (size & ~7)]
+        record: bytes = self._source[start : start + size - size % NUMBER_BYTES]
         return record
 
     def _metas(self) -> list[Meta]:

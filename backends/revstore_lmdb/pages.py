@@ -32,14 +32,37 @@ META_BYTES = 160
 DEPTH_MAX = 32
 CACHED_PAGES = 4096
 
+# ``page_map`` and ``walk_kernel`` read pages by the same names.
+WORD_BYTES = 2
+"""The size of flags, bounds and pointers. Nodes are aligned to it."""
+NUMBER = Struct("=Q")
+NUMBER_BYTES = NUMBER.size
+"""The size of a page number or a transaction ID."""
+
 HEADER_BYTES = {"0.9": 16, "1.0": 24}
+# A page's header begins with its number. Its last three words are this far from its end.
+FLAGS_BACK = 6
+LOWER_BACK = 4
+UPPER_BACK = 2
+UPPER_SHIFT = 16
+"""In an overflow page, ``lower`` and ``upper`` are the halves of a count of pages."""
 BRANCH, LEAF, OVERFLOW = 1, 2, 4
-BIG_VALUE = 1
+
 NODE = Struct("=IHH")
 """A node's header: ``Node.size``, ``Node.flags`` and the size of the key."""
+NODE_BYTES = NODE.size
+NODE_KEY_SIZE_AT = 6
+CHILD_HIGH_SHIFT = 32
+"""In a branch, a node's flags are the high bits of its child's page number."""
+BIG_VALUE = 1
+"""The flag of a node whose value is in overflow pages."""
 
 _PAGE_SIZES = {512 << shift for shift in range(8)}
 _TREE = Struct("=IHHQQQQQ")
+# Offsets in a meta page, after its header.
+_FREE_TREE_AT = 24
+_MAIN_TREE_AT = _FREE_TREE_AT + _TREE.size
+_LAST_PAGE_AT = _MAIN_TREE_AT + _TREE.size
 
 
 class PageError(Exception):
@@ -100,8 +123,9 @@ def decode_tree(record: bytes) -> Tree:
 
 def decode_meta(data: bytes, slot: int) -> Meta | None:
     """Decode a meta page without its header; return None if it is invalid."""
-    free, main = decode_tree(data[24:72]), decode_tree(data[72:120])
-    last_page, transaction = unpack_from("=QQ", data, 120)
+    free = decode_tree(data[_FREE_TREE_AT:_MAIN_TREE_AT])
+    main = decode_tree(data[_MAIN_TREE_AT:_LAST_PAGE_AT])
+    last_page, transaction = unpack_from("=QQ", data, _LAST_PAGE_AT)
     if unpack_from("=I", data)[0] == MAGIC and free.page_bytes in _PAGE_SIZES:
         return Meta(transaction, slot, last_page + 1, free, main)
     return None
@@ -145,26 +169,29 @@ class PageFile(Closing):
     def _page(self, number: int) -> Page:
         data = self._read(number * self.page_bytes, self.page_bytes)
         header = self._header_bytes
-        base = header if self._is_new_layout else 0
-        kind, lower, upper = unpack_from("=HHH", data, header - 6)
+        origin = header if self._is_new_layout else 0
+        kind, lower, upper = unpack_from("=HHH", data, header - FLAGS_BACK)
         if (
-            unpack_from("=Q", data)[0] != number
+            NUMBER.unpack_from(data)[0] != number
             or kind not in (BRANCH, LEAF)
-            or not header < lower + base <= upper + base <= len(data)
+            or not header < lower + origin <= upper + origin <= len(data)
         ):
             raise PageError(f"page {number} has an invalid header")
-        offsets = unpack_from(f"={(lower + base - header) // 2}H", data, header)
-        nodes = [self._node(data, at + base) if at >= upper else None for at in offsets]
+        count = (lower + origin - header) // WORD_BYTES
+        pointers = unpack_from(f"={count}H", data, header)
+        nodes = [
+            self._node(data, at + origin) if at >= upper else None for at in pointers
+        ]
         valid = [node for node in nodes if node is not None]
         return Page(kind == LEAF, data, valid, len(valid) == len(nodes))
 
     def _node(self, data: bytes, offset: int) -> Node | None:
-        start = offset + NODE.size
+        start = offset + NODE_BYTES
         if start > len(data):
             return None
         size, flags, key_bytes = NODE.unpack_from(data, offset)
         end = start + key_bytes
-        padding = key_bytes % 2 if self._is_new_layout else 0
+        padding = key_bytes % WORD_BYTES if self._is_new_layout else 0
         return (
             Node(data[start:end], size, flags, end + padding)
             if end <= len(data)
@@ -174,7 +201,7 @@ class PageFile(Closing):
     def _value(self, data: bytes, node: Node) -> bytes:
         if node.flags & BIG_VALUE:
             with suppress(struct_error):
-                offset = unpack_from("=Q", data, node.value_at)[0] * self.page_bytes
+                offset = NUMBER.unpack_from(data, node.value_at)[0] * self.page_bytes
                 return self._read(offset + self._header_bytes, node.size)
         elif node.value_at + node.size <= len(data):
             return data[node.value_at : node.value_at + node.size]
@@ -218,7 +245,7 @@ class PageFile(Closing):
         start = bisect_right(nodes, lo, 1, key=attrgetter("key")) - 1 if lo else 0
         for index in range(start, len(nodes)):
             node = nodes[index]
-            child = [*path, node.size | node.flags << 32]
+            child = [*path, node.size | node.flags << CHILD_HIGH_SHIFT]
             child_first = node.key if index else first
             child_end = nodes[index + 1].key if index + 1 < len(nodes) else end
             yield from self._walk(tree, child, child_first, child_end, lo, visited)
@@ -247,7 +274,7 @@ class PageFile(Closing):
                 break
             if is_leaf:
                 return number * self.page_bytes + nodes[0].value_at
-            number = nodes[0].size | nodes[0].flags << 32
+            number = nodes[0].size | nodes[0].flags << CHILD_HIGH_SHIFT
         raise PageError(f"page {number} has an invalid element")
 
     def all_rows(self, tree: Tree) -> list[Pair]:
