@@ -329,7 +329,8 @@ class Connection(Role, ABC):
         blocks = self._blocks
         while not self.closed:
             if blocks.stream_id:
-                stream_id, flags = blocks.stream_id, blocks.flags
+                stream_id = blocks.stream_id
+                flags = blocks.flags
                 position, block = blocks.read_continuations(data, position)
                 if block is None:
                     break

@@ -211,7 +211,8 @@ class Decoder:
         """
         entries = self._entries
         fields: list[Field] = []
-        position, end = 0, len(block)
+        position = 0
+        end = len(block)
         changed = dynamic = False
         while position < end:
             first = block[position]
@@ -350,7 +351,8 @@ def _read_string(block: bytes, position: int) -> tuple[bytes, int]:
 
 def _read_integer(block: bytes, position: int, prefix: int) -> tuple[int, int]:
     """Decode the rest of an integer whose ``prefix`` bits are all set (section 5.1)."""
-    value, shift = prefix, 0
+    value = prefix
+    shift = 0
     while True:
         byte = block[position]
         position += 1

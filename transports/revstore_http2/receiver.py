@@ -114,11 +114,13 @@ class Receiver:
             message = bytes(
                 memoryview(body)[MESSAGE_PREFIX_BYTES : stream.message_bytes]
             )
-            compressed, data = body[0], bytes(memoryview(body)[stream.message_bytes :])
+            compressed = body[0]
+            data = bytes(memoryview(body)[stream.message_bytes :])
             stream.body = bytearray()
             stream.message_bytes = 0
             self._deliver(stream, compressed, message)
-        position, size = 0, len(data)
+        position = 0
+        size = len(data)
         while size - position >= MESSAGE_PREFIX_BYTES:
             message_bytes = self._parse_prefix(stream, data, position)
             end = position + message_bytes
@@ -199,7 +201,8 @@ class Receiver:
             if first.wanted > self.spare_credit:
                 return
             waiters.popitem(last=False)
-            wanted, first.wanted = first.wanted, 0
+            wanted = first.wanted
+            first.wanted = 0
             self._reserve(first, wanted)
 
     def replenish(self, stream: Stream) -> None:

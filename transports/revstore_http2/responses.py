@@ -80,7 +80,8 @@ class Responder:
 
         Kernel: ``unary_kernel.write_replies`` (tests/kernels/compare_unary.py).
         """
-        sender, streams = self._sender, self._open
+        sender = self._sender
+        streams = self._open
         is_large = len(messages) == 1 and len(messages[0]) > COPIED_BYTES_MAX
         if UNARY.code is not None and not is_large:
             sent = UNARY.code.write_replies(
@@ -88,13 +89,15 @@ class Responder:
             )
             if sent == len(messages):
                 return
-            stream_ids, messages = stream_ids[sent:], messages[sent:]
+            stream_ids = stream_ids[sent:]
+            messages = messages[sent:]
         for stream_id, message in zip(stream_ids, messages, strict=True):
             length = len(message)
             size = length + MESSAGE_PREFIX_BYTES
             if (
                 size > sender.fast_bytes_max
                 or size > sender.window
+                # Only None marks an open call without a ``Stream``.
                 or streams.get(stream_id, self) is not None
             ):
                 self._reply_on_stream(stream_id, message)
@@ -103,20 +106,18 @@ class Responder:
             self._streams.credits.pop(stream_id, None)
             sender.window -= size
             sender.sent_since_ping = True
-            sender.out += (
-                self._pack_reply(
-                    self._head_frame,
-                    stream_id,
-                    self.head_block,
-                    size << 8,
-                    0,
-                    stream_id,
-                    0,
-                    length,
-                ),
-                message,
-                self._pack_end(self._ok_frame, stream_id, self._ok_block),
+            before_message = self._pack_reply(
+                self._head_frame,
+                stream_id,
+                self.head_block,
+                size << 8,  # The frame's length, then its type: DATA is 0.
+                0,  # No flags.
+                stream_id,
+                0,  # Not compressed.
+                length,
             )
+            trailers = self._pack_end(self._ok_frame, stream_id, self._ok_block)
+            sender.out += (before_message, message, trailers)
 
     def _reply_on_stream(self, stream_id: int, message: bytes) -> None:
         stream = self._streams.find(stream_id)
@@ -238,13 +239,15 @@ class Responder:
             self._sender.end(stream, trailers)
 
     def _send_end(self, stream: Stream) -> None:
-        stream_id, trailers = stream.stream_id, stream.trailers
+        stream_id = stream.stream_id
+        trailers = stream.trailers
         if not trailers:
             self._sender.out.append(frames.pack_header(0, Flag.END_STREAM, stream_id))
         elif trailers is _OK and stream.head_sent and self._table_entries != 0:
             block = self._ok_block
             if self._table_entries == 1:
-                block, self._table_entries = _INSERT_OK, 2
+                block = _INSERT_OK
+                self._table_entries = 2
             self._write_block(stream_id, block, end=True)
             if not self._sender.fast_bytes_max:
                 self.update_fast_path()
@@ -257,7 +260,8 @@ class Responder:
 
     def _write_block(self, stream_id: int, block: bytes, end: bool) -> None:
         if self._size_update:
-            block, self._size_update = self._size_update + block, b""
+            block = self._size_update + block
+            self._size_update = b""
         sender = self._sender
         sender.sent_since_ping = True
         sender.out.append(header_block(stream_id, block, end, sender.peer_frame_max))

@@ -201,7 +201,8 @@ class Sender:
 
     def _send_full_frames(self, stream: Stream) -> None:
         """Send all but the last of the frames that the first queued piece allows now."""
-        piece, step = memoryview(stream.queue[0]), self.peer_frame_max
+        piece = memoryview(stream.queue[0])
+        step = self.peer_frame_max
         room = min(
             len(piece) - stream.sent, self.window, stream.send_window, self.budget
         )

@@ -103,7 +103,8 @@ class ServerConnection(Connection):
         self._control.write_settings(settings)
 
     def send(self, stream_id: int, message: bytes) -> int:
-        stream, head = self._streams.open.get(stream_id), self._responder.head_block
+        stream = self._streams.open.get(stream_id)
+        head = self._responder.head_block
         kernel = UNARY.code
         if kernel is not None:
             reason = kernel.write_messages(self._sender, stream, (message,), head)
@@ -112,7 +113,8 @@ class ServerConnection(Connection):
         return super().send(stream_id, message)
 
     def send_all(self, stream_id: int, messages: Sequence[bytes]) -> int:
-        stream, kernel = self._streams.open.get(stream_id), UNARY.code
+        stream = self._streams.open.get(stream_id)
+        kernel = UNARY.code
         if kernel is not None and stream is not None and stream.head_sent:
             reason = kernel.write_messages(self._sender, stream, messages, b"")
             if reason is None:
@@ -258,7 +260,8 @@ class ServerConnection(Connection):
     # Used by unary_kernel.
     def _keep_credit(self, stream_id: int, payload: bytes) -> bool:
         """Remember a valid WINDOW_UPDATE if it is the first before a call's message."""
-        credits, increment = self._streams.credits, int.from_bytes(payload)
+        credits = self._streams.credits
+        increment = int.from_bytes(payload)
         room = WINDOW_MAX - self._sender.peer_window
         if len(payload) != 4 or not 0 < increment <= room or stream_id in credits:
             return False
@@ -366,7 +369,8 @@ class ServerConnection(Connection):
             return
         stream.remote_closed = True
         stream.active = True
-        stream_id, body = stream.stream_id, bytes(stream.body)
+        stream_id = stream.stream_id
+        body = bytes(stream.body)
         self.pending.append(replace(parsed.plain, stream_id=stream_id, body=body))
 
     def _on_end_stream(self, stream: Stream) -> None:

@@ -62,7 +62,8 @@ class Streams:
     def abort(self, stream: Stream, reason: str = "too much unread data") -> None:
         """Reset a stream because the remote side is reading too slowly."""
         # CANCEL would make clients retry a call that has already run.
-        stream_id, code = stream.stream_id, ErrorCode.ENHANCE_YOUR_CALM
+        stream_id = stream.stream_id
+        code = ErrorCode.ENHANCE_YOUR_CALM
         self.write_reset(stream_id, code)
         self.events.append(StreamAborted(stream_id, code, reason))
         self.report_abort(stream_id, code, Status.RESOURCE_EXHAUSTED, reason)

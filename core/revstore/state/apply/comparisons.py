@@ -61,7 +61,8 @@ class Prescans:
 
     def decide(self, view: View, compare: ComparePlan) -> Steps[bool | None]:
         """Evaluate at the current revision; return None if a scan is needed."""
-        store, span = self._store, bounds(compare.key, compare.range_end)
+        store = self._store
+        span = bounds(compare.key, compare.range_end)
         revision, witness, held = self._results.get(compare, (0, b"", False))
         row = view.get(witness) if witness else None
         if row is None or span is None:
@@ -140,7 +141,8 @@ def _scan(view: View, compare: ComparePlan) -> Steps[tuple[bytes, bool]]:
 
 def _holds_for(compare: ComparePlan, rows: Iterable[bytes]) -> bool:
     """Like ``holds_for_key``, for many rows."""
-    result, name = _RESULTS.get(compare.result), COMPARED_FIELDS.get(compare.target)
+    result = _RESULTS.get(compare.result)
+    name = COMPARED_FIELDS.get(compare.target)
     if result is None or name is None:
         return all(holds_for_key(compare, row) for row in rows)
     values = map(attrgetter(name), map(decode_kv, rows))

@@ -100,7 +100,8 @@ def decode_entry(data: bytes) -> LoggedRequest:
     request_id = 0
     try:
         entry = entries.decode(data)
-        request_id, tag = entry.request_id, entry.tag
+        request_id = entry.request_id
+        tag = entry.tag
         request = maybe_decode_valid(tag, entry.request, STEP_OPS)
         if request is None and tag:
             request = PARSERS[tag](entry.request)
@@ -203,6 +204,7 @@ class StateMachine:
         while len(results) < len(requests):
             self._apply_compiled(tag, requests, info, results)
             if len(results) < len(requests):
+                # Python takes only the declined request; the kernel gets the next ones.
                 outcome = self._begin(tag, requests[len(results)], info)
                 results.append(
                     outcome if type(outcome) is ApplyResult else self.finish(outcome)
@@ -219,16 +221,19 @@ class StateMachine:
 
         It declines every request that fails, so any exception is a local fault.
         """
-        code, store = _KERNEL.code, self.store
+        code = _KERNEL.code
+        store = self.store
         if code is None or tag not in _KERNEL_TAGS:
             return
+        # The kernel checks no alarms, and would see rows that a tombstone hides.
         if self.alarms.any or store.expanding:
             _KERNEL.decline("alarm" if self.alarms.any else "range_tombstone")
             return
         is_allowed = None
         if not self.auth.may_write_anything(info):
             is_allowed = partial(self._is_allowed, info, tag)
-        if reason := code.apply_all(store, self.lessor, requests, is_allowed, results):
+        reason = code.apply_all(store, self.lessor, requests, is_allowed, results)
+        if reason is not None:
             _KERNEL.decline(reason)
 
     def _is_allowed(self, info: AuthInfo | None, tag: int, request: Any) -> bool:
@@ -241,6 +246,7 @@ class StateMachine:
         return True
 
     def _begin(self, tag: int, request: Any, info: AuthInfo | None) -> Outcome:
+        """Check and start a request in Python (invariant 3)."""
         function = self._functions.get(tag)
         if function is None:
             if isinstance(request, Oversized):

@@ -97,7 +97,9 @@ class RequestEncoder:
 
         Kernel: ``entries_kernel.wrap_all`` (tests/kernels/compare_writes.py).
         """
-        first, field, user = self._next_id, FIELD_TAGS[tag], b""
+        first = self._next_id
+        field = FIELD_TAGS[tag]
+        user = b""
         self._next_id += len(payloads)
         if info is not None:
             user = tags.wrap(tags.ENTRY_USERNAME, info.username.encode())
@@ -126,10 +128,12 @@ def decode(data: bytes) -> DecodedEntry:
         _KERNEL.decline(fields)
     message = _Entry.FromString(data)
     header = message.header
-    tag, request = 0, b""
+    tag = 0
+    request = b""
     for number, name in _NAMES:
         if message.HasField(name):
-            tag, request = number, getattr(message, name)
+            tag = number
+            request = getattr(message, name)
             break
     return DecodedEntry(
         tag,

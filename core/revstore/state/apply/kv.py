@@ -133,7 +133,9 @@ def put(txn: WriteTxn, request: PutPlan) -> bytes | None:
         ApiError: DUPLICATE_KEY; the transaction must be aborted.
         StorageError: the backend failed.
     """
-    key, value, lease = request.key, request.value, request.lease
+    key = request.key
+    value = request.value
+    lease = request.lease
     if (request.ignore_value or request.ignore_lease) and (row := txn.get(key)):
         value = decode_kv(row).value if request.ignore_value else value
         lease = decode_lease(row) if request.ignore_lease else lease
@@ -162,7 +164,8 @@ def delete_range(
     Raises:
         StorageError: the backend failed.
     """
-    key, end = request.key, request.range_end
+    key = request.key
+    end = request.range_end
     previous: list[bytes] = []
 
     def emit(rows: list[bytes]) -> None:

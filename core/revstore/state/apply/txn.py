@@ -86,13 +86,16 @@ def apply_txn(
             changes undone.
         StorageError: the backend failed.
     """
-    plan, txn = plan_txn(request), store.begin()
+    plan = plan_txn(request)
+    txn = store.begin()
     if not is_small(plan):
         return _Execution(txn, plan, prescans).apply(store)
-    ops, body = plan.success, [_SUCCEEDED]
+    ops = plan.success
+    body = [_SUCCEEDED]
     for compare in plan.compares:
         if not holds_for_key(compare, txn.get(compare.key)):
-            ops, body = plan.failure, []
+            ops = plan.failure
+            body = []
             break
     _check_ops(txn, ops)
     try:
@@ -135,7 +138,9 @@ class _Execution:
     """The state of a large transaction while it is being applied."""
 
     def __init__(self, txn: WriteTxn, plan: TxnPlan, prescans: Prescans | None) -> None:
-        self._txn, self._plan, self._prescans = txn, plan, prescans
+        self._txn = txn
+        self._plan = plan
+        self._prescans = prescans
         self._branches: deque[tuple[bool, Sequence[Op]]] = deque()
         """Each transaction's outcome and selected branch, depth first."""
         self._selected: list[Op] = []
@@ -154,7 +159,8 @@ class _Execution:
 
     def apply(self, store: Store) -> Steps[Applied]:
         """Compare, check and execute (invariant 1)."""
-        txn, selected = self._txn, self._selected
+        txn = self._txn
+        selected = self._selected
         yield from self._select(self._plan)
         for first in range(0, len(selected), STEP_OPS):
             if first:
@@ -181,7 +187,8 @@ class _Execution:
 
     def _run(self) -> Steps[Parts]:
         """Execute the next branch; return the response without its header."""
-        txn, (succeeded, ops) = self._txn, self._branches.popleft()
+        txn = self._txn
+        succeeded, ops = self._branches.popleft()
         parts: Parts = [_SUCCEEDED] if succeeded else []
         for op in ops:
             if type(op) is RangeQuery and op.end:

@@ -327,7 +327,8 @@ class CheckedView(Snapshot):
         """Return a keyspace's seed if all its rows are sealed, otherwise 0."""
         seed = self._seeds.get(keyspace)
         if seed is None:
-            ledger, seed = self.ledger, 0
+            ledger = self.ledger
+            seed = 0
             if ledger.sealed and keyspace not in (META, *ledger.unconverted):
                 seed = seed_of(keyspace)
                 if keyspace not in self._audited:
@@ -341,7 +342,9 @@ class CheckedView(Snapshot):
 
         The checksums are added up as stored, so a damaged value fails only its own key.
         """
-        expected, found, size = self.ledger.tally(keyspace), EMPTY, 0
+        expected = self.ledger.tally(keyspace)
+        found = EMPTY
+        size = 0
         if expected.rows > AUDIT_ROWS_MAX:
             return
         limit = expected.rows + 1
@@ -399,7 +402,8 @@ class CheckedView(Snapshot):
         ):
             known.add(keys, stored_keys)
             known.end = keys[-1] + b"\0"
-            rows, size = rows + len(keys), size + sum(map(len, values))
+            rows += len(keys)
+            size += sum(map(len, values))
             if rows == limit or size >= FILTER_STEP_BYTES:
                 return
         known.end = None
@@ -522,7 +526,8 @@ class CheckedView(Snapshot):
                 return columns
             CHECKS.decline(columns)
         flat: list[bytes] = reduce(iadd, pairs, [])
-        keys, values = flat[::2], flat[1::2]
+        keys = flat[::2]
+        values = flat[1::2]
         # A zeroed row can have neither key nor value, and would not affect the CRC.
         if seed and values[0] and extend(seed, b"".join(flat)) == seed:
             values = list(map(unseal, values))

@@ -169,12 +169,17 @@ class Layers:
         self, lo: bytes, hi: bytes | None, revision: int | None
     ) -> tuple[int, bytes | None]:
         """Count a bounded number of live keys in [lo, hi); also return a resume key."""
+        # Cached counts hold only for the read view that they were taken from.
         if self._counts.snapshot is not self.snapshot:
             self._counts = CountCache(self.snapshot)
-        undo, overlays, is_known = None, self._overlays(), True
+        undo = None
+        overlays = self._overlays()
+        is_known = True
         if revision is not None and revision < self.base:
-            undo, overlays = self._undo_for(revision), []
+            undo = self._undo_for(revision)
+            overlays = []
             is_known = undo.maybe_catch_up(self.snapshot, self.base)
+        # If the stored count cannot be corrected, the rows have to be read.
         if not is_known or self.has_tombstones(revision):
             rows, resume = self.page(lo, hi, revision, PAGE_ROWS, keys_only=True)
             return len(rows), resume
@@ -212,11 +217,15 @@ class Layers:
         """Merge CURRENT with the overlays in growing chunks, up to ``limit`` rows."""
         rows, position, size = self._merge(lo, hi, revision, limit, keys_only)
         seen = chunk_rows = limit
+        # Deleted keys leave a chunk short. ``seen`` bounds the work (invariant 5).
         while position and len(rows) < limit and size < PAGE_BYTES and seen < PAGE_ROWS:
             chunk_rows = min(2 * chunk_rows, PAGE_ROWS)
-            merged = self._merge(position, hi, revision, chunk_rows, keys_only)
-            rows += merged[0]
-            position, size, seen = merged[1], size + merged[2], seen + chunk_rows
+            more_rows, position, more_bytes = self._merge(
+                position, hi, revision, chunk_rows, keys_only
+            )
+            rows += more_rows
+            size += more_bytes
+            seen += chunk_rows
         if size > 2 * PAGE_BYTES:
             # The number of merged changes was limited, but not their size.
             limit = min(limit, _count_within(rows, PAGE_BYTES))
@@ -234,7 +243,8 @@ class Layers:
         keys_only: bool,
     ) -> _Merged:
         """Merge up to ``limit`` CURRENT rows with about as many changes."""
-        snapshot, overlays = self.snapshot, self._overlays()
+        snapshot = self.snapshot
+        overlays = self._overlays()
         if RANGES.code is not None:
             changes = [layer.for_merge(revision) for layer in overlays]
             setup = changes, lo, revision, limit, PAGE_BYTES, keys_only
@@ -242,6 +252,7 @@ class Layers:
             if isinstance(snapshot, CheckedView) and snapshot.may_lend:
                 read = RANGES.code.Merge(*setup).lent
                 merged = snapshot.read_lent(CURRENT, [lo], hi, limit + 1, read)
+            # If no rows were lent, or one failed, a scan reads them or names the damage.
             if merged is None:
                 chunks = snapshot.scan(CURRENT, lo, hi, limit=limit, chunk=BLOCK_ROWS)
                 merged = RANGES.code.Merge(*setup).scanned(chunks, hi)
@@ -270,7 +281,8 @@ class Layers:
         for layer in overlays:
             changed.update(layer.changes(lo, hi, revision))
         rows: list[bytes] = []
-        size, scan = 0, self.snapshot.scan_values
+        size = 0
+        scan = self.snapshot.scan_values
         for last, values in scan(CURRENT, lo, hi, limit=limit, chunk=BLOCK_ROWS):
             rows += values
             size += sum(map(len, values))

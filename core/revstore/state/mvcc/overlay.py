@@ -156,7 +156,8 @@ class Overlay:
 
     def _update_counted(self) -> list[bytes]:
         """Return sorted keys that include all that were created or deleted."""
-        start, self._counted_end = self._counted_end, len(self.events)
+        start = self._counted_end
+        self._counted_end = len(self.events)
         if start < len(self.events):
             for event in self.events[start:]:
                 if event.prev is None or event.deleted:
@@ -171,7 +172,8 @@ class Overlay:
 
     def _update_history(self) -> dict[bytes, list[Event] | Event]:
         """Return the index of events by key, which is built lazily."""
-        events, index = self.events, self._history
+        events = self.events
+        index = self._history
         for position in range(self._history_end, len(events)):
             event = events[position]
             earlier = index.setdefault(event.key, event)
@@ -219,7 +221,8 @@ class Overlay:
         """Insert one revision's deletions, which must have passed ``maybe_index``."""
         if not deletions:
             return
-        events, count = self.events, len(deletions)
+        events = self.events
+        count = len(deletions)
         for later in range(position, self.find_position(deletions[0].revision + 1)):
             events[later] = replace(events[later], sub=events[later].sub + count)
         events[position:position] = deletions
@@ -286,7 +289,8 @@ def _update_sorted(keys: list[bytes], rows: dict[bytes, bytes | None]) -> list[b
     # Keys are never removed from ``rows``, so the new ones come last.
     new = sorted(islice(reversed(rows), len(rows) - len(keys)))
     # New keys are often adjacent, for example after a range deletion.
-    first, last = bisect_left(keys, new[0]), bisect_left(keys, new[-1])
+    first = bisect_left(keys, new[0])
+    last = bisect_left(keys, new[-1])
     if len(new) * _INSORT_RATIO < last - first:
         for key in new:
             insort(keys, key)

@@ -91,13 +91,10 @@ def read_range(view: View, query: RangeQuery, emit: RowCallback) -> Steps[Totals
 
 def is_plain(query: RangeQuery) -> bool:
     """Return whether the result is simply the rows of a range in key order."""
-    return not (
-        not query.end
-        or query.order == SORT_DESCEND
-        or query.target
-        or query.count_only
-        or is_filtered(query)
-    )
+    if not query.end or query.count_only:
+        return False
+    is_in_key_order = query.target == TARGET_KEY and query.order != SORT_DESCEND
+    return is_in_key_order and not is_filtered(query)
 
 
 def is_filtered(query: RangeQuery) -> bool:

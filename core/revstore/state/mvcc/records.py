@@ -28,7 +28,11 @@ RANGES: Kernel[ranges_kernel.Code] = Kernel("revstore.state.mvcc", "ranges")
 _NUMBER = rb"[\x80-\xff]*[\x00-\x7f]"
 FIELDS = re.compile(rb"(\x10%b)\x18(%b)\x20(%b)" % (_NUMBER, _NUMBER, _NUMBER)).match
 """Groups: the create_revision field with its tag, mod_revision, version."""
+MOD_GROUP = 2
+VERSION_GROUP = 3
 
+_KEY_TAG = 0x0A
+_VALUE_TAG = 0x2A
 HEADS = 2048
 KEY_HEAD = [b"\x0a" + varint(size) if size else b"" for size in range(HEADS)]
 VALUE_HEAD = [b"\x2a" + varint(size) if size else b"" for size in range(HEADS)]
@@ -111,7 +115,7 @@ def lease_field(lease: int) -> bytes:
 
 def fields_at(row: bytes) -> int:
     """Return the offset just past the key, where the numeric fields begin."""
-    if not row or row[0] != 0x0A:
+    if not row or row[0] != _KEY_TAG:
         return 0
     if row[1] < 0x80:
         return row[1] + 2
@@ -121,7 +125,7 @@ def fields_at(row: bytes) -> int:
 
 def decode_key(row: bytes) -> bytes:
     """Return the key of a row or tombstone."""
-    if not row or row[0] != 0x0A:
+    if not row or row[0] != _KEY_TAG:
         return b""
     if row[1] < 0x80:
         return row[2 : row[1] + 2]
@@ -135,7 +139,7 @@ def decode_mod_revision(row: bytes, key: bytes) -> int:
     match = FIELDS(row, size + 2 if 0 < size < 128 else fields_at(row))
     if match is None:
         return 0
-    raw = match[2]
+    raw = match[MOD_GROUP]
     if len(raw) == 3:
         # Fast path for typical revisions, since history reads call this per row.
         return raw[0] & 0x7F | (raw[1] & 0x7F) << 7 | raw[2] << 14
@@ -145,13 +149,13 @@ def decode_mod_revision(row: bytes, key: bytes) -> int:
 def decode_version(row: bytes) -> int:
     """Return the version of a live row, or 0 for a tombstone."""
     match = FIELDS(row, fields_at(row))
-    return decode_varint(match[3]) if match else 0
+    return decode_varint(match[VERSION_GROUP]) if match else 0
 
 
 def lease_at(row: bytes, position: int) -> int:
     """Return a row's lease, given the offset just past its version field."""
     end = len(row)
-    if position < end and row[position] == 0x2A:
+    if position < end and row[position] == _VALUE_TAG:
         size = row[position + 1]
         if size < 0x80:
             position += size + 2
@@ -186,7 +190,7 @@ def split_row(row: bytes) -> tuple[bytes, bytes, bytes, int]:
         raise CorruptionError(f"a current row is corrupt: {row[:80]!r}")
     key = row[2:start] if start < 130 else decode_key(row)
     # A tombstone is a row that ends after the key.
-    return key, row[:start], match[2], lease_at(row, match.end())
+    return key, row[:start], match[MOD_GROUP], lease_at(row, match.end())
 
 
 def strip_value(row: bytes) -> bytes:
@@ -195,7 +199,7 @@ def strip_value(row: bytes) -> bytes:
     if match is None:
         return row
     position = match.end()
-    if position == len(row) or row[position] != 0x2A:
+    if position == len(row) or row[position] != _VALUE_TAG:
         return row
     size, value_start = read_varint(row, position + 1)
     return row[:position] + row[value_start + size :]
@@ -226,11 +230,11 @@ def messages_field(
     heads = _HEADS.get(field)
     if heads is None:
         tag = bytes([field << 3 | 2])
-        heads = _HEADS[field] = [tag + varint(size) for size in range(2048)]
+        heads = _HEADS[field] = [tag + varint(size) for size in range(HEADS)]
     parts = [head]
     for message in messages:
         size = len(message)
-        if size < 2048:
+        if size < HEADS:
             parts.append(heads[size])
         else:
             parts.append(heads[0][:1] + varint(size))

@@ -79,7 +79,8 @@ class Store:
 
     def _load(self) -> None:
         """Load the state from the backend."""
-        backend, options = self.backend, self._options
+        backend = self.backend
+        options = self._options
         backend.upgrade()
         snapshot = backend.snapshot()
         try:
@@ -131,10 +132,13 @@ class Store:
             StorageError: the backend failed.
         """
         layers = self._layers
-        old, layers.snapshot = layers.snapshot, SuspendedSnapshot(layers)
+        old = layers.snapshot
+        layers.snapshot = SuspendedSnapshot(layers)
         self._layers = Layers(layers.snapshot, layers.base)
         # Reads in progress now reach the suspended view, and fail.
-        layers.active, layers.flushing, layers.tombstones = Overlay(), None, []
+        layers.active = Overlay()
+        layers.flushing = None
+        layers.tombstones = []
         self._suspended = True
         self._compactor.close()
         old.close()
@@ -211,6 +215,7 @@ class Store:
         if span is None:
             steps = read_range(self.view(query.revision), query, emit)
         else:
+            # One page often holds the whole range, which then needs no view and no pin.
             limit = query.limit
             first_rows = PAGE_ROWS if query.keys_only else FIRST_ROWS
             page_limit = limit if 0 < limit < first_rows else first_rows
@@ -222,6 +227,8 @@ class Store:
                 return Totals(False, len(rows))
             view = self.view(query.revision)
             steps = read_plain(view, query, resume, span[1], emit, len(rows))
+            # At the limit only the count remains, which begins below, before writes
+            # make this revision old. Further rows wait for the next step.
             if len(rows) != limit:
                 return self._pinned(resolved or self.revision, steps)
         # Most ranges are short, so the first step is often the only one.
@@ -316,6 +323,7 @@ class Store:
             if revision < self._compactor.compact_revision:
                 raise errors.COMPACTED.fresh()
         if revision <= 0 or revision == head:
+            # The newest rows may belong to a transaction that is not committed yet.
             return head if self.half_applied else None
         return revision
 
@@ -415,7 +423,9 @@ class Store:
         if self.superseded and drained:
             # That revision may still be waiting behind a range tombstone.
             self.superseded = self.expanding
-            first, last, no_limit = drained[0].revision, drained[-1].revision, 1 << 63
+            first = drained[0].revision
+            last = drained[-1].revision
+            no_limit = 1 << 63
             return finish(read_events(layers, first, last, no_limit, no_limit))[0]
         return drained
 
@@ -522,7 +532,8 @@ class Store:
     def overloaded(self) -> bool:
         """Return whether writes should wait, because too much data is unflushed."""
         active = self._layers.active
-        size, events = active.size + active.moved, len(active.events)
+        size = active.size + active.moved
+        events = len(active.events)
         if events >= self._events_max and not self._layers.tombstones:
             return True
         flushing = self._layers.flushing
@@ -599,7 +610,8 @@ class Store:
         """
         if self._job is None and not self._suspended:
             layers = self._layers
-            old, layers.snapshot = layers.snapshot, self.backend.snapshot()
+            old = layers.snapshot
+            layers.snapshot = self.backend.snapshot()
             old.close()
 
     def flush(self, sync: bool = True) -> None:

@@ -74,7 +74,8 @@ class MidTxnView(View):
         rows, resume = super().page(lo, hi, limit)
         for tombstone in self._tombstones:
             rows = [row for row in rows if not tombstone.hides(row)]
-        keys, end = self._keys, resume or hi
+        keys = self._keys
+        end = resume or hi
         last = len(keys) if end is None else bisect_left(keys, end)
         if changed := keys[bisect_left(keys, lo) : last]:
             merged: dict[bytes, bytes | None] = {decode_key(row): row for row in rows}

@@ -10,6 +10,8 @@ Invariants:
    change wins, and ``SUPERSEDED`` keeps the others for watchers, hashes and backups.
 3. The put path is one long function for speed. A new row reuses the encoded key and
    create_revision of the old one.
+
+With kernels, small writes never get here: ``apply_kernel`` makes the same changes.
 """
 
 from __future__ import annotations
@@ -30,7 +32,9 @@ from revstore.state.mvcc.records import (
     FIELDS,
     HEADS,
     KEY_HEAD,
+    MOD_GROUP,
     VALUE_HEAD,
+    VERSION_GROUP,
     decode_lease,
     encode_kv,
     fields_at,
@@ -160,40 +164,50 @@ class WriteTxn:
         layers = self._layers
         if layers.tombstones:
             layers.remove_hidden(key)
-        overlay, main = layers.active, self.main
-        records, events = overlay.records, overlay.events
+        overlay = layers.active
+        main = self.main
+        records = overlay.records
+        events = overlay.events
         prev = records.get(key, MISSING)
         if prev is MISSING:
             if (prev := overlay.fetched.get(key, MISSING)) is MISSING:
                 prev = layers.stored(key)
             if prev is None:
+                # Counts rely on knowing that no lower layer has this key.
                 overlay.fresh.add(key)
-        size = len(value)
-        value_head = VALUE_HEAD[size] if size < HEADS else value_tag(size)
-        size, tail = len(key), lease_field(lease) if lease else b""
+        value_bytes = len(value)
+        value_head = (
+            VALUE_HEAD[value_bytes] if value_bytes < HEADS else value_tag(value_bytes)
+        )
+        key_bytes = len(key)
+        tail = lease_field(lease) if lease else b""
         if prev is None:
             # Only etcd-logged requests put a key after deleting it (invariant 2).
             if self._has_deletes and self._recreate(key, value, lease):
                 return None
-            head = KEY_HEAD[size] if size < HEADS else key_tag(size)
+            head = KEY_HEAD[key_bytes] if key_bytes < HEADS else key_tag(key_bytes)
             fields = KV_CREATE + main + KV_MOD + main + _FIRST_VERSION
             row = b"".join((head, key, fields, value_head, value, tail))
-            pred, old_lease = _NO_REVISION, 0
+            pred = _NO_REVISION
+            old_lease = 0
         else:
+            # The flush will copy the old row to REPLACED.
             overlay.moved += len(prev)
             # A short key's tag and length take two bytes.
-            match = FIELDS(prev, size + 2 if 0 < size < 128 else fields_at(prev))
+            key_end = key_bytes + 2 if 0 < key_bytes < 128 else fields_at(prev)
+            match = FIELDS(prev, key_end)
             if match is None:
                 raise CorruptionError(f"the current row for key {key!r} is corrupt")
-            pred = match[2]
+            pred = match[MOD_GROUP]
             # The transaction itself wrote the current row.
             if pred == main:
                 raise errors.DUPLICATE_KEY.fresh()
-            version = next_version(match[3])
-            # A varint's first byte holds its low-order bits.
+            version = next_version(match[VERSION_GROUP])
+            # VERSIONS bounds the search for an old row; see ``INDEX_EVERY``. A varint's
+            # first byte holds its low-order bits.
             if not version[0] & INDEX_MASK:
                 overlay.indexed.append(len(events))
-            head = prev[: match.start(2)]
+            head = prev[: match.start(MOD_GROUP)]
             row = b"".join((head, main, KV_VERSION, version, value_head, value, tail))
             old_lease = lease_at(prev, match.end())
         if lease != old_lease:
@@ -281,7 +295,8 @@ class WriteTxn:
         Returns None and changes nothing if the caller must use ``delete``. The
         transaction must not put keys in the range. Raises: StorageError.
         """
-        layers, before = self._layers, self.revision - 1
+        layers = self._layers
+        before = self.revision - 1
         span = bounds(key, end)
         if span is None or not self._can_use_tombstone():
             return None
@@ -303,7 +318,8 @@ class WriteTxn:
 
     def delete_lease_keys(self, lease: int) -> Steps[None]:
         """Delete a revoked lease's keys. This must be the transaction's only change."""
-        layers, before = self._layers, self.revision - 1
+        layers = self._layers
+        before = self.revision - 1
         layers.active.leases.discard(lease)
         keys: list[bytes] = []
         read_steps = self._store.read_lease_keys(lease, keys.extend)
@@ -339,8 +355,11 @@ class WriteTxn:
         if not rows:
             return
         overlay = self._layers.active
-        records, events, preds = overlay.records, overlay.events, overlay.preds
-        revision, main = self.revision, self.main
+        records = overlay.records
+        events = overlay.events
+        preds = overlay.preds
+        revision = self.revision
+        main = self.main
         for row in rows:
             key, tombstone, pred, lease = split_row(row)
             prev: bytes | None = row
@@ -359,7 +378,8 @@ class WriteTxn:
             events.append(Event(revision, sub, key, tombstone, True, prev))
             preds.append(pred)
             overlay.size += len(tombstone)
-        self._has_deletes = self.changed = True
+        self._has_deletes = True
+        self.changed = True
 
     def commit(self) -> int:
         """Publish the changes as the newest revision; return the current revision.
