@@ -12,11 +12,14 @@ from typing import Any, NamedTuple
 
 from google_crc32c import extend as crc32c_extend
 
+from revstore.proto.varint import read_varint
 from revstore.types import ConfState, Entry, EntryType, HardState, SnapshotMeta
 from revstore_wal.encode import CRC, HEADER_DATA, header_check
 
 _WORD = struct.Struct("<Q").unpack_from
 _U64_MAX = (1 << 64) - 1
+_TRUNCATED = "truncated varint"
+_OVERFLOW = "varint overflows 64 bits"
 _TYPES = {int(kind): kind for kind in EntryType}
 
 
@@ -50,29 +53,6 @@ class BatchHeader(NamedTuple):
     synced: int
     offset: int
     length: int
-
-
-def read_varint(data: bytes, offset: int) -> tuple[int, int]:
-    """Decode a varint; return it and the offset after it."""
-    try:
-        byte = data[offset]
-        offset += 1
-        if byte < 0x80:
-            return byte, offset
-        number = byte & 0x7F
-        shift = 7
-        while True:
-            byte = data[offset]
-            offset += 1
-            number |= (byte & 0x7F) << shift
-            if byte < 0x80:
-                break
-            shift += 7
-    except IndexError:
-        raise MalformedError("truncated varint") from None
-    if number > _U64_MAX:
-        raise MalformedError("varint overflows 64 bits")
-    return number, offset
 
 
 def read_frame(data: bytes, offset: int, end: int, crc: int) -> Frame:
@@ -111,14 +91,17 @@ def _read_record(data: bytes, offset: int, stop: int) -> tuple[int, int, bytes]:
     if data[offset] != 0x08 or data[offset + 2 : offset + 3] != b"\x10":
         raise MalformedError("the record is invalid")
     kind = data[offset + 1]
-    crc, offset = read_varint(data, offset + 3)
-    if crc >> 32 or offset > stop:
-        raise MalformedError("the record's checksum is invalid")
-    if offset == stop:
-        return kind, crc, b""
-    if data[offset] != 0x1A:
-        raise MalformedError("the record has an unknown field")
-    length, offset = read_varint(data, offset + 1)
+    try:
+        crc, offset = read_varint(data, offset + 3)
+        if crc >> 32 or offset > stop:
+            raise MalformedError("the record's checksum is invalid")
+        if offset == stop:
+            return kind, crc, b""
+        if data[offset] != 0x1A:
+            raise MalformedError("the record has an unknown field")
+        length, offset = read_varint(data, offset + 1)
+    except IndexError:
+        raise MalformedError(_TRUNCATED) from None
     if offset + length != stop:
         raise MalformedError("the record's data has the wrong length")
     return kind, crc, data[offset:stop]
@@ -174,15 +157,20 @@ def read_entry(data: bytes) -> Entry:
     kind = _TYPES.get(data[1])
     if kind is None:
         raise MalformedError("the entry's type is unknown")
-    term, offset = read_varint(data, 3)
-    if data[offset : offset + 1] != b"\x18":
-        raise MalformedError("the entry has no index")
-    index, offset = read_varint(data, offset + 1)
-    if offset == len(data):
-        return Entry(term, index, b"", kind)
-    if data[offset] != 0x22:
-        raise MalformedError("the entry has an unknown field")
-    length, offset = read_varint(data, offset + 1)
+    try:
+        term, offset = read_varint(data, 3)
+        if data[offset : offset + 1] != b"\x18":
+            raise MalformedError("the entry has no index")
+        index, offset = read_varint(data, offset + 1)
+        if term > _U64_MAX or index > _U64_MAX:
+            raise MalformedError(_OVERFLOW)
+        if offset == len(data):
+            return Entry(term, index, b"", kind)
+        if data[offset] != 0x22:
+            raise MalformedError("the entry has an unknown field")
+        length, offset = read_varint(data, offset + 1)
+    except IndexError:
+        raise MalformedError(_TRUNCATED) from None
     if offset + length != len(data):
         raise MalformedError("the entry's data has the wrong length")
     return Entry(term, index, data[offset:], kind)
@@ -216,8 +204,13 @@ def read_fields(data: bytes) -> list[tuple[int, int | bytes]]:
     fields: list[tuple[int, int | bytes]] = []
     offset = 0
     while offset < len(data):
-        tag, offset = read_varint(data, offset)
-        value, offset = read_varint(data, offset)
+        try:
+            tag, offset = read_varint(data, offset)
+            value, offset = read_varint(data, offset)
+        except IndexError:
+            raise MalformedError(_TRUNCATED) from None
+        if tag > _U64_MAX or value > _U64_MAX:
+            raise MalformedError(_OVERFLOW)
         if tag & 7 == 0:
             fields.append((tag >> 3, value))
         elif tag & 7 == 2 and offset + value <= len(data):

@@ -15,6 +15,7 @@ from revstore.activity.finished import Finished, key_ranges
 from revstore.common import logs
 from revstore.common.durations import format_seconds
 from revstore.proto import rpc_pb2
+from revstore.proto.varint import read_varint
 from revstore.replica.request_text import request_text
 from revstore.replica.shared_state import ReplicaView
 from revstore.replica.slow_requests import expected_duration
@@ -150,19 +151,11 @@ def _counts(call: Finished, request: Message | None, edges: bytes) -> tuple[int,
     start = len(edges) - 1
     while start and edges[start - 1] >= 0x80:
         start -= 1
-    return 0, _read_varint(edges[start:])
+    # The zero ends the number even if the response has no count.
+    return 0, read_varint(edges + b"\0", start)[0]
 
 
 def _field_after_header(response: bytes, number: int) -> int:
     """Return a varint field that follows the header, which is under 128 bytes long."""
     rest = response[2 + response[1] :] if response else b""
-    return _read_varint(rest[1:]) if rest[:1] == bytes([number << 3]) else 0
-
-
-def _read_varint(data: bytes) -> int:
-    number = 0
-    for position, byte in enumerate(data):
-        number |= (byte & 0x7F) << 7 * position
-        if byte < 0x80:
-            break
-    return number
+    return read_varint(rest, 1)[0] if rest[:1] == bytes([number << 3]) else 0

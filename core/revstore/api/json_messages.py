@@ -25,7 +25,7 @@ from google.protobuf.descriptor import FieldDescriptor as Field
 from google.protobuf.message_factory import GetMessageClass
 
 from revstore.common.steps import Steps
-from revstore.proto.varint import varint
+from revstore.proto.varint import read_varint, varint
 from revstore.state.apply.wire import TXN_DEPTH_MAX
 
 ROWS_PER_STEP = 50
@@ -229,8 +229,8 @@ def _decode_message(
     end = 0
     while end < len(data):
         start = end
-        tag, end = _read_varint(data, start)
-        number, end = _read_varint(data, end)
+        tag, end = read_varint(data, start)
+        number, end = read_varint(data, end)
         assert tag & 7 in (_VARINT, _LENGTH), "etcd's API has no fixed-size fields"
         end += number if tag & 7 == _LENGTH else 0
         if (field := fields.get(tag >> 3)) is None:
@@ -253,11 +253,3 @@ def _decode_message(
 def _decode_at_once(descriptor: Any, data: bytes) -> Any:
     message = GetMessageClass(descriptor).FromString(data)
     return json_format.MessageToDict(message, preserving_proto_field_name=True)
-
-
-def _read_varint(data: memoryview, position: int) -> tuple[int, int]:
-    number = shift = 0
-    while data[position] & 0x80:
-        number |= (data[position] & 0x7F) << shift
-        position, shift = position + 1, shift + 7
-    return number | data[position] << shift, position + 1

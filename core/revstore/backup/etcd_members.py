@@ -23,8 +23,8 @@ from revstore.interfaces.consensus import ConfChange, ConfChangeSingle, ConfChan
 from revstore.interfaces.wal import Wal
 from revstore.proto import raft_pb2
 from revstore.proto.etcdserver_pb2 import Request
+from revstore.proto.varint import read_varint
 from revstore.state.apply.cluster import ClusterState, decode_conf_change
-from revstore.state.mvcc.records import read_varint
 from revstore.types import Entry, EntryType
 
 READ_BYTES = 4 << 20

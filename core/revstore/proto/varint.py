@@ -31,6 +31,29 @@ def varints(start: int, count: int) -> list[bytes]:
     return numbers
 
 
+def read_varint(data: bytes | memoryview, position: int) -> tuple[int, int]:
+    """Return the varint at a position, and the position after it.
+
+    Its length is not limited, so pass a short slice of untrusted data.
+
+    Raises:
+        IndexError: the varint is truncated.
+    """
+    byte = data[position]
+    position += 1
+    if byte < 0x80:
+        return byte, position
+    number = byte & 0x7F
+    shift = 7
+    while True:
+        byte = data[position]
+        position += 1
+        number |= (byte & 0x7F) << shift
+        if byte < 0x80:
+            return number, position
+        shift += 7
+
+
 @lru_cache(maxsize=32)
 def _block(high: int) -> list[bytes]:
     """Encode the 128 numbers from ``128 * high``, which differ in their first byte."""

@@ -107,7 +107,7 @@ def _unpack(raws: list[Raw]) -> Iterator[int]:
             continue
         at = 0
         while at < len(raw):
-            number, at = wire.read_varint(raw, at)
+            number, at = wire.read_int64(raw, at)
             yield number
 
 

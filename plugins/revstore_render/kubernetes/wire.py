@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from revstore.proto.varint import read_varint
+
 Raw = int | bytes
 """A varint, or the bytes of any other field."""
 _VARINT, _SIZED = 0, 2
+_VARINT_BYTES_MAX = 10
 _FIXED_BYTES = {1: 8, 5: 4}
 
 
@@ -17,14 +20,14 @@ def split(data: bytes) -> dict[int, list[Raw]]:
     fields: dict[int, list[Raw]] = {}
     at = 0
     while at < len(data):
-        tag, at = read_varint(data, at)
+        tag, at = read_int64(data, at)
         number, wire_type = tag >> 3, tag & 7
         raw: Raw
         if wire_type == _VARINT:
-            raw, at = read_varint(data, at)
+            raw, at = read_int64(data, at)
         else:
             if wire_type == _SIZED:
-                size, at = read_varint(data, at)
+                size, at = read_int64(data, at)
             else:
                 size = _FIXED_BYTES.get(wire_type, -1)
             if not 0 <= size <= len(data) - at:
@@ -36,14 +39,13 @@ def split(data: bytes) -> dict[int, list[Raw]]:
     return fields
 
 
-def read_varint(data: bytes, at: int) -> tuple[int, int]:
+def read_int64(data: bytes, at: int) -> tuple[int, int]:
     """Return a signed 64-bit number and the next offset. Raises: DamageError."""
-    number = 0
-    for index, byte in enumerate(data[at : at + 10]):
-        number |= (byte & 0x7F) << 7 * index
-        if byte < 0x80:
-            return (number + 2**63) % 2**64 - 2**63, at + index + 1
-    raise DamageError("a number is cut off")
+    try:
+        number, size = read_varint(data[at : at + _VARINT_BYTES_MAX], 0)
+    except IndexError:
+        raise DamageError("a number is cut off") from None
+    return (number + 2**63) % 2**64 - 2**63, at + size
 
 
 def last_bytes(fields: dict[int, list[Raw]], number: int) -> bytes:

@@ -25,6 +25,7 @@ from google.protobuf.internal import api_implementation
 from google.protobuf.message import DecodeError, Message
 
 from revstore import errors
+from revstore.proto.varint import read_varint
 from revstore.state.apply.faults import is_out_of_memory
 
 M = TypeVar("M", bound=Message)
@@ -174,13 +175,12 @@ class _Reader:
     def varint(self, bytes_max: int = _VARINT_BYTES_MAX) -> int:
         """Return the low 64 bits of the next varint."""
         start = self._position
-        number = 0
-        for index, byte in enumerate(self._data[start : start + bytes_max]):
-            number |= (byte & 0x7F) << (7 * index)
-            if byte < 0x80:
-                self._position += index + 1
-                return number % (1 << 64)
-        raise DecodeError("a varint is truncated or too long")
+        try:
+            number, size = read_varint(self._data[start : start + bytes_max], 0)
+        except IndexError:
+            raise DecodeError("a varint is truncated or too long") from None
+        self._position += size
+        return number % (1 << 64)
 
     def tag(self) -> tuple[int, int]:
         """Return the next field's number and wire type."""

@@ -13,10 +13,9 @@ from __future__ import annotations
 
 import msgspec
 
-from revstore.proto.varint import varint
+from revstore.proto.varint import read_varint, varint
 from revstore.state.mvcc.batches import RowBatch, read_batch
 from revstore.state.mvcc.checked_view import CheckedView
-from revstore.state.mvcc.records import read_varint
 from revstore.state.mvcc.tables import CHANGES, deletion_key, revision_prefix
 
 INDEX_EVERY = 16

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 from revstore.common.kernels import Kernel
 from revstore.errors import CorruptionError
 from revstore.proto import kv_pb2, tags
-from revstore.proto.varint import varint
+from revstore.proto.varint import read_varint, varint
 
 if TYPE_CHECKING:
     from revstore.state.mvcc import ranges_kernel
@@ -72,39 +72,11 @@ def encode_tombstone(key: bytes) -> bytes:
     return key_tag(len(key)) + key
 
 
-def read_varint(data: bytes, position: int) -> tuple[int, int]:
-    """Return the varint at a position, and the position after it.
-
-    Raises:
-        IndexError: the varint is truncated.
-    """
-    byte = data[position]
-    position += 1
-    if byte < 0x80:
-        return byte, position
-    number = byte & 0x7F
-    shift = 7
-    while True:
-        byte = data[position]
-        position += 1
-        number |= (byte & 0x7F) << shift
-        if byte < 0x80:
-            return number, position
-        shift += 7
-
-
-def decode_varint(raw: bytes) -> int:
-    number = 0
-    for byte in reversed(raw):
-        number = number << 7 | byte & 0x7F
-    return number
-
-
 def next_version(raw: bytes) -> bytes:
     """Increment a varint."""
     if raw[0] & 0x7F < 0x7F:
         return _BYTES[raw[0] + 1] + raw[1:]
-    return varint(decode_varint(raw) + 1)
+    return varint(read_varint(raw, 0)[0] + 1)
 
 
 @lru_cache(maxsize=1024)
@@ -143,13 +115,13 @@ def decode_mod_revision(row: bytes, key: bytes) -> int:
     if len(raw) == 3:
         # Fast path for typical revisions, since history reads call this per row.
         return raw[0] & 0x7F | (raw[1] & 0x7F) << 7 | raw[2] << 14
-    return decode_varint(raw)
+    return read_varint(raw, 0)[0]
 
 
 def decode_version(row: bytes) -> int:
     """Return the version of a live row, or 0 for a tombstone."""
     match = FIELDS(row, fields_at(row))
-    return decode_varint(match[VERSION_GROUP]) if match else 0
+    return read_varint(match[VERSION_GROUP], 0)[0] if match else 0
 
 
 def lease_at(row: bytes, position: int) -> int:

@@ -22,7 +22,7 @@ import msgspec
 from revstore.common import logs
 from revstore.errors import CorruptionError
 from revstore.interfaces.backend import Backend, Durability, Pair, Snapshot, WriteBatch
-from revstore.proto.varint import varint
+from revstore.proto.varint import read_varint, varint
 from revstore.state.mvcc.changes import (
     FIRST_PUT,
     INDEX_EVERY,
@@ -35,7 +35,7 @@ from revstore.state.mvcc.meta_row import (
     StoreState,
     encode_state,
 )
-from revstore.state.mvcc.records import decode_key, decode_version, read_varint
+from revstore.state.mvcc.records import decode_key, decode_version
 from revstore.state.mvcc.tables import (
     CHANGES,
     FORMAT_1_INDEX,
