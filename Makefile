@@ -74,9 +74,11 @@ test-wheel: ## run the quick tests on a wheel, in a fresh environment (PYTHON=py
 test-lowest: ## run test-wheel with the lowest declared version of each dependency (needs Python 3.11)
 	$(MAKE) test-wheel PRINT_PINS="$(PYTHON) -m tests.tools.lowest"
 
+# cython-lint looks for pycodestyle on the PATH.
 check: $(STAMP) ## check formatting, lint, types and import contracts without changing files
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
+	PATH="$(BIN):$$PATH" cython-lint $(filter %.pyx %.pxd,$(KERNELS))
 	$(BIN)/lint-imports
 	$(BIN)/mypy
 
