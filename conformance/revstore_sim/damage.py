@@ -7,7 +7,7 @@ from functools import partial
 
 from revstore.interfaces.backend import KeyspaceBatch
 from revstore.interfaces.consensus import Message, MessageType
-from revstore.replica.health import describe_health
+from revstore.replica.peer_status import describe_status
 from revstore.replica.repair import SETTLE_TIMEOUTS, SUSPECT
 from revstore.state.mvcc.scrub import check_view
 from revstore.state.mvcc.tables import CHANGES, CURRENT, LEASE
@@ -283,7 +283,7 @@ class Damages(Actor):
         leader = self.cluster.leader()
         assert leader is not None
         # The rebuild must be safe even if the leader that allowed it is long gone.
-        responses = [*filter(None, [describe_health(leader.replica)])]
+        responses = [*filter(None, [describe_status(leader.replica)])]
         restore = self._cut(lagging, [victim, *current])
         settle_s = SETTLE_TIMEOUTS * self.profile.election_timeout_s
         for node in lagging:

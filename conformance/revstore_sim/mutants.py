@@ -35,7 +35,7 @@ from revstore.state.mvcc.meta_row import STATE_KEY, decode_state, encode_state
 from revstore.state.mvcc.store import Store
 from revstore.state.mvcc.tables import CLUSTER, KEYSPACES, META
 from revstore.state.snapshot.install import Installation
-from revstore.state.watch.delivery_and_catchup import WatchHub
+from revstore.state.watch.hub import WatchHub
 from revstore.state.watch.watcher import Watcher
 from revstore.types import Entry, HardState
 from revstore_net import deadlines

@@ -25,9 +25,9 @@ from revstore.errors import (
 )
 from revstore.replica import repair
 from revstore.replica.batching import Pump
-from revstore.replica.health import PeerHealth
 from revstore.replica.ids import member_id
 from revstore.replica.mode import Mode, server_mode
+from revstore.replica.peer_status import PeerStatus
 from revstore.replica.replica import Replica
 from revstore.replica.settings import MemberSettings, PluginChoice
 from revstore.replica.startup.bootstrap import (
@@ -137,7 +137,7 @@ class Node:
         """The times until which the log's thread and the worker thread hang."""
         self.lost_disk = False
         """True if the disk has been replaced by an empty one."""
-        self.delayed_responses: list[PeerHealth] = []
+        self.delayed_responses: list[PeerStatus] = []
         """What the next repair hears from its peers, although it is no longer true."""
         self.files = NodeFiles(self)
         self.knows_former_identity = False

@@ -17,7 +17,7 @@ from revstore.interfaces.backend import Backend
 from revstore.interfaces.wal import Wal
 from revstore.replica import repair
 from revstore.replica.backend_copy import BackendCopy
-from revstore.replica.health import HEALTH_REQUEST, PeerHealth, decode_health
+from revstore.replica.peer_status import STATUS_REQUEST, PeerStatus, decode_status
 from revstore.replica.peers.calls import PeerCalls
 from revstore.replica.rebuild import COPY
 from revstore.replica.repair import Damage, Repair, Sizes
@@ -202,7 +202,7 @@ class RepairProcess:
             lambda resume: self._node.schedule(partial(resume, None), time_s)
         )
 
-    async def ask(self, urls: Collection[str]) -> list[PeerHealth]:
+    async def ask(self, urls: Collection[str]) -> list[PeerStatus]:
         node, network = self._node, self._network
         node.knows_old_log = node.has_old_log
         if responses := node.delayed_responses:
@@ -212,13 +212,13 @@ class RepairProcess:
         for peer in self._peers():
             if peer.url in urls and not network.chance(self._world.profile.loss):
                 assert peer.peers is not None
-                answer = peer.peers.peering.on_question(HEALTH_REQUEST)
-                responses += filter(None, [decode_health(answer)])
+                answer = peer.peers.peering.on_question(STATUS_REQUEST)
+                responses += filter(None, [decode_status(answer)])
         # A peer that does not respond holds up the others' responses.
         await self.sleep(0.01 if len(responses) == len(urls) else ASK_TIMEOUT_S)
         return responses
 
-    async def fetch(self, source: PeerHealth, copy: BackendCopy) -> None:
+    async def fetch(self, source: PeerStatus, copy: BackendCopy) -> None:
         node, targets = self._node, self._network.copying
 
         def begin(resume: Resume) -> None:

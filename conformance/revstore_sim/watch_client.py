@@ -1,6 +1,6 @@
 """Watch clients, which check all events as they arrive.
 
-``delivery_and_catchup`` guarantees that events are ordered, unique and complete,
+``hub`` guarantees that events are ordered, unique and complete,
 and arrive as whole revisions. A watcher can resume on any member after the last event
 that it has received. A progress notification guarantees that all events up to its
 revision have been delivered.

@@ -9,13 +9,13 @@ from revstore_archive.audit import Audit
 from revstore_archive.bases import Bases
 from revstore_archive.clocks import Stopwatch
 from revstore_archive.journal import Journal
+from revstore_archive.maintenance import Maintenance
 from revstore_archive.options import Options
 from revstore_archive.retention import Retention
 from revstore_archive.segments import Segments
-from revstore_archive.tenure import OpenBackup, Tenure
 from revstore_archive.times import now_us
-from revstore_archive.upkeep import Upkeep
 from revstore_archive.worker import Worker
+from revstore_archive.writer_state import OpenBackup, WriterState
 
 LOG = get_logger(__name__)
 
@@ -42,35 +42,37 @@ class Archiver(Listener):
         )
         self._bases = Bases(options, feed, stopwatch, self._current, segments.upload_to)
         retention = Retention(options, stopwatch)
-        self._upkeep = Upkeep(options, self._bases, retention, self._current)
+        self._maintenance = Maintenance(options, self._bases, retention, self._current)
         self._audit = Audit(options, feed, self._backlog)
         self.workers = {
             "segments": Worker("archive", segments.step),
             "bases": Worker("archive-bases", self._step_bases, slowness=6),
-            "upkeep": Worker("archive-upkeep", self._step_upkeep, slowness=6),
+            "maintenance": Worker(
+                "archive-maintenance", self._step_maintenance, slowness=6
+            ),
             "times": Worker("archive-times", self._step_journal),
             "audit": Worker("archive-audit", self._audit.step),
         }
         for worker in self.workers.values():
             worker.start()
 
-    def _on_takeover(self, tenure: Tenure, first: OpenBackup | None) -> None:
+    def _on_takeover(self, state: WriterState, first: OpenBackup | None) -> None:
         if first is not None:
-            self._bases.begin_span(tenure, first)
+            self._bases.begin_span(state, first)
         self.workers["bases"].wake()
 
-    def _current(self) -> Tenure | None:
-        """Return the tenure, while this member may upload."""
+    def _current(self) -> WriterState | None:
+        """Return the writer's state, while this member may upload."""
         feed = self._feed
         if self._is_closed or not feed.is_leader() or feed.is_damaged():
             return None
-        return self._segments.tenure
+        return self._segments.writer_state
 
     def _step_bases(self, is_draining: bool) -> bool:
         return self._bases.step()
 
-    def _step_upkeep(self, is_draining: bool) -> bool:
-        return self._upkeep.step()
+    def _step_maintenance(self, is_draining: bool) -> bool:
+        return self._maintenance.step()
 
     def _step_journal(self, is_draining: bool) -> bool:
         self._journal.save()
@@ -87,8 +89,8 @@ class Archiver(Listener):
 
     def _lag_s(self) -> float:
         segments = self._segments
-        tenure = segments.tenure
-        unproved_us = tenure.unproved_since_us if tenure else segments.seeking_since_us
+        state = segments.writer_state
+        unproved_us = state.unproved_since_us if state else segments.seeking_since_us
         times_us = (self._backlog.waiting_since_us, unproved_us)
         since_us = min(filter(None, times_us), default=None)
         if not self._feed.is_leader():
@@ -99,13 +101,19 @@ class Archiver(Listener):
 
     def _lasting_failures(self) -> int:
         """Count those of the workers that the proof depends on."""
-        return sum(self.workers[name].lasting_failures for name in ("bases", "upkeep"))
+        return sum(
+            self.workers[name].lasting_failures for name in ("bases", "maintenance")
+        )
 
     def metrics(self) -> list[Measurement]:
         # The lag goes first: a lag of 0 must not be paired with an older revision.
-        lag_s, segments, tenure = self._lag_s(), self._segments, self._segments.tenure
-        last, base = (tenure.tail.header, tenure.base) if tenure else (None, None)
-        proved = last if tenure and tenure.unproved_since_us is None else None
+        lag_s, segments, state = (
+            self._lag_s(),
+            self._segments,
+            self._segments.writer_state,
+        )
+        last, base = (state.tail.header, state.base) if state else (None, None)
+        proved = last if state and state.unproved_since_us is None else None
         # Until this process has uploaded, the last entry's time is the best estimate.
         uploaded_us = (segments.last_upload_us or last.time_us) if last else 0
         values = {
@@ -116,7 +124,7 @@ class Archiver(Listener):
             "lag_seconds": ("Age of the oldest change that is not restorable.", lag_s),
             "check_timestamp_seconds": (
                 "Time of the last check that has passed.",
-                self._upkeep.checked_us / 1e6 if tenure else 0,
+                self._maintenance.checked_us / 1e6 if state else 0,
             ),
             "last_upload_timestamp_seconds": (
                 "Time of the last upload of changes.",
@@ -135,7 +143,7 @@ class Archiver(Listener):
             ),
             "gaps_total": (
                 "Gaps and holes that this process has found.",
-                segments.takeover.gaps + self._upkeep.holes,
+                segments.takeover.gaps + self._maintenance.holes,
             ),
         }
         return [Measurement(f"revstore_archive_{n}", *v) for n, v in values.items()]
@@ -149,9 +157,9 @@ class Archiver(Listener):
                 worker.hurry()
         if not self.workers["segments"].drain():
             return False
-        tenure = self._current()
+        state = self._current()
         has_failed = self._lasting_failures() > self._failures_at_drain
-        return tenure is None or tenure.unproved_since_us is None or has_failed
+        return state is None or state.unproved_since_us is None or has_failed
 
     def close(self) -> None:
         self._is_closed = True
@@ -159,7 +167,9 @@ class Archiver(Listener):
             worker.close()
         self._segments.receipt.close()
         self._journal.close()
-        if self._lag_s() or (self._segments.tenure and self._backlog.waiting_since_us):
+        if self._lag_s() or (
+            self._segments.writer_state and self._backlog.waiting_since_us
+        ):
             LOG.warn(
                 "stopped before everything was archived; the next start continues",
                 url=self._options.archive.url,

@@ -16,8 +16,8 @@ from revstore_archive.catalog import Tail
 from revstore_archive.clocks import Stopwatch
 from revstore_archive.objects import BaseHeader, PartHeader, numbered
 from revstore_archive.options import Options
-from revstore_archive.patience import patiently
-from revstore_archive.tenure import OpenBackup, Tenure, open_backup
+from revstore_archive.retry import with_retries
+from revstore_archive.writer_state import OpenBackup, WriterState, open_backup
 
 LOG = get_logger(__name__)
 
@@ -29,7 +29,7 @@ DELAY_MAX_S = 600.0
 """While the bucket loses every base, or takes only a part of it, the delay doubles."""
 
 
-class _TenureEndedError(Exception):
+class _WriterStateEndedError(Exception):
     """Abandons an upload. It is no failure, so a close still waits for the next base."""
 
 
@@ -41,20 +41,20 @@ class Bases:
         options: Options,
         feed: Feed,
         stopwatch: Stopwatch,
-        current: Callable[[], Tenure | None],
-        upload_to: Callable[[Tenure, int], Tail | None],
+        current: Callable[[], WriterState | None],
+        upload_to: Callable[[WriterState, int], Tail | None],
     ) -> None:
-        """``upload_to(tenure, index)`` returns the last segment once it has that entry."""
+        """``upload_to(state, index)`` returns the last segment once it has that entry."""
         self._options = options
         self._archive = options.archive
         self._feed = feed
         self._stopwatch = stopwatch
         self._current = current
         self._upload_to = upload_to
-        self._first: deque[tuple[Tenure, Tail, OpenBackup]] = deque()
+        self._first: deque[tuple[WriterState, Tail, OpenBackup]] = deque()
         self._not_before, self._delay_s = -inf, 0.0
         self._uploaded: BaseHeader | None = None
-        self._without_base: Tenure | None = None
+        self._without_base: WriterState | None = None
         self.uploading = ""
         """The ID of the base that is being uploaded."""
         self.is_closing = False
@@ -62,38 +62,38 @@ class Bases:
         self.abandoned = 0
         """The number of uploads that may have left parts behind."""
 
-    def begin_span(self, tenure: Tenure, backup: OpenBackup) -> None:
+    def begin_span(self, state: WriterState, backup: OpenBackup) -> None:
         """Take a new span's first base; called on another thread."""
-        self._first.append((tenure, tenure.tail, backup))
+        self._first.append((state, state.tail, backup))
 
     def step(self) -> bool:
         """Upload a base if one is due; return whether more may be due."""
-        tenure = self._current()  # Read first: it is set after ``begin_span``.
-        if self._first and (tenure is not None or not self._feed.is_leader()):
+        state = self._current()  # Read first: it is set after ``begin_span``.
+        if self._first and (state is not None or not self._feed.is_leader()):
             owner, tail, backup = self._first.popleft()
-            with closing(backup.stream), suppress(_TenureEndedError):
+            with closing(backup.stream), suppress(_WriterStateEndedError):
                 if owner is self._current():
                     self._upload(owner, tail, backup)
             return True
-        if tenure is None:
+        if state is None:
             return False
-        is_proved = tenure.base is not None and tenure.unproved_since_us is None
-        if is_proved and tenure.base is self._uploaded:
+        is_proved = state.base is not None and state.unproved_since_us is None
+        if is_proved and state.base is self._uploaded:
             self._not_before, self._delay_s = -inf, 0
-        if tenure.base is None and tenure is not self._without_base:
-            if bases := catalog.read_bases(self._archive, tenure.span, []):
-                tenure.base = bases[-1]
+        if state.base is None and state is not self._without_base:
+            if bases := catalog.read_bases(self._archive, state.span, []):
+                state.base = bases[-1]
                 return True
-            self._without_base = tenure
-        if tenure.base is None or tenure.base is tenure.broken:
-            is_due = not tenure.is_overtaken
+            self._without_base = state
+        if state.base is None or state.base is state.broken:
+            is_due = not state.is_overtaken
         else:  # A periodic base can wait for the next start.
-            is_due = not self.is_closing and self._is_due(tenure.tail, tenure.base)
+            is_due = not self.is_closing and self._is_due(state.tail, state.base)
         if not is_due or native.monotonic() < self._not_before:
             return False
-        tail, backup = tenure.tail, open_backup(self._feed)
-        with closing(backup.stream), suppress(_TenureEndedError):
-            self._upload(tenure, tail, backup)
+        tail, backup = state.tail, open_backup(self._feed)
+        with closing(backup.stream), suppress(_WriterStateEndedError):
+            self._upload(state, tail, backup)
         return True
 
     def _is_due(self, tail: Tail, newest: BaseHeader) -> bool:
@@ -107,19 +107,19 @@ class Bases:
         logged_bytes = header.logged_bytes - newest.logged_bytes
         return age_s >= self._options.base_interval_s or logged_bytes >= bytes_max
 
-    def _upload(self, tenure: Tenure, tail: Tail, backup: OpenBackup) -> None:
+    def _upload(self, state: WriterState, tail: Tail, backup: OpenBackup) -> None:
         """Upload a backup that is at least as new as ``tail``."""
         stream, span = backup.stream, tail.span
         if stream.position.index < tail.header.end.index:
             raise Unavailable("the member could not flush its data")
-        time_us = max(backup.time_us, self._cover(tenure, stream.position.index))
+        time_us = max(backup.time_us, self._cover(state, stream.position.index))
         self.uploading = base_id = catalog.new_base_id(stream.position.index)
         self._uploaded = None
         sizes: list[int] = []
         try:
-            for part in self._parts(tenure, stream):
+            for part in self._parts(state, stream):
                 name = f"{span}/parts/{base_id}/{numbered(len(sizes))}"
-                self._write(tenure, name, PartHeader(), part)
+                self._write(state, name, PartHeader(), part)
                 sizes.append(len(part))
             stream.close()
             assert stream.hashes is not None
@@ -134,8 +134,8 @@ class Bases:
                 stream.hashes,
                 self._stopwatch.elapsed_us(),
             )
-            self._write(tenure, f"{span}/bases/{base_id}", header)
-            tenure.base = self._uploaded = header
+            self._write(state, f"{span}/bases/{base_id}", header)
+            state.base = self._uploaded = header
         finally:
             self.uploading = ""
             self.abandoned += self._uploaded is None
@@ -149,22 +149,22 @@ class Bases:
             bytes=header.size_bytes,
         )
 
-    def _cover(self, tenure: Tenure, index: int) -> int:
+    def _cover(self, state: WriterState, index: int) -> int:
         """Upload the segments up to a base, and return its last entry's time, or 0.
 
         Only segments are written conditionally, so only they show that no copy of the
         store has continued the span with other entries.
         """
-        last = self._upload_to(tenure, index)
-        head = catalog.read_head(self._archive, tenure.span, [])
-        if last is None or head > tenure.tail.number:
+        last = self._upload_to(state, index)
+        head = catalog.read_head(self._archive, state.span, [])
+        if last is None or head > state.tail.number:
             raise ConflictError("another member or span has taken over")
         return last.header.time_us if last.header.end.index == index else 0
 
-    def _parts(self, tenure: Tenure, stream: BackupStream) -> Iterator[bytes]:
+    def _parts(self, state: WriterState, stream: BackupStream) -> Iterator[bytes]:
         buffer = bytearray()
         while (chunk := stream.read()) is not None:
-            self._check_is_current(tenure)
+            self._check_is_current(state)
             buffer += chunk
             if len(buffer) >= PART_BYTES:
                 yield bytes(buffer)
@@ -172,16 +172,16 @@ class Bases:
         if buffer:
             yield bytes(buffer)
 
-    def _check_is_current(self, tenure: Tenure) -> None:
-        if self._current() is not tenure:
-            raise _TenureEndedError
+    def _check_is_current(self, state: WriterState) -> None:
+        if self._current() is not state:
+            raise _WriterStateEndedError
 
     def _write(
-        self, tenure: Tenure, name: str, header: object, body: bytes = b""
+        self, state: WriterState, name: str, header: object, body: bytes = b""
     ) -> None:
         def attempt() -> None:
-            self._check_is_current(tenure)
+            self._check_is_current(state)
             # The name is unique, so an existing object is from an earlier attempt.
             self._archive.write(name, header, body)
 
-        patiently(attempt, lambda error: None, lambda: self.is_closing)
+        with_retries(attempt, lambda error: None, lambda: self.is_closing)

@@ -17,7 +17,7 @@ from revstore_archive.catalog import Moment
 from revstore_archive.inspection import Range, list_ranges, verify_span
 from revstore_archive.keys import new_key
 from revstore_archive.options import open_archive
-from revstore_archive.patience import status_logger
+from revstore_archive.retry import status_logger
 from revstore_archive.selection import ambiguities, read_spans
 from revstore_archive.times import format_time, now_us
 

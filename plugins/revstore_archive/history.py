@@ -12,9 +12,9 @@ from revstore_archive.clocks import resolve_time
 from revstore_archive.downloads import Downloads
 from revstore_archive.objects import BaseHeader, DamagedObjectError, Origin, Parent
 from revstore_archive.options import Values, check_is_past, open_archive, parse_target
-from revstore_archive.patience import status_logger
 from revstore_archive.reader import Progress, SpanReader
 from revstore_archive.receipt import Receipt
+from revstore_archive.retry import status_logger
 from revstore_archive.selection import (
     choose_span,
     lacks_base,

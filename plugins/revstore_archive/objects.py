@@ -192,7 +192,7 @@ class Archive:
         self.downloads: Downloads | None = None
         """If set, objects with a body are read from and added to it."""
         self._keys = keys
-        self._witness = ""
+        self._readable_name = ""
         """A small object that could be read."""
 
     def write(
@@ -258,20 +258,20 @@ class Archive:
 
     def _get(self, name: str) -> bytes | None:
         """Treat the refusal of a single object, as in cold storage, as its loss."""
-        for has_witness in (False, True):
+        for is_bucket_readable in (False, True):
             try:
                 data = self.bucket.get(name)
                 break
             except StorageError as exc:
-                witness = self._witness
-                if isinstance(exc, TransientError) or witness in ("", name):
+                readable_name = self._readable_name
+                if isinstance(exc, TransientError) or readable_name in ("", name):
                     raise
-                if has_witness:
+                if is_bucket_readable:
                     raise self.damaged(name, f"is not readable: {exc}") from None
-                if self.bucket.get(witness) is None:
+                if self.bucket.get(readable_name) is None:
                     raise
         if data and len(data) < SAMPLE_BYTES:
-            self._witness = name
+            self._readable_name = name
         return data
 
     def _open(self, name: str, kind: type[Header]) -> tuple[Header, bytes]:

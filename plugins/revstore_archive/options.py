@@ -23,7 +23,7 @@ from revstore_archive.buckets import Bucket, DirectoryBucket
 from revstore_archive.cloud_settings import check_exact
 from revstore_archive.keys import KeyFile
 from revstore_archive.objects import Archive
-from revstore_archive.patience import PatientBucket
+from revstore_archive.retry import RetryingBucket
 from revstore_archive.times import format_time, now_us, parse_time
 
 T = TypeVar("T")
@@ -103,7 +103,7 @@ def open_archive(
 ) -> Archive:
     """Return the archive at a URL, without any request to it.
 
-    With ``report``, requests are retried for minutes; see ``PatientBucket``.
+    With ``report``, requests are retried for minutes; see ``RetryingBucket``.
 
     Raises:
         ConfigError: the URL or the key file is invalid.
@@ -116,7 +116,7 @@ def open_archive(
         found = f": it is {file_kind(absolute_path(str(shown)))}" if exists else ""
         raise ConfigError(f"archive: {shown!r} is not a URL{found}; write {URL_FORMS}")
     file, bucket = values.get("archive-key-file"), _open_bucket(parts, f"{url}")
-    bucket = PatientBucket(bucket, report) if report else bucket
+    bucket = RetryingBucket(bucket, report) if report else bucket
     return Archive(bucket, KeyFile(absolute_path(file)) if file else None)
 
 

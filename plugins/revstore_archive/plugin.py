@@ -81,7 +81,7 @@ def wants_initial(values: Mapping[str, Any]) -> bool:
 def initial_history(values: Mapping[str, Any]) -> History | None:
     from revstore_archive.catalog import is_empty
     from revstore_archive.options import open_archive
-    from revstore_archive.patience import status_logger
+    from revstore_archive.retry import status_logger
     from revstore_archive.selection import archives_below
 
     archive = open_archive(values["archive"], values, status_logger())

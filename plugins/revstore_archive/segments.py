@@ -6,7 +6,7 @@ Invariants:
    members that both think they lead, one succeeds and the other reads the tail again.
    A merge frees names, but only before the head, so the writer checks that too.
 2. Only committed entries are uploaded, so even a deposed leader uploads the truth.
-3. A follower writes nothing, except to finish the last upload of its own tenure.
+3. A follower writes nothing, except to finish the last upload of its own state.
 """
 
 from __future__ import annotations
@@ -30,8 +30,8 @@ from revstore_archive.options import Options
 from revstore_archive.pieces import single
 from revstore_archive.receipt import Receipt
 from revstore_archive.takeover import Takeover
-from revstore_archive.tenure import OpenBackup, Tenure
 from revstore_archive.times import now_us
+from revstore_archive.writer_state import OpenBackup, WriterState
 
 LOG = get_logger(__name__)
 
@@ -54,9 +54,9 @@ class Segments:
         feed: Feed,
         backlog: Backlog,
         stopwatch: Stopwatch,
-        on_takeover: Callable[[Tenure, OpenBackup | None], None],
+        on_takeover: Callable[[WriterState, OpenBackup | None], None],
     ) -> None:
-        """``on_takeover`` gets a new span's first base, before the tenure is visible."""
+        """``on_takeover`` gets a new span's first base, before the writer's state is visible."""
         self._options = options
         self._archive = options.archive
         self._feed = feed
@@ -69,11 +69,11 @@ class Segments:
         self.takeover = Takeover(
             options, feed, backlog, self.receipt, stopwatch, self._write
         )
-        self.tenure: Tenure | None = None
+        self.writer_state: WriterState | None = None
         self._has_conflict = False
-        """Set if the span may have a segment after the tenure's tail."""
+        """Set if the span may have a segment after the writer's tail."""
         self.seeking_since_us = now_us()
-        """Since when nothing has been proved, for a leader without a tenure."""
+        """Since when nothing has been proved, for a leader that is not the writer."""
         self.last_upload_us = 0
         self._started_at = native.monotonic()
         self._uploaded_at = -inf
@@ -86,41 +86,41 @@ class Segments:
             return self._advance(is_draining)
 
     def _advance(self, is_draining: bool) -> bool:
-        feed, tenure = self._feed, self.tenure
+        feed, state = self._feed, self.writer_state
         if native.monotonic() - self._started_at > STARTUP_VIEW_S:
             self.takeover.close_startup_view()
-        if feed.is_damaged() or (tenure is not None and tenure.is_overtaken):
-            self._end_tenure()
+        if feed.is_damaged() or (state is not None and state.is_overtaken):
+            self._stop_writing()
             return not feed.is_damaged()
-        if tenure is not None and not self._has_conflict:
+        if state is not None and not self._has_conflict:
             if not feed.is_leader():
-                return self._upload_deposed(tenure, is_draining)
-            tenure.deposed_at = inf
-            return self._maybe_upload(tenure, is_draining)
+                return self._upload_deposed(state, is_draining)
+            state.deposed_at = inf
+            return self._maybe_upload(state, is_draining)
         if feed.is_leader():
             self._take_over()
             return True
-        self._end_tenure()
+        self._stop_writing()
         self.seeking_since_us = now_us()
         return False
 
-    def _upload_deposed(self, tenure: Tenure, is_draining: bool) -> bool:
-        """Upload once more and end the tenure: the successor may be stopping too."""
+    def _upload_deposed(self, state: WriterState, is_draining: bool) -> bool:
+        """Upload once more and stop writing: the successor may be stopping too."""
         now, will_retry = native.monotonic(), False
-        tenure.deposed_at = min(tenure.deposed_at, now)
+        state.deposed_at = min(state.deposed_at, now)
         try:
-            return self._maybe_upload(tenure, is_last_chance=True)
+            return self._maybe_upload(state, is_last_chance=True)
         except TransientError:
-            will_retry = is_draining or now - tenure.deposed_at < DEPOSED_RETRY_S
+            will_retry = is_draining or now - state.deposed_at < DEPOSED_RETRY_S
             raise
         finally:
             if not will_retry:
-                self._end_tenure()
+                self._stop_writing()
 
-    def _end_tenure(self) -> None:
-        if (tenure := self.tenure) is not None:
-            self.seeking_since_us = tenure.unproved_since_us or now_us()
-            self.tenure = None
+    def _stop_writing(self) -> None:
+        if (state := self.writer_state) is not None:
+            self.seeking_since_us = state.unproved_since_us or now_us()
+            self.writer_state = None
 
     def _take_over(self) -> None:
         self._takeovers += 1
@@ -130,52 +130,52 @@ class Segments:
                 raise ConflictError(text)
             return
         self._takeovers = 0
-        (tail, first), tenure = found, self.tenure
+        (tail, first), state = found, self.writer_state
         self.takeover.close_startup_view()
-        # After a lost response the tenure goes on, and so does a base's upload.
-        if tenure is None or tenure.span != tail.span:
+        # After a lost response the writer goes on, and so does a base's upload.
+        if state is None or state.span != tail.span:
             head = -1 if first else catalog.read_head(self._archive, tail.span, [])
-            self._end_tenure()
-            tenure = Tenure(tail, head, unproved_since_us=self.seeking_since_us)
-            self._on_takeover(tenure, first)
-        self._confirm(tenure, tail)
-        self.tenure, self._has_conflict = tenure, False
+            self._stop_writing()
+            state = WriterState(tail, head, unproved_since_us=self.seeking_since_us)
+            self._on_takeover(state, first)
+        self._confirm(state, tail)
+        self.writer_state, self._has_conflict = state, False
 
-    def _confirm(self, tenure: Tenure, tail: Tail) -> None:
+    def _confirm(self, state: WriterState, tail: Tail) -> None:
         """Record that a segment is archived, and part of this member's history."""
-        tenure.tail = tail
+        state.tail = tail
         self.receipt.confirm(tail.span, tail.header)
         self._stopwatch.follow(tail.header)
         self._backlog.set_archived(tail.header.end.index)
         self._backlog.shared_revision = tail.header.end.revision
 
-    def _maybe_upload(self, tenure: Tenure, is_last_chance: bool) -> bool:
+    def _maybe_upload(self, state: WriterState, is_last_chance: bool) -> bool:
         """Upload a segment or the head if that is due; return whether more may be."""
         backlog = self._backlog
         intervals = (native.monotonic() - self._uploaded_at) / self._options.interval_s
         # Elections alone are not worth an upload, if the log will still have them.
         is_forced = is_last_chance and not self._feed.has_local_log
         # --restore-if-empty must learn of a second member, even in an idle store.
-        is_resized = self._feed.has_peers() != tenure.tail.header.is_from_cluster
+        is_resized = self._feed.has_peers() != state.tail.header.is_from_cluster
         is_waiting = backlog.waiting_since_us is not None or is_forced or is_resized
         is_due = intervals >= 1 or is_last_chance or backlog.size_bytes >= SEGMENT_BYTES
-        has_uploaded = is_waiting and is_due and self._upload(tenure)
+        has_uploaded = is_waiting and is_due and self._upload(state)
         is_idle = not has_uploaded and (is_last_chance or intervals >= IDLE_INTERVALS)
         refused = self._refused_head
-        tried = refused.number if refused and refused.span == tenure.span else 0
-        behind = tenure.tail.number - max(tenure.head, tried)
+        tried = refused.number if refused and refused.span == state.span else 0
+        behind = state.tail.number - max(state.head, tried)
         if behind >= (1 if is_idle else catalog.SEGMENTS_PER_HEAD):
-            self._write_head(tenure)
+            self._write_head(state)
         return has_uploaded
 
-    def _write_head(self, tenure: Tenure) -> None:
+    def _write_head(self, state: WriterState) -> None:
         """Update the head, but never set it back: it may be a successor's."""
-        number, span = tenure.tail.number, tenure.span
+        number, span = state.tail.number, state.span
         self._has_conflict |= catalog.is_overtaken(self._archive, span, number + 1)
         try:
             if not self._has_conflict:
                 self._archive.write(f"{span}/head", Head(number), replace=True)
-                tenure.head = number
+                state.head = number
         except TransientError:
             raise
         except StorageError as exc:  # Overwriting may need the permission to delete.
@@ -183,24 +183,24 @@ class Segments:
                 LOG.warn(
                     f"segments are not merged while the head cannot be updated: {exc}"
                 )
-            self._refused_head = tenure.tail
+            self._refused_head = state.tail
 
-    def upload_to(self, tenure: Tenure, index: int) -> Tail | None:
+    def upload_to(self, state: WriterState, index: int) -> Tail | None:
         """Extend a span to an entry, if possible; called on the thread of ``Bases``."""
         with self._lock:
-            while self.tenure is tenure and not self._has_conflict:
-                if tenure.tail.header.end.index >= index:
-                    return tenure.tail
-                if not self._upload(tenure):
+            while self.writer_state is state and not self._has_conflict:
+                if state.tail.header.end.index >= index:
+                    return state.tail
+                if not self._upload(state):
                     break
         return None
 
-    def _upload(self, tenure: Tenure) -> bool:
+    def _upload(self, state: WriterState) -> bool:
         """Upload the next segment; return False if there are no entries for it."""
-        tail, now = tenure.tail, native.monotonic()
+        tail, now = state.tail, native.monotonic()
         changes = self._backlog.after(tail.header.end.index, SEGMENT_BYTES)
         if changes is None:
-            self._end_tenure()  # The next takeover records the gap.
+            self._stop_writing()  # The next takeover records the gap.
             return True
         if not changes.entries:
             return False
@@ -213,8 +213,8 @@ class Segments:
         if self._write(
             new_tail, body, max(header.lowest_format, 2 if has_login else 1)
         ):
-            tenure.sizes.append((new_tail.number, len(body)))
-            self._confirm(tenure, new_tail)
+            state.sizes.append((new_tail.number, len(body)))
+            self._confirm(state, new_tail)
         else:
             self._has_conflict = True
         self._uploaded_at = now

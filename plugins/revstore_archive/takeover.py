@@ -35,7 +35,7 @@ from revstore_archive.options import Options
 from revstore_archive.pieces import single
 from revstore_archive.receipt import Receipt
 from revstore_archive.selection import later_writes
-from revstore_archive.tenure import OpenBackup, open_backup
+from revstore_archive.writer_state import OpenBackup, open_backup
 
 LOG = get_logger(__name__)
 

@@ -25,8 +25,7 @@ WAITING_MESSAGES_MAX = 1_024
 class _Follower:
     heard_at: int
     is_proved: bool = False
-    is_witness: bool = False
-    """True if it gave the first proof."""
+    has_first_proof: bool = False
     challenge: int = 0
     """The entry that it must report for the second proof."""
     waiting: list[Message] = field(default_factory=list)
@@ -66,15 +65,15 @@ class Followers:
 
     def admit(self, message: Message) -> list[Message]:
         """Return the sender's messages that can be served now, in order."""
-        sender, is_witness = message.sender, bool(message.log_term)
+        sender, has_first_proof = message.sender, bool(message.log_term)
         if (message.log_term or message.term) not in (0, self._term):
             return []
         follower = self._active.get(sender)
         # The proof belongs to a process, and another one may have taken over the ID.
-        if follower is None or (follower.is_witness and not is_witness):
+        if follower is None or (follower.has_first_proof and not has_first_proof):
             follower = self._active[sender] = _Follower(self._ticks)
-        if is_witness and not follower.is_witness:
-            follower.is_proved = follower.is_witness = True
+        if has_first_proof and not follower.has_first_proof:
+            follower.is_proved = follower.has_first_proof = True
             follower.waiting.clear()
         follower.heard_at = self._ticks
         if message.type is MessageType.HEARTBEAT_RESP:

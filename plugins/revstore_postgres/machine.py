@@ -16,7 +16,7 @@ Invariants:
 4. There is one call to the log at a time. After an error, the next waits for a tick.
 5. A read only raises the suspicion of a loss; ``confirm_loss`` decides (C-32).
 6. A message has an effect only if its sender is proved to use the same store: a leader
-   by ``Witness``, and a follower by ``Followers``. Others cause a poll at most (C-33).
+   by ``FailureDetector``, and a follower by ``Followers``. Others cause a poll at most (C-33).
 7. A slow call changes no role. If calls fail, the leader is reported as a candidate, and
    resumes its term with the first write that succeeds.
 """
@@ -62,9 +62,9 @@ from revstore.interfaces.external_log import (
 from revstore.types import ConfState, Entry, EntryType
 from revstore_postgres.batches import encode_change
 from revstore_postgres.committed import Committed, next_term
+from revstore_postgres.failure_detector import FailureDetector
 from revstore_postgres.followers import Followers
 from revstore_postgres.leader import READS_MAX, Leader, Write
-from revstore_postgres.witness import Witness
 
 T = TypeVar("T")
 
@@ -104,7 +104,7 @@ class SharedLogConsensus(Consensus):
         self._leading: Leader | None = None
         self._leader = 0
         self._term = start.hard_state.term
-        self._witness = Witness(start.election_ticks)
+        self._detector = FailureDetector(start.election_ticks)
         self._followers = Followers(0, start.election_ticks)
         """They outlast the term, so that their last proposals can be passed on."""
         self._own_term = 0
@@ -142,7 +142,7 @@ class SharedLogConsensus(Consensus):
             self._calling = False
             if isinstance(result, Unavailable | ConfigError):
                 self._backing_off = True
-                self._witness.on_failed_call()
+                self._detector.on_failed_call()
                 self._suspend_if_overdue()
             elif isinstance(result, Exception):
                 self._failure = result
@@ -209,10 +209,10 @@ class SharedLogConsensus(Consensus):
         self._failure = LostEntriesError(LOST.format(reason, self._committed.applied))
 
     def _observe(self, head: LogHead) -> None:
-        witness, term = self._witness, self._witness.term
-        witness.observe(head)
-        if witness.term != term:
-            self._term = max(self._term, witness.term)
+        detector, term = self._detector, self._detector.term
+        detector.observe(head)
+        if detector.term != term:
+            self._term = max(self._term, detector.term)
             self._set_leader(0)
         if head.leader == self._id and head.last_term == head.term > self._own_term > 0:
             self._failure = ConfigError(
@@ -221,7 +221,7 @@ class SharedLogConsensus(Consensus):
             )
 
     def _follow(self, head: LogHead, batches: list[LogBatch]) -> None:
-        committed, witness = self._committed, self._witness
+        committed, detector = self._committed, self._detector
         for batch in batches:
             if batch.last_index <= head.commit_index:  # Invariant 2.
                 committed.add(batch)
@@ -229,16 +229,16 @@ class SharedLogConsensus(Consensus):
         if committed.index < head.commit_index:
             self._poll_due = bool(batches) and not committed.is_full
             return
-        is_vacant = head.leader in (0, self._id) or witness.is_leader_overdue
+        is_vacant = head.leader in (0, self._id) or detector.is_leader_overdue
         # A leader's first entry shows that it knows of its election.
-        is_led = witness.term == head.term == head.last_term and not is_vacant
-        if is_led and not self._leader and not witness.is_outage:
+        is_led = detector.term == head.term == head.last_term and not is_vacant
+        if is_led and not self._leader and not detector.is_outage:
             self._set_leader(head.leader)
             self._send_heartbeat()
         read_index = batches[-1].last_index if batches else committed.index
         is_current = read_index == head.last_index >= committed.index
         is_installing = self._persisted < self._sequence
-        is_due = is_vacant or witness.ticks < self._campaign_until
+        is_due = is_vacant or detector.ticks < self._campaign_until
         if is_due and is_current and not is_installing and self._failure is None:
             term = next_term(max(head.term, self._term), self._random)
             on_result = partial(self._on_claimed, term, head, batches)
@@ -288,13 +288,13 @@ class SharedLogConsensus(Consensus):
     ) -> None:
         self._poll_due = not has_won
         if not has_won:
-            self._witness.restart_timeout()
+            self._detector.restart_timeout()
             return
         committed = self._committed
         # The claim is durable, and therefore so is everything before it.
         for batch in batches:
             committed.add(batch)
-        is_handed_over = self._witness.ticks < self._campaign_until
+        is_handed_over = self._detector.ticks < self._campaign_until
         self._own_term, self._campaign_until = term, 0
         # A failover can undo entries that this member was sent during the call.
         if (committed.index, committed.term) == (head.last_index, head.last_term):
@@ -304,7 +304,7 @@ class SharedLogConsensus(Consensus):
             self._followers = Followers(term, timeout)
             if is_handed_over and self._predecessor:
                 self._followers.add_predecessor(self._predecessor)
-            self._witness.term, self._witness.leader = term, self._id
+            self._detector.term, self._detector.leader = term, self._id
             self._set_leader(self._id)
 
     def _suspend_if_overdue(self) -> None:
@@ -315,7 +315,7 @@ class SharedLogConsensus(Consensus):
 
     def _become_follower(self) -> None:
         self._leading = None
-        self._witness.restart_timeout()
+        self._detector.restart_timeout()
         self._poll_due = self._role_changed = True
         self._set_leader(0)
 
@@ -398,8 +398,8 @@ class SharedLogConsensus(Consensus):
     # ----- inputs
 
     def tick(self) -> None:
-        witness, leader = self._witness, self._leading
-        witness.ticks += 1
+        detector, leader = self._detector, self._leading
+        detector.ticks += 1
         self._followers.tick()
         self._backing_off = False
         if leader is not None:
@@ -407,16 +407,16 @@ class SharedLogConsensus(Consensus):
             self._poll_due = leader.is_suspended or bool(leader.transferring_to)
             return
         self._poll_due = True
-        if witness.is_outage:
+        if detector.is_outage:
             self._set_leader(0)
         elif self._leader:
             self._send_heartbeat()
             for context, sent_at in self._reads.items():
-                if witness.ticks - sent_at >= self._timeout_ticks // 2:
+                if detector.ticks - sent_at >= self._timeout_ticks // 2:
                     self._request_read(context)
 
     def step(self, message: Message) -> None:
-        witness, sender = self._witness, message.sender
+        detector, sender = self._detector, message.sender
         if message.type is MessageType.SNAP:
             if message.snapshot is not None:
                 self._on_snapshot(message.snapshot)
@@ -424,9 +424,9 @@ class SharedLogConsensus(Consensus):
             return
         elif message.type in FROM_FOLLOWERS:
             self._on_follower_message(message)
-        elif (message.term, sender) == (witness.term, witness.leader):
+        elif (message.term, sender) == (detector.term, detector.leader):
             self._on_leader_message(message)
-        elif message.term > witness.term:
+        elif message.term > detector.term:
             self._poll_due, self._is_fed = True, False
             if sender in self._followers:  # It has been elected, so the log works.
                 self._suspend_if_overdue()
@@ -468,7 +468,7 @@ class SharedLogConsensus(Consensus):
         self._request_read(context)
 
     def _request_read(self, context: bytes) -> None:
-        self._reads[context] = self._witness.ticks
+        self._reads[context] = self._detector.ticks
         if self._leading is None:
             self._send(MessageType.READ_INDEX, self._leader, context=context)
         else:
@@ -487,11 +487,11 @@ class SharedLogConsensus(Consensus):
 
     def campaign(self) -> None:
         """Claim the next term, unless this member is still catching up."""
-        head = self._witness.head
+        head = self._detector.head
         is_current = head is not None and self._committed.index >= head.commit_index
         if self._leading is None and is_current:
             ticks = max(1, self._timeout_ticks // 2)
-            self._campaign_until, self._predecessor = self._witness.ticks + ticks, 0
+            self._campaign_until, self._predecessor = self._detector.ticks + ticks, 0
             self._poll_due, self._is_fed = True, False
 
     def report_unreachable(self, member: int) -> None:
@@ -523,7 +523,9 @@ class SharedLogConsensus(Consensus):
         context: bytes = b"",
         entries: tuple[Entry, ...] = (),
     ) -> None:
-        term = self._witness.term  # Also as ``log_term``, which ``Followers`` requires.
+        term = (
+            self._detector.term
+        )  # Also as ``log_term``, which ``Followers`` requires.
         self._messages.append(
             Message(kind, to, self._id, term, term, index, entries, context=context)
         )

@@ -50,7 +50,7 @@ from revstore.state.auth.store import AuthStore
 from revstore.state.lease.lessor import Lessor
 from revstore.state.mvcc.store import Store
 from revstore.state.mvcc.tables import KEYSPACES
-from revstore.state.watch.delivery_and_catchup import WatchHub
+from revstore.state.watch.hub import WatchHub
 from revstore.types import ApplyResult
 from revstore_memory.backend import MemoryBackend
 from tests.support.clock import ManualClock

@@ -24,7 +24,7 @@ from revstore.state.mvcc import layers, system, write
 from revstore.state.mvcc import store as store_module
 from revstore.state.mvcc.flush import FlushJob
 from revstore.state.plans import plan_compare
-from revstore.state.watch.delivery_and_catchup import WatchHub, WatchOptions
+from revstore.state.watch.hub import WatchHub, WatchOptions
 
 LEASES = (7, -3)
 

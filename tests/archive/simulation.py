@@ -153,7 +153,9 @@ class Member(Feed):
             batch = CommittedBatch(entries, times_us, world.positions[-1], late)
             self.archiver.on_committed(batch)
 
-    def step(self, names=("times", "segments", "bases", "upkeep"), is_draining=False):
+    def step(
+        self, names=("times", "segments", "bases", "maintenance"), is_draining=False
+    ):
         """Run each worker until it waits or fails."""
         for name in names:
             shares_lock = (

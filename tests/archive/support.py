@@ -97,7 +97,7 @@ def write(path, url, value):
 def take_over(store):
     """Wait until a store has chosen its span."""
     archiver = store.run(lambda replica: replica.listeners.attached[0])
-    wait_for(lambda: archiver._segments.tenure, "the takeover", poll_s=0.02)
+    wait_for(lambda: archiver._segments.writer_state, "the takeover", poll_s=0.02)
 
 
 def metrics_of(store):

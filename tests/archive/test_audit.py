@@ -12,7 +12,7 @@ from tests.tidy.files import REPOSITORY
 
 pytestmark = pytest.mark.slow
 
-WORKERS = ("segments", "bases", "upkeep", "audit")
+WORKERS = ("segments", "bases", "maintenance", "audit")
 
 
 def run(world, seconds, *, writes=True):

@@ -205,7 +205,7 @@ class FaultyWorld(World):
             return
         revision = leader.metric("restorable_revision")
         if revision and started_us > self.harmed_us + CHECK_S * 10**6:
-            timeline = leader.archiver._segments.tenure.tail.timeline
+            timeline = leader.archiver._segments.writer_state.tail.timeline
             known, faults, self.faults = len(self.hashes), self.faults, {}
             self.check_revision(revision, timeline=timeline)
             self.faults = faults

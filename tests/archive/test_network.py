@@ -12,7 +12,7 @@ import pytest
 
 import revstore
 from revstore.errors import ConfigError, StorageError
-from revstore_archive import bases, catalog, cloud, patience, worker
+from revstore_archive import bases, catalog, cloud, retry, worker
 from revstore_archive.archiver import Archiver
 from revstore_archive.buckets import TransientError
 from revstore_archive.options import open_archive
@@ -44,7 +44,7 @@ DATA = Random(1).randbytes(400_000)
 
 @pytest.fixture
 def link(minio_port, monkeypatch):
-    monkeypatch.setattr(patience, "DELAY_MAX_S", 0.01)
+    monkeypatch.setattr(retry, "DELAY_MAX_S", 0.01)
     monkeypatch.setattr(cloud, "RETRIES", 0)
     with running_link(minio_port) as link:
         yield link
@@ -168,7 +168,7 @@ def test_close_outlasts_a_conflict(url, tmp_path, monkeypatch):
 def test_close_ends_the_back_off_of_a_base(link, url, tmp_path, monkeypatch):
     """A base that waits to repeat a part does not sleep through the close."""
     write(tmp_path / "data", None, "only in the base")
-    monkeypatch.setattr(patience.random, "uniform", lambda *_: 10**6)
+    monkeypatch.setattr(retry.random, "uniform", lambda *_: 10**6)
     link.fault = lambda _, path: (
         (503, b"") if "/parts/0" in path and link.count("PUT", "/parts/0") < 2 else None
     )
@@ -181,7 +181,7 @@ def test_close_ends_the_back_off_of_a_base(link, url, tmp_path, monkeypatch):
 def test_close_outlasts_the_base_of_an_earlier_span(link, url, tmp_path, monkeypatch):
     """An outage has begun a new span, while the old one's first base still backs off."""
     write(tmp_path / "data", None, "only in the base")
-    monkeypatch.setattr(patience.random, "uniform", lambda *_: 10**6)
+    monkeypatch.setattr(retry.random, "uniform", lambda *_: 10**6)
     monkeypatch.setattr("revstore_archive.backlog.BYTES_MAX", 50_000)
     is_down = Event()
 
@@ -194,11 +194,13 @@ def test_close_outlasts_the_base_of_an_earlier_span(link, url, tmp_path, monkeyp
     with open_store(tmp_path / "data", url) as store:
         assert is_down.wait(60)
         segments = store.run(lambda replica: replica.listeners.attached[0]._segments)
-        old = segments.tenure
+        old = segments.writer_state
         for number in range(30):
             store.put(f"key {number}", bytes(10_000))
         link.fault = lambda *_: None
-        wait_for(lambda: segments.tenure not in (old, None), "a new span", poll_s=0.02)
+        wait_for(
+            lambda: segments.writer_state not in (old, None), "a new span", poll_s=0.02
+        )
         state = state_of(store)
     monkeypatch.undo()
     assert restored_state(url, tmp_path) == state
@@ -250,7 +252,7 @@ def test_close_gives_up(status, timeout, link, url, tmp_path, caplog):
 def test_server_that_never_responded(monkeypatch):
     """A mistyped port is reported without minutes of retries."""
     pytest.importorskip("obstore")
-    monkeypatch.setattr(patience, "FIRST_CONTACT_S", 0)
+    monkeypatch.setattr(retry, "FIRST_CONTACT_S", 0)
     with pytest.raises(StorageError, match="Connection refused"):
         patient_bucket(s3_url(free_ports(1)[0], "bucket/path")).get("a")
 

@@ -28,7 +28,7 @@ from revstore.offline.check import check
 from revstore.plugin.manager import PluginManager
 from revstore.proto import rpc_pb2
 from revstore.replica import repair, snapshots
-from revstore.replica.health import describe_health, encode_health
+from revstore.replica.peer_status import describe_status, encode_status
 from revstore.replica.peers.peering import PeerSettings
 from revstore.replica.repair_files import RepairFiles
 from revstore.replica.settings import MemberSettings, PluginChoice
@@ -98,7 +98,7 @@ def repair_from(source: VirtualMember, stored: MemberSettings) -> str:
         return Mock(send=send, close=AsyncMock())
 
     source.replica.is_reachable = lambda member: True
-    ask = AsyncMock(return_value=encode_health(describe_health(source.replica)))
+    ask = AsyncMock(return_value=encode_status(describe_status(source.replica)))
     transport = Mock(join=join, ask=ask, capabilities=Mock(etcd_peers=False))
     peers = PeerSettings(transport, ())
     process = Repairs(stored, PluginManager(), peers, [], ServerConfig()).repair

@@ -119,7 +119,7 @@ def compare_reads(store, rng, keys):
     results = []
     for mode in (nullcontext, kernels.suspended):
         store.layers._counts = CountCache(store.layers.snapshot)
-        store.layers._undos.clear()
+        store.layers._past_counts.clear()
         with mode():
             results.append([read(store, *arguments) for arguments in reads])
     for arguments, ours, reference in zip(reads, *results, strict=True):

@@ -28,7 +28,7 @@ from revstore import errors
 from revstore.common.steps import finish
 from revstore.errors import CorruptionError, FormatError, StorageError
 from revstore.interfaces.backend import Backend
-from revstore.state.mvcc import counts, history, undo
+from revstore.state.mvcc import counts, history, past_counts
 from revstore.state.mvcc.flush import FlushJob
 from revstore.state.mvcc.history import PAGE_BYTES
 from revstore.state.mvcc.options import StoreOptions
@@ -126,7 +126,7 @@ def test_counts_at_old_revisions(
     store: Store, monkeypatch: pytest.MonkeyPatch, changes_max: int
 ) -> None:
     """An old count is exact, and reads no rows unless too much has changed since."""
-    monkeypatch.setattr(undo, "STEP_CHANGES", changes_max)
+    monkeypatch.setattr(past_counts, "STEP_CHANGES", changes_max)
     random, live, states = Random(2), set(), {}
     keys = [b"%d" % number for number in range(8)]
     for step in range(30):
@@ -153,8 +153,8 @@ def test_counts_at_old_revisions(
 @pytest.mark.parametrize("keys_max", [3, 1000])
 def test_old_counts_across_flushes(store, monkeypatch, keys_max):
     """The changes since a revision are read in steps, and only once."""
-    monkeypatch.setattr(undo, "STEP_CHANGES", 4)
-    monkeypatch.setattr(undo, "KEYS_MAX", keys_max)
+    monkeypatch.setattr(past_counts, "STEP_CHANGES", 4)
+    monkeypatch.setattr(past_counts, "KEYS_MAX", keys_max)
     put_keys(store, *(b"%02d" % number for number in range(0, 60, 2)))
     query = RangeQuery(b"1", b"5", revision=store.revision, count_only=True)
     for number in range(0, 60, 6):

@@ -15,7 +15,7 @@ from revstore.requests import Tag
 from revstore.state.mvcc import write
 from revstore.state.mvcc.query import RangeQuery
 from revstore.state.mvcc.view import MidTxnView
-from revstore.state.watch.delivery_and_catchup import WatchOptions
+from revstore.state.watch.hub import WatchOptions
 from revstore.types import ApplyResult
 from tests.replica.virtual import VirtualShell
 from tests.support.lease_keys import lease_keys

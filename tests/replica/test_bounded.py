@@ -13,7 +13,7 @@ from revstore import errors
 from revstore.interfaces.backend import Pair
 from revstore.proto import rpc_pb2 as r
 from revstore.state.mvcc.layers import COUNT_KEYS, PAGE_ROWS
-from revstore.state.mvcc.undo import STEP_CHANGES
+from revstore.state.mvcc.past_counts import STEP_CHANGES
 from revstore_memory.backend import MemorySnapshot
 from tests.api.member import FakeMember
 

@@ -11,7 +11,7 @@ from revstore.interfaces.consensus import Message, MessageType
 from revstore.proto import membership_pb2, rpc_pb2
 from revstore.replica import ids
 from revstore.replica import repair_files as files
-from revstore.replica.health import decode_health, describe_health, encode_health
+from revstore.replica.peer_status import decode_status, describe_status, encode_status
 from revstore.replica.peers.codec import decode_message
 from revstore.replica.startup.bootstrap import RejoinInfo, announce
 from revstore.requests import MemberChange, MemberChangeKind, Tag
@@ -285,7 +285,7 @@ def test_only_a_leader_with_a_spare_quorum_is_healthy(cluster: VirtualCluster) -
     """A repair needs a leader whose active voters are a quorum without the member."""
 
     def may_repair(name: str, damaged: str) -> bool:
-        health = decode_health(encode_health(describe_health(cluster[name].replica)))
+        health = decode_status(encode_status(describe_status(cluster[name].replica)))
         return health is not None and health.has_quorum_without(cluster[damaged].id)
 
     assert may_repair("a", "c")
@@ -298,7 +298,7 @@ def test_only_a_leader_with_a_spare_quorum_is_healthy(cluster: VirtualCluster) -
     cluster["a"].replica.stop()
     assert not may_repair("a", "b")
     member_list = rpc_pb2.MemberListResponse(members=cluster["c"].replica.members())
-    assert decode_health(member_list.SerializeToString()) is None
+    assert decode_status(member_list.SerializeToString()) is None
 
 
 def test_log_ids_show_replacements() -> None:

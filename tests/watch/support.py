@@ -10,7 +10,7 @@ from revstore.common.steps import Steps
 from revstore.proto import rpc_pb2
 from revstore.state.mvcc.store import Store
 from revstore.state.mvcc.tables import KEYSPACES
-from revstore.state.watch.delivery_and_catchup import WatchHub, WatchOptions
+from revstore.state.watch.hub import WatchHub, WatchOptions
 from revstore.state.watch.stream import WatchStream
 from revstore.types import Event
 from revstore_memory.backend import MemoryBackend

@@ -32,7 +32,7 @@ from revstore.interfaces.peers import PeerHandler
 from revstore.interfaces.ports import Clock
 from revstore.interfaces.wal import Wal
 from revstore.replica.backend_copy import BackendCopy
-from revstore.replica.health import KnownMember, PeerHealth, known_members
+from revstore.replica.peer_status import KnownMember, PeerStatus, known_members
 from revstore.replica.replica import Replica
 from revstore.replica.settings import MemberSettings
 from revstore.replica.snapshot_inbox import Inbox
@@ -116,8 +116,8 @@ class Host(Protocol):
     def open_log(self) -> AbstractContextManager[Wal]: ...
     def open_backend(self) -> Backend: ...
     async def sleep(self, time_s: float) -> None: ...
-    async def ask(self, urls: Collection[str]) -> list[PeerHealth]: ...
-    async def fetch(self, source: PeerHealth, copy: BackendCopy) -> None: ...
+    async def ask(self, urls: Collection[str]) -> list[PeerStatus]: ...
+    async def fetch(self, source: PeerStatus, copy: BackendCopy) -> None: ...
 
 
 def encode_contacts(replica: Replica) -> bytes:
@@ -335,8 +335,8 @@ class Repair:
             await host.sleep(settings.election_timeout_s / 2)
 
     def _sources(
-        self, responses: list[PeerHealth], copy: BackendCopy | None
-    ) -> Iterator[tuple[PeerHealth, int]]:
+        self, responses: list[PeerStatus], copy: BackendCopy | None
+    ) -> Iterator[tuple[PeerStatus, int]]:
         """Yield this cluster's members, the leader first, and their ID for this one."""
         identity = self._identity(copy)
         for health in sorted(responses, key=lambda health: not health.active):
@@ -355,7 +355,7 @@ class Repair:
         return (contacts.member_id, contacts.cluster_id) if contacts else None
 
     def _why_unknown(
-        self, responses: list[PeerHealth], copy: BackendCopy | None
+        self, responses: list[PeerStatus], copy: BackendCopy | None
     ) -> str:
         """Return the obstacle for the case that no peer is a source."""
         member_id, cluster_id = self._identity(copy) or (0, 0)
@@ -386,7 +386,7 @@ class Repair:
         missing = self._files.missing_bytes(needs, keep_damaged=False)
         return f"its disk needs {missing} more free bytes" if missing else ""
 
-    async def _fetch(self, source: PeerHealth, copy: BackendCopy) -> str:
+    async def _fetch(self, source: PeerStatus, copy: BackendCopy) -> str:
         try:
             await self._host.fetch(source, copy)
         except RevstoreError as exc:

@@ -28,7 +28,7 @@ from revstore.state.apply.entries import decode_log_id
 from revstore.state.auth.store import AuthStore
 from revstore.state.lease.lessor import Lessor
 from revstore.state.mvcc.store import Store
-from revstore.state.watch.delivery_and_catchup import WatchHub
+from revstore.state.watch.hub import WatchHub
 from revstore.types import ApplyResult
 from revstore.version import CLUSTER_VERSION, ETCD_API_VERSION
 

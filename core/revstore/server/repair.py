@@ -25,8 +25,8 @@ from revstore.interfaces.peers import IncomingStream, Lane, PeerHandler, PeerOpt
 from revstore.interfaces.wal import Wal
 from revstore.plugin.manager import PluginManager
 from revstore.replica.backend_copy import BackendCopy
-from revstore.replica.health import HEALTH_REQUEST, PeerHealth, decode_health
 from revstore.replica.mode import server_mode
+from revstore.replica.peer_status import STATUS_REQUEST, PeerStatus, decode_status
 from revstore.replica.peers.calls import PeerCalls
 from revstore.replica.peers.peering import CALL, PeerSettings
 from revstore.replica.peers.snapshot_streams import receive_snapshot
@@ -176,18 +176,18 @@ class Repairs:
         options = dict(choice.options)
         return self._plugins.make_backend(choice.name, path, KEYSPACES, options)
 
-    async def ask(self, urls: Collection[str]) -> list[PeerHealth]:
+    async def ask(self, urls: Collection[str]) -> list[PeerStatus]:
         return [*filter(None, await asyncio.gather(*map(self._ask, sorted(urls))))]
 
-    async def _ask(self, url: str) -> PeerHealth | None:
+    async def _ask(self, url: str) -> PeerStatus | None:
         assert self._peers is not None
         transport, tls = self._peers.transport, self._peers.tls
         with suppress(TransportError):
-            response = await transport.ask(url, HEALTH_REQUEST, tls, ASK_TIMEOUT_S)
-            return decode_health(response)
+            response = await transport.ask(url, STATUS_REQUEST, tls, ASK_TIMEOUT_S)
+            return decode_status(response)
         return None
 
-    async def fetch(self, source: PeerHealth, copy: BackendCopy) -> None:
+    async def fetch(self, source: PeerStatus, copy: BackendCopy) -> None:
         assert self._peers is not None
         peers, peer, random = self._peers, source.member_id, SystemRandom()
         member_id, cluster_id = decode_metadata(copy.wal.recovery().metadata)

@@ -37,7 +37,7 @@ from revstore.interfaces.peers import (
     PeerTransport,
 )
 from revstore.proto import membership_pb2, rpc_pb2
-from revstore.replica import health
+from revstore.replica import peer_status
 from revstore.replica.peers.calls import FIRST_BYTE
 from revstore.replica.peers.codec import MessageEncoder, decode_message, message_lane
 from revstore.replica.peers.snapshot_streams import SnapshotStreams
@@ -346,10 +346,10 @@ class Peering(PeerHandler):
         return REMOVED if self._replica.membership.removal.rejects(member) else ""
 
     def on_question(self, question: bytes) -> bytes:
-        """Return the member list to a member that wants to join, or our health."""
+        """Return the member list to a member that wants to join, or our status."""
         replica = self._replica
-        if question == health.HEALTH_REQUEST:
-            return health.encode_health(health.describe_health(replica))
+        if question == peer_status.STATUS_REQUEST:
+            return peer_status.encode_status(peer_status.describe_status(replica))
         if question != MEMBER_LIST_REQUEST:
             return replica.on_question(question) if replica.on_question else b""
         response = rpc_pb2.MemberListResponse(members=replica.members())

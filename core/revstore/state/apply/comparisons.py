@@ -54,8 +54,8 @@ class Prescans:
                 yield
             for compare in plan.compares:
                 if compare.range_end and _size(compare) <= _COMPARE_BYTES_MAX:
-                    witness, holds = yield from _scan(txn.view, compare)
-                    self._results[compare] = txn.head, witness, holds
+                    sample, holds = yield from _scan(txn.view, compare)
+                    self._results[compare] = txn.head, sample, holds
                     if len(self._results) > PRESCANS_MAX:
                         del self._results[next(iter(self._results))]
 
@@ -63,8 +63,8 @@ class Prescans:
         """Evaluate at the current revision; return None if a scan is needed."""
         store = self._store
         span = bounds(compare.key, compare.range_end)
-        revision, witness, held = self._results.get(compare, (0, b"", False))
-        row = view.get(witness) if witness else None
+        revision, sample, held = self._results.get(compare, (0, b"", False))
+        row = view.get(sample) if sample else None
         if row is None or span is None:
             return None
         if not holds_for_key(compare, row):
@@ -121,10 +121,10 @@ def all_hold(
 
 
 def _scan(view: View, compare: ComparePlan) -> Steps[tuple[bytes, bool]]:
-    """Return a witness, and whether the comparison holds for all keys in its range.
+    """Return a sample key, and whether the comparison holds for all keys in its range.
 
-    The witness is a key that fails the comparison or, if all pass, any key in the
-    range. An empty range has no witness and is treated like a missing key.
+    The sample is a key that fails the comparison or, if all pass, any key in the
+    range. An empty range has no sample and is treated like a missing key.
     """
     position, hi = bounds(compare.key, compare.range_end) or (None, None)
     last = None

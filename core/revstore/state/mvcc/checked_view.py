@@ -5,7 +5,7 @@ Invariants:
 1. A row is returned only if it matches its checksum, and only in key order.
 2. A key or range is reported empty only if a scan finds nothing, and the rows on both
    sides of it are intact and really are on both sides. That fails if a damaged key or
-   index misled the search. For a key, the ``KeyFilter`` may be the witness instead.
+   index misled the search. For a key, the ``KeyFilter`` may confirm that instead.
 3. A scan of a whole keyspace ends normally only if the rows add up to the tally. A small
    keyspace is compared with its tally before its first read.
 4. Damage is passed to ``report`` before it is raised.

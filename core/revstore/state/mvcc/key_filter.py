@@ -1,6 +1,6 @@
 """A Bloom filter of the keys in CURRENT, which confirms most misses cheaply.
 
-It is a second witness, and never answers a read by itself (docs/design/checksums.md).
+It only confirms an absence, and never answers a read by itself (docs/design/checksums.md).
 
 Invariants:
 

@@ -25,10 +25,10 @@ from revstore.state.mvcc.checked_view import CheckedView
 from revstore.state.mvcc.counts import CountCache
 from revstore.state.mvcc.history import BLOCK_ROWS, PAGE_BYTES
 from revstore.state.mvcc.overlay import Overlay
+from revstore.state.mvcc.past_counts import REVISIONS_MAX, PastCounts
 from revstore.state.mvcc.records import RANGES, decode_key, strip_values
 from revstore.state.mvcc.tables import CURRENT
 from revstore.state.mvcc.tombstones import RangeTombstone, remove_row
-from revstore.state.mvcc.undo import REVISIONS_MAX, Undo
 from revstore.types import Event
 
 MISSING: bytes = bytes(bytearray(b"\x00missing\x00"))
@@ -52,7 +52,7 @@ class Layers:
         self.snapshot = snapshot
         self.base = base
         self._counts = CountCache(snapshot)
-        self._undos: dict[int, Undo] = {}
+        self._past_counts: dict[int, PastCounts] = {}
         self.active = Overlay()
         self.flushing: Overlay | None = None
         self.tombstones: list[RangeTombstone] = []
@@ -172,13 +172,13 @@ class Layers:
         # Cached counts hold only for the read view that they were taken from.
         if self._counts.snapshot is not self.snapshot:
             self._counts = CountCache(self.snapshot)
-        undo = None
+        past = None
         overlays = self._overlays()
         is_known = True
         if revision is not None and revision < self.base:
-            undo = self._undo_for(revision)
+            past = self._past_counts_at(revision)
             overlays = []
-            is_known = undo.maybe_catch_up(self.snapshot, self.base)
+            is_known = past.maybe_catch_up(self.snapshot, self.base)
         # If the stored count cannot be corrected, the rows have to be read.
         if not is_known or self.has_tombstones(revision):
             rows, resume = self.page(lo, hi, revision, PAGE_ROWS, keys_only=True)
@@ -188,18 +188,20 @@ class Layers:
             stop = layer.cut_count(lo, stop, COUNT_KEYS)
         total, resume = self._counts.count_some(lo, stop, COUNT_KEYS)
         end = stop if resume is None else resume
-        if undo is not None:
-            total += undo.delta(lo, end)
+        if past is not None:
+            total += past.delta(lo, end)
         for layer in overlays:
             total += layer.count_delta(lo, end, revision)
         return total, None if end == hi else end
 
-    def _undo_for(self, revision: int) -> Undo:
-        undo = self._undos.pop(revision, None) or Undo(revision)
-        if len(self._undos) == REVISIONS_MAX:
-            del self._undos[next(iter(self._undos))]  # The least recently used.
-        self._undos[revision] = undo
-        return undo
+    def _past_counts_at(self, revision: int) -> PastCounts:
+        past = self._past_counts.pop(revision, None) or PastCounts(revision)
+        if len(self._past_counts) == REVISIONS_MAX:
+            del self._past_counts[
+                next(iter(self._past_counts))
+            ]  # The least recently used.
+        self._past_counts[revision] = past
+        return past
 
     def _overlays(self) -> list[Overlay]:
         """Return the overlays that have changed a key, oldest first."""

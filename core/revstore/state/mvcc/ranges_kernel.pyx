@@ -230,7 +230,7 @@ def split_by_revision(list pairs, long long revision):
 
 
 def created_and_deleted(list pairs):
-    """Python: ``undo._created_and_deleted``."""
+    """Python: ``past_counts._created_and_deleted``."""
     cdef list created = []
     cdef list deleted = []
     cdef bytes row_key, encoded

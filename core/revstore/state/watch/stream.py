@@ -16,7 +16,7 @@ from revstore.state.watch.encode import CANCELED, CREATED, NO_WATCH_ID, id_field
 from revstore.state.watch.watcher import DELETES, PUTS, Spec, Watcher, WatchSink
 
 if TYPE_CHECKING:
-    from revstore.state.watch.delivery_and_catchup import WatchHub
+    from revstore.state.watch.hub import WatchHub
 
 DUPLICATE_ID = "mvcc: duplicate watch ID provided on the WatchStream"
 EMPTY_RANGE = "mvcc: watcher range is empty"

@@ -8,7 +8,7 @@ import msgspec
 
 from revstore.replica.replica import Replica
 
-HEALTH_REQUEST = b"health"
+STATUS_REQUEST = b"health"
 
 
 class KnownMember(msgspec.Struct, frozen=True):
@@ -19,7 +19,7 @@ class KnownMember(msgspec.Struct, frozen=True):
     has_started: bool
 
 
-class PeerHealth(msgspec.Struct, frozen=True):
+class PeerStatus(msgspec.Struct, frozen=True):
     """A running member's view of its cluster."""
 
     member_id: int
@@ -59,14 +59,14 @@ def known_members(replica: Replica) -> tuple[KnownMember, ...]:
     )
 
 
-def describe_health(replica: Replica) -> PeerHealth | None:
+def describe_status(replica: Replica) -> PeerStatus | None:
     """Return this member's response, or None if it cannot help with a repair."""
     if replica.stopped or not replica.consensus.capabilities.rebuild:
         return None
     status = replica.consensus.status()
     conf = status.conf_state
     active = {row.id for row in status.progress if row.recent_active}
-    return PeerHealth(
+    return PeerStatus(
         replica.member_id,
         replica.cluster_id,
         known_members(replica),
@@ -77,14 +77,14 @@ def describe_health(replica: Replica) -> PeerHealth | None:
     )
 
 
-def encode_health(health: PeerHealth | None) -> bytes:
-    """Encode a response to ``HEALTH_REQUEST``."""
+def encode_status(health: PeerStatus | None) -> bytes:
+    """Encode a response to ``STATUS_REQUEST``."""
     return b"" if health is None else msgspec.msgpack.encode(health)
 
 
-def decode_health(response: bytes) -> PeerHealth | None:
+def decode_status(response: bytes) -> PeerStatus | None:
     """Decode a response. etcd and older releases send something else, or nothing."""
     try:
-        return msgspec.msgpack.decode(response, type=PeerHealth)
+        return msgspec.msgpack.decode(response, type=PeerStatus)
     except msgspec.MsgspecError:
         return None

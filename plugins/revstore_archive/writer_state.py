@@ -26,7 +26,7 @@ def open_backup(feed: Feed) -> OpenBackup:
 
 
 @dataclass(eq=False)
-class Tenure:
+class WriterState:
     """Lasts from a takeover until the member stops writing to the span."""
 
     # Written by ``Segments``.
@@ -36,7 +36,7 @@ class Tenure:
     sizes: deque[tuple[int, int]] = field(
         default_factory=lambda: deque(maxlen=SIZES_MAX)
     )
-    """The numbers and uncompressed sizes of new segments, for ``Upkeep`` to take."""
+    """The numbers and uncompressed sizes of new segments, for ``Maintenance`` to take."""
     deposed_at: float = inf
     """When the member was found not to lead, by the monotonic clock."""
 
@@ -44,7 +44,7 @@ class Tenure:
     base: BaseHeader | None = None
     """The span's newest base, once that is known."""
 
-    # Written by ``Upkeep``.
+    # Written by ``Maintenance``.
     unproved_since_us: int | None = None
     """None while the last check has shown that the span restores up to ``tail``."""
     broken: BaseHeader | None = None

@@ -18,15 +18,15 @@ from revstore_archive.objects import DamagedObjectError
 from revstore_archive.options import Options
 from revstore_archive.pieces import single
 from revstore_archive.retention import Retention, delete_unfinished
-from revstore_archive.tenure import Tenure
 from revstore_archive.times import now_us
+from revstore_archive.writer_state import WriterState
 
 LOG = get_logger(__name__)
 
 WARNING_INTERVAL_S = 3600.0
 
 
-class Upkeep:
+class Maintenance:
     """Call ``step`` from one thread."""
 
     def __init__(
@@ -34,89 +34,93 @@ class Upkeep:
         options: Options,
         bases: Bases,
         retention: Retention,
-        current: Callable[[], Tenure | None],
+        current: Callable[[], WriterState | None],
     ) -> None:
-        """``current`` returns the tenure, while the member may upload."""
+        """``current`` returns the writer's state, while the member may upload."""
         self._options = options
         self._bases = bases
         self._retention = retention
         self._current = current
-        self._tenure: Tenure | None = None
+        self._writer_state: WriterState | None = None
         self._chain: Chain | None = None
         self._check_at = self._warned_at = -inf
         self._merged_to = -1
         """No merge is due before the head has moved from here."""
         self._is_new_chain = False
-        self._swept: tuple[Tenure, int] | None = None
+        self._swept: tuple[WriterState, int] | None = None
         self.holes = 0
         self.checked_us = 0
 
     def step(self) -> bool:
         """Do one piece of work; return whether there may be more."""
-        if (tenure := self._current()) is None:
+        if (state := self._current()) is None:
             return False
         # Abandoned parts go first, because they may take the room for the next base.
-        if (attempt := (tenure, self._bases.abandoned)) != self._swept:
+        if (attempt := (state, self._bases.abandoned)) != self._swept:
             self._swept = attempt
-            archive, span, bases = self._options.archive, tenure.span, self._bases
+            archive, span, bases = self._options.archive, state.span, self._bases
             self._clean_up(
                 lambda: delete_unfinished(archive, span, lambda: bases.uploading)
             )
-        if (base := tenure.base) is None or base is tenure.broken:
+        if (base := state.base) is None or base is state.broken:
             return False
         chain = self._chain
         try:
-            if chain is None or tenure is not self._tenure or chain.base is not base:
-                self._chain = chain = Chain(self._options.archive, tenure.span, base)
+            if (
+                chain is None
+                or state is not self._writer_state
+                or chain.base is not base
+            ):
+                self._chain = chain = Chain(self._options.archive, state.span, base)
                 self._merger, self._is_new_chain = Merger(chain), True
-                self._tenure, self._check_at, self._merged_to = tenure, -inf, -1
-            while tenure.sizes:
-                number, size = tenure.sizes.popleft()
+                self._writer_state, self._check_at, self._merged_to = state, -inf, -1
+            while state.sizes:
+                number, size = state.sizes.popleft()
                 chain.sizes[single(number).path] = size
             is_due = native.monotonic() >= self._check_at
-            if is_due and not self._check(tenure, chain):
+            if is_due and not self._check(state, chain):
                 return False
         except BaseException:
-            tenure.unproved_since_us = tenure.unproved_since_us or now_us()
+            state.unproved_since_us = state.unproved_since_us or now_us()
             raise
         if is_due:
             self._clean_up(lambda: self._tidy(chain))
-        return self._merge(tenure, chain) or is_due
+        return self._merge(state, chain) or is_due
 
-    def _check(self, tenure: Tenure, chain: Chain) -> bool:
+    def _check(self, state: WriterState, chain: Chain) -> bool:
         """Return whether the span restores; if not, ask for a new base."""
         while True:
             try:
-                chain.check(tenure.tail.number)
+                chain.check(state.tail.number)
                 break
             except (ConfigError, DamagedObjectError) as exc:
                 if not chain.reload():
-                    self._on_hole(tenure, chain, exc)
+                    self._on_hole(state, chain, exc)
                     return False
-        if tenure.broken is not None:
+        if state.broken is not None:
             LOG.warn(
                 "the archive restores again, from a new base backup", span=chain.span
             )
         self._check_at = native.monotonic() + self._options.check_interval_s
         self.checked_us = now_us()
-        tenure.broken = tenure.unproved_since_us = None
+        state.broken = state.unproved_since_us = None
         return True
 
-    def _on_hole(self, tenure: Tenure, chain: Chain, problem: Exception) -> None:
-        since_us = tenure.unproved_since_us or now_us()
-        tenure.unproved_since_us = min(since_us, chain.base.time_us)
-        if catalog.is_overtaken(chain.archive, chain.span, tenure.tail.number + 1):
-            tenure.is_overtaken = True
+    def _on_hole(self, state: WriterState, chain: Chain, problem: Exception) -> None:
+        since_us = state.unproved_since_us or now_us()
+        state.unproved_since_us = min(since_us, chain.base.time_us)
+        if catalog.is_overtaken(chain.archive, chain.span, state.tail.number + 1):
+            state.is_overtaken = True
         else:
             self.holes += 1
             LOG.warn(
                 "the archive cannot be restored; taking a new base backup",
                 reason=f"{problem}",
             )
-        tenure.broken = chain.base
+        state.broken = chain.base
 
-    def _merge(self, tenure: Tenure, chain: Chain) -> bool:
-        if (head := tenure.head) == self._merged_to:
+    def _merge(self, state: WriterState, chain: Chain) -> bool:
+        if (head := state.head) == self._merged_to:
             return False
         self._merged_to = head  # After a failure, too, wait for the next head.
         try:
@@ -124,7 +128,7 @@ class Upkeep:
                 return False
         except (ConfigError, DamagedObjectError) as exc:
             if not chain.reload():
-                self._on_hole(tenure, chain, exc)
+                self._on_hole(state, chain, exc)
             return False
         self._merged_to = -1
         self._clean_up(self._merger.delete_replaced)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from revstore.interfaces.external_log import LogHead
 
 
-class Witness:
+class FailureDetector:
     """Trusts a leader only after seeing it write.
 
     A head that merely names a leader may belong to a copy of the store, in which that

@@ -15,12 +15,12 @@ from revstore.state.mvcc.tables import CHANGES, revision_prefix
 
 STEP_CHANGES = 2048
 KEYS_MAX = 4096
-"""An ``Undo`` gives up once it has more keys than this."""
+"""A ``PastCounts`` gives up once it has more keys than this."""
 REVISIONS_MAX = 16
-"""Number of revisions for which to keep an ``Undo``."""
+"""Number of revisions for which to keep a ``PastCounts``."""
 
 
-class Undo:
+class PastCounts:
     """The keys created and deleted after a revision. It outlasts read views, because
     history after a readable revision never changes."""
 

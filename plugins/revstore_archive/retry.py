@@ -22,7 +22,7 @@ DELAY_MIN_S, DELAY_MAX_S = 0.2, 10.0
 POLL_S = 0.2
 
 
-def patiently(
+def with_retries(
     call: Callable[[], T],
     on_wait: Callable[[TransientError], None],
     is_hurried: Callable[[], bool] = lambda: False,
@@ -44,7 +44,7 @@ def patiently(
         delay_s = min(2 * delay_s, DELAY_MAX_S)
 
 
-class PatientBucket(Bucket):
+class RetryingBucket(Bucket):
     """A bucket for commands, which have no other way to try again."""
 
     def __init__(self, bucket: Bucket, report: Callable[[str], None]) -> None:
@@ -60,7 +60,7 @@ class PatientBucket(Bucket):
         # A request blocks its thread, and only the main thread handles Ctrl-C.
         is_direct = not self.is_remote or current_thread() is not main_thread()
         run = map if is_direct else prefetch
-        (result,) = run(lambda each: patiently(each, self._on_wait), [call])
+        (result,) = run(lambda each: with_retries(each, self._on_wait), [call])
         self._has_responded = True
         if self._is_waiting:
             self._is_waiting = False
