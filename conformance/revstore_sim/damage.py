@@ -7,8 +7,8 @@ from functools import partial
 
 from revstore.interfaces.backend import KeyspaceBatch
 from revstore.interfaces.consensus import Message, MessageType
-from revstore.replica.peer_status import describe_status
-from revstore.replica.repair import SETTLE_TIMEOUTS, SUSPECT
+from revstore.replica.damage.peer_status import describe_status
+from revstore.replica.damage.repair import SETTLE_TIMEOUTS, SUSPECT
 from revstore.state.mvcc.scrub import check_view
 from revstore.state.mvcc.tables import CHANGES, CURRENT, LEASE
 from revstore_conformance.simulated_disk import SimulatedFiles

@@ -6,12 +6,12 @@ from collections.abc import Sequence
 
 from revstore.errors import CorruptionError
 from revstore.interfaces.consensus import Message
-from revstore.replica import rebuild, repair
-from revstore.replica.backend_copy import BackendCopy
-from revstore.replica.rebuild import REPLICATION_TYPES, Rebuild, RebuildService
-from revstore.replica.repair import Damage, Repair
+from revstore.replica.damage import rebuild, repair
+from revstore.replica.damage.backend_copy import BackendCopy
+from revstore.replica.damage.rebuild import REPLICATION_TYPES, Rebuild, RebuildService
+from revstore.replica.damage.repair import Damage, Repair
+from revstore.replica.damage.scrubber import Scrubber
 from revstore.replica.replica import Replica
-from revstore.replica.scrubber import Scrubber
 from revstore.replica.shell_interface import GuardedShell
 from revstore.requests import OnResponse
 from revstore.state.mvcc import checked_view

@@ -27,7 +27,7 @@ from revstore.interfaces.backend import (
 )
 from revstore.interfaces.consensus import Consensus, ConsensusStart
 from revstore.interfaces.wal import OnDurable
-from revstore.replica.repair import OUTDATED, SUSPECT
+from revstore.replica.damage.repair import OUTDATED, SUSPECT
 from revstore.state.mvcc.tables import META
 from revstore.types import Entry, HardState
 from revstore_conformance.simulated_disk import Operation, PowerCut, SimulatedFiles

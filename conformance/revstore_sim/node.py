@@ -23,11 +23,11 @@ from revstore.errors import (
     DivergedError,
     OutdatedError,
 )
-from revstore.replica import repair
 from revstore.replica.batching import Pump
+from revstore.replica.damage import repair
+from revstore.replica.damage.peer_status import PeerStatus
 from revstore.replica.ids import member_id
 from revstore.replica.mode import Mode, server_mode
-from revstore.replica.peer_status import PeerStatus
 from revstore.replica.replica import Replica
 from revstore.replica.settings import MemberSettings, PluginChoice
 from revstore.replica.startup.bootstrap import (

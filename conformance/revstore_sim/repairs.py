@@ -15,12 +15,16 @@ from typing import TYPE_CHECKING, Any
 from revstore.errors import CorruptionError, RevstoreError, StorageError, TransportError
 from revstore.interfaces.backend import Backend
 from revstore.interfaces.wal import Wal
-from revstore.replica import repair
-from revstore.replica.backend_copy import BackendCopy
-from revstore.replica.peer_status import STATUS_REQUEST, PeerStatus, decode_status
+from revstore.replica.damage import repair
+from revstore.replica.damage.backend_copy import BackendCopy
+from revstore.replica.damage.peer_status import (
+    STATUS_REQUEST,
+    PeerStatus,
+    decode_status,
+)
+from revstore.replica.damage.rebuild import COPY
+from revstore.replica.damage.repair import Damage, Repair, Sizes
 from revstore.replica.peers.calls import PeerCalls
-from revstore.replica.rebuild import COPY
-from revstore.replica.repair import Damage, Repair, Sizes
 from revstore.replica.snapshots import IncomingSnapshot
 from revstore.replica.startup.bootstrap import RejoinInfo
 from revstore.state.mvcc.tables import KEYSPACES

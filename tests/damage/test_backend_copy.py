@@ -27,10 +27,11 @@ from revstore.interfaces.peers import Lane, PeerHandler, PeerOptions
 from revstore.offline.check import check
 from revstore.plugin.manager import PluginManager
 from revstore.proto import rpc_pb2
-from revstore.replica import repair, snapshots
-from revstore.replica.peer_status import describe_status, encode_status
+from revstore.replica import snapshots
+from revstore.replica.damage import repair
+from revstore.replica.damage.peer_status import describe_status, encode_status
+from revstore.replica.damage.repair_files import RepairFiles
 from revstore.replica.peers.peering import PeerSettings
-from revstore.replica.repair_files import RepairFiles
 from revstore.replica.settings import MemberSettings, PluginChoice
 from revstore.replica.snapshot_inbox import FileInbox
 from revstore.replica.snapshots import OutgoingSnapshot

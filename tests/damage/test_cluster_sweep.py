@@ -21,7 +21,7 @@ from typing import NamedTuple
 
 import pytest
 
-from revstore.replica.repair import HISTORY
+from revstore.replica.damage.repair import HISTORY
 from tests.damage import members
 from tests.support.cluster import Cluster, MemberProcess
 from tests.support.damage import KINDS, damage, files_by_kind
@@ -37,7 +37,7 @@ FLAGS = (
 )
 EAGER_SCRUB = """
 import runpy, sys
-from revstore.replica import scrubber
+from revstore.replica.damage import scrubber
 scrubber.TIME_SHARE_MAX = 0.5
 del sys.argv[0]
 runpy.run_path(sys.argv[0], run_name="__main__")

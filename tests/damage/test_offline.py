@@ -27,8 +27,8 @@ from revstore.offline.restore import restore_snapshot
 from revstore.offline.salvage import Salvage, salvage
 from revstore.plugin.manager import PluginManager
 from revstore.proto import rpc_pb2
-from revstore.replica import repair
-from revstore.replica import repair_files as files
+from revstore.replica.damage import repair
+from revstore.replica.damage import repair_files as files
 from revstore.replica.settings import MemberSettings, PluginChoice
 from revstore.replica.startup.datadir import has_data
 from revstore.requests import Tag

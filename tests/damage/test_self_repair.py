@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from revstore.replica import repair
-from revstore.replica import repair_files as files
+from revstore.replica.damage import repair
+from revstore.replica.damage import repair_files as files
 from tests.damage import members
 from tests.support.cluster import Cluster, MemberProcess
 from tests.support.damage import digest, flip_pattern

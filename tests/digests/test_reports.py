@@ -13,7 +13,7 @@ from revstore import errors
 from revstore.proto import rpc_pb2 as r
 from revstore.proto.auth_pb2 import Permission, Role, User
 from revstore.replica.agreement import differences, digests, hashes
-from revstore.replica.corruption import WHOLE_CLUSTER
+from revstore.replica.damage.corruption import WHOLE_CLUSTER
 from revstore.requests import Tag
 from revstore.state.lease.apply import apply_checkpoint, apply_grant
 from tests.replica.cluster import VirtualCluster

@@ -9,8 +9,12 @@ import pytest
 
 from revstore import errors
 from revstore.proto import rpc_pb2 as r
-from revstore.replica import corruption
-from revstore.replica.corruption import WHOLE_CLUSTER, ComparisonResult, HashReport
+from revstore.replica.damage import corruption
+from revstore.replica.damage.corruption import (
+    WHOLE_CLUSTER,
+    ComparisonResult,
+    HashReport,
+)
 from revstore.replica.replica import Replica
 from revstore.requests import Tag
 from tests.replica.cluster import MakeCluster, VirtualCluster

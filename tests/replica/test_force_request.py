@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from revstore.replica.auto_membership.forcing import ForceRequest
-from revstore.replica.repair import FORCED
-from revstore.replica.repair_files import RepairFiles
+from revstore.replica.damage.repair import FORCED
+from revstore.replica.damage.repair_files import RepairFiles
 
 
 def start(path, number):

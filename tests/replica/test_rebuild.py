@@ -10,8 +10,12 @@ from revstore.errors import UNHEALTHY, ConfigError
 from revstore.interfaces.consensus import Message, MessageType
 from revstore.proto import membership_pb2, rpc_pb2
 from revstore.replica import ids
-from revstore.replica import repair_files as files
-from revstore.replica.peer_status import decode_status, describe_status, encode_status
+from revstore.replica.damage import repair_files as files
+from revstore.replica.damage.peer_status import (
+    decode_status,
+    describe_status,
+    encode_status,
+)
 from revstore.replica.peers.codec import decode_message
 from revstore.replica.startup.bootstrap import RejoinInfo, announce
 from revstore.requests import MemberChange, MemberChangeKind, Tag

@@ -17,9 +17,9 @@ from revstore.errors import (
     TransportError,
 )
 from revstore.plugin.manager import PluginManager
-from revstore.replica import repair
-from revstore.replica import repair_files as files
-from revstore.replica.peer_status import describe_status, encode_status
+from revstore.replica.damage import repair
+from revstore.replica.damage import repair_files as files
+from revstore.replica.damage.peer_status import describe_status, encode_status
 from revstore.replica.peers.peering import PeerSettings
 from revstore.replica.settings import MemberSettings
 from revstore.server.asyncio_shell import AsyncNode

@@ -17,8 +17,8 @@ import revstore
 from revstore.errors import ConfigError, LockedError
 from revstore.offline.check import check
 from revstore.plugin.manager import PluginManager
-from revstore.replica import repair
-from revstore.replica import repair_files as files
+from revstore.replica.damage import repair
+from revstore.replica.damage import repair_files as files
 from revstore.replica.settings import PluginChoice
 from revstore.replica.startup.datadir import DataDir, has_data
 from tests.faults.nemesis import mount_tmpfs

@@ -183,7 +183,7 @@ def _add_overrides(
 
 
 def _add_stored_plugins(config: ConfigBuilder) -> None:
-    from revstore.replica.repair_files import find_manifest  # Slow to import.
+    from revstore.replica.damage.repair_files import find_manifest  # Slow to import.
 
     # Opening the directory reports these errors, or repairs their cause.
     with suppress(OSError, ValueError, StorageError):

@@ -58,8 +58,8 @@ from revstore.errors import (
     UsageError,
 )
 from revstore.plugin.manager import PluginManager
+from revstore.replica.damage.repair_files import check_in_place
 from revstore.replica.mode import EMBEDDED
-from revstore.replica.repair_files import check_in_place
 from revstore.replica.replica import Replica
 from revstore.replica.settings import MemberSettings
 from revstore.replica.startup.bootstrap import OpenMember, close_member, open_member

@@ -16,10 +16,10 @@ from revstore.errors import ConfigError, CorruptionError, DivergedError
 from revstore.interfaces.backend import Pair
 from revstore.offline.member_files import InspectionView, MemberFiles
 from revstore.plugin.manager import PluginManager
+from revstore.replica.damage.rebuild import is_rebuilding, publishes
+from revstore.replica.damage.repair import find_restriction
+from revstore.replica.damage.repair_files import RepairFiles
 from revstore.replica.external.cache import is_cache
-from revstore.replica.rebuild import is_rebuilding, publishes
-from revstore.replica.repair import find_restriction
-from revstore.replica.repair_files import RepairFiles
 from revstore.replica.snapshot_inbox import FileInbox
 from revstore.replica.startup.bootstrap import MemberStorage, check_log_range
 from revstore.replica.startup.conf_entries import draft_store

@@ -20,7 +20,7 @@ import msgspec
 from revstore.errors import ConfigError
 from revstore.interfaces.backend import Backend
 from revstore.offline.ownership import keeping_owner, warn_if_locked_out
-from revstore.replica import repair_files as files
+from revstore.replica.damage import repair_files as files
 from revstore.replica.settings import MemberSettings
 from revstore.replica.snapshot_inbox import FileInbox
 from revstore.replica.startup.bootstrap import PluginFactory, read_applied_index
@@ -46,7 +46,7 @@ class Identity(msgspec.Struct, frozen=True):
     member_id: int
     cluster_id: int
     log_id: int
-    """See ``revstore.replica.rebuild``: votes with a different log ID are ignored."""
+    """See ``revstore.replica.damage.rebuild``: votes with a different log ID are ignored."""
 
 
 class BuildResult(msgspec.Struct, frozen=True):

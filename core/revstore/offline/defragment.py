@@ -8,7 +8,7 @@ from pathlib import Path
 from revstore.common.file_kinds import wrong_kind
 from revstore.errors import ConfigError
 from revstore.offline.datadir import open_existing
-from revstore.replica.repair_files import check_in_place
+from revstore.replica.damage.repair_files import check_in_place
 from revstore.replica.startup.bootstrap import PluginFactory, read_applied_index
 from revstore.replica.startup.datadir import manifest_backend
 from revstore.replica.startup.stopped_member import (

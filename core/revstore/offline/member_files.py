@@ -16,7 +16,7 @@ from revstore.interfaces.backend import Backend, Pair, Snapshot
 from revstore.interfaces.inspection import BackendInspection, Gap, LogInspection
 from revstore.interfaces.wal import Wal, WalRecovery
 from revstore.plugin.manager import PluginManager
-from revstore.replica.repair_files import check_in_place
+from revstore.replica.damage.repair_files import check_in_place
 from revstore.replica.startup.datadir import ID_FILE, LOCK, MEMBER, check_ids
 from revstore.replica.startup.manifest import (
     MANIFEST,

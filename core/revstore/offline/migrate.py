@@ -44,9 +44,10 @@ from revstore.interfaces.wal import Wal
 from revstore.offline import datadir
 from revstore.offline.etcd_tail import check_tail
 from revstore.proto.raft_internal_pb2 import InternalRaftRequest
-from revstore.replica import ids, repair
+from revstore.replica import ids
+from revstore.replica.damage import repair
+from revstore.replica.damage.repair_files import check_in_place
 from revstore.replica.external.cache import is_cache
-from revstore.replica.repair_files import check_in_place
 from revstore.replica.settings import MemberSettings
 from revstore.replica.startup.bootstrap import PluginFactory
 from revstore.replica.startup.datadir import manifest_backend

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from revstore.common import logs
 from revstore.interfaces.consensus import Message
-from revstore.replica.rebuild import REPLICATION_TYPES, matches_published
+from revstore.replica.damage.rebuild import REPLICATION_TYPES, matches_published
 from revstore.replica.shared_state import ReplicaView
 
 LOG = logs.get(__name__)

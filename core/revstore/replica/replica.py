@@ -37,7 +37,14 @@ from revstore.replica.agreement.check import DigestCheck
 from revstore.replica.agreement.digests import Digests
 from revstore.replica.applier import Applier
 from revstore.replica.compaction import Compaction
-from revstore.replica.corruption import Corruption
+from revstore.replica.damage.corruption import Corruption
+from revstore.replica.damage.rebuild import (
+    VOTE_TYPES,
+    Rebuild,
+    RebuildService,
+    has_lost_log,
+)
+from revstore.replica.damage.scrubber import Scrubber
 from revstore.replica.external.roster import MEMBERSHIP_IS_AUTOMATIC
 from revstore.replica.flusher import Flusher
 from revstore.replica.forks import Forks
@@ -51,8 +58,6 @@ from revstore.replica.peers.calls import PeerCalls
 from revstore.replica.proposals import Proposer
 from revstore.replica.quota_and_defrag import Space
 from revstore.replica.reads import Reads
-from revstore.replica.rebuild import VOTE_TYPES, Rebuild, RebuildService, has_lost_log
-from revstore.replica.scrubber import Scrubber
 from revstore.replica.settings import MemberSettings
 from revstore.replica.shared_state import Parts, ReplicaView
 from revstore.replica.shell_interface import Shell

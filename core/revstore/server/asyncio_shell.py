@@ -31,11 +31,11 @@ from revstore.errors import (
 )
 from revstore.plugin.manager import PluginManager
 from revstore.proto.membership_pb2 import ClusterMemberAttrSetRequest as Announcement
-from revstore.replica import repair
 from revstore.replica.batching import Pump
+from revstore.replica.damage import repair
+from revstore.replica.damage.repair_files import RepairFiles
 from revstore.replica.mode import Mode, server_mode
 from revstore.replica.peers.peering import Peering, PeerSettings
-from revstore.replica.repair_files import RepairFiles
 from revstore.replica.replica import Replica
 from revstore.replica.settings import MemberSettings
 from revstore.replica.startup.bootstrap import (

@@ -23,9 +23,9 @@ from revstore.replica.auto_membership.newcomer import (
     opening_settings,
 )
 from revstore.replica.auto_membership.resident import Resident
+from revstore.replica.damage.repair_files import RepairFiles
 from revstore.replica.mode import Mode
 from revstore.replica.peers.peering import NO_CLUSTER, PeerSettings
-from revstore.replica.repair_files import RepairFiles
 from revstore.replica.settings import MemberSettings
 from revstore.replica.startup.bootstrap import JoinInfo
 from revstore.server import initial_restore

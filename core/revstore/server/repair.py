@@ -1,4 +1,4 @@
-"""Opens a server's member, and does the I/O for its repairs (``replica.repair``)."""
+"""Opens a server's member, and does the I/O for its repairs (``replica.damage.repair``)."""
 
 from __future__ import annotations
 
@@ -24,15 +24,19 @@ from revstore.interfaces.backend import Backend
 from revstore.interfaces.peers import IncomingStream, Lane, PeerHandler, PeerOptions
 from revstore.interfaces.wal import Wal
 from revstore.plugin.manager import PluginManager
-from revstore.replica.backend_copy import BackendCopy
+from revstore.replica.damage.backend_copy import BackendCopy
+from revstore.replica.damage.peer_status import (
+    STATUS_REQUEST,
+    PeerStatus,
+    decode_status,
+)
+from revstore.replica.damage.rebuild import COPY
+from revstore.replica.damage.repair import Damage, Repair
+from revstore.replica.damage.repair_files import RepairFiles
 from revstore.replica.mode import server_mode
-from revstore.replica.peer_status import STATUS_REQUEST, PeerStatus, decode_status
 from revstore.replica.peers.calls import PeerCalls
 from revstore.replica.peers.peering import CALL, PeerSettings
 from revstore.replica.peers.snapshot_streams import receive_snapshot
-from revstore.replica.rebuild import COPY
-from revstore.replica.repair import Damage, Repair
-from revstore.replica.repair_files import RepairFiles
 from revstore.replica.settings import MemberSettings
 from revstore.replica.startup.bootstrap import RejoinInfo
 from revstore.replica.startup.datadir import DataDir, has_data

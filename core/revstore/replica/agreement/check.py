@@ -28,7 +28,7 @@ from revstore.replica.agreement.digests import (
     encode_index,
 )
 from revstore.replica.agreement.hashes import HashCheck
-from revstore.replica.corruption import WHOLE_CLUSTER, Corruption
+from revstore.replica.damage.corruption import WHOLE_CLUSTER, Corruption
 from revstore.replica.peers.calls import PeerCalls
 from revstore.replica.proposals import Proposer
 from revstore.replica.reads import Reads

@@ -20,7 +20,7 @@ from typing import NamedTuple
 from revstore.errors import ApiError
 from revstore.replica.agreement.differences import Matches
 from revstore.replica.agreement.digests import Aspect
-from revstore.replica.corruption import (
+from revstore.replica.damage.corruption import (
     ComparisonResult,
     Corruption,
     HashReport,

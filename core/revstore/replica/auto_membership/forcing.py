@@ -8,10 +8,10 @@ uses up whether it forces or not.
 from __future__ import annotations
 
 from revstore.common import logs
-from revstore.replica import repair
 from revstore.replica.auto_membership import decision
 from revstore.replica.auto_membership.messages import Query, own_urls
 from revstore.replica.auto_membership.surveyor import Messenger, Surveyor
+from revstore.replica.damage import repair
 from revstore.replica.settings import MemberSettings
 
 LOG = logs.get(__name__)

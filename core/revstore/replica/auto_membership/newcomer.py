@@ -6,7 +6,6 @@ from msgspec.structs import replace
 
 from revstore.common import logs
 from revstore.interfaces.peers import PeerHandler
-from revstore.replica import repair
 from revstore.replica.auto_membership import decision
 from revstore.replica.auto_membership.decision import Found, Propose, Survey, Wait
 from revstore.replica.auto_membership.messages import (
@@ -17,7 +16,8 @@ from revstore.replica.auto_membership.messages import (
     own_urls,
 )
 from revstore.replica.auto_membership.surveyor import Messenger, Surveyor
-from revstore.replica.repair import Contacts, Files
+from revstore.replica.damage import repair
+from revstore.replica.damage.repair import Contacts, Files
 from revstore.replica.settings import MemberSettings
 from revstore.replica.startup.bootstrap import JoinInfo
 

@@ -9,7 +9,6 @@ from msgspec.structs import replace
 from revstore import errors
 from revstore.common import logs
 from revstore.errors import ApiError, StorageError
-from revstore.replica import repair
 from revstore.replica.auto_membership import decision
 from revstore.replica.auto_membership.decision import Propose, Survey, Wait
 from revstore.replica.auto_membership.messages import (
@@ -22,6 +21,7 @@ from revstore.replica.auto_membership.messages import (
     own_urls,
 )
 from revstore.replica.auto_membership.surveyor import Messenger, Surveyor
+from revstore.replica.damage import repair
 from revstore.replica.replica import Replica
 from revstore.replica.settings import MemberSettings
 from revstore.requests import MemberChangeKind

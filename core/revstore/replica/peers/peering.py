@@ -37,7 +37,7 @@ from revstore.interfaces.peers import (
     PeerTransport,
 )
 from revstore.proto import membership_pb2, rpc_pb2
-from revstore.replica import peer_status
+from revstore.replica.damage import peer_status
 from revstore.replica.peers.calls import FIRST_BYTE
 from revstore.replica.peers.codec import MessageEncoder, decode_message, message_lane
 from revstore.replica.peers.snapshot_streams import SnapshotStreams

@@ -36,11 +36,16 @@ from revstore.interfaces.wal import Wal
 from revstore.plugin.manager import PluginManager
 from revstore.proto import membership_pb2
 from revstore.proto.membership_pb2 import ClusterMemberAttrSetRequest as Announcement
-from revstore.replica import ids, repair
+from revstore.replica import ids
+from revstore.replica.damage import repair
+from revstore.replica.damage.rebuild import (
+    check_log_not_lost,
+    has_published,
+    is_rebuilding,
+)
+from revstore.replica.damage.repair_files import RepairFiles
 from revstore.replica.external import cache
 from revstore.replica.mode import MANUAL, Mode
-from revstore.replica.rebuild import check_log_not_lost, has_published, is_rebuilding
-from revstore.replica.repair_files import RepairFiles
 from revstore.replica.replica import Replica
 from revstore.replica.settings import MemberSettings
 from revstore.replica.shared_state import Parts

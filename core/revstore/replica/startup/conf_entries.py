@@ -11,7 +11,7 @@ from revstore.interfaces.backend import Pair
 from revstore.interfaces.consensus import ConfChange, ConfChangeSingle, ConfChangeType
 from revstore.interfaces.wal import Wal
 from revstore.proto import membership_pb2
-from revstore.replica.scrubber import verify_rows
+from revstore.replica.damage.scrubber import verify_rows
 from revstore.state.apply.cluster import (
     ClusterState,
     decode_conf_change,

@@ -21,9 +21,9 @@ from revstore.common.clock import MonotonicClock
 from revstore.errors import ClosedError, ConfigError, CorruptionError, StorageError
 from revstore.interfaces.backend import Backend
 from revstore.plugin.manager import PluginManager
+from revstore.replica.damage.repair_files import RepairFiles, check_in_place
+from revstore.replica.damage.scrubber import verify_rows
 from revstore.replica.external.cache import is_cache
-from revstore.replica.repair_files import RepairFiles, check_in_place
-from revstore.replica.scrubber import verify_rows
 from revstore.replica.settings import MemberSettings
 from revstore.replica.startup.bootstrap import read_applied_index
 from revstore.replica.startup.datadir import MEMBER, manifest_backend

@@ -14,8 +14,8 @@ from revstore.common.file_kinds import wrong_kind
 from revstore.errors import ConfigError
 from revstore.interfaces.backend import Backend
 from revstore.interfaces.wal import Wal
+from revstore.replica.damage.scrubber import verify_rows
 from revstore.replica.external.cache import is_cache
-from revstore.replica.scrubber import verify_rows
 from revstore.replica.snapshot_inbox import FileInbox
 from revstore.replica.snapshots import finish_install
 from revstore.replica.startup.bootstrap import (

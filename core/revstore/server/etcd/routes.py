@@ -17,8 +17,9 @@ from revstore.api.http_health import add_version
 from revstore.errors import ApiError
 from revstore.interfaces.transport_tools import TEXT
 from revstore.proto import lease_pb2, rpc_pb2
-from revstore.replica import corruption, forwarding
+from revstore.replica import forwarding
 from revstore.replica.agreement.digests import DIGEST
+from revstore.replica.damage import corruption
 from revstore.replica.replica import Replica
 from revstore.requests import MemberChange, MemberChangeKind, OnResponse
 from revstore.server.apply_rules import Program

@@ -16,7 +16,7 @@ from revstore.errors import ConfigError, RevstoreError, Unavailable
 from revstore.interfaces.external_log import ExternalLog, LogHead
 from revstore.plugin.external_logs import open_external_log
 from revstore.plugin.manager import PluginManager
-from revstore.replica import repair_files as files
+from revstore.replica.damage import repair_files as files
 from revstore.replica.external.cache import CACHE_MEMBER_ID, ExternalStart
 from revstore.replica.external.origin import adopt, read_origin
 from revstore.replica.peers.peering import Peering, PeerSettings

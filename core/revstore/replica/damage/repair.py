@@ -31,8 +31,8 @@ from revstore.interfaces.backend import Backend
 from revstore.interfaces.peers import PeerHandler
 from revstore.interfaces.ports import Clock
 from revstore.interfaces.wal import Wal
-from revstore.replica.backend_copy import BackendCopy
-from revstore.replica.peer_status import KnownMember, PeerStatus, known_members
+from revstore.replica.damage.backend_copy import BackendCopy
+from revstore.replica.damage.peer_status import KnownMember, PeerStatus, known_members
 from revstore.replica.replica import Replica
 from revstore.replica.settings import MemberSettings
 from revstore.replica.snapshot_inbox import Inbox

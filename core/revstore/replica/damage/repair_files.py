@@ -25,8 +25,8 @@ from pathlib import Path
 from revstore.common.directory_lock import DirectoryLock
 from revstore.common.platform import make_durable, sync_directory
 from revstore.errors import ConfigError, StorageError
-from revstore.replica import repair
-from revstore.replica.repair import Contacts, Sizes
+from revstore.replica.damage import repair
+from revstore.replica.damage.repair import Contacts, Sizes
 from revstore.replica.settings import MemberSettings
 from revstore.replica.snapshot_inbox import FileInbox
 from revstore.replica.startup import open_marker
