@@ -60,9 +60,11 @@ def event_fields(events: list[Event], previous: list[bytes | None]) -> list[byte
 
 def event_field(event: Event, previous: bytes | None) -> bytes:
     """Encode one element of ``events``: the tag, length and mvccpb.Event."""
-    pair, head = event.kv, tags.EVENT_KV
+    pair = event.kv
+    head = tags.EVENT_KV
     if event.deleted:
-        pair, head = pair + tags.KV_MOD + varint(event.revision), _DELETE + head
+        pair = pair + tags.KV_MOD + varint(event.revision)
+        head = _DELETE + head
     head += varint(len(pair))
     tail = b"" if previous is None else tags.wrap(tags.EVENT_PREV_KV, previous)
     size = varint(len(head) + len(pair) + len(tail))
@@ -182,11 +184,13 @@ def _predecessors(events: Sequence[Event]) -> list[int]:
 def _fragments(fields: Sequence[bytes], fragment_bytes: int) -> tuple[bytes, ...]:
     """Split into messages below ``fragment_bytes``, unless a single event is larger."""
     fragments = []
-    start, size = 0, 0
+    start = 0
+    size = 0
     for number, field in enumerate(fields):
         if number > start and size + len(field) >= fragment_bytes:
             fragments.append(b"".join(fields[start:number]))
-            start, size = number, 0
+            start = number
+            size = 0
         size += len(field)
     fragments.append(b"".join(fields[start:]))
     return tuple(fragments)

@@ -145,16 +145,23 @@ class WatchHub:
             return
         self._received = events[-1].revision
         if self._delivery is not None or self._is_paused:
-            self._queued += events
-            if len(self._queued) > self._options.queued_events_max:
-                if self._delivery is not None:
-                    finish(self._delivery)
-                self.end_pause()
-            return
-        if self._live and len(events) > self._options.step_events:
+            self._enqueue(events)
+        elif self._live and len(events) > self._options.step_events:
             self._delivery = self._deliver_in_steps(events)
             self._wake()
-            return
+        else:
+            self._deliver_at_once(events)
+
+    def _enqueue(self, events: Sequence[Event]) -> None:
+        """Keep events behind those that still wait, to preserve their order."""
+        self._queued += events
+        # Writes can outpace the steps. Holding up the loop then bounds the memory.
+        if len(self._queued) > self._options.queued_events_max:
+            if self._delivery is not None:
+                finish(self._delivery)
+            self.end_pause()
+
+    def _deliver_at_once(self, events: Sequence[Event]) -> None:
         self._head = self._received
         hits = self._live.match(events) if self._live else None
         if hits:
@@ -174,13 +181,16 @@ class WatchHub:
     def end_pause(self) -> None:
         """Deliver the events that arrived during a pause. This may start another."""
         if self._is_paused:
-            queued, self._queued, self._is_paused = self._queued, [], False
+            queued = self._queued
+            self._queued = []
+            self._is_paused = False
             self.notify(queued)
             self.tick()
 
     def _deliver_in_steps(self, events: Sequence[Event]) -> Steps[None]:
         """Deliver a large batch. Watchers that go live midway start after it."""
-        batch, size = Batch(events, self.store), self._options.step_events
+        batch = Batch(events, self.store)
+        size = self._options.step_events
         hits: dict[Selection, list[int]] = {}
         for first in range(0, len(events), size):
             part = self._live.match(events[first : first + size], first)
@@ -193,7 +203,9 @@ class WatchHub:
         self._head = events[-1].revision
         for selection, positions in hits.items():
             self._deliver(selection, positions, batch)
-        queued, self._queued, self._delivery = self._queued, [], None
+        queued = self._queued
+        self._queued = []
+        self._delivery = None
         self._on_delivered()
         self.notify(queued)
 
@@ -218,18 +230,12 @@ class WatchHub:
         spec = selection.spec
         pieces = self._pieces(batch, positions, spec)
         head = self.store.revision
-        first = batch.revisions[0]
-        watchers = list(selection.watchers)
-        if len(pieces) > 1 or selection.floor > first or pieces[0].fragments:
-            for watcher in watchers:
-                if watcher.selection is selection:
-                    unsent = pieces
-                    if watcher.next_revision > first:
-                        remaining = batch.since(positions, watcher.next_revision)
-                        unsent = self._pieces(batch, remaining, spec)
-                    self._push(watcher, unsent, head)
+        is_one_message = len(pieces) == 1 and not pieces[0].fragments
+        if not is_one_message or selection.floor > batch.revisions[0]:
+            self._deliver_to_each(selection, positions, batch, pieces)
             return
-        # Fast path: every watcher gets the same single message.
+        # Every watcher gets the same single message.
+        watchers = list(selection.watchers)
         revision, body, _ = pieces[0]
         for watcher in watchers:
             # Sending to another watcher may have canceled this one.
@@ -242,6 +248,25 @@ class WatchHub:
         if spec.notify:
             for watcher in watchers:
                 watcher.idle = False
+
+    def _deliver_to_each(
+        self,
+        selection: Selection,
+        positions: list[int],
+        batch: Batch,
+        pieces: list[Piece],
+    ) -> None:
+        """Serve watchers that need several messages, or only the batch's later events."""
+        head = self.store.revision
+        for watcher in list(selection.watchers):
+            if watcher.selection is not selection:
+                continue
+            unsent = pieces
+            # It was created, or has caught up, while this batch was waiting.
+            if watcher.next_revision > batch.revisions[0]:
+                remaining = batch.since(positions, watcher.next_revision)
+                unsent = self._pieces(batch, remaining, selection.spec)
+            self._push(watcher, unsent, head)
 
     def _pieces(
         self, batch: Batch, positions: Sequence[int], spec: Spec
@@ -265,6 +290,7 @@ class WatchHub:
             if not piece.fragments:
                 watcher.send(head, watcher.prefix + piece.body)
             else:
+                # A watcher resumes at a revision, so it cannot block between fragments.
                 for fragment in piece.fragments[:-1]:
                     watcher.send(head, watcher.prefix + FRAGMENT + fragment)
                 watcher.send(head, watcher.prefix + piece.fragments[-1])
@@ -274,9 +300,11 @@ class WatchHub:
 
     def start(self, watcher: Watcher, start_revision: int) -> None:
         """Add a watcher. A start revision of 0 means new events only."""
+        # Without watchers, ``notify`` has not followed the store.
         if self.watcher_count == 0:
             self._head = self.store.revision
-            self._delivery, self._queued = None, []
+            self._delivery = None
+            self._queued = []
         self.watcher_count += 1
         stream = watcher.stream
         stream.watchers[watcher.watch_id] = watcher
@@ -362,7 +390,8 @@ class WatchHub:
         """Remove a closed stream."""
         self._progress.pop(stream, None)
         self._notify_streams.discard(stream)
-        due, open_streams = self._notify_due, self._notify_streams
+        due = self._notify_due
+        open_streams = self._notify_streams
         # Rebuild the heap once closed streams dominate it.
         if len(due) > 2 * len(open_streams) + 64:
             # Modify it in place, because ``tick`` may be popping from it.
@@ -379,7 +408,8 @@ class WatchHub:
         """Catch live watchers up from history after a snapshot or other gap."""
         self.abandon_read()
         self._delivery = None
-        self._queued, self._is_paused = [], False
+        self._queued = []
+        self._is_paused = False
         for watcher in self._live.watchers():
             self._detach(watcher)
             watcher.next_revision = max(watcher.next_revision, self._head + 1)
@@ -421,18 +451,25 @@ class WatchHub:
 
     def _catch_up(self) -> Steps[None]:
         """Serve the next watchers in line; only a large chunk takes several steps."""
-        store, options = self.store, self._options
+        store = self.store
+        options = self._options
         first = self._behind.first()
         if first < store.compact_revision:
+            # Their next events are gone, and skipping them would break invariant 1.
             for watcher in self._behind.pick(first, first, options.chunk_watchers):
                 self.drop(watcher)
                 watcher.stream.send_compacted(watcher)
             return
         if first > store.history_revision:
-            return
+            return  # A large deletion has yet to write these events.
         last = first + options.chunk_revisions - 1
         watchers = self._behind.pick(first, last, options.chunk_watchers)
         chunk = yield from self._read(first, Demand.of(watchers))
+        yield from self._send_chunk(chunk, watchers)
+
+    def _send_chunk(self, chunk: Chunk, watchers: list[Watcher]) -> Steps[None]:
+        """Send each watcher its part of a chunk. Watchers that are alike share pieces."""
+        store = self.store
         shared: dict[tuple[Spec, int], list[Piece]] = {}
         for watcher in watchers:
             if watcher.next_revision >= chunk.next_revision:
@@ -440,7 +477,8 @@ class WatchHub:
             cache_key = (watcher.spec, watcher.next_revision)
             pieces = shared.get(cache_key)
             if pieces is None:
-                batch, positions = chunk.batch, chunk.positions(*cache_key)
+                batch = chunk.batch
+                positions = chunk.positions(*cache_key)
                 yield from self._pre_encode(batch, positions, watcher.spec)
                 pieces = shared[cache_key] = self._pieces(
                     batch, positions, watcher.spec
@@ -491,6 +529,7 @@ class WatchHub:
 
     def _report_progress(self) -> None:
         """Send progress to waiting streams that are writable and caught up."""
+        # A client resumes after the reported revision, and would miss waiting events.
         if self._head != self.store.revision and self.watcher_count:
             return
         for stream in list(self._progress):
@@ -510,7 +549,7 @@ class WatchHub:
         now = self._clock.now()
         due = self._notify_due
         while due and due[0][0] <= now:
-            stream = heapq.heappop(due)[2]
+            _, _, stream = heapq.heappop(due)
             if stream in self._notify_streams:
                 self._notify(stream)
                 self._schedule_notify(stream)

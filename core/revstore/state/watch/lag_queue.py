@@ -105,7 +105,8 @@ class Chunk:
 
     def positions(self, spec: Spec, next_revision: int) -> Sequence[int]:
         """Return the positions of a watcher's events, ascending."""
-        key, end = spec.key, spec.end
+        key = spec.key
+        end = spec.end
         matches: Sequence[int]
         if end == b"":
             matches = self._by_key.get(key, ())
@@ -118,7 +119,8 @@ class Chunk:
                 keys = self._keys[low:high]
                 matches = sorted(i for k in keys for i in self._by_key[k])
         if spec.kinds != PUTS | DELETES:
-            events, kinds = self.batch.events, spec.kinds
+            events = self.batch.events
+            kinds = spec.kinds
             matches = [
                 i for i in matches if kinds & (DELETES if events[i].deleted else PUTS)
             ]

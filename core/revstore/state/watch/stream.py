@@ -81,7 +81,8 @@ class WatchStream:
         elif watch_id in self.watchers:
             self.reject(DUPLICATE_ID)
             return None
-        sink, prefix = self._sink, id_field(watch_id)
+        sink = self._sink
+        prefix = id_field(watch_id)
         watcher = Watcher(watch_id, self, spec, prefix, sink.send, sink.writable)
         self._sink.send(hub.store.revision, watcher.prefix + CREATED)
         if 0 < start < hub.store.compact_revision:
