@@ -18,7 +18,7 @@ from revstore_wal.encode import CRC, HEADER_DATA, header_check
 
 _WORD = struct.Struct("<Q").unpack_from
 _U64_MAX = (1 << 64) - 1
-_TRUNCATED = "truncated varint"
+_TRUNCATED = "truncated or overlong varint"
 _OVERFLOW = "varint overflows 64 bits"
 _TYPES = {int(kind): kind for kind in EntryType}
 

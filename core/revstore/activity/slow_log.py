@@ -149,7 +149,8 @@ def _counts(call: Finished, request: Message | None, edges: bytes) -> tuple[int,
         return 0, 0
     # The count is the last field; only the last byte of a varint is below 0x80.
     start = len(edges) - 1
-    while start and edges[start - 1] >= 0x80:
+    first = max(len(edges) - 9, 0)  # A count has at most nine bytes.
+    while start > first and edges[start - 1] >= 0x80:
         start -= 1
     # The zero ends the number even if the response has no count.
     return 0, read_varint(edges + b"\0", start)[0]

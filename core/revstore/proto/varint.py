@@ -34,24 +34,22 @@ def varints(start: int, count: int) -> list[bytes]:
 def read_varint(data: bytes | memoryview, position: int) -> tuple[int, int]:
     """Return the varint at a position, and the position after it.
 
-    Its length is not limited, so pass a short slice of untrusted data.
-
     Raises:
-        IndexError: the varint is truncated.
+        IndexError: the varint is truncated, or has more than ten bytes.
     """
     byte = data[position]
     position += 1
     if byte < 0x80:
         return byte, position
     number = byte & 0x7F
-    shift = 7
-    while True:
+    # Without a limit, a damaged file that is full of 0xff would take quadratic time.
+    for shift in (7, 14, 21, 28, 35, 42, 49, 56, 63):
         byte = data[position]
         position += 1
         number |= (byte & 0x7F) << shift
         if byte < 0x80:
             return number, position
-        shift += 7
+    raise IndexError("the varint has more than ten bytes")
 
 
 @lru_cache(maxsize=32)

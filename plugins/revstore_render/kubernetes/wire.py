@@ -7,7 +7,6 @@ from revstore.proto.varint import read_varint
 Raw = int | bytes
 """A varint, or the bytes of any other field."""
 _VARINT, _SIZED = 0, 2
-_VARINT_BYTES_MAX = 10
 _FIXED_BYTES = {1: 8, 5: 4}
 
 
@@ -42,10 +41,10 @@ def split(data: bytes) -> dict[int, list[Raw]]:
 def read_int64(data: bytes, at: int) -> tuple[int, int]:
     """Return a signed 64-bit number and the next offset. Raises: DamageError."""
     try:
-        number, size = read_varint(data[at : at + _VARINT_BYTES_MAX], 0)
+        number, end = read_varint(data, at)
     except IndexError:
         raise DamageError("a number is cut off") from None
-    return (number + 2**63) % 2**64 - 2**63, at + size
+    return (number + 2**63) % 2**64 - 2**63, end
 
 
 def last_bytes(fields: dict[int, list[Raw]], number: int) -> bytes:
