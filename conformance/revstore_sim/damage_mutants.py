@@ -88,7 +88,7 @@ def intact_log_given_up() -> Sequence[Patch]:
         self: Repair, damage: Damage, copy: BackendCopy | None
     ) -> tuple[int, int] | None:
         sources = self._sources(await self._host.ask(self._peer_urls()), copy)
-        has_quorum = any(health.has_quorum_without(id) for health, id in sources)
+        has_quorum = any(status.has_quorum_without(id) for status, id in sources)
         return await original(self, damage, None if has_quorum else copy)
 
     return [(Repair, "_repair_from_peers", from_peers)]

@@ -20,7 +20,7 @@ from revstore.replica.damage.backend_copy import BackendCopy
 from revstore.replica.damage.peer_status import (
     STATUS_REQUEST,
     PeerStatus,
-    decode_status,
+    decode_peer_status,
 )
 from revstore.replica.damage.rebuild import COPY
 from revstore.replica.damage.repair import Damage, Repair, Sizes
@@ -217,7 +217,7 @@ class RepairProcess:
             if peer.url in urls and not network.chance(self._world.profile.loss):
                 assert peer.peers is not None
                 answer = peer.peers.peering.on_question(STATUS_REQUEST)
-                responses += filter(None, [decode_status(answer)])
+                responses += filter(None, [decode_peer_status(answer)])
         # A peer that does not respond holds up the others' responses.
         await self.sleep(0.01 if len(responses) == len(urls) else ASK_TIMEOUT_S)
         return responses

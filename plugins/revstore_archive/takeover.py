@@ -144,7 +144,6 @@ class Takeover:
     ) -> tuple[Tail, OpenBackup] | None:
         """Begin a timeline; ``related`` is one that may be this store's past."""
         archive = self._archive
-        # The new span's receipt will replace this one.
         known_span = self._receipt.span
         is_gap = relations == [Relation.UNPROVEN]
         origin = self._choose_family(related, is_gap)

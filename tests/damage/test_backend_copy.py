@@ -29,7 +29,7 @@ from revstore.plugin.manager import PluginManager
 from revstore.proto import rpc_pb2
 from revstore.replica import snapshots
 from revstore.replica.damage import repair
-from revstore.replica.damage.peer_status import describe_status, encode_status
+from revstore.replica.damage.peer_status import describe_status, encode_peer_status
 from revstore.replica.damage.repair_files import RepairFiles
 from revstore.replica.peers.peering import PeerSettings
 from revstore.replica.settings import MemberSettings, PluginChoice
@@ -99,7 +99,7 @@ def repair_from(source: VirtualMember, stored: MemberSettings) -> str:
         return Mock(send=send, close=AsyncMock())
 
     source.replica.is_reachable = lambda member: True
-    ask = AsyncMock(return_value=encode_status(describe_status(source.replica)))
+    ask = AsyncMock(return_value=encode_peer_status(describe_status(source.replica)))
     transport = Mock(join=join, ask=ask, capabilities=Mock(etcd_peers=False))
     peers = PeerSettings(transport, ())
     process = Repairs(stored, PluginManager(), peers, [], ServerConfig()).repair

@@ -12,9 +12,9 @@ from revstore.proto import membership_pb2, rpc_pb2
 from revstore.replica import ids
 from revstore.replica.damage import repair_files as files
 from revstore.replica.damage.peer_status import (
-    decode_status,
+    decode_peer_status,
     describe_status,
-    encode_status,
+    encode_peer_status,
 )
 from revstore.replica.peers.codec import decode_message
 from revstore.replica.startup.bootstrap import RejoinInfo, announce
@@ -289,7 +289,9 @@ def test_only_a_leader_with_a_spare_quorum_is_healthy(cluster: VirtualCluster) -
     """A repair needs a leader whose active voters are a quorum without the member."""
 
     def may_repair(name: str, damaged: str) -> bool:
-        health = decode_status(encode_status(describe_status(cluster[name].replica)))
+        health = decode_peer_status(
+            encode_peer_status(describe_status(cluster[name].replica))
+        )
         return health is not None and health.has_quorum_without(cluster[damaged].id)
 
     assert may_repair("a", "c")
@@ -302,7 +304,7 @@ def test_only_a_leader_with_a_spare_quorum_is_healthy(cluster: VirtualCluster) -
     cluster["a"].replica.stop()
     assert not may_repair("a", "b")
     member_list = rpc_pb2.MemberListResponse(members=cluster["c"].replica.members())
-    assert decode_status(member_list.SerializeToString()) is None
+    assert decode_peer_status(member_list.SerializeToString()) is None
 
 
 def test_log_ids_show_replacements() -> None:

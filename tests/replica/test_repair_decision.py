@@ -19,7 +19,7 @@ from revstore.errors import (
 from revstore.plugin.manager import PluginManager
 from revstore.replica.damage import repair
 from revstore.replica.damage import repair_files as files
-from revstore.replica.damage.peer_status import describe_status, encode_status
+from revstore.replica.damage.peer_status import describe_status, encode_peer_status
 from revstore.replica.peers.peering import PeerSettings
 from revstore.replica.settings import MemberSettings
 from revstore.server.asyncio_shell import AsyncNode
@@ -59,7 +59,7 @@ def test_former_peers_are_not_asked(
     async def ask(url: str, *_: object) -> bytes:
         for peer in cluster.up:
             if url in peer.replica.settings.peer_urls:
-                return encode_status(describe_status(peer.replica))
+                return encode_peer_status(describe_status(peer.replica))
         raise TransportError("unreachable")
 
     monkeypatch.setattr(AsyncNode, "open", AsyncMock(return_value=Mock()))

@@ -24,11 +24,10 @@ from revstore.interfaces.backend import Backend
 from revstore.interfaces.peers import IncomingStream, Lane, PeerHandler, PeerOptions
 from revstore.interfaces.wal import Wal
 from revstore.plugin.manager import PluginManager
-from revstore.replica.damage.backend_copy import BackendCopy
 from revstore.replica.damage.peer_status import (
     STATUS_REQUEST,
     PeerStatus,
-    decode_status,
+    decode_peer_status,
 )
 from revstore.replica.damage.rebuild import COPY
 from revstore.replica.damage.repair import Damage, Repair
@@ -47,6 +46,7 @@ from revstore.state.apply.entries import decode_metadata
 from revstore.state.mvcc.tables import KEYSPACES
 
 if TYPE_CHECKING:
+    from revstore.replica.damage.backend_copy import BackendCopy
     from revstore.server.initial_restore import Restore
 
 LOG = logs.get(__name__)
@@ -188,7 +188,7 @@ class Repairs:
         transport, tls = self._peers.transport, self._peers.tls
         with suppress(TransportError):
             response = await transport.ask(url, STATUS_REQUEST, tls, ASK_TIMEOUT_S)
-            return decode_status(response)
+            return decode_peer_status(response)
         return None
 
     async def fetch(self, source: PeerStatus, copy: BackendCopy) -> None:

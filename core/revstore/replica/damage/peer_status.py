@@ -77,12 +77,12 @@ def describe_status(replica: Replica) -> PeerStatus | None:
     )
 
 
-def encode_status(health: PeerStatus | None) -> bytes:
+def encode_peer_status(status: PeerStatus | None) -> bytes:
     """Encode a response to ``STATUS_REQUEST``."""
-    return b"" if health is None else msgspec.msgpack.encode(health)
+    return b"" if status is None else msgspec.msgpack.encode(status)
 
 
-def decode_status(response: bytes) -> PeerStatus | None:
+def decode_peer_status(response: bytes) -> PeerStatus | None:
     """Decode a response. etcd and older releases send something else, or nothing."""
     try:
         return msgspec.msgpack.decode(response, type=PeerStatus)

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import AbstractContextManager, ExitStack, closing, suppress
 from pathlib import Path
-from typing import NamedTuple, Protocol, TypeVar
+from typing import TYPE_CHECKING, NamedTuple, Protocol, TypeVar
 
 import msgspec
 
@@ -31,7 +31,6 @@ from revstore.interfaces.backend import Backend
 from revstore.interfaces.peers import PeerHandler
 from revstore.interfaces.ports import Clock
 from revstore.interfaces.wal import Wal
-from revstore.replica.damage.backend_copy import BackendCopy
 from revstore.replica.damage.peer_status import KnownMember, PeerStatus, known_members
 from revstore.replica.replica import Replica
 from revstore.replica.settings import MemberSettings
@@ -40,6 +39,9 @@ from revstore.state.apply.cluster import OUTDATED as OUTDATED_ROW
 from revstore.state.apply.entries import decode_metadata
 from revstore.state.mvcc.meta_row import STATE_KEY, decode_state
 from revstore.state.mvcc.tables import CLUSTER, META
+
+if TYPE_CHECKING:
+    from revstore.replica.damage.backend_copy import BackendCopy
 
 LOG = logs.get(__name__)
 
@@ -300,6 +302,9 @@ class Repair:
         if is_outdated or applied >= end:
             try_note(files, OUTDATED, b"")  # The backend was the only evidence.
             return None
+        # Every start loads this module, but few need a repair.
+        from revstore.replica.damage.backend_copy import BackendCopy
+
         return BackendCopy(wal, host.inbox, applied)
 
     async def _repair_from_peers(
@@ -328,10 +333,10 @@ class Repair:
                     self._replace_backend(copy, size)
                     return None
             if host.clock.now() >= deadline:
-                has_leader = any(health.active for health in responses)
+                has_leader = any(status.active for status in responses)
                 raise self.give_up(damage, obstacle, lacks_peers=not has_leader)
             # The leader may be a member that we have not heard of.
-            urls.update(*(m.peer_urls for health in responses for m in health.members))
+            urls.update(*(m.peer_urls for status in responses for m in status.members))
             await host.sleep(settings.election_timeout_s / 2)
 
     def _sources(
@@ -339,14 +344,14 @@ class Repair:
     ) -> Iterator[tuple[PeerStatus, int]]:
         """Yield this cluster's members, the leader first, and their ID for this one."""
         identity = self._identity(copy)
-        for health in sorted(responses, key=lambda health: not health.active):
-            member = health.find(self._settings.peer_urls)
+        for status in sorted(responses, key=lambda status: not status.active):
+            member = status.find(self._settings.peer_urls)
             # A cluster that has never seen this member run was created or restored at
             # the same addresses, and need not have this member's data.
             if member is None or not member.has_started:
                 continue
-            if identity in (None, (member.id, health.cluster_id)):
-                yield health, member.id
+            if identity in (None, (member.id, status.cluster_id)):
+                yield status, member.id
 
     def _identity(self, copy: BackendCopy | None) -> tuple[int, int] | None:
         if copy is not None:
@@ -359,16 +364,16 @@ class Repair:
     ) -> str:
         """Return the obstacle for the case that no peer is a source."""
         member_id, cluster_id = self._identity(copy) or (0, 0)
-        for health in responses:
-            if health.cluster_id != cluster_id:
+        for status in responses:
+            if status.cluster_id != cluster_id:
                 continue
-            member = next((m for m in health.members if m.id == member_id), None)
-            if member is None and health.active:  # A follower's list may be old.
+            member = next((m for m in status.members if m.id == member_id), None)
+            if member is None and status.active:  # A follower's list may be old.
                 return "it was removed from the cluster"
-            if member is not None and member != health.find(self._settings.peer_urls):
+            if member is not None and member != status.find(self._settings.peer_urls):
                 flag = f"--initial-advertise-peer-urls={','.join(member.peer_urls)}"
                 return f"the cluster has other URLs for it; start it with {flag}"
-            if member is not None and not member.has_started and health.active:
+            if member is not None and not member.has_started and status.active:
                 return (
                     "the cluster has never seen it serving; remove the member, and add "
                     "it again with an empty data directory"

@@ -349,7 +349,7 @@ class Peering(PeerHandler):
         """Return the member list to a member that wants to join, or our status."""
         replica = self._replica
         if question == peer_status.STATUS_REQUEST:
-            return peer_status.encode_status(peer_status.describe_status(replica))
+            return peer_status.encode_peer_status(peer_status.describe_status(replica))
         if question != MEMBER_LIST_REQUEST:
             return replica.on_question(question) if replica.on_question else b""
         response = rpc_pb2.MemberListResponse(members=replica.members())

@@ -450,9 +450,8 @@ class CheckedView(Snapshot):
                 yield keys, values
             if found is not None:
                 found = Tally(found.rows + len(keys), found.checksum_sum + checksum_sum)
-                if resume is None and found != (
-                    expected := self.ledger.tally(keyspace)
-                ):
+                expected = self.ledger.tally(keyspace)
+                if resume is None and found != expected:
                     raise damaged(self, tally_finding(keyspace, found, expected))
             if resume is None or len(keys) == limit:
                 return
