@@ -46,7 +46,9 @@ SERVER_FLAGS = {
         "DURATION", "Time allowed for the last uploads at shutdown; 5s by default."
     ),
     "restore-if-empty": PluginFlag(
-        "", "Restore a single member's empty data directory from the archive."
+        "",
+        "Restore an empty single member from the archive, or with auto-membership an "
+        "empty cluster.",
     ),
 }
 RESTORE_FLAGS = {
