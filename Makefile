@@ -142,7 +142,7 @@ mutation: $(STAMP) ## measure the conformance suite against mutants of the SQLit
 proto: ## regenerate the protobuf code with the pinned compiler version
 	$(PYTHON) -m venv .proto-venv
 	.proto-venv/bin/pip install -q 'grpcio-tools==1.74.0' setuptools
-	PYTHONPATH=core .proto-venv/bin/python tests/tools/make_proto.py
+	PYTHONPATH=core .proto-venv/bin/python -m tests.tools.make_proto
 	rm -rf .proto-venv
 
 SAMPLED := v1/Pod,v1/Event,v1/Node,apps/v1/ControllerRevision,certificates.k8s.io/v1/CertificateSigningRequest,apiextensions.k8s.io/v1/CustomResourceDefinition

@@ -20,6 +20,14 @@ from tests.support.virtual_loop import VirtualLoop
 
 pytest_plugins = ["revstore.testing"]
 
+# pytest explains a failed assertion only in tests, and in the helpers named here.
+pytest.register_assert_rewrite(
+    "tests.replica.leases",
+    "tests.support.cli",
+    "tests.support.servers.backups",
+    "tests.support.stores.released_data",
+)
+
 # A busy machine must not fail a test.
 hypothesis.settings.register_profile("revstore", deadline=None)
 hypothesis.settings.load_profile("revstore")

@@ -11,7 +11,7 @@ from revstore.proto import rpc_pb2 as pb
 from revstore.proto.raft_internal_pb2 import InternalRaftRequest
 from revstore.replica import applier, slow_requests
 from revstore.replica.request_text import request_text
-from tests.activity.conftest import ADDRESS
+from tests.activity.member import ADDRESS
 
 SECRET = b"hunter2"
 PUT = pb.PutRequest(key=b"/a/1", value=SECRET)

@@ -7,14 +7,14 @@ import pytest
 import revstore
 from revstore.cli.main import main
 from revstore.proto import rpc_pb2 as rpc
-from tests.agreement.requests import ROLES, USERS
 from tests.agreement.traffic import Traffic
-from tests.backup.test_origins import backup_of
-from tests.rafthttp.mixed import ETCD, NEEDS_ETCD, MixedCluster
 from tests.support import etcd
 from tests.support.cluster import Cluster
 from tests.support.process import REVSTORE, run_command, wait_for
 from tests.support.releases import last_release
+from tests.support.requests.random_logged import ROLES, USERS
+from tests.support.servers.backups import backup_of
+from tests.support.servers.mixed_cluster import ETCD, NEEDS_ETCD, MixedCluster
 
 pytestmark = NEEDS_ETCD
 

@@ -15,8 +15,8 @@ from revstore.state.apply import wire
 from revstore.state.apply.requests import PARSERS, parse_txn, read_request
 from revstore.state.apply.wire import TXN_DEPTH_MAX
 from tests.agreement.encodings import odd_encoding
-from tests.agreement.requests import TAGS, Requests
 from tests.support.process import run_command
+from tests.support.requests.random_logged import TAGS, Requests
 
 SUCCESS = tag(rpc_pb2.TxnRequest, "success")
 PUT, TXN = (tag(rpc_pb2.RequestOp, f"request_{kind}") for kind in ("put", "txn"))

@@ -7,12 +7,12 @@ import grpc
 import pytest
 
 import revstore
-from tests.agreement.requests import PASSWORD
 from tests.agreement.traffic import Traffic
-from tests.differential.harness import get_seed
-from tests.rafthttp.mixed import ETCD, NEEDS_ETCD, MixedCluster
+from tests.support.differential.harness import get_seed
 from tests.support.process import wait_for
 from tests.support.releases import last_release
+from tests.support.requests.random_logged import PASSWORD
+from tests.support.servers.mixed_cluster import ETCD, NEEDS_ETCD, MixedCluster
 
 pytestmark = NEEDS_ETCD
 

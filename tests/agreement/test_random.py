@@ -7,13 +7,13 @@ import os
 
 import pytest
 
-from tests.agreement.requests import WEIGHTS
 from tests.agreement.traffic import Traffic
-from tests.differential.harness import get_seed
-from tests.rafthttp.mixed import ETCD, NEEDS_ETCD, MixedCluster
 from tests.support.cluster import Cluster
+from tests.support.differential.harness import get_seed
 from tests.support.process import REVSTORE
 from tests.support.releases import last_release
+from tests.support.requests.random_logged import WEIGHTS
+from tests.support.servers.mixed_cluster import ETCD, NEEDS_ETCD, MixedCluster
 
 pytestmark = [*NEEDS_ETCD, pytest.mark.timeout(3600)]
 

@@ -17,8 +17,9 @@ from revstore.server.apply_rules import Program, choose_rules
 from revstore.state.apply.entries import RequestEncoder
 from revstore.state.auth.passwords import from_entry, verify_password
 from revstore.version import DATA_FORMAT
-from tests.api.conftest import member
-from tests.released import logged, stored
+from tests.support.members.fixtures import member
+from tests.support.requests import log_entries
+from tests.support.stores import released_data
 
 __all__ = ["member"]
 
@@ -104,7 +105,7 @@ def test_switch_gives_permissions_one_order(member, rules, orders):
 @pytest.mark.slow
 def test_backups_keep_the_rules(tmp_path):
     """An archive replays to the same state from any base, by either rules."""
-    log = logged.random_entries(seed=2, count=600)
+    log = log_entries.random_entries(seed=2, count=600)
 
     def replay(first, has_base):
         with ScratchStore(tmp_path) as store:
@@ -182,8 +183,8 @@ def test_plaintext_password_gets_one_hash():
 @pytest.mark.slow
 def test_opened_directory_is_closed_to_legacy_releases(tmp_path):
     """They reject its format, instead of replaying its log by their rules."""
-    archive = stored.DATA / "c02c13a8" / "embedded-rocksdb-closed.tar.gz"
-    directory = stored.unpack(archive, tmp_path)
+    archive = released_data.DATA / "c02c13a8" / "embedded-rocksdb-closed.tar.gz"
+    directory = released_data.unpack(archive, tmp_path)
     revstore.open(directory).close()
     manifest = json.loads((directory / "revstore.json").read_text())
     assert manifest["format"] == DATA_FORMAT > 1

@@ -14,11 +14,17 @@ from revstore.proto import rpc_pb2 as rpc
 from revstore.proto.auth_pb2 import Role, User
 from revstore.proto.lease_pb2 import Lease
 from tests.agreement.encodings import odd_encoding
-from tests.agreement.requests import PASSWORD, ROLES, USERS, Requests, message_types
-from tests.differential.harness import SEED_VARIABLE
-from tests.rafthttp.mixed import MixedMember
 from tests.support.cluster import free_host
+from tests.support.differential.harness import SEED_VARIABLE
 from tests.support.process import wait_for
+from tests.support.requests.random_logged import (
+    PASSWORD,
+    ROLES,
+    USERS,
+    Requests,
+    message_types,
+)
+from tests.support.servers.mixed_cluster import MixedMember
 
 IN_FLIGHT = 12
 """Calls overlap, so that users change between a proposal and its entry."""

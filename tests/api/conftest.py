@@ -2,14 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from tests.support.members.fixtures import member
 
-import pytest
-
-from tests.api.member import FakeMember
-
-
-@pytest.fixture
-def member() -> Iterator[FakeMember]:
-    with FakeMember() as member:
-        yield member
+__all__ = ["member"]

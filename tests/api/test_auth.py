@@ -13,7 +13,7 @@ from revstore.proto import rpc_pb2 as rpc
 from revstore.proto.auth_pb2 import Permission
 from revstore.state.auth.store import AuthStore
 from revstore.state.mvcc.store import Store
-from tests.api.member import FakeMember
+from tests.support.members.fake import FakeMember
 
 
 @pytest.fixture

@@ -18,9 +18,9 @@ from revstore.proto.rpc_pb2 import (
     PutRequest,
     RangeRequest,
 )
-from tests.api.member import FakeMember
-from tests.apply.ops import delete, get, nested, put, txn
 from tests.support.batches import DirectBatch
+from tests.support.members.fake import FakeMember
+from tests.support.requests.ops import delete, get, nested, put, txn
 
 EXISTS = Compare(key=b"a", result="GREATER", target="MOD")
 REQUESTS = {

@@ -11,7 +11,7 @@ from revstore.api.cluster import SINGLE_MEMBER, is_peer_url
 from revstore.errors import ApiError
 from revstore.proto import rpc_pb2 as r
 from revstore.requests import MemberChange, MemberChangeKind
-from tests.api.member import MEMBER, FakeMember
+from tests.support.members.fake import MEMBER, FakeMember
 
 NEW_URL = "http://127.0.0.1:12380"
 EXISTING_URL = "http://127.0.0.1:2380"

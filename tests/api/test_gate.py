@@ -7,7 +7,7 @@ import pytest
 from revstore import errors
 from revstore.api.inprocess import invoke, open_stream
 from revstore.proto import rpc_pb2 as r
-from tests.api.member import FakeMember
+from tests.support.members.fake import FakeMember
 
 BAD_UTF8 = "3.6\udcff"
 WATCH = "/etcdserverpb.Watch/Watch"

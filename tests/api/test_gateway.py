@@ -29,7 +29,7 @@ from revstore.api.json_messages import (
 from revstore.common.steps import finish
 from revstore.interfaces.transport import HttpBody
 from revstore.proto import rpc_pb2
-from tests.api.member import FakeMember
+from tests.support.members.fake import FakeMember
 
 REQUEST_BYTES_MAX = 100_000
 

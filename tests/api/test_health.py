@@ -7,7 +7,7 @@ import pytest
 from revstore.api.inprocess import invoke
 from revstore.errors import ApiError, Code
 from revstore.proto import health_pb2
-from tests.api.member import FakeMember
+from tests.support.members.fake import FakeMember
 
 CHECK = "/grpc.health.v1.Health/Check"
 WATCH = "/grpc.health.v1.Health/Watch"

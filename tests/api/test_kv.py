@@ -13,29 +13,12 @@ from revstore.api import kv
 from revstore.api import range_stream as ranges
 from revstore.api.messages import join_in_steps
 from revstore.proto import rpc_pb2 as r
-from revstore.proto.auth_pb2 import Permission
 from revstore.requests import Tag
 from revstore.state.mvcc.layers import PAGE_ROWS
-from tests.api.member import FakeMember
+from tests.api.content import fill, set_up_auth
+from tests.support.members.fake import FakeMember
 
 EVERYTHING: dict[str, Any] = {"key": b"\0", "range_end": b"\0"}
-
-
-def fill(member: FakeMember, count: int, size: int = 0) -> None:
-    """Put ``count`` keys with zero-padded sequence numbers."""
-    store = member.store
-    for number in range(count):
-        txn = store.begin()
-        txn.put(b"key%06d" % number, bytes(size), 0)
-        txn.commit()
-
-
-def set_up_auth(member: FakeMember) -> tuple[dict[str, str], dict[str, str]]:
-    """Enable auth; return metadata for a user with access to [a, d), and for root."""
-    member.add_role("ann", (Permission.READWRITE, b"a", b"d"))
-    member.add_user("ann", "pw", "ann")
-    root = member.enable_auth()
-    return {"token": member.log_in("ann", "pw")}, {"token": root}
 
 
 @pytest.mark.parametrize("size", [0, 1, 100, 3000])

@@ -16,7 +16,7 @@ from revstore.proto import rpc_pb2 as r
 from revstore.proto.auth_pb2 import Permission
 from revstore.requests import OnApplied, OnResponse, Tag
 from revstore.types import ApplyResult
-from tests.api.member import FakeMember
+from tests.support.members.fake import FakeMember
 
 KEEP_ALIVE = "/etcdserverpb.Lease/LeaseKeepAlive"
 

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from revstore.api.inprocess import DirectStream
 from revstore.api.messages import message_types
 from revstore.proto import v3lock_pb2
-from tests.api.member import FakeMember
+from tests.support.members.fake import FakeMember
 
 CLIENTS = 4
 PATHS = ["/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign"]

@@ -9,8 +9,8 @@ import pytest
 from revstore import errors
 from revstore.errors import ApiError
 from revstore.proto import rpc_pb2 as r
-from tests.api.member import MEMBER, FakeMember
-from tests.api.test_kv import fill
+from tests.api.content import fill
+from tests.support.members.fake import MEMBER, FakeMember
 
 GET, ACTIVATE, DEACTIVATE = 0, 1, 2
 NO_SPACE, CORRUPT = 1, 2

@@ -14,8 +14,8 @@ from revstore.api.snapshot_stream import BLOB_BYTES
 from revstore.backup.bolt.reader import BoltFile
 from revstore.proto import kv_pb2
 from revstore.proto import rpc_pb2 as r
-from tests.api.member import FakeMember
-from tests.api.test_kv import fill, set_up_auth
+from tests.api.content import fill, set_up_auth
+from tests.support.members.fake import FakeMember
 
 PATH, REQUEST = "Maintenance/Snapshot", r.SnapshotRequest()
 

@@ -12,7 +12,7 @@ from revstore.api.http import HttpRoutes
 from revstore.api.http_health import add_probes, add_version
 from revstore.interfaces.transport import HttpBody
 from revstore.proto import rpc_pb2
-from tests.api.member import FakeMember
+from tests.support.members.fake import FakeMember
 
 
 class Endpoints:

@@ -9,7 +9,7 @@ import pytest
 from revstore.api.inprocess import open_stream
 from revstore.api.reflection import PATHS
 from revstore.api.service import build_table
-from tests.api.member import FakeMember
+from tests.support.members.fake import FakeMember
 
 
 @pytest.mark.parametrize("path", PATHS)

@@ -9,7 +9,7 @@ from revstore.api.service import Services, build_table
 from revstore.errors import ApiError, Code, PluginError
 from revstore.interfaces.transport import Method, MethodKind
 from revstore.proto import rpc_pb2
-from tests.api.member import FakeMember
+from tests.support.members.fake import FakeMember
 
 
 def test_every_method_is_registered(member: FakeMember) -> None:

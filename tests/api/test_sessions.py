@@ -19,9 +19,9 @@ from google.protobuf.text_format import MessageToString, Parse
 from revstore.api.inprocess import open_stream
 from revstore.errors import ApiError, Code
 from revstore.proto import rpc_pb2
-from tests.api.member import FakeMember
+from tests.support.members.fake import FakeMember
+from tests.support.requests.sessions import SESSIONS
 
-SESSIONS = sorted((Path(__file__).parent / "sessions").glob("*.txt"))
 REQUEST = re.compile(r"(?:(\S+)> )?([A-Z]\w+)/(\w+) ?(.*)")
 
 

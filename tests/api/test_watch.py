@@ -12,7 +12,7 @@ from revstore.api.inprocess import DirectStream, open_stream
 from revstore.errors import ApiError
 from revstore.proto import rpc_pb2 as r
 from revstore.proto.auth_pb2 import Permission
-from tests.api.member import FakeMember
+from tests.support.members.fake import FakeMember
 
 
 def watch(stream: DirectStream, key: bytes, end: bytes = b"") -> None:

@@ -7,12 +7,12 @@ from random import Random
 from typing import Any
 
 import pytest
-from tests.api.member import FakeMember
-from tests.mvcc.generate import KEYS, Generator
 from tests.support.clock import ManualClock
 from tests.support.lease_keys import lease_keys
+from tests.support.members.fake import FakeMember
+from tests.support.members.watch_sink import Sink
+from tests.support.requests.random_kv import KEYS, Generator
 from tests.support.store import finish_compaction, hash_all
-from tests.watch.support import Sink
 
 from revstore.common.steps import Steps, advance, finish
 from revstore.proto import rpc_pb2

@@ -8,10 +8,11 @@ from unittest.mock import Mock
 
 import pytest
 from google.protobuf.message import DecodeError
-from tests.apply import ops
-from tests.fuzz.wire import length_field, nested_txn
-from tests.replica.virtual import VirtualShell
+from tests.apply.member import open_member
 from tests.support.batches import DirectBatch
+from tests.support.members.virtual_shell import VirtualShell
+from tests.support.requests import ops
+from tests.support.requests.malformed import length_field, nested_txn
 
 from revstore import errors
 from revstore.api.service import build_table
@@ -29,16 +30,6 @@ from revstore.types import ApplyResult, Entry, EntryType
 
 PUT_DEEP = length_field(2, length_field(2, length_field(1, b"deep")))
 """A transaction branch containing one put."""
-
-
-def open_member(path: Path) -> VirtualShell:
-    """Start a member that holds the key "a"."""
-    shell = VirtualShell()
-    shell.open(path)
-    shell.settle()
-    shell.put(b"a", b"1")
-    shell.settle()
-    return shell
 
 
 @pytest.fixture

@@ -7,9 +7,9 @@ from unittest.mock import Mock
 
 import pytest
 from google.protobuf.message import DecodeError
-from tests.apply import ops
-from tests.apply.test_entries import open_member
-from tests.mvcc.damaged import to_format_2
+from tests.apply.member import open_member
+from tests.support.requests import ops
+from tests.support.stores.rows import to_format_2
 
 from revstore import errors
 from revstore.errors import CorruptionError, StorageError

@@ -10,10 +10,10 @@ from google.protobuf.message import DecodeError
 from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import asdict, astuple
-from tests.api.member import FakeMember
-from tests.apply import ops
-from tests.fuzz.wire import RequestGenerator
-from tests.mvcc.generate import KEYS, Generator
+from tests.support.members.fake import FakeMember
+from tests.support.requests import ops
+from tests.support.requests.malformed import RequestGenerator
+from tests.support.requests.random_kv import KEYS, Generator
 
 from revstore import errors
 from revstore.api.kv import decode_range

@@ -5,8 +5,8 @@ from __future__ import annotations
 from random import Random
 
 import pytest
-from tests.apply.ops import check_txn_request, delete, get, nested, put, txn
-from tests.mvcc.generate import Generator
+from tests.support.requests.ops import check_txn_request, delete, get, nested, put, txn
+from tests.support.requests.random_kv import Generator
 from tests.support.store import (
     add_lease,
     finish_compaction,

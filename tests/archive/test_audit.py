@@ -8,7 +8,7 @@ import pytest
 from revstore.proto.raft_internal_pb2 import InternalRaftRequest
 from tests.archive.simulation import World
 from tests.support.process import run_command
-from tests.tidy.files import REPOSITORY
+from tests.support.repository import REPOSITORY
 
 pytestmark = pytest.mark.slow
 

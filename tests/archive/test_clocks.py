@@ -8,16 +8,15 @@ import pytest
 import revstore
 from revstore_archive import clocks, retention
 from revstore_archive.times import format_time
-from tests.archive.support import (
+from tests.archive.support import write, write_with_bases
+from tests.support.process import wait_for
+from tests.support.stores.archives import (
     open_store,
     restored_state,
     run,
     spans,
     state_of,
-    write,
-    write_with_bases,
 )
-from tests.support.process import wait_for
 
 pytestmark = pytest.mark.slow
 

@@ -7,11 +7,11 @@ import pytest
 from revstore.interfaces.listener import LogPosition
 from revstore_archive.history import ArchivedHistory
 from revstore_archive.objects import SegmentHeader
-from tests.archive.support import spans
-from tests.clients.etcdctl import ETCDCTL, NO_ETCDCTL
 from tests.support.cluster import Cluster, free_host
+from tests.support.etcdctl import ETCDCTL, NO_ETCDCTL
 from tests.support.process import wait_for
 from tests.support.refusals import peer_transports, refusal
+from tests.support.stores.archives import spans
 
 pytestmark = pytest.mark.skipif(ETCDCTL is None, reason=NO_ETCDCTL)
 

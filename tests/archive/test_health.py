@@ -13,19 +13,18 @@ from revstore_archive.buckets import DirectoryBucket
 from revstore_archive.keys import new_key
 from revstore_archive.options import open_archive
 from revstore_archive.pieces import read_segments
-from tests.archive.support import (
+from tests.archive.support import metrics_of, write
+from tests.support.process import wait_for
+from tests.support.server import start_server
+from tests.support.stores.archives import (
     files,
-    metrics_of,
     open_store,
     restored_state,
     run,
     spans,
     state_of,
     wait_archived,
-    write,
 )
-from tests.support.process import wait_for
-from tests.support.server import start_server
 
 pytestmark = pytest.mark.slow
 

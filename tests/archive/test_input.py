@@ -13,7 +13,8 @@ from revstore.errors import ConfigError, RevstoreError
 from revstore.redaction import redact
 from revstore.server.server import member_settings
 from revstore_archive.times import format_time, now_us, parse_time
-from tests.archive.support import SECRET_KEY, run, s3_url
+from tests.archive.support import SECRET_KEY, s3_url
+from tests.support.stores.archives import run
 
 MOMENT_US = int(datetime(2026, 12, 24, 9, 30, tzinfo=UTC).timestamp()) * 10**6
 

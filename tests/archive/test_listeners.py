@@ -1,7 +1,6 @@
 """The listener hook, with the change feed from its documentation."""
 
 import re
-from pathlib import Path
 from random import Random
 from types import SimpleNamespace
 
@@ -14,9 +13,10 @@ from revstore.interfaces.listener import Listener
 from revstore.plugin.listeners import listener_plugins, make_listeners
 from revstore.replica.listeners import Listeners
 from revstore.types import Entry
-from tests.plugin.conftest import site  # noqa: F401 - a fixture
+from tests.support.plugins.distributions import site  # noqa: F401 - a fixture
+from tests.support.repository import REPOSITORY
 
-PAGE = Path(__file__).parents[2] / "docs" / "plugins" / "listeners.md"
+PAGE = REPOSITORY / "docs" / "plugins" / "listeners.md"
 
 
 @pytest.fixture

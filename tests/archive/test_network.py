@@ -19,23 +19,19 @@ from revstore_archive.options import open_archive
 from revstore_archive.plugin import initial_history
 from revstore_archive.segments import Segments
 from tests.archive.link import running_link
-from tests.archive.support import (
-    SECRET_KEY,
-    metric,
-    metrics_of,
-    open_store,
-    restored_state,
-    run,
-    s3_url,
-    spans,
-    state_of,
-    wait_archived,
-    write,
-)
-from tests.support.certificates import make_identity
+from tests.archive.support import SECRET_KEY, metric, metrics_of, s3_url, write
 from tests.support.cluster import Cluster
 from tests.support.etcd import free_ports
 from tests.support.process import wait_for
+from tests.support.stores.archives import (
+    open_store,
+    restored_state,
+    run,
+    spans,
+    state_of,
+    wait_archived,
+)
+from tests.support.tls.certificates import make_identity
 
 pytestmark = pytest.mark.slow
 

@@ -13,15 +13,13 @@ from revstore_archive.bases import Bases
 from revstore_archive.options import open_archive
 from revstore_archive.plugin import initial_history
 from revstore_archive.segments import Segments
-from tests.archive.support import (
+from tests.archive.support import take_over, write, write_with_bases
+from tests.support.stores.archives import (
     open_store,
     restored_state,
     spans,
     state_of,
-    take_over,
     wait_archived,
-    write,
-    write_with_bases,
 )
 
 pytestmark = pytest.mark.slow

@@ -13,9 +13,10 @@ from revstore.errors import ConfigError, CorruptionError, FormatError
 from revstore_archive import backlog, bases, objects, reader, retention
 from revstore_archive.buckets import DirectoryBucket
 from revstore_archive.options import open_archive
-from tests.archive.support import (
+from tests.archive.support import metrics_of, write_with_bases
+from tests.support.process import wait_for
+from tests.support.stores.archives import (
     files,
-    metrics_of,
     open_store,
     restored,
     restored_state,
@@ -23,9 +24,7 @@ from tests.archive.support import (
     spans,
     state_of,
     wait_archived,
-    write_with_bases,
 )
-from tests.support.process import wait_for
 
 pytestmark = pytest.mark.slow
 

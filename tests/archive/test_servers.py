@@ -5,7 +5,6 @@ import re
 import shlex
 import shutil
 import socket
-from pathlib import Path
 from random import Random
 
 import pytest
@@ -13,30 +12,24 @@ import pytest
 import revstore
 from revstore.errors import LeaseNotFoundError
 from revstore.state.auth.state import AuthState
-from tests.archive.support import (
-    SECRET_KEY,
-    metric,
-    restored,
-    run,
-    s3_url,
-    spans,
-    wait_archived,
-)
-from tests.postgres.support import (
+from tests.archive.support import SECRET_KEY, metric, s3_url
+from tests.support.cluster import Cluster
+from tests.support.etcd import start_etcd, tool
+from tests.support.process import run_command, wait_for
+from tests.support.repository import REPOSITORY
+from tests.support.server import start_server
+from tests.support.servers.postgres import (
     PostgresCluster,
     connect,
     running_copy,
     running_server,
     wipe,
 )
-from tests.support.cluster import Cluster
-from tests.support.etcd import start_etcd, tool
-from tests.support.process import run_command, wait_for
-from tests.support.server import start_server
+from tests.support.stores.archives import restored, run, spans, wait_archived
 
 pytestmark = pytest.mark.slow
 
-PAGE = Path(__file__).parents[2] / "docs" / "backups.md"
+PAGE = REPOSITORY / "docs" / "backups.md"
 CHOSEN_SEEDS = [int(seed) for seed in os.environ.get("ARCHIVE_SEEDS", "").split()]
 FLAGS = ("--archive-interval=50ms", "--archive-close-timeout=20s", "--bcrypt-cost=4")
 

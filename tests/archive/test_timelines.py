@@ -13,18 +13,17 @@ from revstore.types import Entry
 from revstore_archive import backlog, segments
 from revstore_archive.bases import Bases
 from revstore_archive.buckets import DirectoryBucket
-from tests.archive.support import (
+from tests.archive.support import take_over, write
+from tests.support.process import wait_for
+from tests.support.stores.archives import (
     files,
     open_store,
     restored_state,
     run,
     spans,
     state_of,
-    take_over,
     wait_archived,
-    write,
 )
-from tests.support.process import wait_for
 
 pytestmark = pytest.mark.slow
 

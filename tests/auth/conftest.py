@@ -1,5 +1,5 @@
-"""Reuses the member fixture from the API tests."""
+"""The fixture for a fake member."""
 
-from tests.api.conftest import member
+from tests.support.members.fixtures import member
 
 __all__ = ["member"]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from tests.api.member import FakeMember
+from tests.support.members.fake import FakeMember
 
 from revstore.errors import ApiError
 from revstore.requests import Tag

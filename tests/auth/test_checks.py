@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from tests.api.member import FakeMember
-from tests.apply.ops import delete, get, nested, put, txn
 from tests.auth.support import apply, try_apply
+from tests.support.members.fake import FakeMember
+from tests.support.requests.ops import delete, get, nested, put, txn
 from tests.support.store import outcome
 
 from revstore import errors

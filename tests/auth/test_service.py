@@ -6,8 +6,8 @@ import base64
 from unittest.mock import Mock
 
 import pytest
-from tests.api.member import FakeMember
 from tests.auth.support import apply, change_password
+from tests.support.members.fake import FakeMember
 
 from revstore import errors
 from revstore.api import auth as auth_api

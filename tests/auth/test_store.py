@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from tests.api.member import FakeMember
 from tests.auth.support import apply, build, change_password, try_apply
+from tests.support.members.fake import FakeMember
 from tests.support.store import outcome
 
 from revstore import errors

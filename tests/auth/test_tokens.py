@@ -6,7 +6,7 @@ import re
 from random import Random
 
 import pytest
-from tests.api.member import FakeMember
+from tests.support.members.fake import FakeMember
 from tests.support.store import outcome
 
 from revstore import errors

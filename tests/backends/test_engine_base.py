@@ -8,8 +8,8 @@ from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
-from tests.support import strict_engine
-from tests.support.strict_engine import FlatEngine, ShortKeyEngine, StrictView
+from tests.support.plugins import strict_engine
+from tests.support.plugins.strict_engine import FlatEngine, ShortKeyEngine, StrictView
 
 from revstore.errors import (
     CorruptionError,

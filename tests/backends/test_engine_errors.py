@@ -6,9 +6,9 @@ from unittest import mock
 
 import lmdb
 import pytest
-from tests.backends.test_lmdb import open_lmdb
-from tests.backends.test_rocksdb import open_rocksdb
-from tests.support.damage import overwrite, page_start
+from tests.backends.lmdb_support import open_lmdb
+from tests.backends.rocksdb_support import open_rocksdb
+from tests.support.faults.damage import overwrite, page_start
 
 from revstore.errors import CorruptionError, LockedError, StorageError
 from revstore_conformance.backend.harness import write_pairs

@@ -20,6 +20,7 @@ from unittest import mock
 
 import lmdb
 import pytest
+from tests.backends.lmdb_support import MIB, open_lmdb
 
 from revstore import errors
 from revstore.errors import CorruptionError, FormatError, PoisonedError, StorageError
@@ -28,14 +29,7 @@ from revstore_conformance.backend.harness import read_all, write_pairs
 from revstore_lmdb import batch_size, long_keys
 from revstore_lmdb.backend import LmdbBackend
 from revstore_lmdb.padding import PADDING
-from revstore_lmdb.plugin import LmdbOptions
 from revstore_lmdb.writes import is_appendable
-
-MIB = 1024 * 1024
-
-
-def open_lmdb(path: Path, **options: Any) -> LmdbBackend:
-    return LmdbBackend(path, ["rows"], LmdbOptions(**options))
 
 
 @pytest.fixture

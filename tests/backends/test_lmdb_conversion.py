@@ -11,10 +11,10 @@ from random import Random
 from unittest import mock
 
 import pytest
-from tests.backends.test_lmdb import open_lmdb
-from tests.released import stored
-from tests.support.old_lmdb import create_unpadded, without_room
+from tests.backends.lmdb_support import open_lmdb
 from tests.support.process import REVSTORE, run_command
+from tests.support.stores import released_data
+from tests.support.stores.old_lmdb import create_unpadded, without_room
 
 import revstore
 from revstore.errors import StorageError
@@ -73,8 +73,8 @@ def check_converts(path, rows=ROWS, **options):
 
 
 def released_store(tmp_path):
-    archive = stored.DATA / "0.4.0" / "embedded-lmdb-killed.tar.gz"
-    directory = stored.unpack(archive, tmp_path)
+    archive = released_data.DATA / "0.4.0" / "embedded-lmdb-killed.tar.gz"
+    directory = released_data.unpack(archive, tmp_path)
     return directory, directory / "member" / "lmdb"
 
 

@@ -3,7 +3,7 @@
 from contextlib import closing
 
 import pytest
-from tests.kernels.comparisons import needs_kernels
+from tests.support.kernels import needs_kernels
 
 from revstore.errors import StorageError
 from revstore.interfaces.backend import PLACE, Durability, WriteBatch

@@ -11,8 +11,8 @@ from struct import pack, unpack_from
 from unittest import mock
 
 import pytest
-from tests.support.damage import overwrite
-from tests.support.old_lmdb import create_unpadded, without_room
+from tests.support.faults.damage import overwrite
+from tests.support.stores.old_lmdb import create_unpadded, without_room
 
 from revstore.errors import CorruptionError
 from revstore.interfaces.backend import Durability, WriteBatch

@@ -7,7 +7,7 @@ from contextlib import closing, contextmanager, suppress
 from itertools import count
 
 import pytest
-from tests.backends.test_lmdb import MIB, open_lmdb
+from tests.backends.lmdb_support import MIB, open_lmdb
 
 import revstore
 from revstore.errors import CorruptionError, LockedError, StorageError

@@ -6,7 +6,7 @@ from struct import pack_into
 
 import lmdb
 import pytest
-from tests.backends.test_lmdb import open_lmdb
+from tests.backends.lmdb_support import open_lmdb
 
 from revstore.plugin.manager import PluginManager
 from revstore_conformance.backend.harness import KEYSPACES, read_all, write_pairs

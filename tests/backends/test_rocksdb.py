@@ -15,6 +15,8 @@ from unittest import mock
 
 import pytest
 import rocksdict
+from tests.backends.rocksdb_support import ROWS, open_rocksdb
+from tests.support.repository import REPOSITORY
 
 from revstore.errors import CorruptionError, FormatError, PoisonedError, StorageError
 from revstore.interfaces.backend import Durability, WriteBatch
@@ -24,13 +26,8 @@ from revstore_rocksdb.engine import open_database
 from revstore_rocksdb.plugin import RocksdbOptions, make_backend
 
 MIB = 1024 * 1024
-ROWS = ("rows",)
 CACHE_CAPACITY = "rocksdb.block-cache-capacity"
 WRITE_STALL = Exception("Result incomplete: Write stall")
-
-
-def open_rocksdb(path: Path, **options: Any) -> RocksdbBackend:
-    return RocksdbBackend(path, ROWS, RocksdbOptions(**options))
 
 
 @pytest.fixture
@@ -173,7 +170,7 @@ def test_missing_key_is_distinguished_from_failure(store: RocksdbBackend) -> Non
 
 def test_iterator_bounds_are_never_set() -> None:
     """The driver frees the upper bound and uses the lower bound as the upper."""
-    package = Path(__file__).parents[2] / "backends" / "revstore_rocksdb"
+    package = REPOSITORY / "backends" / "revstore_rocksdb"
     assert (package / "snapshot.py").exists()
     for module in package.glob("*.py"):
         assert not re.search(r"set_iterate|(?<!keyspaces)\.items\(", module.read_text())

@@ -14,9 +14,9 @@ from revstore.backup.bolt.pages import PAGE_BYTES
 from revstore.backup.bolt.reader import BoltFile
 from revstore.errors import CorruptionError
 from revstore.interfaces.backend import Pair
-from tests.support.bolt import write
 from tests.support.etcd import NO_TOOLS, tool
 from tests.support.process import run_command
+from tests.support.stores.bolt import write
 
 ETCDUTL = tool("etcdutl")
 Buckets = Mapping[bytes, list[Pair]]

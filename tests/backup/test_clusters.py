@@ -4,37 +4,14 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from revstore.cli.main import main
-from tests.backup.content import Api, dump_state, fill
-from tests.backup.test_round_trips import save
-from tests.rafthttp.mixed import ETCD, NEEDS_ETCD, MixedCluster
-from tests.support.cluster import Cluster, MemberProcess
+from tests.backup.saving import save
+from tests.support.cluster import Cluster
 from tests.support.etcd import start_etcd, tool
-from tests.support.process import wait_for
+from tests.support.servers.backups import assert_consistent, prepare
+from tests.support.servers.content import Api, dump_state, fill
+from tests.support.servers.mixed_cluster import ETCD, NEEDS_ETCD, MixedCluster
 
 pytestmark = NEEDS_ETCD
-
-
-def prepare(member: MemberProcess, command: str, source: Path) -> None:
-    """Run ``revstore restore`` or ``migrate`` with the member's own flags."""
-    flags = member.command[2:]
-    assert main([command, str(source), *flags]) == 0
-
-
-def assert_consistent(cluster: Cluster) -> None:
-    """Wait for every member to catch up, and compare their contents."""
-    leader = cluster.members["a"]
-    for member in cluster.members.values():
-        with Api(leader.address) as first, Api(member.address) as other:
-            first.log_in()
-            other.log_in()
-            revision = first.put_bypassing_alarm(member.name)
-
-            def caught_up(api: Api = other, revision: int = revision) -> bool:
-                return api.revision() >= revision
-
-            wait_for(caught_up, f"member {member.name} has revision {revision}")
-            assert dump_state(first) == dump_state(other)
 
 
 def change_backends(cluster: Cluster) -> None:

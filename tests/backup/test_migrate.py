@@ -12,7 +12,6 @@ from revstore.errors import ConfigError, LockedError
 from revstore.offline.datadir import BuildResult
 from revstore.offline.migrate import migrate
 from revstore.plugin.manager import PluginManager
-from tests.backup.content import Api, dump_state, fill
 from tests.support.etcd import (
     ETCD,
     free_ports,
@@ -23,6 +22,7 @@ from tests.support.etcd import (
 )
 from tests.support.process import run_command, system_tool
 from tests.support.server import start_server
+from tests.support.servers.content import Api, dump_state, fill
 
 pytestmark = pytest.mark.slow
 

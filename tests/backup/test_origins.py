@@ -18,21 +18,14 @@ from revstore.proto.lease_pb2 import Lease
 from revstore.proto.rpc_pb2 import AlarmMember
 from revstore.state.mvcc.records import encode_kv, encode_tombstone
 from revstore.state.mvcc.tables import log_key
-from tests.support.bolt import write
 from tests.support.cluster import Cluster
 from tests.support.etcd import needs_tools, tool
 from tests.support.process import run_command, wait_for
 from tests.support.refusals import await_refusal, peer_transports, refusal
+from tests.support.servers.backups import backup_of
+from tests.support.stores.bolt import write
 
 pytestmark = pytest.mark.slow
-
-
-def backup_of(path, *values):
-    with revstore.open(path, backend="memory") as store:
-        for value in values:
-            store.put("key", value)
-        store.backup(path.with_suffix(".db"))
-    return path.with_suffix(".db")
 
 
 def buckets_of(file):

@@ -7,8 +7,8 @@ import pytest
 
 import revstore
 from revstore.offline.ownership import keeping_owner
-from tests.archive.support import open_store, run
 from tests.support.process import run_command
+from tests.support.stores.archives import open_store, run
 
 pytestmark = [
     pytest.mark.slow,

@@ -13,8 +13,8 @@ from revstore.interfaces.consensus import Message, MessageType
 from revstore.proto import rpc_pb2 as r
 from revstore.server.external.transfers import snapshot_to_save
 from revstore_rocksdb import cutoff
-from tests.replica.cluster import VirtualCluster
 from tests.support.clock import ManualClock
+from tests.support.members.virtual_cluster import VirtualCluster
 
 pytestmark = pytest.mark.slow
 

@@ -10,8 +10,8 @@ import pytest
 
 import revstore
 from revstore.errors import ConfigError, CorruptionError, StorageError
-from tests.support.bolt import write
 from tests.support.process import run_command
+from tests.support.stores.bolt import write
 
 KILL_POINTS = (
     "revstore.backup.load.load_history",

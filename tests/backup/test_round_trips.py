@@ -12,10 +12,11 @@ import pytest
 
 from revstore.cli.main import main
 from revstore.proto import rpc_pb2 as r
-from tests.backup.content import Api, dump_state, fill
+from tests.backup.saving import save
 from tests.support.etcd import EtcdProcess, needs_tools, start_etcd, tool
 from tests.support.process import run_command
 from tests.support.server import ServerProcess, start_server
+from tests.support.servers.content import Api, dump_state, fill
 
 pytestmark = [pytest.mark.slow, needs_tools]
 
@@ -25,13 +26,6 @@ class EtcdBackup(msgspec.Struct):
 
     file: Path
     state: dict[str, Any]
-
-
-def save(url: str, file: Path, user: str = "root:pw") -> Path:
-    """Take a backup with etcdctl."""
-    flags = (f"--endpoints={url}", f"--user={user}")
-    run_command(tool("etcdctl"), *flags, "snapshot", "save", file)
-    return file
 
 
 def restore_in_etcd(file: Path, data_dir: Path, *flags: str) -> EtcdProcess:

@@ -14,7 +14,7 @@ from revstore_bench.measure import drop_page_cache
 from revstore_bench.processes import run_in_process
 from revstore_bench.runner import run_all
 from revstore_bench.subjects import Subject
-from tests.tidy.files import REPOSITORY
+from tests.support.repository import REPOSITORY
 
 pytestmark = [
     pytest.mark.slow,

@@ -9,7 +9,7 @@ from revstore_bench.many_rows import ManyRowsBenchmark
 from revstore_bench.results import Run
 from revstore_bench.steal import StealMonitor
 from revstore_bench.subjects import CLUSTER, ETCD, Subject
-from tests.bench.test_commands import LMDB
+from tests.bench.runner import LMDB
 from tests.support.etcd import TOOLS, needs_tools
 
 BENCHMARKS = [

@@ -15,32 +15,21 @@ import pytest
 
 from revstore.cli.main import main
 from revstore_bench import growth, vs_etcd
-from revstore_bench.comparisons import Benchmark, WorkloadBenchmark, run_comparison
+from revstore_bench.comparisons import Benchmark, WorkloadBenchmark
 from revstore_bench.connection import Connection, LoadError
 from revstore_bench.interference import InterferenceBenchmark
 from revstore_bench.record import read_metrics
 from revstore_bench.remote import RANGE, Clients
-from revstore_bench.results import Comparison, Result, Run, load
+from revstore_bench.results import Comparison, load
 from revstore_bench.runner import run_all
 from revstore_bench.servers import BenchCluster
-from revstore_bench.steal import StealMonitor
 from revstore_bench.subjects import CLUSTER, EMBEDDED, SERVER, Subject, parse_subject
 from revstore_bench.verdict import summary
 from revstore_bench.workload import Workload, builtin_workloads
+from tests.bench.runner import LMDB, TINY_BUDGET, run
 from tests.support.etcd import needs_etcd
 
-LMDB = Subject("lmdb", "lmdb")
 SMALL_WORKLOAD: dict[str, Any] = {"keys": 200, "value_bytes": 50, "clients": 4}
-TINY_BUDGET = 0.01
-"""A time budget so short that only the minimum number of rounds runs."""
-
-
-def run(bench: Benchmark, directory: Path, *subjects: Subject) -> list[Result]:
-    """Run at most one warm-up round, then two measured rounds."""
-    bench.warmups, bench.rounds_max = min(1, bench.warmups), 2
-    outcome = Run({})
-    run_comparison(bench, subjects, directory, TINY_BUDGET, outcome, StealMonitor())
-    return outcome.results
 
 
 @pytest.mark.slow

@@ -16,7 +16,7 @@ from revstore_bench.runner import print_comparison
 from revstore_bench.servers import BenchCluster, wait_for
 from revstore_bench.subjects import Subject
 from revstore_bench.tables import Target, target_table
-from tests.bench.test_commands import LMDB, run
+from tests.bench.runner import LMDB, run
 from tests.support.etcd import needs_etcd
 from tests.support.process import REVSTORE
 

@@ -5,7 +5,7 @@ import pytest
 from revstore.config.profiles import PROFILES
 from revstore_bench.results import load
 from revstore_bench.verdict import choose
-from tests.tidy.files import REPOSITORY
+from tests.support.repository import REPOSITORY
 
 SWEEPS = sorted(REPOSITORY.glob("docs/runs/backends*.parquet"))
 SIZES = ("20 MB", "200 MB", "2 GB")

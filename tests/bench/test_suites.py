@@ -9,7 +9,7 @@ import pytest
 from revstore.cli.main import main
 from revstore_bench import activity, archive, budget, comparisons, transports
 from revstore_bench.results import load
-from tests.bench.test_commands import run
+from tests.bench.runner import run
 from tests.support.etcd import TOOLS, needs_tools
 
 ALIASES = {

@@ -17,7 +17,7 @@ from revstore.config.flags import SETTINGS
 from revstore.errors import StorageError
 from revstore.state.mvcc import meta_row
 from revstore.version import revstore_version
-from tests.cli.conftest import Cli
+from tests.support.cli import Cli
 from tests.support.process import run_command
 
 

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from tests.cli.conftest import Cli
+from tests.support.cli import Cli
 from tests.support.cluster import Cluster, MemberProcess
 from tests.support.process import wait_for
 

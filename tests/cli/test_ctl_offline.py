@@ -17,7 +17,7 @@ from revstore_ctl.commands import duration
 from revstore_ctl.commands.session import HINTS, hint
 from revstore_ctl.commands.txn import parse
 from revstore_ctl.commands.values import decode, format_size
-from tests.cli.conftest import Cli
+from tests.support.cli import Cli
 
 
 @pytest.fixture

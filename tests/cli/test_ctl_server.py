@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.cli.conftest import Cli
-from tests.clients.etcdctl import ENV, ETCDCTL, NO_ETCDCTL
+from tests.support.cli import Cli
+from tests.support.etcdctl import ENV, ETCDCTL, NO_ETCDCTL
 from tests.support.server import ServerProcess, start_server
 
 pytestmark = pytest.mark.slow

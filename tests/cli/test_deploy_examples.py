@@ -18,8 +18,9 @@ import yaml
 from revstore.config import load_config, parse_flags
 from tests.support.etcd import free_ports
 from tests.support.process import run_command, wait_for
+from tests.support.repository import REPOSITORY
 
-DEPLOY = Path(__file__).resolve().parents[2] / "examples" / "deploy"
+DEPLOY = REPOSITORY / "examples" / "deploy"
 PORTS = ("2379", "2380", "2381")
 
 

@@ -15,7 +15,7 @@ import pytest
 from revstore.common import logs
 from revstore.errors import ConfigError
 from revstore.server.server import explicit_settings
-from tests.config.test_load import load
+from tests.support.config import load
 
 log = logs.get("revstore.test.logs")
 

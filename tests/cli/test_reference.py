@@ -11,8 +11,9 @@ from pathlib import Path
 import pytest
 
 from tests.support.process import run_command
+from tests.support.repository import REPOSITORY
 
-DOCS = Path(__file__).resolve().parents[2] / "docs"
+DOCS = REPOSITORY / "docs"
 DOCUMENT = (sys.executable, "-m", "tests.tools.reference")
 
 

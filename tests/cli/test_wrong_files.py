@@ -16,7 +16,7 @@ from revstore.common.text_files import read_text
 from revstore.proto.kv_pb2 import KeyValue
 from revstore_ctl.transfer.export import open_writer
 from revstore_ctl.transfer.target import Format, replace_file
-from tests.archive.support import open_store
+from tests.support.stores.archives import open_store
 
 pytestmark = pytest.mark.slow
 

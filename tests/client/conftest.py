@@ -9,7 +9,7 @@ import pytest
 from revstore.client import AsyncClient
 from revstore.common.closing import AsyncOpening
 from tests.client.fakes import FakeCluster
-from tests.library.stores import serve
+from tests.support.library import serve
 
 
 @pytest.fixture

@@ -18,7 +18,7 @@ import revstore.client
 from revstore.client import Client
 from revstore.errors import Unavailable, UsageError
 from tests.client.fakes import FakeCluster
-from tests.library.programs import run_python
+from tests.support.programs import run_python
 
 pytestmark = pytest.mark.slow
 

@@ -7,8 +7,8 @@ import pytest
 import revstore
 from revstore.client.process_thread import UNPICKLED_MAX
 from revstore.errors import ClosedError
-from tests.library.programs import run_python
-from tests.support.tls_server import serve_tls
+from tests.support.programs import run_python
+from tests.support.tls.server import serve_tls
 
 pytestmark = pytest.mark.slow
 

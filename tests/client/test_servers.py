@@ -15,10 +15,10 @@ from revstore import errors
 from revstore.client import ChannelTls, Client
 from revstore.errors import Unavailable
 from tests.client.fakes import raises_api_error
-from tests.library.stores import get_value, serve
 from tests.support.etcd import ETCD, NO_ETCD, start_etcd
+from tests.support.library import get_value, serve
 from tests.support.server import start_server
-from tests.transports.certificates import Authority
+from tests.support.tls.authority import Authority
 
 pytestmark = pytest.mark.slow
 

@@ -13,12 +13,10 @@ from subprocess import PIPE, Popen
 import msgspec
 
 from revstore.common.closing import Closing
-from tests.support.process import system_tool, wait_for
+from tests.support.etcdctl import ENV, ETCDCTL, NO_ETCDCTL
+from tests.support.process import wait_for
 
-ETCDCTL = system_tool("etcdctl")
-NO_ETCDCTL = "no etcdctl on this machine (Debian: apt-get install etcd-client)"
 RUN_TIMEOUT_S = 30.0
-ENV = {**os.environ, "ETCDCTL_API": "3"}
 
 MASKS = (
     (r"raft_term\":\d+", 'raft_term":TERM'),

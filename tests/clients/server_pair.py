@@ -14,13 +14,7 @@ import grpc
 import pytest
 from google.protobuf.message import Message
 
-from tests.clients.etcdctl import (
-    ETCDCTL,
-    NO_ETCDCTL,
-    EtcdctlProcess,
-    EtcdctlTarget,
-    Outcome,
-)
+from tests.clients.etcdctl import EtcdctlProcess, EtcdctlTarget, Outcome
 from tests.support.etcd import (
     ETCD,
     NO_ETCD,
@@ -30,6 +24,7 @@ from tests.support.etcd import (
     start_etcd,
     tool,
 )
+from tests.support.etcdctl import ETCDCTL, NO_ETCDCTL
 from tests.support.server import ServerProcess, start_server
 
 View = Callable[[str], object]

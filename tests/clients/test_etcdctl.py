@@ -9,8 +9,6 @@ import pytest
 
 from revstore.proto import rpc_pb2
 from tests.clients.etcdctl import (
-    ETCDCTL,
-    NO_ETCDCTL,
     EtcdctlTarget,
     Outcome,
     status_json,
@@ -18,9 +16,10 @@ from tests.clients.etcdctl import (
     table,
 )
 from tests.clients.server_pair import ServerPair, check_equal, start_pair
+from tests.support.etcdctl import ETCDCTL, NO_ETCDCTL
 from tests.support.process import wait_for
 from tests.support.server import start_server
-from tests.transports.certificates import Authority
+from tests.support.tls.authority import Authority
 
 pytestmark = [pytest.mark.etcd, pytest.mark.slow]
 

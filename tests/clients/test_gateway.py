@@ -15,7 +15,7 @@ import pytest
 
 from revstore.api.gateway_rules import RULES
 from tests.clients.server_pair import start_servers
-from tests.library.programs import run_program
+from tests.support.programs import run_program
 
 pytestmark = [pytest.mark.etcd, pytest.mark.slow]
 

@@ -19,8 +19,8 @@ from typing import Any
 import pytest
 
 from tests.clients.server_pair import ServerPair, start_servers
-from tests.library.programs import run_program
-from tests.tidy.files import REPOSITORY
+from tests.support.programs import run_program
+from tests.support.repository import REPOSITORY
 
 pytestmark = [pytest.mark.etcd, pytest.mark.slow]
 

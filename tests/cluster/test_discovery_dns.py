@@ -11,7 +11,7 @@ import pytest
 
 from revstore.discovery.dns import Record, discover, find_local_record
 from revstore.errors import ConfigError
-from tests.config.test_load import load
+from tests.support.config import load
 
 RECORDS = {
     "_etcd-server._tcp.example.test.": ("localhost", "other.invalid"),

@@ -11,7 +11,7 @@ import revstore.client
 from revstore.config.flags import ServerConfig
 from revstore.discovery.registry import discover
 from revstore.errors import ConfigError
-from tests.config.test_load import load
+from tests.support.config import load
 from tests.support.server import start_server
 
 SIZE_KEY = b"/_etcd/registry/t/_config/size"

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.clients.etcdctl import ETCDCTL, NO_ETCDCTL
 from tests.support.cluster import Cluster
+from tests.support.etcdctl import ETCDCTL, NO_ETCDCTL
 
 pytestmark = [
     pytest.mark.slow,

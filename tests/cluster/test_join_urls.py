@@ -13,7 +13,7 @@ from revstore.errors import ConfigError, TransportError
 from revstore.proto import rpc_pb2
 from revstore.server.join import request_membership
 from revstore.server.server import member_settings
-from tests.config.test_load import load
+from tests.support.config import load
 from tests.support.dns import FakeDns
 
 MEMBERS = rpc_pb2.MemberListResponse(

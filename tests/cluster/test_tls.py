@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.cluster import Cluster
-from tests.transports.certificates import Authority
+from tests.support.tls.authority import Authority
 
 pytestmark = [pytest.mark.etcd, pytest.mark.slow]
 

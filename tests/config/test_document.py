@@ -6,6 +6,7 @@ import re
 from pathlib import Path
 
 import pytest
+from tests.support.repository import REPOSITORY
 from tests.tools.settings_tables import main, update_tables
 
 from revstore.config import load_config, unsupported
@@ -14,7 +15,7 @@ from revstore.config.formats import format_value
 from revstore.config.load import RESERVED_VARIABLES
 from revstore.config.profiles import PROFILES
 
-DOCS = Path(__file__).resolve().parents[2] / "docs"
+DOCS = REPOSITORY / "docs"
 
 
 def page(name: str) -> str:

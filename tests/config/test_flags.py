@@ -11,7 +11,7 @@ import re
 from pathlib import Path
 
 import pytest
-from tests.config.test_load import load
+from tests.support.config import load
 from tests.support.etcd import needs_tools, tool
 from tests.support.process import run_command
 

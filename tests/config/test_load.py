@@ -10,8 +10,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from revstore_percall.plugin import revstore_register_transport
+from tests.support.config import load
 
-from revstore.config import ConfigProblems, LoadedConfig, load_config, parse_flags
+from revstore.config import ConfigProblems, parse_flags
 from revstore.config.flags import SETTINGS
 from revstore.config.formats import Format, format_value, parse_value
 from revstore.config.plugins import plugin_problems
@@ -21,13 +22,6 @@ from revstore.plugin import OptionText, PluginManager
 
 TLS = "--cert-file=a --key-file=b --listen-client-urls=https://127.0.0.1:1"
 MIXED_TLS = "--listen-client-urls=https://127.0.0.1:1,http://127.0.0.1:2"
-
-
-def load(
-    *flags: str, file: Path | None = None, environ: dict[str, str] | None = None
-) -> LoadedConfig:
-    """Load a configuration from flags, ignoring the process environment."""
-    return load_config(parse_flags(flags), environ or {}, file)
 
 
 @pytest.mark.parametrize(("transport", "count"), [("percall", 0), ("grpc", 2)])

@@ -5,8 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from tests.config.yaml_file import load
 
-from revstore.config import LoadedConfig, load_config, parse_flags
+from revstore.config import load_config
 from revstore.errors import ConfigError
 
 SAMPLE = """\
@@ -51,15 +52,6 @@ tls-min-version: 'TLS1.2'
 tls-max-version: 'TLS1.3'
 """
 """Modeled on etcd's sample file, including obsolete keys."""
-
-
-def load(
-    path: Path, text: str, *flags: str, environ: dict[str, str] | None = None
-) -> LoadedConfig:
-    """Load a configuration from an etcd YAML file."""
-    file = path / "etcd.conf.yml"
-    file.write_text(text, encoding="utf-8")
-    return load_config(parse_flags([f"--config-file={file}", *flags]), environ or {})
 
 
 def test_etcd_sample_file(tmp_path: Path) -> None:

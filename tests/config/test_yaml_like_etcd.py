@@ -6,7 +6,7 @@ import json
 import subprocess
 
 import pytest
-from tests.config.test_yaml import load
+from tests.config.yaml_file import load
 from tests.support.etcd import free_ports, needs_tools, tool
 
 from revstore.cli.main import main

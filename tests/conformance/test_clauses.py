@@ -5,9 +5,9 @@ from __future__ import annotations
 import pkgutil
 import re
 from importlib import import_module
-from pathlib import Path
 
 import pytest
+from tests.support.repository import REPOSITORY
 
 from revstore.plugin.kinds import KINDS
 from revstore.plugin.sources import BUILTIN
@@ -20,7 +20,7 @@ from revstore_conformance.harness import (
     short_name,
 )
 
-PAGE = Path(__file__).resolve().parents[2] / "docs/plugins/conformance.md"
+PAGE = REPOSITORY / "docs/plugins/conformance.md"
 
 
 @pytest.mark.parametrize("kind", KINDS)

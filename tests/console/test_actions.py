@@ -12,8 +12,9 @@ import pytest
 
 from revstore.client.aio import connect
 from revstore_console import tracking, value_search
-from tests.console.api import WriteGate, open_api
-from tests.render.values import PASSWORD, leaks, secret_forms
+from tests.console.api import WriteGate
+from tests.support.console import open_api
+from tests.support.stores.kubernetes_values import PASSWORD, leaks, secret_forms
 
 pytestmark = pytest.mark.slow
 

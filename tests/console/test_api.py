@@ -20,9 +20,9 @@ from revstore_console import listing, live, monitor
 from revstore_console.members import Probe
 from revstore_console.names import NameReader
 from revstore_console.scrape import Metrics
-from tests.console.api import open_api
-from tests.support.certificates import make_identity
+from tests.support.console import open_api
 from tests.support.server import start_server
+from tests.support.tls.certificates import make_identity
 
 LEASE = 2**63 - 3
 

@@ -9,8 +9,8 @@ import pytest
 
 from revstore.client.aio import connect
 from revstore_demo.samples import write_samples
-from tests.console.api import Api
 from tests.support.cluster import free_host
+from tests.support.console import Api
 from tests.support.process import REVSTORE, LoggingProcess
 
 pytestmark = pytest.mark.slow

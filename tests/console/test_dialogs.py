@@ -13,9 +13,14 @@ import revstore
 from revstore_console import value_search
 from tests.console.api import WriteGate, console_thread
 from tests.console.browser import needs_chromium
-from tests.render.values import PASSWORD, SECRET_KEY, leaks, secret_forms
 from tests.support.process import READY_S, wait_for
 from tests.support.server import start_server
+from tests.support.stores.kubernetes_values import (
+    PASSWORD,
+    SECRET_KEY,
+    leaks,
+    secret_forms,
+)
 
 pytestmark = [pytest.mark.slow, needs_chromium]
 

@@ -11,7 +11,7 @@ import pytest
 from revstore.cli.main import main
 from revstore_console.api import ROUTES
 from revstore_console.command import ui
-from tests.console.api import open_api
+from tests.support.console import open_api
 
 pytestmark = pytest.mark.slow
 

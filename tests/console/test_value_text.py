@@ -5,7 +5,7 @@ import json
 import pytest
 
 from revstore_console import value_search, values
-from tests.render.values import config_map
+from tests.support.stores.kubernetes_values import config_map
 
 pytestmark = pytest.mark.slow
 

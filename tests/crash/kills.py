@@ -38,8 +38,8 @@ from tests.crash.frames import (
 )
 from tests.crash.model import REQUESTS, Model, summarize
 from tests.crash.workload import check_sums, key_owner
+from tests.support.repository import REPOSITORY
 
-REPOSITORY = Path(__file__).resolve().parents[2]
 OPS = 40
 WORKLOAD_CALLS_MAX = 30_000
 CLOSE_CALLS_MAX = 4_000

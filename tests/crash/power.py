@@ -26,7 +26,7 @@ from revstore_wal.options import SegmentOptions
 from tests.crash.disk import BACKEND, LOG, Machine, Plugins
 from tests.crash.model import REQUESTS, Model, summarize_recent
 from tests.crash.workload import Op, Workload
-from tests.replica.virtual import VirtualShell
+from tests.support.members.virtual_shell import VirtualShell
 
 SEGMENT_BYTES = (1000, 2500, 6000)
 ACTIONS = 130

@@ -14,8 +14,14 @@ from revstore_conformance.system_calls import (
     record,
     unavailable_reason,
 )
-from tests.directory.converting import FILLED, backends_of, convert, fill, open_store
-from tests.released.stored import contents
+from tests.support.stores.converting import (
+    FILLED,
+    backends_of,
+    convert,
+    fill,
+    open_store,
+)
+from tests.support.stores.released_data import contents
 
 pytestmark = [
     pytest.mark.slow,
@@ -48,7 +54,7 @@ def test_one_whole_store_remains(tmpfs_path, long_run, old, new):
         expected = contents(model)
     root, trace, cut = (tmpfs_path / name for name in ("root", "trace", "cut"))
     root.mkdir()
-    record(["tests.directory.converting", f"{root}/data", old, new], trace)
+    record(["tests.support.stores.converting", f"{root}/data", old, new], trace)
     random = Random(SEED)
     survivors = set()
     for number, disk in enumerate(crashed_disks(root, trace, random)):

@@ -9,9 +9,9 @@ from random import Random
 import grpc
 import pytest
 
-from tests.backup.content import Api
 from tests.support.process import wait_for
 from tests.support.server import ServerProcess, start_server
+from tests.support.servers.content import Api
 
 KILLS = 4
 WRITERS = 4

@@ -43,7 +43,7 @@ from revstore.offline.salvage import salvage
 from revstore.plugin.manager import PluginManager
 from revstore.replica.startup import open_marker
 from revstore.replica.startup.stopped_member import SourceOptions
-from tests.support.damage import KINDS, damage, digest, files_by_kind
+from tests.support.faults.damage import KINDS, damage, digest, files_by_kind
 
 BACKENDS = ("lmdb", "rocksdb")
 CPU_S_MAX = 30

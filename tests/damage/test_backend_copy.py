@@ -39,14 +39,19 @@ from revstore.replica.startup.bootstrap import RejoinInfo
 from revstore.server import repair as server_repair
 from revstore.server.repair import Repairs
 from revstore.state.snapshot.writer import describe
-from tests.replica.cluster import (
+from tests.support.faults.damage import digest, flip_pattern
+from tests.support.members.repairs import (
+    Killed,
+    announced,
+    dying_at,
+    replace_files,
+    value,
+)
+from tests.support.members.virtual_cluster import (
     UNSYNCED_LOG,
     VirtualCluster,
     VirtualMember,
 )
-from tests.replica.test_rebuild import announced, replace_files, value
-from tests.replica.test_set_aside import Killed, dying_at
-from tests.support.damage import digest, flip_pattern
 
 pytestmark = pytest.mark.slow
 

@@ -22,9 +22,9 @@ from typing import NamedTuple
 import pytest
 
 from revstore.replica.damage.repair import HISTORY
-from tests.damage import members
 from tests.support.cluster import Cluster, MemberProcess
-from tests.support.damage import KINDS, damage, files_by_kind
+from tests.support.faults.damage import KINDS, damage, files_by_kind
+from tests.support.servers import members
 
 pytestmark = pytest.mark.slow
 

@@ -14,9 +14,9 @@ from revstore.proto.membership_pb2 import Member, RaftAttributes
 from revstore.replica.startup.conf_entries import add_voter, append_changes
 from revstore.state.apply.entries import decode_metadata
 from revstore_wal.log import SegmentWal
-from tests.clients.etcdctl import ETCDCTL, NO_ETCDCTL
 from tests.support.cluster import Cluster
-from tests.support.damage import digest
+from tests.support.etcdctl import ETCDCTL, NO_ETCDCTL
+from tests.support.faults.damage import digest
 from tests.support.process import wait_for
 
 pytestmark = pytest.mark.slow

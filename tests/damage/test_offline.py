@@ -33,13 +33,12 @@ from revstore.replica.settings import MemberSettings, PluginChoice
 from revstore.replica.startup.datadir import has_data
 from revstore.requests import Tag
 from revstore.state.mvcc import tables
-from tests.damage.test_check import HOSTILE_KEY, PAIRS, create, read
-from tests.faults.nemesis import mount_tmpfs
-from tests.replica.cluster import UNSYNCED_LOG, VirtualCluster
-from tests.replica.test_rebuild import announced, replace_files
-from tests.replica.test_set_aside import set_aside_until
-from tests.replica.virtual import VirtualShell
-from tests.support.damage import digest, flip_pattern
+from tests.damage.small_store import HOSTILE_KEY, PAIRS, create, read
+from tests.support.faults.damage import digest, flip_pattern
+from tests.support.faults.tmpfs import mount_tmpfs
+from tests.support.members.repairs import announced, replace_files, set_aside_until
+from tests.support.members.virtual_cluster import UNSYNCED_LOG, VirtualCluster
+from tests.support.members.virtual_shell import VirtualShell
 
 pytestmark = pytest.mark.slow
 

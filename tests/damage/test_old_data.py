@@ -13,9 +13,8 @@ from revstore.embedded.settings import make_settings
 from revstore.errors import CorruptionError
 from revstore.offline.salvage import salvage
 from revstore.plugin.manager import PluginManager
-from tests.released import stored
-from tests.released.test_stored import expected, files
-from tests.support.damage import digest
+from tests.support.faults.damage import digest
+from tests.support.stores.released_data import contents, expected, files, unpack
 
 pytestmark = pytest.mark.slow
 
@@ -29,7 +28,7 @@ def test_old_data_is_intact_and_salvaged_whole(archive: Path, tmp_path: Path) ->
         source = tmp_path / "backup"
         source.write_bytes(gzip.decompress(archive.read_bytes()))
     else:
-        source = stored.unpack(archive, tmp_path)
+        source = unpack(archive, tmp_path)
     before = digest(source)
     saved = salvage(source, make_settings(tmp_path / "new"), PluginManager())
     assert (saved.report.problems, saved.losses) == ([], [])
@@ -37,13 +36,13 @@ def test_old_data_is_intact_and_salvaged_whole(archive: Path, tmp_path: Path) ->
     if "2bec8c6d/embedded-lmdb" in str(archive):
         assert saved.report.has_old_rows
     with revstore.open(tmp_path / "new") as store:
-        assert stored.contents(store) == expected(archive)["contents"]
+        assert contents(store) == expected(archive)["contents"]
 
 
 @pytest.mark.parametrize("archive", files("embedded-lmdb-killed.tar.gz"))
 def test_old_log_that_was_cut_short_is_refused(archive: Path, tmp_path: Path) -> None:
     """It has no witness, but a torn write cannot shrink a file."""
-    directory = stored.unpack(archive, tmp_path)
+    directory = unpack(archive, tmp_path)
     log = max(directory.rglob("*.wal"))
     os.truncate(log, len(log.read_bytes().rstrip(b"\0")) - 3)
     before = digest(directory)

@@ -9,9 +9,9 @@ import pytest
 
 from revstore.replica.damage import repair
 from revstore.replica.damage import repair_files as files
-from tests.damage import members
 from tests.support.cluster import Cluster, MemberProcess
-from tests.support.damage import digest, flip_pattern
+from tests.support.faults.damage import digest, flip_pattern
+from tests.support.servers import members
 
 pytestmark = pytest.mark.slow
 

@@ -11,7 +11,7 @@ import revstore
 from revstore.common.witness import WITNESS_NAME
 from revstore.errors import CorruptionError
 from revstore.replica.startup.manifest import SPARE
-from tests.support.damage import digest
+from tests.support.faults.damage import digest
 
 pytestmark = pytest.mark.slow
 

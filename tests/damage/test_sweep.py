@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.process import run_command
+from tests.support.repository import REPOSITORY
 
 pytestmark = pytest.mark.slow
 
@@ -20,7 +21,7 @@ def test_damage_never_causes_a_wrong_answer_hang_or_signal(
     """Replay one seed with ``python -m tests.damage.sweep NEW_DIRECTORY SEED 1``."""
     trials = 2000 if long_run else 60
     command = (sys.executable, "-m", "tests.damage.sweep", tmp_path, 0, trials)
-    output = run_command(*command, cwd=Path(__file__).parents[2])
+    output = run_command(*command, cwd=REPOSITORY)
     outcomes = json.loads(output.splitlines()[-1])
     assert "failed" not in outcomes, output
     # Much of the damage is harmless, and much of it is not.

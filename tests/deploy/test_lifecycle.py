@@ -13,10 +13,10 @@ import pytest
 import revstore
 from revstore.client import ChannelTls
 from revstore.errors import ApiError, RevstoreError
-from tests.postgres.support import running_server
-from tests.support.certificates import key_pem, make_identity, make_key
 from tests.support.chart import DOMAIN, Release, hook_annotation, needs_helm, render
 from tests.support.process import REVSTORE, run_command
+from tests.support.servers.postgres import running_server
+from tests.support.tls.certificates import key_pem, make_identity, make_key
 
 pytestmark = [pytest.mark.slow, needs_helm, pytest.mark.timeout(900)]
 

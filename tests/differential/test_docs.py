@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import re
-from pathlib import Path
 
-from tests.api.test_sessions import SESSIONS
-from tests.differential.differences import DIFFERENCES
-
-PAGE = Path(__file__).parents[2] / "docs" / "compatibility.md"
+from tests.differential.page import PAGE
+from tests.support.differential.differences import DIFFERENCES
+from tests.support.requests.sessions import SESSIONS
 
 
 def test_documented_differences() -> None:

@@ -9,8 +9,8 @@ from random import Random
 import pytest
 
 from revstore.proto import rpc_pb2 as rpc
-from tests.differential.harness import Run, get_seed
-from tests.differential.ops import (
+from tests.support.differential.harness import Run, get_seed
+from tests.support.differential.ops import (
     PROGRESS,
     TXN_OPS_MAX,
     CompareHistory,

@@ -7,10 +7,16 @@ from typing import Any
 
 import pytest
 
-from tests.differential.harness import FAILURES, SEED_VARIABLE, Run, get_seed, shrink
-from tests.differential.ops import CloseWatches, Op, Restart
-from tests.differential.runner import MismatchError
-from tests.differential.sides import Side
+from tests.support.differential.harness import (
+    FAILURES,
+    SEED_VARIABLE,
+    Run,
+    get_seed,
+    shrink,
+)
+from tests.support.differential.ops import CloseWatches, Op, Restart
+from tests.support.differential.runner import MismatchError
+from tests.support.differential.sides import Side
 from tests.support.etcd import needs_etcd
 
 OPS, RESTARTS = 2_600, 2

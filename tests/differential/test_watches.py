@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from revstore.proto import rpc_pb2 as rpc
-from tests.differential.ops import PROGRESS, create_watch
-from tests.differential.recorder import WatcherRecord, WatchRecorder, until
-from tests.differential.sides import Side
+from tests.support.differential.ops import PROGRESS, create_watch
+from tests.support.differential.recorder import WatcherRecord, WatchRecorder, until
+from tests.support.differential.sides import Side
 from tests.support.etcd import needs_etcd, start_etcd
 from tests.support.server import start_server
 

@@ -8,7 +8,7 @@ import shutil
 import pytest
 
 from tests.support.process import run_command
-from tests.tidy.files import REPOSITORY
+from tests.support.repository import REPOSITORY
 
 SUMMARY = (
     "Member c (3c) has different data from its peers; the members' logs say what to do."

@@ -16,7 +16,7 @@ from revstore.state.mvcc.log_loader import LogLoader
 from revstore.state.mvcc.options import StoreOptions
 from revstore.state.mvcc.store import Store
 from revstore.state.mvcc.tables import CURRENT, REPLACED, put_key
-from tests.mvcc.harness import open_backend
+from tests.support.stores.backends import open_backend
 
 
 def change(store, random):

@@ -4,18 +4,18 @@ from __future__ import annotations
 
 import pytest
 
-from tests.backup.content import Api, fill
-from tests.digests.processes import (
+from tests.support.cluster import Cluster
+from tests.support.etcd import tool
+from tests.support.process import run_command
+from tests.support.releases import last_release
+from tests.support.servers.content import Api, fill
+from tests.support.servers.digests import (
     FREQUENT,
     assert_agrees,
     plant_value,
     wait_for_report,
 )
-from tests.rafthttp.mixed import ETCD, NEEDS_ETCD, MixedCluster
-from tests.support.cluster import Cluster
-from tests.support.etcd import tool
-from tests.support.process import run_command
-from tests.support.releases import last_release
+from tests.support.servers.mixed_cluster import ETCD, NEEDS_ETCD, MixedCluster
 
 pytestmark = NEEDS_ETCD
 

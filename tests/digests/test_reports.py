@@ -16,7 +16,7 @@ from revstore.replica.agreement import differences, digests, hashes
 from revstore.replica.damage.corruption import WHOLE_CLUSTER
 from revstore.requests import Tag
 from revstore.state.lease.apply import apply_checkpoint, apply_grant
-from tests.replica.cluster import VirtualCluster
+from tests.support.members.virtual_cluster import VirtualCluster
 
 pytestmark = pytest.mark.slow
 

@@ -11,7 +11,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from tests.replica.virtual import VirtualShell
+from tests.support.members.virtual_shell import VirtualShell
 
 PATH_ARGUMENT_COUNTS = {
     "open": 1,

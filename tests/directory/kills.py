@@ -18,7 +18,7 @@ from types import FrameType
 from typing import Any
 
 from revstore.replica.settings import PluginChoice
-from tests.replica.virtual import VirtualShell
+from tests.support.members.virtual_shell import VirtualShell
 
 TRACED_PATHS = (
     "startup/datadir",

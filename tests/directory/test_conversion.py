@@ -13,9 +13,9 @@ from revstore.plugin.manager import PluginManager
 from revstore.replica.startup import conversion
 from revstore.state.mvcc.batches import RowBatch
 from revstore.state.mvcc.refill import Refill
-from tests.directory.converting import backends_of, convert, fill, open_store
-from tests.faults.nemesis import mount_tmpfs
-from tests.released.stored import contents
+from tests.support.faults.tmpfs import mount_tmpfs
+from tests.support.stores.converting import backends_of, convert, fill, open_store
+from tests.support.stores.released_data import contents
 
 BACKENDS = ("lmdb", "rocksdb", "memory")
 

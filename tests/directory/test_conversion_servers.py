@@ -7,9 +7,9 @@ from urllib.request import urlopen
 import pytest
 
 from revstore.replica.startup.manifest import MANIFEST, SPARE
-from tests.damage import members
-from tests.directory.converting import backends_of
 from tests.support.cluster import Cluster
+from tests.support.servers import members
+from tests.support.stores.converting import backends_of
 
 pytestmark = pytest.mark.slow
 

@@ -15,7 +15,7 @@ import pytest
 from revstore.errors import ConfigError, PluginError, RevstoreError, StorageError
 from revstore.replica.startup.datadir import MANIFEST, UNFINISHED, has_data
 from tests.directory.kills import LOG, open_and_close, put_once
-from tests.replica.virtual import VirtualShell
+from tests.support.members.virtual_shell import VirtualShell
 from tests.support.process import run_command
 
 BACKENDS = ["lmdb", "rocksdb", "memory"]

@@ -12,7 +12,7 @@ import pytest
 
 import revstore
 from revstore.errors import RevstoreError, StorageError
-from tests.faults.nemesis import mount_tmpfs
+from tests.support.faults.tmpfs import mount_tmpfs
 
 pytestmark = pytest.mark.slow
 

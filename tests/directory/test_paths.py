@@ -20,8 +20,8 @@ from revstore.errors import ConfigError, UsageError
 from revstore.plugin.options import OptionText, convert_options
 from revstore_net.addresses import parse_url
 from tests.support.process import run_command
+from tests.support.repository import REPOSITORY
 
-REPOSITORY = Path(__file__).resolve().parents[2]
 PATH_SETTINGS = [
     name for name, setting in SETTINGS.items() if setting.syntax is Format.PATH
 ]

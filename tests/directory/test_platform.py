@@ -18,7 +18,7 @@ from revstore.errors import StorageError
 from revstore.interfaces.backend import Durability, WriteBatch
 from revstore.plugin.manager import PluginManager
 from tests.directory.kills import put_once
-from tests.replica.virtual import VirtualShell
+from tests.support.members.virtual_shell import VirtualShell
 from tests.support.process import run_command
 
 F_FULLFSYNC = 51

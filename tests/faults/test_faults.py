@@ -19,17 +19,12 @@ from random import Random
 
 import pytest
 
-from tests.faults.load import Load
-from tests.faults.nemesis import (
-    NETWORK_FAULTS,
-    PROCESS_FAULTS,
-    Fault,
-    Nemesis,
-    mount_tmpfs,
-)
-from tests.faults.verify import verify_history
 from tests.support.cluster import Cluster
-from tests.support.namespaces import NO_NAMESPACES, Network, namespaces_supported
+from tests.support.faults.load import Load
+from tests.support.faults.namespaces import NO_NAMESPACES, Network, namespaces_supported
+from tests.support.faults.nemesis import NETWORK_FAULTS, PROCESS_FAULTS, Fault, Nemesis
+from tests.support.faults.tmpfs import mount_tmpfs
+from tests.support.faults.verify import verify_history
 
 pytestmark = [pytest.mark.etcd, pytest.mark.slow, pytest.mark.timeout(900)]
 

@@ -10,11 +10,11 @@ from urllib.request import ProxyHandler, build_opener
 
 import pytest
 
-from tests.support.certificates import make_identity
 from tests.support.etcd import free_ports, needs_tools, tool
 from tests.support.kubernetes import ApiServer, needs_apiserver, start_apiserver
 from tests.support.process import run_command
 from tests.support.server import start_server
+from tests.support.tls.certificates import make_identity
 
 pytestmark = [pytest.mark.slow, needs_apiserver, needs_tools, pytest.mark.timeout(900)]
 

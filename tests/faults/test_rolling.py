@@ -9,12 +9,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.directory.converting import backends_of
-from tests.faults.load import Load
-from tests.faults.verify import verify_history
 from tests.support.cluster import Cluster, MemberProcess
+from tests.support.faults.load import Load
+from tests.support.faults.verify import verify_history
+from tests.support.plugins.sqlite_plugin import sqlite_python_path
 from tests.support.process import wait_for
-from tests.support.sqlite_plugin import sqlite_python_path
+from tests.support.stores.converting import backends_of
 
 pytestmark = [pytest.mark.etcd, pytest.mark.slow, pytest.mark.timeout(300)]
 

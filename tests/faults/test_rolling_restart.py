@@ -11,6 +11,7 @@ import pytest
 from tests.support.cluster import Cluster
 from tests.support.etcd import NO_TOOLS, tool
 from tests.support.process import run_command, wait_for
+from tests.support.repository import REPOSITORY
 
 pytestmark = [
     pytest.mark.etcd,
@@ -19,7 +20,7 @@ pytestmark = [
     pytest.mark.skipif(not (tool("etcd") and shutil.which("go")), reason=NO_TOOLS),
 ]
 
-MODULE = Path(__file__).parents[1] / "tools" / "etcd"
+MODULE = REPOSITORY / "tests" / "tools" / "etcd"
 
 
 def test_rolling_restart_fails_no_write(tmp_path: Path, long_run: bool) -> None:

@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from revstore_http2.codes import PREFACE
-from tests.differential.network.probes import LOCAL, VERSION, is_ok, lenient, post
-from tests.support.certificates import make_identity
 from tests.support.server import start_server
+from tests.support.servers.raw_http import LOCAL, VERSION, is_ok, lenient, post
+from tests.support.tls.certificates import make_identity
 
 EVERYTHING = b'{"key": "AA==", "range_end": "AA=="}'
 WATCH = b'{"create_request": {"key": "AA==", "range_end": "AA==", "start_revision": 1}}'

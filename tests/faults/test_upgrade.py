@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 import revstore
-from tests.faults.load import Load
-from tests.faults.verify import verify_history
 from tests.support.cluster import Cluster, MemberProcess
+from tests.support.faults.load import Load
+from tests.support.faults.verify import verify_history
 from tests.support.releases import last_release
 
 pytestmark = [pytest.mark.etcd, pytest.mark.slow, pytest.mark.timeout(900)]

@@ -19,7 +19,7 @@ from revstore.errors import ApiError
 from revstore.proto import health_pb2
 from revstore.proto import rpc_pb2 as rpc
 from revstore.state.apply.requests import parse_txn
-from tests.fuzz.wire import nested_txn, number_field
+from tests.support.requests.malformed import nested_txn, number_field
 from tests.support.server import ServerProcess, start_server
 
 CALL_TIMEOUT_S = 60.0

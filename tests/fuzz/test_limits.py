@@ -16,8 +16,8 @@ from revstore.api.watch import WATCH
 from revstore.proto import rpc_pb2 as rpc
 from revstore_net.unread_responses import STREAMS_BYTES_MAX
 from tests.fuzz.target import FORBIDDEN_CODES, MESSAGE_BYTES_MAX, METHODS, Target
-from tests.fuzz.wire import length_field, number_field, put_txn
 from tests.support.process import wait_for
+from tests.support.requests.malformed import length_field, number_field, put_txn
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 

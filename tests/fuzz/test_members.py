@@ -27,8 +27,8 @@ from revstore.state.mvcc import tables
 from revstore.state.mvcc.store import Store
 from tests.fuzz.runs import SEED_VARIABLE
 from tests.fuzz.target import Rpc, methods
-from tests.fuzz.wire import RequestGenerator
-from tests.replica.cluster import VirtualCluster, VirtualMember
+from tests.support.members.virtual_cluster import VirtualCluster, VirtualMember
+from tests.support.requests.malformed import RequestGenerator
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(3000)]
 

@@ -13,7 +13,11 @@ from revstore.api.watch import WATCH
 from revstore.proto import rpc_pb2 as rpc
 from tests.fuzz.runs import run
 from tests.fuzz.target import FORBIDDEN_CODES, MALFORMED, Target, parses
-from tests.fuzz.wire import RequestGenerator, length_field, number_field
+from tests.support.requests.malformed import (
+    RequestGenerator,
+    length_field,
+    number_field,
+)
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(3000)]
 

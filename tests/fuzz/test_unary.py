@@ -8,7 +8,7 @@ import pytest
 
 from tests.fuzz.runs import run
 from tests.fuzz.target import METHODS, Rpc, Target, methods
-from tests.fuzz.wire import (
+from tests.support.requests.malformed import (
     KEYS,
     RequestGenerator,
     length_field,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.http2.wire import ServerWire
+from tests.support.http2.wire import ServerWire
 
 
 @pytest.fixture

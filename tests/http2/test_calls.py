@@ -15,7 +15,7 @@ from revstore_http2.events import (
     StreamStarted,
     Writable,
 )
-from tests.http2.wire import (
+from tests.support.http2.wire import (
     END,
     END_BOTH,
     HEAD,

@@ -18,7 +18,7 @@ from revstore_http2.events import (
     MessageReceived,
     ResponseStarted,
 )
-from tests.http2.wire import (
+from tests.support.http2.wire import (
     END,
     END_BOTH,
     HEAD,

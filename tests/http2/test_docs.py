@@ -7,8 +7,8 @@ from pathlib import Path
 
 import revstore_http2
 from revstore_http2 import Limits
+from tests.support.repository import REPOSITORY
 
-REPOSITORY = Path(__file__).resolve().parents[2]
 TEXT = (REPOSITORY / "docs/design/http2.md").read_text()
 
 

@@ -6,7 +6,7 @@ import pytest
 from revstore.common import kernels
 from revstore_http2 import Limits, ServerConnection
 from revstore_http2.codes import PREFACE, WINDOW_MAX, ErrorCode, Setting
-from tests.http2.wire import (
+from tests.support.http2.wire import (
     ACK,
     END,
     UNARY,

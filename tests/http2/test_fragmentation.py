@@ -22,8 +22,8 @@ from revstore_http2.events import (
 )
 from revstore_http2.heads import ParsedHead
 from revstore_http2.hpack import Headers
-from tests.http2.traffic import client_traffic
-from tests.http2.wire import (
+from tests.support.http2.traffic import client_traffic
+from tests.support.http2.wire import (
     ACK,
     END,
     HEAD,

@@ -21,8 +21,8 @@ from revstore_http2.events import (
     StreamStarted,
 )
 from revstore_http2.stream import EMPTY
-from tests.http2.traffic import client_traffic
-from tests.http2.wire import (
+from tests.support.http2.traffic import client_traffic
+from tests.support.http2.wire import (
     ACK,
     HEAD,
     STREAM,
@@ -39,7 +39,7 @@ from tests.http2.wire import (
     split,
     window,
 )
-from tests.http2.wire import settings as settings_frame
+from tests.support.http2.wire import settings as settings_frame
 
 SMALL = Limits(
     message_bytes_max=400,

@@ -18,7 +18,7 @@ from revstore_http2.metadata import (
     percent_decode,
     percent_encode,
 )
-from tests.http2.wire import (
+from tests.support.http2.wire import (
     END,
     END_BOTH,
     END_HEADERS,

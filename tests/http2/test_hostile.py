@@ -16,7 +16,7 @@ from revstore_http2.events import (
     Request,
     StreamAborted,
 )
-from tests.http2.wire import (
+from tests.support.http2.wire import (
     ACK,
     END,
     STREAM,

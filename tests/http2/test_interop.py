@@ -25,7 +25,7 @@ from revstore_http2.events import (
     StreamStarted,
     Writable,
 )
-from tests.http2.wire import (
+from tests.support.http2.wire import (
     HEAD,
     OK,
     STREAM,

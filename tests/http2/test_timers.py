@@ -9,7 +9,7 @@ import pytest
 from revstore_http2 import ErrorCode
 from revstore_http2.codes import PREFACE, FrameType
 from revstore_http2.events import ConnectionFailed, Drained, Request
-from tests.http2.wire import (
+from tests.support.http2.wire import (
     ACK,
     STREAM,
     UNARY,

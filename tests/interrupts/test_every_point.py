@@ -23,7 +23,7 @@ import revstore.aio
 from revstore import ApiError, Compare, Get, Put
 from revstore.aio import AsyncEmbeddedStore as AsyncStore
 from tests.interrupts.points import Interrupt, Tracer, interrupted
-from tests.library.stores import get_value
+from tests.support.library import get_value
 
 BACKENDS = ("memory", "lmdb", "rocksdb")
 OPTIONS: dict[str, Any] = {"wal_options": {"unsafe_no_fsync": True}}

@@ -16,7 +16,7 @@ import revstore
 import revstore.aio
 from revstore.common.fork import guard_forks
 from revstore.errors import PoisonedError, Unavailable, UsageError
-from tests.library.programs import run_python
+from tests.support.programs import run_python
 
 
 def run(program: str, directory: Path, *arguments: str) -> str:

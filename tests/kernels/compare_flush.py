@@ -7,32 +7,15 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from revstore.common import kernels
-from revstore.common.steps import finish
 from revstore.interfaces.backend_tools import survey
 from revstore.plugin.manager import PluginManager
 from revstore.state.mvcc.store import Store
-from revstore.state.mvcc.tables import KEYSPACES, LEASE
+from revstore.state.mvcc.tables import KEYSPACES
+from tests.support.stores.changes import change
 
 LONG_CASES = 1_000_000
 FIRST_REVISIONS = (1, 1, 120, 32_760, 2**31 - 9, 2**55 - 9, 2**62)
 """Just below the points at which a revision's encoding grows."""
-
-
-def change(store, rng, keys):
-    """Apply one random transaction."""
-    txn = store.begin()
-    for key in rng.sample(keys, min(len(keys), rng.choice((1, 1, 1, 3, 10, 140)))):
-        if rng.random() < 0.8:
-            value = rng.randbytes(rng.choice((0, 1, 7, 8, 9, 130, 3000)))
-            txn.put(key, value, rng.choice((0, 0, 0, 7, -1)))
-        elif rng.random() < 0.9:
-            txn.delete_key(key)
-        else:
-            finish(txn.delete(key, key[:1] + b"\xff", None))
-    txn.commit()
-    if rng.random() < 0.1:
-        store.system_put(LEASE, rng.randbytes(1), rng.randbytes(rng.randrange(3)))
-        store.system_delete(LEASE, rng.randbytes(1))
 
 
 def batches(seed):

@@ -24,8 +24,8 @@ from revstore.state.mvcc.meta_row import read_ledger
 from revstore.state.mvcc.store import Store
 from revstore.state.mvcc.tables import CHANGES, KEYSPACES
 from revstore_conformance.backend.harness import contents
-from tests.mvcc.damaged import set_row
 from tests.support.store import compact
+from tests.support.stores.rows import set_row
 
 LONG_CASES = 50_000
 ROUNDS = 8

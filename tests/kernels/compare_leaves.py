@@ -10,7 +10,7 @@ from revstore.backup.bolt.reader import BoltFile
 from revstore.common import kernels
 from revstore.errors import CorruptionError
 from revstore.state.mvcc.batches import RowBatch
-from tests.support.bolt import write
+from tests.support.stores.bolt import write
 
 LONG_CASES = 100_000
 DAMAGES = 20

@@ -19,8 +19,8 @@ from revstore.state.mvcc.records import encode_kv, encode_tombstone
 from revstore.state.mvcc.refill import Refill
 from revstore.state.mvcc.tables import CURRENT, KEYSPACES, log_key
 from revstore_conformance.backend.harness import contents
-from tests.support.bolt import in_batches
 from tests.support.store import memory_backend
+from tests.support.stores.bolt import in_batches
 
 LONG_CASES = 20_000
 FIRST_REVISIONS = (1, 1, 120, 32_760, 2**31 - 9, 2**55 - 9, 2**63 - 9)

@@ -11,8 +11,8 @@ from revstore_http2.codes import PREFACE, Setting
 from revstore_http2.errors import HeaderListTooLargeError, HpackError
 from revstore_http2.events import MessageReceived, Request
 from revstore_http2.hpack import Decoder
-from tests.http2.traffic import client_traffic
-from tests.http2.wire import (
+from tests.support.http2.traffic import client_traffic
+from tests.support.http2.wire import (
     ACK,
     END,
     STREAM,

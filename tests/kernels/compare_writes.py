@@ -22,8 +22,8 @@ from revstore.state.apply.dispatch import StateMachine
 from revstore.state.apply.entries import RequestEncoder
 from revstore.state.auth.info import AuthInfo
 from revstore.state.mvcc.tables import KEYSPACES
-from tests.replica.virtual import VirtualShell
 from tests.support.batches import DirectBatch
+from tests.support.members.virtual_shell import VirtualShell
 
 LONG_CASES = 1_000_000
 METHODS = {

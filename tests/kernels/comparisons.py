@@ -7,17 +7,9 @@ Each has ``compare(seed)``, which returns the number of cases that it compared, 
 from importlib import import_module
 from pathlib import Path
 
-import pytest
-
-from revstore.common import kernels
-
 NAMES = sorted(
     path.stem.removeprefix("compare_")
     for path in Path(__file__).parent.glob("compare_*.py")
-)
-
-needs_kernels = pytest.mark.skipif(
-    kernels.status() != kernels.IN_USE, reason=f"kernels: {kernels.status()}"
 )
 
 

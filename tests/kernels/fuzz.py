@@ -12,10 +12,10 @@ import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count
-from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[2]
-SANITIZED = ROOT / ".sanitized"
+from tests.support.repository import REPOSITORY
+
+SANITIZED = REPOSITORY / ".sanitized"
 
 
 class SanitizedKernels:
@@ -78,13 +78,15 @@ def main():
 
     if unknown := set(options.names) - set(NAMES):
         parser.error(f"no comparison for {sorted(unknown)}; choose from {NAMES}")
-    build = [sys.executable, ROOT / "build_kernels.py", "--sanitize", SANITIZED]
+    build = [sys.executable, REPOSITORY / "build_kernels.py", "--sanitize", SANITIZED]
     subprocess.run(build, check=True)
 
     def run(name):
         command = [sys.executable, "-m", "tests.kernels.fuzz", name, "--child"]
         command += [f"--seconds={options.seconds}", f"--seed={options.seed}"]
-        if subprocess.run(command, env=sanitizer_environment(), cwd=ROOT).returncode:
+        if subprocess.run(
+            command, env=sanitizer_environment(), cwd=REPOSITORY
+        ).returncode:
             seed = SANITIZED / f"{name}.seed"
             return f"{name} at seed {seed.read_text() if seed.exists() else 'none'}"
 

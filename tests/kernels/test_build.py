@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.kernels.comparisons import needs_kernels
+from tests.support.kernels import needs_kernels
 from tests.support.process import run_command
+from tests.support.repository import REPOSITORY
 
-ROOT = Path(__file__).resolve().parents[2]
 COMMON = Path("core/revstore/common")
 STATUS = "from revstore.common import kernels; print(kernels.status())"
 
@@ -21,9 +21,9 @@ def test_outdated_kernels_are_not_used(tmp_path):
     """After a pull, the old kernels once ran beside the new Python, unnoticed."""
     common = tmp_path / COMMON
     common.mkdir(parents=True)
-    shutil.copy(ROOT / "build_kernels.py", tmp_path)
+    shutil.copy(REPOSITORY / "build_kernels.py", tmp_path)
     for name in ("kernels.py", "crc32c.h", "spans.pxd", "spans_kernel.pyx"):
-        shutil.copy(ROOT / COMMON / name, common)
+        shutil.copy(REPOSITORY / COMMON / name, common)
     for package in (common, common.parent):
         (package / "__init__.py").touch()
 

@@ -8,19 +8,20 @@ import pytest
 
 from revstore.common import kernels
 from tests.kernels import comparisons
+from tests.support.kernels import needs_kernels
 from tests.support.process import run_command
 
 CHECK_SEEDS = 10
 
 
-@comparisons.needs_kernels
+@needs_kernels
 @pytest.mark.parametrize("name", comparisons.NAMES)
 def test_one_seed(name):
     """The kernel and Python agree on one seed."""
     assert comparisons.run(name, 0) > 0
 
 
-@comparisons.needs_kernels
+@needs_kernels
 @pytest.mark.slow
 @pytest.mark.timeout(7200)
 @pytest.mark.parametrize("name", comparisons.NAMES)

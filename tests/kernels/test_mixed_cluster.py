@@ -9,10 +9,10 @@ import pytest
 
 from revstore.common import kernels
 from revstore.proto import rpc_pb2
-from tests.clients.etcdctl import ETCDCTL, NO_ETCDCTL
 from tests.kernels.compare_writes import LEASES, METHODS, TAGS, Requests
-from tests.kernels.comparisons import needs_kernels
 from tests.support.cluster import Cluster
+from tests.support.etcdctl import ETCDCTL, NO_ETCDCTL
+from tests.support.kernels import needs_kernels
 
 TIMEOUT_S = 60
 

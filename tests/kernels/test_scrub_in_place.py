@@ -14,7 +14,7 @@ from revstore.state.mvcc.scrub import verify_view
 from revstore.state.mvcc.tables import CURRENT, KEYSPACES
 from revstore_lmdb.pages import BIG_VALUE, PageFile
 from tests.kernels.compare_walk import PLUGINS, list_pages
-from tests.kernels.comparisons import needs_kernels
+from tests.support.kernels import needs_kernels
 
 ROWS = [(b"%06d" % n + b"-" * 300, bytes((5, 700, 5000)[n % 3])) for n in range(100)]
 

@@ -14,7 +14,7 @@ from revstore.state.mvcc.tables import CURRENT, KEYSPACES
 from revstore_lmdb.padding import PADDING
 from revstore_lmdb.pages import PageFile
 from revstore_lmdb.tree_check import TreeCheck
-from tests.kernels.comparisons import needs_kernels
+from tests.support.kernels import needs_kernels
 
 KEYS = [b"%04d" % number for number in range(24)]
 

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.kernels.comparisons import needs_kernels
-from tests.tidy.files import REPOSITORY, tracked
+from tests.support.kernels import needs_kernels
+from tests.support.repository import REPOSITORY, tracked
 
 SOURCES = [path for path in tracked() if path.suffix == ".pyx"]
 

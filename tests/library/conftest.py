@@ -13,8 +13,9 @@ import pytest
 
 import revstore
 from revstore.aio import AsyncStore
-from tests.library.stores import Open, call_in_thread, serve
+from tests.library.stores import Open, call_in_thread
 from tests.support.etcd import NO_TOOLS, start_etcd, tool
+from tests.support.library import serve
 from tests.support.sharer import Sharer
 
 KINDS = product(

@@ -4,34 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import AsyncGenerator, Awaitable, Callable
 from functools import partial
-from pathlib import Path
 from typing import Any
 
 import revstore
 import revstore.aio
 from revstore import recipes
 from revstore.aio import AsyncStore
-from tests.support.server import start_server
 
 END = object()
 Open = Callable[..., Awaitable[AsyncStore]]
-
-
-@contextmanager
-def serve(folder: Path) -> Iterator[dict[str, str]]:
-    """Run a server with both transports, and yield its URLs by scheme."""
-    urls = "http://127.0.0.1:0,tcp://127.0.0.1:0"
-    with start_server(
-        "memory", folder / "data", listen_client_urls=urls, bcrypt_cost=4
-    ) as server:
-        yield {url.partition(":")[0]: url for url in server.ready["addresses"]}
-
-
-def get_value(item: revstore.KeyValue | revstore.WatchEvent | None) -> bytes | None:
-    return None if item is None else item.value
 
 
 async def call_in_thread(

@@ -13,9 +13,9 @@ import pytest
 
 import revstore
 from revstore.client import admin
-from tests.library.programs import run_python
-from tests.library.stores import get_value
-from tests.tidy.files import REPOSITORY
+from tests.support.library import get_value
+from tests.support.programs import run_python
+from tests.support.repository import REPOSITORY
 
 EXAMPLES = REPOSITORY / "examples"
 PYRIGHT = """{

@@ -13,9 +13,9 @@ from revstore import OutcomeUnknown, Put
 from revstore.errors import Code
 from revstore.library.methods import RetryPolicy
 from revstore.recipes import Counter, Lock, Queue
-from tests.library.programs import run_program, run_python
 from tests.support.etcd import NO_TOOLS, tool
 from tests.support.process import wait_for
+from tests.support.programs import run_program, run_python
 from tests.support.releases import release
 
 pytestmark = pytest.mark.slow

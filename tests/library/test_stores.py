@@ -17,7 +17,8 @@ from revstore.aio import AsyncStore
 from revstore.codecs import Json, MsgPack, Pickle, Text
 from revstore.embedded.settings import TUNABLE
 from revstore.errors import Unavailable, UsageError
-from tests.library.stores import Open, get_value, make_recipe
+from tests.library.stores import Open, make_recipe
+from tests.support.library import get_value
 
 WAIT_S = 20.0
 KEYS = ("a", "b", "b/1", "b/2", "c")

@@ -5,7 +5,6 @@ from __future__ import annotations
 import fnmatch
 import json
 import re
-from pathlib import Path
 from typing import Any
 
 import httpx
@@ -14,6 +13,7 @@ import pytest
 from revstore.client import connect_sync
 from revstore.errors import ApiError
 from tests.support.etcd import needs_tools, start_etcd, tool
+from tests.support.repository import REPOSITORY
 from tests.support.server import ANY_PORT, start_server
 
 pytest.importorskip("prometheus_client")
@@ -162,7 +162,7 @@ def test_absent_metrics_are_those_documented(pages):
     )
     # Only one transport counts bytes, as the page says elsewhere.
     ours.update(fnmatch.filter(theirs, "etcd_network_client_grpc_*"))
-    text = (Path(__file__).parents[2] / "docs" / "metrics.md").read_text()
+    text = (REPOSITORY / "docs" / "metrics.md").read_text()
     listed = set()
     for pattern in re.findall("`(.+?)`", text.partition("### Not exported")[2]):
         matches = fnmatch.filter(theirs, pattern)

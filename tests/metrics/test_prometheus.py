@@ -16,11 +16,12 @@ import pytest
 
 from tests.support.cluster import Cluster, free_host
 from tests.support.process import LoggingProcess, wait_for
+from tests.support.repository import REPOSITORY
 
 PROMETHEUS = shutil.which("prometheus")
 GO = shutil.which("go")
-DASHBOARD = Path(__file__).parents[2] / "docs" / "grafana-dashboard.json"
-TOOLS = Path(__file__).parents[1] / "tools" / "etcd"
+DASHBOARD = REPOSITORY / "docs" / "grafana-dashboard.json"
+TOOLS = REPOSITORY / "tests" / "tools" / "etcd"
 
 pytest.importorskip("prometheus_client")
 jsonnet = pytest.importorskip("_jsonnet")

@@ -22,13 +22,13 @@ from tempfile import TemporaryDirectory
 
 import click
 from tests.mutation.mutants import mutants
+from tests.support.repository import REPOSITORY
 
 from revstore_conformance import resources
 from revstore_conformance.deadline import run_with_deadline
 from revstore_conformance.failures import Unsupported
 from revstore_conformance.harness import Subject
 
-REPOSITORY = Path(__file__).resolve().parents[2]
 SURVIVORS = Path(__file__).with_name("survivors.toml")
 TARGETS = {
     "direct": ("backend", "tests/support/direct_sqlite/backend.py"),

@@ -7,8 +7,9 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from tests.mvcc.harness import MakeBackend, open_backend
+from tests.mvcc.harness import MakeBackend
 from tests.support.store import memory_store
+from tests.support.stores.backends import open_backend
 
 from revstore.interfaces.backend import Backend
 from revstore.state.mvcc.store import Store

@@ -10,18 +10,15 @@ from tests.support.store import ALL, all_keys, delete, put
 from revstore.backup.save import Backup
 from revstore.common.steps import finish
 from revstore.errors import CorruptionError
-from revstore.interfaces.backend import Durability, WriteBatch
 from revstore.state.apply.cluster import ClusterState
 from revstore.state.mvcc import tables
 from revstore.state.mvcc.checked import checked
 from revstore.state.mvcc.hashing import hash_rows
-from revstore.state.mvcc.meta_row import plain_state
 from revstore.state.mvcc.query import RangeQuery
 from revstore.state.mvcc.scrub import Scrub, check_view
 from revstore.state.mvcc.store import Store
 from revstore.state.snapshot.writer import describe, write_snapshot
 from revstore.types import ConfState
-from revstore_conformance.backend.harness import contents
 
 
 def key_of(number):
@@ -125,22 +122,3 @@ def scrub(backend, rows=50):
 def check(backend):
     with backend.snapshot() as view:
         return [finding for part in check_view(view) for finding in part.findings]
-
-
-def set_row(engine, keyspace, key, stored):
-    """Change a row behind the store's back; None removes it."""
-    batch = WriteBatch()
-    if stored is None:
-        batch.delete(keyspace, key)
-    else:
-        batch.put(keyspace, key, stored)
-    engine.write(batch, Durability.VOLATILE)
-
-
-def to_format_2(engine):
-    """Rewrite a store as the previous data format has it."""
-    batch = WriteBatch()
-    for name, pairs in contents(checked(engine), tables.KEYSPACES).items():
-        for key, value in pairs:
-            batch.put(name, key, plain_state(value) if name == tables.META else value)
-    engine.write(batch, Durability.VOLATILE)

@@ -3,19 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from importlib import import_module
-from pathlib import Path
 from random import Random
 from typing import Any
 
-from tests.mvcc.generate import KEYS
 from tests.mvcc.model import Model
 from tests.support.lease_keys import lease_keys
+from tests.support.requests.random_kv import KEYS
 from tests.support.store import ALL, add_lease, all_keys, finish_compaction, outcome
 
 from revstore.common.steps import Steps, advance, finish
 from revstore.errors import ApiError
-from revstore.hookspecs import BackendPlugin
 from revstore.interfaces.backend import Backend
 from revstore.proto import rpc_pb2
 from revstore.proto.kv_pb2 import KeyValue
@@ -44,13 +41,6 @@ APPLIERS: dict[type, Callable[[Store, Any], Any]] = {
     rpc_pb2.CompactionRequest: kv.apply_compaction,
     rpc_pb2.LeaseGrantRequest: lambda store, request: add_lease(store, request.ID),
 }
-
-
-def open_backend(name: str, directory: Path) -> Backend:
-    module = import_module(f"revstore_{name}.plugin")
-    plugins: list[BackendPlugin] = []
-    module.revstore_register_backend(plugins.append)
-    return plugins[0].factory(directory, tables.KEYSPACES, plugins[0].options())
 
 
 class Harness:

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import google_crc32c
+from tests.support.requests.key_ranges import in_range
 
 from revstore import errors
 from revstore.proto import rpc_pb2
@@ -17,13 +18,6 @@ from revstore.proto.kv_pb2 import KeyValue
 
 Row = tuple[int, int, bool, KeyValue]
 """Main revision, sub-revision, deleted, and the pair (only the key for a deletion)."""
-
-
-def in_range(key: bytes, lo: bytes, end: bytes) -> bool:
-    """Test a key against an etcd (key, range_end) pair."""
-    if not end:
-        return key == lo
-    return key >= lo and (end == b"\x00" or key < end)
 
 
 class Model:

@@ -10,9 +10,10 @@ from threading import Event
 from unittest.mock import patch
 
 import pytest
-from tests.kernels.comparisons import needs_kernels
-from tests.mvcc.damaged import change, key_of, set_row
+from tests.mvcc.damaged import change, key_of
+from tests.support.kernels import needs_kernels
 from tests.support.store import compact, delete, memory_store, outcome, put, put_keys
+from tests.support.stores.rows import set_row
 
 from revstore import errors
 from revstore.common.steps import finish

@@ -12,9 +12,10 @@ from unittest.mock import patch
 import msgspec
 import pytest
 from tests.mvcc import damaged
-from tests.mvcc.damaged import answers, exports, failures, key_of, reads, set_row
-from tests.mvcc.harness import open_backend
+from tests.mvcc.damaged import answers, exports, failures, key_of, reads
 from tests.support.store import ALL, memory_backend, put
+from tests.support.stores.backends import open_backend
+from tests.support.stores.rows import set_row
 
 from revstore.errors import CorruptionError, StorageError
 from revstore.interfaces.backend import Snapshot

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.mvcc.harness import Harness, open_backend
+from tests.mvcc.harness import Harness
 from tests.support.store import (
     ALL,
     all_keys,
@@ -21,6 +21,7 @@ from tests.support.store import (
     put,
     put_keys,
 )
+from tests.support.stores.backends import open_backend
 
 from revstore import errors
 from revstore.interfaces.backend import Backend, Pair, Snapshot

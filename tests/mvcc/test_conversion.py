@@ -12,6 +12,7 @@ import pytest
 from tests.mvcc import damaged
 from tests.mvcc.damaged import answers, exports, reads
 from tests.support.store import compact, memory_backend, put
+from tests.support.stores import rows
 
 from revstore.errors import CorruptionError, StorageError
 from revstore.state.mvcc import checked, tables
@@ -37,7 +38,7 @@ def stored_state(engine):
 
 def old_store(engine):
     damaged.populate(engine, KEYS)
-    damaged.to_format_2(engine)
+    rows.to_format_2(engine)
     return engine
 
 
@@ -55,7 +56,7 @@ def test_malformed_old_row_is_not_sealed():
     """A row whose length is damaged is reported, and never gets a valid checksum."""
     store = Store(engine := old_store(memory_backend()))
     key, row = contents(engine, (tables.CURRENT,))[tables.CURRENT][0]
-    damaged.set_row(engine, tables.CURRENT, key, row[:-1])
+    rows.set_row(engine, tables.CURRENT, key, row[:-1])
     store.renew_snapshot()
     for use in (lambda: put(store, key), store.flush):
         with pytest.raises(CorruptionError, match=f"key {key!r}"):

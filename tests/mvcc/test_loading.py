@@ -8,9 +8,9 @@ from random import Random
 from tempfile import TemporaryFile
 
 import pytest
-from tests.kernels.compare_flush import change
-from tests.support.bolt import in_batches
 from tests.support.store import memory_backend
+from tests.support.stores.bolt import in_batches
+from tests.support.stores.changes import change
 
 from revstore.common.steps import finish
 from revstore.errors import CorruptionError, StorageError

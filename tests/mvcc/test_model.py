@@ -8,8 +8,8 @@ from pathlib import Path
 from tempfile import gettempdir
 
 import pytest
-from tests.mvcc.generate import Generator
 from tests.mvcc.harness import Harness, MakeBackend
+from tests.support.requests.random_kv import Generator
 from tests.support.store import memory_backend
 
 from revstore.proto import rpc_pb2

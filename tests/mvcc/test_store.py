@@ -9,7 +9,6 @@ from random import Random
 from unittest.mock import Mock, patch
 
 import pytest
-from tests.mvcc.harness import open_backend
 from tests.support.lease_keys import lease_keys
 from tests.support.store import (
     ALL,
@@ -23,6 +22,7 @@ from tests.support.store import (
     put,
     put_keys,
 )
+from tests.support.stores.backends import open_backend
 
 from revstore import errors
 from revstore.common.steps import finish

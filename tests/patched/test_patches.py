@@ -10,8 +10,8 @@ import pytest
 
 import revstore
 from revstore.errors import UsageError
-from tests.library.programs import run_python
-from tests.support.tls_server import serve_tls
+from tests.support.programs import run_python
+from tests.support.tls.server import serve_tls
 
 PROGRAM = Path(__file__).with_name("program.py")
 CASES = list(product(["gevent", "freezegun"], ["start", "opened"], ["1", "0"]))

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from revstore.common import kernels
-from tests.library.programs import run_program, run_python
-from tests.support.sqlite_plugin import sqlite_python_path
+from tests.support.plugins.sqlite_plugin import sqlite_python_path
+from tests.support.programs import run_program, run_python
 
 PROGRAM = """
 import os, revstore

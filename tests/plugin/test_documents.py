@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from tests.support.repository import REPOSITORY
 
 from revstore import hookspecs
 from revstore.errors import PluginError
@@ -17,7 +18,7 @@ from revstore.plugin import KINDS, PluginManager
 from revstore.plugin.kinds import HOOKS, TYPES
 from revstore_conformance.reference import clauses, methods, with_interfaces
 
-PAGES = Path(__file__).resolve().parents[2] / "docs" / "plugins"
+PAGES = REPOSITORY / "docs" / "plugins"
 
 
 def page(name: str) -> str:

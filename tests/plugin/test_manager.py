@@ -11,14 +11,13 @@ from typing import Any
 
 import msgspec
 import pytest
+from tests.support.repository import REPOSITORY
 
 from revstore.errors import ConfigError, PluginError, StorageError, UsageError
 from revstore.hookspecs import WalPlugin
 from revstore.interfaces.wal import WalCapabilities
 from revstore.plugin import KINDS, OptionText, PluginManager, PluginReport, load
 from revstore.plugin.sources import BUILTIN
-
-ROOT = Path(__file__).resolve().parents[2]
 
 
 class FakeOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -49,7 +48,7 @@ def get_report(manager: PluginManager, name: str) -> PluginReport:
 
 def test_builtin_table_matches_entry_points() -> None:
     """The built-in table matches the distribution's entry points."""
-    document = tomllib.loads((ROOT / "pyproject.toml").read_text())
+    document = tomllib.loads((REPOSITORY / "pyproject.toml").read_text())
     declared = document["project"]["entry-points"]["revstore"]
     assert {name: module for name, (_, module) in BUILTIN.items()} == declared
 

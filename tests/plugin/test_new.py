@@ -12,7 +12,7 @@ import pytest
 import yaml
 from hatchling.builders.wheel import WheelBuilder
 from packaging.requirements import Requirement
-from tests.tidy.files import REPOSITORY, ROOTS
+from tests.support.repository import REPOSITORY, ROOTS
 
 from revstore.cli.main import main
 from revstore.cli.new_plugin import EXAMPLES, make_repository

@@ -13,7 +13,7 @@ from revstore.interfaces.external_log import ExternalLog
 from revstore.plugin.external_logs import open_external_log
 from revstore.plugin.manager import PluginManager
 from revstore_postgres.temporary import LocalServer
-from tests.postgres.support import PostgresCluster, running_server
+from tests.support.servers.postgres import PostgresCluster, running_server
 
 
 @pytest.fixture(scope="session")

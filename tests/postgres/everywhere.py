@@ -10,9 +10,9 @@ from hashlib import sha1
 
 import pytest
 
-from tests.postgres.support import postgres_flags, running_server
 from tests.support.process import REVSTORE
 from tests.support.server import ServerProcess
+from tests.support.servers.postgres import postgres_flags, running_server
 
 
 @pytest.fixture(scope="session", autouse=True)

@@ -8,12 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.differential import harness
-from tests.differential.ops import TXN_OPS_MAX
-from tests.postgres.support import PostgresCluster, connect
+from tests.support.differential import harness
+from tests.support.differential.ops import TXN_OPS_MAX
 from tests.support.etcd import needs_etcd
 from tests.support.process import run_command
-from tests.tidy.files import REPOSITORY
+from tests.support.repository import REPOSITORY
+from tests.support.servers.postgres import PostgresCluster, connect
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(3600)]
 

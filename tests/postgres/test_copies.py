@@ -14,17 +14,17 @@ import pytest
 from revstore.errors import ApiError, Unavailable
 from revstore.replica.external import origin
 from revstore_postgres.temporary import find_programs
-from tests.postgres.support import (
+from tests.postgres.support import lost_marks
+from tests.support.cluster import MemberProcess
+from tests.support.process import REVSTORE, wait_for
+from tests.support.releases import RELEASE, release
+from tests.support.servers.postgres import (
     PostgresCluster,
     connect,
-    lost_marks,
     query,
     running_copy,
     running_server,
 )
-from tests.support.cluster import MemberProcess
-from tests.support.process import REVSTORE, wait_for
-from tests.support.releases import RELEASE, release
 
 pytestmark = pytest.mark.slow
 

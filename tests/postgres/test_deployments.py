@@ -17,19 +17,21 @@ from tests.postgres.poolers import ROUTES, PgBouncer, Route
 from tests.postgres.proxy import proxy_for
 from tests.postgres.support import (
     TERM,
-    PostgresCluster,
     batch,
-    connect,
     lead,
     lost_marks,
-    psycopg,
-    query,
     require_standby,
-    running_copy,
-    running_server,
     url_at,
 )
 from tests.support.process import wait_for
+from tests.support.servers.postgres import (
+    PostgresCluster,
+    connect,
+    psycopg,
+    query,
+    running_copy,
+    running_server,
+)
 
 pytestmark = pytest.mark.slow
 

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from tests.digests.processes import (
+from tests.support.servers.digests import (
     FREQUENT,
     assert_agrees,
     plant_value,
     wait_for_report,
 )
-from tests.postgres.support import connect
+from tests.support.servers.postgres import connect
 
 
 @pytest.mark.slow

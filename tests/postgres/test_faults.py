@@ -20,22 +20,21 @@ from tempfile import mkdtemp
 import pytest
 
 from revstore_postgres.temporary import LocalServer
-from tests.faults.load import Load
-from tests.faults.nemesis import Nemesis
-from tests.faults.verify import verify_history
 from tests.postgres.poolers import ROUTES, Route
 from tests.postgres.proxy import DatabaseProxy, proxy_for
-from tests.postgres.support import (
+from tests.postgres.support import lost_marks, require_standby
+from tests.support.cluster import MemberProcess
+from tests.support.faults.load import Load
+from tests.support.faults.nemesis import Nemesis
+from tests.support.faults.verify import verify_history
+from tests.support.servers.postgres import (
     PostgresCluster,
     connect,
-    lost_marks,
     query,
-    require_standby,
     running_copy,
     running_server,
     wipe,
 )
-from tests.support.cluster import MemberProcess
 
 pytestmark = [pytest.mark.etcd, pytest.mark.slow, pytest.mark.timeout(1200)]
 

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.postgres.support import PostgresCluster, wipe
 from tests.support.kubernetes import needs_apiserver, start_apiserver
+from tests.support.servers.postgres import PostgresCluster, wipe
 
 MAPS = "/api/v1/namespaces/test/configmaps"
 

@@ -14,9 +14,10 @@ from revstore.interfaces.external_log import ExternalLog, LogSnapshot
 from revstore_postgres import statements
 from revstore_postgres.temporary import USER, LocalServer
 from tests.postgres.proxy import proxy_for
-from tests.postgres.support import TERM, batch, lead, psycopg, query, running_server
+from tests.postgres.support import TERM, batch, lead
 from tests.support.process import wait_for
-from tests.transports.certificates import Authority
+from tests.support.servers.postgres import psycopg, query, running_server
+from tests.support.tls.authority import Authority
 
 pytestmark = pytest.mark.slow
 

@@ -23,7 +23,7 @@ from revstore_postgres import committed, leader
 from revstore_postgres.batches import decode_batch, encode_batch
 from revstore_postgres.committed import Committed
 from revstore_postgres.machine import SharedLogConsensus
-from tests.conformance.faulty.external_logs import MemoryLog, Options
+from tests.support.plugins.memory_log import MemoryLog, Options
 
 
 @pytest.fixture

@@ -11,11 +11,11 @@ import pytest
 import revstore
 from revstore.errors import ApiError, Code, ConfigError
 from revstore_postgres.temporary import LocalServer
-from tests.directory.converting import backends_of
-from tests.postgres.support import PostgresCluster, connect, query, wipe
 from tests.support.cluster import MemberProcess
 from tests.support.process import REVSTORE, run_command, wait_for
 from tests.support.server import start_server
+from tests.support.servers.postgres import PostgresCluster, connect, query, wipe
+from tests.support.stores.converting import backends_of
 
 pytestmark = pytest.mark.slow
 

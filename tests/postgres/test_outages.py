@@ -11,15 +11,15 @@ import pytest
 from revstore.errors import ApiError, Code
 from revstore_postgres.temporary import LocalServer
 from tests.postgres.proxy import proxy_for
-from tests.postgres.support import (
+from tests.postgres.support import failover_url
+from tests.support.cluster import MemberProcess
+from tests.support.process import wait_for
+from tests.support.servers.postgres import (
     PostgresCluster,
     connect,
-    failover_url,
     query,
     running_server,
 )
-from tests.support.cluster import MemberProcess
-from tests.support.process import wait_for
 
 pytestmark = pytest.mark.slow
 

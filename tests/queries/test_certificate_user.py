@@ -8,8 +8,7 @@ from pathlib import Path
 import pytest
 
 from revstore_ctl.queries.identity import _common_name
-from tests.console.api import open_api
-from tests.support.certificates import make_identity
+from tests.support.console import open_api
 from tests.support.etcd import (
     ETCD,
     free_ports,
@@ -19,6 +18,7 @@ from tests.support.etcd import (
     tool,
 )
 from tests.support.server import start_server
+from tests.support.tls.certificates import make_identity
 
 
 def start(kind, directory, **flags):

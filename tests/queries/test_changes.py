@@ -15,9 +15,10 @@ import pytest
 import revstore
 from revstore.client import AsyncClient, OutcomeUnknown
 from revstore.errors import Code
-from tests.queries.conftest import ETCD_KIND, REQUEST_BYTES_MAX, TXN_OPS_MAX, start
+from tests.queries.servers import ETCD_KIND, start
 from tests.support.process import wait_for
 from tests.support.server import start_server
+from tests.support.servers.fixtures import REQUEST_BYTES_MAX, TXN_OPS_MAX
 
 pytestmark = pytest.mark.slow
 

@@ -3,7 +3,7 @@
 import pytest
 
 import revstore
-from tests.queries.conftest import ETCD_KIND, start
+from tests.queries.servers import ETCD_KIND, start
 from tests.support.kubernetes import needs_apiserver, start_apiserver
 from tests.support.process import wait_for
 

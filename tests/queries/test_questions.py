@@ -16,7 +16,7 @@ from revstore_ctl.queries.diff import diff_prefix
 from revstore_ctl.queries.history import KeyHistory, key_history
 from revstore_ctl.queries.stored_usage import measure_stored_usage
 from revstore_ctl.queries.usage import measure_usage
-from tests.released.stored import DATA, unpack
+from tests.support.stores.released_data import DATA, unpack
 
 pytestmark = pytest.mark.slow
 

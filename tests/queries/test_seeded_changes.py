@@ -18,7 +18,7 @@ from revstore_ctl.changes.planning import State, plan_copy, plan_revert, select
 from revstore_ctl.changes.writing import ConflictError, Writer
 from revstore_ctl.queries.reading import current_revision
 from revstore_ctl.transfer.importer import Existing
-from tests.queries.conftest import TXN_OPS_MAX
+from tests.support.servers.fixtures import TXN_OPS_MAX
 
 pytestmark = pytest.mark.slow
 

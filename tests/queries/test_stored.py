@@ -14,10 +14,10 @@ import pytest
 
 import revstore
 from revstore_ctl.copies import serve_copy
-from tests.archive.support import open_store
-from tests.queries.conftest import ETCD_KIND, start
+from tests.queries.servers import ETCD_KIND, start
 from tests.support.etcd import needs_etcd
 from tests.support.process import wait_for
+from tests.support.stores.archives import open_store
 
 pytestmark = pytest.mark.slow
 

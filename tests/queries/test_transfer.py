@@ -13,8 +13,8 @@ import pytest
 
 from revstore_ctl.transfer import importer
 from revstore_ctl.transfer.importer import Importer
-from tests.queries.conftest import REQUEST_BYTES_MAX, TXN_OPS_MAX
 from tests.support.etcd import ETCD, needs_etcd, needs_tools, tool
+from tests.support.servers.fixtures import REQUEST_BYTES_MAX, TXN_OPS_MAX
 
 
 def contents(store):

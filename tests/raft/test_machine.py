@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from pathlib import Path
 from random import Random
 from typing import Any
 
@@ -35,8 +34,9 @@ from tests.raft.support import (
     make_entries,
     make_snapshot,
 )
+from tests.support.repository import REPOSITORY
 
-DOCS = Path(__file__).parents[2] / "docs" / "design"
+DOCS = REPOSITORY / "docs" / "design"
 
 
 class Machine(RaftConsensus):

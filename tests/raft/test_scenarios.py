@@ -9,9 +9,10 @@ import pytest
 from revstore_sim.scenarios.__main__ import find_files, main, replay
 from revstore_sim.scenarios.commands import Session
 from revstore_sim.scenarios.script import ScriptError, parse, parse_arguments
+from tests.support.repository import REPOSITORY
 
 SCENARIOS = Path(__file__).parent / "scenarios"
-SHARED_SCENARIOS = Path(__file__).parents[3] / "shared" / "raft-scenarios"
+SHARED_SCENARIOS = REPOSITORY.parent / "shared" / "raft-scenarios"
 
 
 @pytest.mark.parametrize("path", find_files([SCENARIOS]), ids=lambda path: path.stem)

@@ -10,7 +10,7 @@ import pytest
 
 from revstore.replica.settings import PluginChoice
 from revstore.types import ApplyResult
-from tests.replica.virtual import VirtualShell
+from tests.support.members.virtual_shell import VirtualShell
 
 
 @pytest.fixture

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from revstore.proto import rpc_pb2 as r
-from tests.backup.content import Api, dump_state, fill
-from tests.rafthttp.mixed import ETCD, NEEDS_ETCD, MixedCluster
 from tests.support.process import wait_for
+from tests.support.servers.content import Api, dump_state, fill
+from tests.support.servers.mixed_cluster import ETCD, NEEDS_ETCD, MixedCluster
 
 pytestmark = NEEDS_ETCD
 

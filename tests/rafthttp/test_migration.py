@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
-from tests.faults.load import Load
-from tests.faults.verify import verify_history
-from tests.rafthttp.mixed import ETCD, NEEDS_ETCD, MixedCluster
+from tests.support.faults.load import Load
+from tests.support.faults.verify import verify_history
+from tests.support.servers.mixed_cluster import ETCD, NEEDS_ETCD, MixedCluster
 
 pytestmark = NEEDS_ETCD
 

@@ -8,12 +8,12 @@ from random import Random
 import grpc
 
 from revstore.proto import rpc_pb2
-from tests.backup.content import Api, dump_state
-from tests.differential.generate import Generator
-from tests.differential.harness import get_seed
-from tests.differential.ops import UNARY, Unary
-from tests.rafthttp.mixed import ETCD, NEEDS_ETCD, MixedCluster
+from tests.support.differential.generate import Generator
+from tests.support.differential.harness import get_seed
+from tests.support.differential.ops import UNARY, Unary
 from tests.support.process import wait_for
+from tests.support.servers.content import Api, dump_state
+from tests.support.servers.mixed_cluster import ETCD, NEEDS_ETCD, MixedCluster
 
 pytestmark = NEEDS_ETCD
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.backup.content import Api, fill
-from tests.rafthttp.mixed import ETCD, NEEDS_ETCD, MixedCluster
 from tests.support.process import wait_for
+from tests.support.servers.content import Api, fill
+from tests.support.servers.mixed_cluster import ETCD, NEEDS_ETCD, MixedCluster
 
 pytestmark = NEEDS_ETCD
 

@@ -20,13 +20,18 @@ from revstore.replica.startup.conf_entries import draft_store
 from revstore.server.etcd.old_members import check_versions
 from revstore.server.etcd.versions import next_version
 from revstore.state.apply.cluster import ClusterState
-from tests.backup.content import Api, dump_state, fill
-from tests.backup.test_clusters import assert_consistent, prepare
-from tests.rafthttp.mixed import ETCD, NEEDS_ETCD, MixedCluster, MixedMember
 from tests.support import etcd
 from tests.support.cluster import Cluster, free_host
 from tests.support.process import wait_for
 from tests.support.refusals import await_refusal, refusal
+from tests.support.servers.backups import assert_consistent, prepare
+from tests.support.servers.content import Api, dump_state, fill
+from tests.support.servers.mixed_cluster import (
+    ETCD,
+    NEEDS_ETCD,
+    MixedCluster,
+    MixedMember,
+)
 
 pytestmark = NEEDS_ETCD
 

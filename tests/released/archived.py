@@ -16,8 +16,8 @@ from revstore.backup.hashes import hash_state
 from revstore.common.steps import finish
 from revstore_archive.keys import new_key
 from revstore_archive.objects import FORMAT
-from tests.archive.support import files, wait_archived
 from tests.support.server import start_server
+from tests.support.stores.archives import files, wait_archived
 
 ARCHIVES = Path(__file__).with_name("archives")
 

@@ -8,42 +8,13 @@ import gzip
 import json
 import sys
 from pathlib import Path
-from random import Random
 from tempfile import TemporaryDirectory
 
 from revstore.offline.replay import ScratchStore
-from revstore.proto import rpc_pb2 as rpc
-from revstore.state.apply.entries import RequestEncoder
-from revstore.state.auth.info import AuthInfo
-from tests.agreement.requests import HASH, TAGS, Requests
+from tests.support.requests.log_entries import random_entries
 
 LOGS = Path(__file__).with_name("logs")
 ENTRIES_PER_HASH = 100
-STALE, CURRENT = 1, 1 << 40
-"""Auth revisions; an entry is refused only for one that is too old."""
-
-
-def random_entries(seed, count):
-    """Return entries from current, stale and anonymous users."""
-    requests, encoder = Requests(Random(seed)), RequestEncoder(0)
-
-    def encode(request, user="root"):
-        info = AuthInfo(user, requests.usually([CURRENT], [STALE])) if user else None
-        tag = TAGS[type(request).__name__]
-        return encoder.encode(tag, request.SerializeToString(), info)
-
-    entries = [
-        encode(rpc.AuthUserAddRequest(name="root", hashedPassword=HASH)),
-        encode(rpc.AuthUserGrantRoleRequest(user="root", role="root")),
-        encode(rpc.AuthEnableRequest()),
-    ]
-    while len(entries) < count:
-        requests.revision = len(entries) // 10
-        path, request, user = requests.next()
-        # An alarm would block the rest of the log.
-        if type(request).__name__ in TAGS and path != "Maintenance/Alarm":
-            entries.append(encode(request, user))
-    return entries
 
 
 def replay(entries, directory):

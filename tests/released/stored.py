@@ -1,11 +1,10 @@
-"""Records a release's data directories and backup, and describes what a store holds.
+"""Records a release's data directories and backup.
 
 Run ``python -m tests.released.stored NAME`` for each release and each new data format,
 and commit ``data/NAME``. The tests find every folder there. Never rewrite a folder.
 """
 
 import gzip
-import hashlib
 import json
 import multiprocessing
 import os
@@ -16,36 +15,16 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import revstore
-from revstore.errors import ApiError
 from tests.support.server import start_server
+from tests.support.stores.released_data import (
+    DATA,
+    TIMEOUT_S,
+    contents,
+)
 
-DATA = Path(__file__).with_name("data")
 BACKENDS = ("lmdb", "rocksdb", "memory")
 PASSWORDS = {"root": "root-password", "reader": "reader-password"}
-TIMEOUT_S = 120.0
 SEGMENT_BYTES = 64 * 1024
-
-
-def contents(store):
-    """Describe the keys, history and leases as JSON values."""
-    last = store.txn([], [revstore.Get("any")]).revision
-    first = next(n for n in range(1, last + 1) if _is_readable(store, n))
-    events = []
-    with store.watch(prefix="", start_revision=first + 1) as watcher:
-        while not events or events[-1].revision < last:
-            events.append(watcher.next_event(timeout_s=TIMEOUT_S))
-    leases = [store.time_to_live(lease, keys=True) for lease in sorted(store.leases())]
-    return {
-        "revisions": [first, last],
-        "hash": store.hash_kv().hash,
-        "keys": [_row(pair) for pair in store.range(prefix="")],
-        "past": [
-            _short(repr([*map(_row, store.range(prefix="", revision=n))]).encode())
-            for n in range(first, last)
-        ],
-        "events": [f"{event.type.name} {_row(event.kv)}" for event in events],
-        "leases": [f"{x.id} {x.granted_ttl_s} {sorted(x.keys)}" for x in leases],
-    }
 
 
 def accounts(client):
@@ -62,17 +41,6 @@ def accounts(client):
         },
         "members": [member.name for member in client.cluster.members()],
     }
-
-
-def unpack(archive, parent):
-    """Extract a data directory, and return its path."""
-    with tarfile.open(archive) as tar:
-        tar.extraction_filter = getattr(tarfile, "data_filter", None)  # Since 3.11.4.
-        tar.extractall(parent)
-    directory = parent / archive.name.removesuffix(".tar.gz")
-    # With this marker, a copy counts as taken from a running store and is rejected.
-    (directory / "open").unlink(missing_ok=True)
-    return directory
 
 
 def serve(directory, backend):
@@ -93,25 +61,6 @@ def as_root(server):
     account = {"user": "root", "password": PASSWORDS["root"]}
     with revstore.connect(server.url, connect_timeout_s=TIMEOUT_S, **account) as client:
         yield client
-
-
-def _is_readable(store, revision):
-    try:
-        store.get("any", revision=revision)
-    except ApiError:
-        return False
-    return True
-
-
-def _short(data):
-    return repr(data) if len(data) < 32 else hashlib.sha256(data).hexdigest()[:12]
-
-
-def _row(pair):
-    return (
-        f"{_short(pair.key)}={_short(pair.value)} created={pair.create_revision} "
-        f"modified={pair.mod_revision} version={pair.version} lease={pair.lease}"
-    )
 
 
 def _write_flushed_part(store):

@@ -15,9 +15,10 @@ from pathlib import Path
 
 import revstore
 from revstore_postgres.temporary import find_programs
-from tests.postgres.support import PostgresCluster, query, running_server
 from tests.released import stored
 from tests.support.process import wait_for
+from tests.support.servers.postgres import PostgresCluster, query, running_server
+from tests.support.stores import released_data
 
 DATA = Path(__file__).with_name("postgres")
 FLAGS = ("--bcrypt-cost=4",)
@@ -27,7 +28,7 @@ def describe(client):
     """Describe the data and the accounts, but not the members, which come and go."""
     accounts = stored.accounts(client)
     del accounts["members"]
-    return {"contents": stored.contents(client), "accounts": accounts}
+    return {"contents": released_data.contents(client), "accounts": accounts}
 
 
 def load(folder, server):

@@ -30,8 +30,8 @@ from revstore.config.profiles import PROFILES
 from revstore.embedded.settings import TUNABLE
 from revstore.plugin import PluginManager
 from revstore.plugin.kinds import KINDS
+from tests.support.repository import REPOSITORY
 from tests.support.server import start_server
-from tests.tidy.files import REPOSITORY
 
 LISTINGS = Path(__file__).with_name("surface")
 LIBRARY = ("revstore", "revstore.aio", "revstore.client")

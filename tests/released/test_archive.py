@@ -11,16 +11,16 @@ from revstore_archive import catalog, merging
 from revstore_archive.objects import FORMAT
 from revstore_archive.plugin import open_history
 from revstore_archive.times import parse_time
-from tests.archive.support import (
+from tests.released.archived import ARCHIVES
+from tests.support.releases import last_release
+from tests.support.stores.archives import (
     open_store,
     restored_state,
     spans,
     state_of,
     wait_archived,
 )
-from tests.released.archived import ARCHIVES
-from tests.released.stored import unpack
-from tests.support.releases import last_release
+from tests.support.stores.released_data import unpack
 
 FILES = sorted(ARCHIVES.glob("*.json.gz"))
 

@@ -9,7 +9,7 @@ import pytest
 import revstore
 from revstore.backup.file import open_snapshot
 from revstore.errors import CorruptionError
-from tests.released.stored import DATA
+from tests.support.stores.released_data import DATA
 
 DUMP = gzip.decompress((DATA / "8fb6e99" / "backup.db.gz").read_bytes())
 

@@ -23,7 +23,7 @@ from revstore.interfaces.peers import PeerTls
 from revstore.library import methods
 from revstore.proto import rpc_pb2
 from revstore_memory.backend import MemoryBackend
-from tests.library.stores import serve
+from tests.support.library import serve
 
 KEYS = [b"\0", b"a", b"b", b"c", b"\xff"]
 BOUNDS = list(itertools.product([None, "a", b"b"], [None, "", b"\0", "a", b"c"]))

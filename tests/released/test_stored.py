@@ -1,24 +1,15 @@
 """Data directories and backups of every release open with nothing missing."""
 
 import gzip
-import json
 
 import pytest
 
 import revstore
 from tests.released import stored
+from tests.support.stores import released_data
+from tests.support.stores.released_data import expected, files
 
 pytestmark = pytest.mark.slow
-
-
-def files(pattern):
-    paths = sorted(stored.DATA.glob(f"*/{pattern}"))
-    assert paths
-    return [pytest.param(path, id=f"{path.parent.name}/{path.name}") for path in paths]
-
-
-def expected(file):
-    return json.loads(file.with_name("contents.json").read_text())
 
 
 def change(store):
@@ -30,39 +21,39 @@ def change(store):
     store.put(next(iter(store.range(prefix=""))).key, "overwritten")
     store.compact(store.revision - 1, physical=True)
     assert store.count(prefix="") == before - len(leased)
-    return stored.contents(store)
+    return released_data.contents(store)
 
 
 def check_embedded(directory, wanted):
     with revstore.open(directory) as store:
-        assert stored.contents(store) == wanted["contents"]
+        assert released_data.contents(store) == wanted["contents"]
         changed = change(store)
     with revstore.open(directory) as store:
-        assert stored.contents(store) == changed
+        assert released_data.contents(store) == changed
 
 
 def check_server(directory, backend, wanted):
     with stored.serve(directory, backend) as server:
         with stored.as_root(server) as client:
-            assert stored.contents(client) == wanted["contents"]
+            assert released_data.contents(client) == wanted["contents"]
             assert stored.accounts(client) == wanted["accounts"]
             changed = change(client)
         server.restart(kill=True)
         with stored.as_root(server) as client:
-            assert stored.contents(client) == changed
+            assert released_data.contents(client) == changed
             assert stored.accounts(client) == wanted["accounts"]
 
 
 @pytest.mark.parametrize("archive", files("embedded-*.tar.gz"))
 def test_embedded_directory_opens(archive, tmp_path):
     """An old embedded store has all its data, accepts writes, and opens again."""
-    check_embedded(stored.unpack(archive, tmp_path), expected(archive))
+    check_embedded(released_data.unpack(archive, tmp_path), expected(archive))
 
 
 @pytest.mark.parametrize("archive", files("embedded-*.tar.gz"))
 def test_directory_changes_its_backend(archive, tmp_path):
     """The upgrade and the conversion can be the same start."""
-    directory = stored.unpack(archive, tmp_path)
+    directory = released_data.unpack(archive, tmp_path)
     backend = "rocksdb" if "lmdb" in archive.name else "lmdb"
     revstore.open(directory, backend=backend, convert_backend=True).close()
     assert (directory / "member" / backend).is_dir()
@@ -73,7 +64,7 @@ def test_directory_changes_its_backend(archive, tmp_path):
 def test_server_directory_opens(archive, tmp_path):
     """An old member has all its data and accounts, and survives another crash."""
     backend = archive.name.split("-")[1]
-    check_server(stored.unpack(archive, tmp_path), backend, expected(archive))
+    check_server(released_data.unpack(archive, tmp_path), backend, expected(archive))
 
 
 @pytest.mark.parametrize("backend", stored.BACKENDS)

@@ -4,8 +4,9 @@ import json
 
 import pytest
 
-from tests.postgres.support import PostgresCluster, query, running_server, wipe
 from tests.released import stored, stored_postgres
+from tests.support.servers.postgres import PostgresCluster, query, running_server, wipe
+from tests.support.stores import released_data
 
 pytestmark = pytest.mark.slow
 
@@ -28,7 +29,7 @@ def test_store_opens(folder, directory, tmp_path):
         ) == [(True,)]
         member = cluster.members["a"]
         if directory == "old":
-            stored.unpack(folder / "a.tar.gz", tmp_path)
+            released_data.unpack(folder / "a.tar.gz", tmp_path)
         with stored.as_root(cluster.run(member)) as client:
             assert stored_postgres.describe(client) == wanted
             client.put("hot/2", "overwritten")

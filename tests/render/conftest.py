@@ -3,8 +3,9 @@
 import pytest
 
 from revstore_ctl import rendering
-from tests.plugin.conftest import site
-from tests.queries.conftest import cli, own_store, revstore_url
+from tests.support.cli import cli
+from tests.support.plugins.distributions import site
+from tests.support.servers.fixtures import own_store, revstore_url
 
 __all__ = ["cli", "own_store", "revstore_url", "site"]
 

@@ -7,8 +7,14 @@ import sys
 import pytest
 
 from revstore_render.kubernetes.checks import UNREADABLE
-from tests.render.values import PASSWORD, SECRET_KEY, config_map, leaks, secret_forms
 from tests.support.process import run_command
+from tests.support.stores.kubernetes_values import (
+    PASSWORD,
+    SECRET_KEY,
+    config_map,
+    leaks,
+    secret_forms,
+)
 
 pytestmark = pytest.mark.slow
 

@@ -9,7 +9,7 @@ from revstore.hookspecs import RendererPlugin
 from revstore_ctl import renderers, rendering
 from revstore_ctl.render_process import Reply
 from revstore_ctl.rendering import diff_values, render, try_render
-from tests.render.values import (
+from tests.support.stores.kubernetes_values import (
     PASSWORD,
     SECRET_KEY,
     entry,

@@ -5,7 +5,6 @@ import json
 import re
 import struct
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 import pytest
 
@@ -13,11 +12,18 @@ from revstore.hookspecs import RendererPlugin
 from revstore_ctl import render_process, renderers, rendering
 from revstore_ctl.render_process import Reply
 from revstore_ctl.rendering import diff_values, render
-from tests.render.values import PASSWORD, config_map, envelope, field, secret_forms
+from tests.support.repository import REPOSITORY
+from tests.support.stores.kubernetes_values import (
+    PASSWORD,
+    config_map,
+    envelope,
+    field,
+    secret_forms,
+)
 
 pytestmark = pytest.mark.slow
 
-PAGE = Path(__file__).parents[2] / "docs" / "values.md"
+PAGE = REPOSITORY / "docs" / "values.md"
 GROUP = "revstore.renderers"
 HEX = ("00000000  ff 00", "hex", False, False)
 PLUGIN = """

@@ -10,22 +10,22 @@ import yaml
 
 from revstore_ctl.rendering import diff_values, render
 from revstore_render.kubernetes import renderer, schema
-from tests.render.values import (
+from tests.render.samples import SAMPLES, read_samples
+from tests.support.process import run_command
+from tests.support.repository import REPOSITORY
+from tests.support.stores.kubernetes_values import (
     PASSWORD,
-    SAMPLES,
     SECRET_KEY,
     config_map,
     envelope,
     field,
     leaks,
-    read_samples,
     secret_forms,
 )
-from tests.support.process import run_command
 
 pytestmark = pytest.mark.slow
 
-GENERATOR = Path(__file__).parents[1] / "tools" / "kubernetes"
+GENERATOR = REPOSITORY / "tests" / "tools" / "kubernetes"
 FORMS = secret_forms(PASSWORD)
 
 

@@ -17,9 +17,9 @@ from revstore.state.mvcc.query import RangeQuery
 from revstore.state.mvcc.view import MidTxnView
 from revstore.state.watch.hub import WatchOptions
 from revstore.types import ApplyResult
-from tests.replica.virtual import VirtualShell
 from tests.support.lease_keys import lease_keys
-from tests.watch.support import Sink
+from tests.support.members.virtual_shell import VirtualShell
+from tests.support.members.watch_sink import Sink
 
 KEYS = 5000
 COUNT_ALL = RangeQuery(b"\0", b"\0", count_only=True)

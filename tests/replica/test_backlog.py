@@ -12,7 +12,7 @@ from revstore.replica import proposals
 from revstore.replica.proposals import Backlog
 from revstore.replica.settings import PluginChoice
 from revstore.types import Entry
-from tests.replica.virtual import VirtualShell
+from tests.support.members.virtual_shell import VirtualShell
 
 UNCOMMITTED_BYTES_MAX = 50_000
 

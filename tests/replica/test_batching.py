@@ -23,7 +23,7 @@ from revstore.replica.busy_wait import BACKOFF_FACTOR, BUSY_WAIT_S, GAP_MAX_S, B
 from revstore.replica.mode import Mode, server_mode
 from revstore.replica.proposals import FULL_BATCH
 from revstore.replica.replica import Replica
-from tests.replica.virtual import VirtualShell
+from tests.support.members.virtual_shell import VirtualShell
 
 
 def test_proposals_during_a_sync_form_one_batch(shell: VirtualShell) -> None:

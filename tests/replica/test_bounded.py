@@ -15,7 +15,7 @@ from revstore.proto import rpc_pb2 as r
 from revstore.state.mvcc.layers import COUNT_KEYS, PAGE_ROWS
 from revstore.state.mvcc.past_counts import STEP_CHANGES
 from revstore_memory.backend import MemorySnapshot
-from tests.api.member import FakeMember
+from tests.support.members.fake import FakeMember
 
 KEYS = 10_000
 ROWS_PER_ITERATION_MAX = 6 * PAGE_ROWS

@@ -17,7 +17,7 @@ from revstore.replica.damage.corruption import (
 )
 from revstore.replica.replica import Replica
 from revstore.requests import Tag
-from tests.replica.cluster import MakeCluster, VirtualCluster
+from tests.support.members.virtual_cluster import MakeCluster, VirtualCluster
 
 PERIOD_S = 10.0
 

@@ -16,8 +16,8 @@ from revstore.replica.peers.calls import PeerCalls
 from revstore.replica.settings import PluginChoice
 from revstore.requests import Tag
 from revstore.server.metrics import MetricsPage
-from tests.replica.cluster import UNSYNCED_LOG
-from tests.replica.virtual import VirtualShell
+from tests.support.members.virtual_cluster import UNSYNCED_LOG
+from tests.support.members.virtual_shell import VirtualShell
 
 METHODS = ("snapshot", "write", "sync", "stats", "batch_rows", "compact")
 

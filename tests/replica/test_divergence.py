@@ -9,7 +9,11 @@ import pytest
 
 from revstore.errors import DivergedError, OutdatedError
 from revstore.proto import rpc_pb2
-from tests.replica.cluster import MakeCluster, VirtualCluster, VirtualMember
+from tests.support.members.virtual_cluster import (
+    MakeCluster,
+    VirtualCluster,
+    VirtualMember,
+)
 
 pytestmark = pytest.mark.slow
 

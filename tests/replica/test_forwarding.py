@@ -9,7 +9,7 @@ from msgspec import msgpack
 
 from revstore import errors
 from revstore.proto import rpc_pb2 as r
-from tests.replica.cluster import MakeCluster, VirtualCluster
+from tests.support.members.virtual_cluster import MakeCluster, VirtualCluster
 
 ADD, REMOVE = "Cluster/MemberAdd", "Cluster/MemberRemove"
 VOTER = r.MemberAddRequest(peerURLs=["http://d:2380"])

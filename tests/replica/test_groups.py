@@ -19,9 +19,9 @@ from revstore.replica.pending import ProposalGroup, Proposals
 from revstore.requests import Tag
 from revstore.state.apply.entries import RequestEncoder
 from revstore.state.plans import PutPlan
-from tests.apply import ops
-from tests.replica.cluster import PACKAGE, VirtualCluster, VirtualMember
 from tests.support.batches import DirectBatch
+from tests.support.members.virtual_cluster import PACKAGE, VirtualCluster, VirtualMember
+from tests.support.requests import ops
 
 STEPS = ("put",) * 4 + ("cut", "heal", "elect", "wait", "deliver", "alarm")
 METHODS = ("KV/Put", "KV/Put", "KV/Txn", "KV/Txn", "KV/DeleteRange", "Lease/LeaseGrant")

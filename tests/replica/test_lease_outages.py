@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from revstore.replica.settings import PluginChoice
-from tests.replica.cluster import MakeCluster, VirtualCluster
-from tests.replica.test_leases import LEASE, KeepAliveStream, exists_after, grant
+from tests.replica.leases import LEASE, KeepAliveStream, exists_after, grant
+from tests.support.members.virtual_cluster import MakeCluster, VirtualCluster
 
 TTL = 3
 

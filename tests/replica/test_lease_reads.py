@@ -4,7 +4,7 @@ import pytest
 
 from revstore.proto import rpc_pb2
 from revstore.replica.settings import PluginChoice
-from tests.replica.cluster import VirtualCluster
+from tests.support.members.virtual_cluster import VirtualCluster
 
 pytestmark = pytest.mark.slow
 

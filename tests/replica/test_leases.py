@@ -9,46 +9,21 @@ from revstore.proto import raft_internal_pb2
 from revstore.proto import rpc_pb2 as r
 from revstore.state.lease import lessor
 from revstore.types import EntryType
-from tests.replica.cluster import MakeCluster, VirtualCluster, VirtualMember
+from tests.replica.leases import LEASE, UNKNOWN, KeepAliveStream, exists_after, grant
+from tests.support.members.virtual_cluster import (
+    MakeCluster,
+    VirtualCluster,
+    VirtualMember,
+)
 
-LEASE, UNKNOWN = 7, 99
 APPEND = b"\x08\x03"
 """The prefix of an encoded MsgApp."""
-
-
-class KeepAliveStream:
-    """A keep-alive stream that starts by renewing one lease."""
-
-    def __init__(self, member: VirtualMember, lease_id: int = LEASE) -> None:
-        self.stream = member.stream("Lease/LeaseKeepAlive")
-        self._responses: list[r.LeaseKeepAliveResponse] = []
-        self.renew(lease_id)
-
-    def renew(self, lease_id: int = LEASE) -> None:
-        self.stream.push(r.LeaseKeepAliveRequest(ID=lease_id).SerializeToString())
-
-    def responses(self) -> list[tuple[int, int]]:
-        """Return (lease ID, TTL) for every response so far."""
-        assert self.stream.error is None
-        for message in iter(self.stream.take, None):
-            self._responses.append(r.LeaseKeepAliveResponse.FromString(message))
-        return [(response.ID, response.TTL) for response in self._responses]
-
-
-def grant(member: VirtualMember, ttl: int = 20, lease_id: int = LEASE) -> None:
-    member.request("Lease/LeaseGrant", r.LeaseGrantRequest(ID=lease_id, TTL=ttl))
 
 
 def query(member: VirtualMember, lease_id: int) -> r.LeaseTimeToLiveResponse:
     call = member.call("Lease/LeaseTimeToLive", r.LeaseTimeToLiveRequest(ID=lease_id))
     member.cluster.settle()
     return r.LeaseTimeToLiveResponse.FromString(call.result())
-
-
-def exists_after(cluster: VirtualCluster, seconds: float) -> list[bool]:
-    """Advance the clock and return whether each running member has the lease."""
-    cluster.advance(seconds)
-    return [member.replica.store.lease_exists(LEASE) for member in cluster.up]
 
 
 def count_revocations(member: VirtualMember) -> int:

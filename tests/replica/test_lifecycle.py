@@ -14,7 +14,7 @@ from revstore.replica.settings import MemberSettings, PluginChoice
 from revstore.requests import MemberChange, MemberChangeKind
 from revstore.server.asyncio_shell import AsyncNode
 from revstore.state.snapshot import format as layout
-from tests.replica.nodes import TIMEOUT_S, make_urls, open_node, put
+from tests.support.members.nodes import TIMEOUT_S, make_urls, open_node, put
 
 
 async def open_cluster(path: Path) -> list[AsyncNode]:

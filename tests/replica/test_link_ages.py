@@ -6,7 +6,7 @@ import pytest
 
 from revstore import errors
 from revstore.proto import rpc_pb2
-from tests.replica.cluster import MakeCluster
+from tests.support.members.virtual_cluster import MakeCluster
 
 
 @pytest.mark.parametrize("change", ["MemberAdd", "MemberRemove"])

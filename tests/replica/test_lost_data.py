@@ -10,7 +10,7 @@ import pytest
 from revstore.errors import ConfigError, OutdatedError
 from revstore.proto import rpc_pb2
 from revstore.replica.startup.bootstrap import announce
-from tests.replica.cluster import MakeCluster, VirtualCluster
+from tests.support.members.virtual_cluster import MakeCluster, VirtualCluster
 
 
 @pytest.fixture

@@ -10,38 +10,25 @@ from revstore.errors import UNHEALTHY, ConfigError
 from revstore.interfaces.consensus import Message, MessageType
 from revstore.proto import membership_pb2, rpc_pb2
 from revstore.replica import ids
-from revstore.replica.damage import repair_files as files
 from revstore.replica.damage.peer_status import (
     decode_peer_status,
     describe_status,
     encode_peer_status,
 )
 from revstore.replica.peers.codec import decode_message
-from revstore.replica.startup.bootstrap import RejoinInfo, announce
 from revstore.requests import MemberChange, MemberChangeKind, Tag
-from tests.replica.cluster import MakeCluster, VirtualCluster, VirtualMember
+from tests.support.members.repairs import announced, replace_files, value
+from tests.support.members.virtual_cluster import (
+    MakeCluster,
+    VirtualCluster,
+)
 
 pytestmark = pytest.mark.slow
-
-
-def announced(cluster: VirtualCluster) -> VirtualCluster:
-    for member in cluster.up:
-        announce(member.replica, lambda: None)
-    cluster.advance(0.2)
-    return cluster
 
 
 @pytest.fixture
 def cluster(make_cluster: MakeCluster) -> VirtualCluster:
     return announced(make_cluster(backends={"c": "lmdb"}))
-
-
-def replace_files(member: VirtualMember) -> None:
-    identity = RejoinInfo(member.id, member.replica.cluster_id)
-    backend = member.replica.settings.backend.name
-    member.crash()
-    files.RepairFiles(member.path, None, backend).set_aside(keep_log=False)
-    member.start(joining=identity, unix_time=member.clock.time)
 
 
 def raft_messages_from(cluster: VirtualCluster, name: str) -> list[Message]:
@@ -54,11 +41,6 @@ def raft_messages_from(cluster: VirtualCluster, name: str) -> list[Message]:
 
     cluster.should_drop = record
     return sent
-
-
-def value(member: VirtualMember, key: bytes) -> bytes:
-    response = member.request("KV/Range", rpc_pb2.RangeRequest(key=key))
-    return rpc_pb2.RangeResponse.FromString(response).kvs[0].value
 
 
 @pytest.mark.parametrize("name", ["a", "c"])

@@ -24,8 +24,8 @@ from revstore.replica.peers.peering import PeerSettings
 from revstore.replica.settings import MemberSettings
 from revstore.server.asyncio_shell import AsyncNode
 from revstore.server.repair import Repairs
-from tests.replica.cluster import MakeCluster
-from tests.replica.test_rebuild import announced
+from tests.support.members.repairs import announced
+from tests.support.members.virtual_cluster import MakeCluster
 
 pytestmark = pytest.mark.slow
 

@@ -15,7 +15,7 @@ from revstore.proto import membership_pb2, rpc_pb2
 from revstore.replica.settings import PluginChoice
 from revstore.requests import Tag
 from revstore.types import ApplyResult
-from tests.replica.virtual import VirtualShell
+from tests.support.members.virtual_shell import VirtualShell
 
 
 def test_results_wait_for_log_sync(shell: VirtualShell) -> None:

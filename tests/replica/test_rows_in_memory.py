@@ -6,9 +6,9 @@ from unittest import mock
 
 from revstore.proto.rpc_pb2 import TxnRequest
 from revstore.state.mvcc.layers import Layers
-from tests.apply import ops
-from tests.replica.cluster import PACKAGE, VirtualCluster
 from tests.support.batches import DirectBatch
+from tests.support.members.virtual_cluster import PACKAGE, VirtualCluster
+from tests.support.requests import ops
 
 CALLS, WIDTH = 8, 128
 KEYS = [b"%d" % number for number in range(WIDTH)]

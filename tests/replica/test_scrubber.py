@@ -11,9 +11,9 @@ from revstore.api.service import build_table
 from revstore.errors import ApiError, Code, CorruptionError
 from revstore.proto import rpc_pb2
 from revstore.replica.settings import PluginChoice
-from tests.replica.cluster import UNSYNCED_LOG
-from tests.replica.virtual import VirtualShell
-from tests.support.damage import flip_pattern
+from tests.support.faults.damage import flip_pattern
+from tests.support.members.virtual_cluster import UNSYNCED_LOG
+from tests.support.members.virtual_shell import VirtualShell
 
 LOG = PluginChoice("segment", {**UNSYNCED_LOG, "tail_bytes_max": 0})
 MARK = b"nobody reads this"

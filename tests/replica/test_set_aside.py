@@ -8,7 +8,6 @@ import subprocess
 from collections.abc import Callable, Iterator
 from itertools import count
 from pathlib import Path
-from unittest.mock import patch
 
 import msgspec
 import pytest
@@ -21,17 +20,13 @@ from revstore.replica.damage import repair
 from revstore.replica.damage import repair_files as files
 from revstore.replica.settings import PluginChoice
 from revstore.replica.startup.datadir import DataDir, has_data
-from tests.faults.nemesis import mount_tmpfs
-from tests.replica.cluster import UNSYNCED_LOG
-from tests.replica.virtual import VirtualShell
-from tests.support.damage import digest
+from tests.support.faults.damage import digest
+from tests.support.faults.tmpfs import mount_tmpfs
+from tests.support.members.repairs import BACKEND, set_aside_until
+from tests.support.members.virtual_cluster import UNSYNCED_LOG
+from tests.support.members.virtual_shell import VirtualShell
 
-BACKEND = "lmdb"
 LOG = PluginChoice("segment", {**UNSYNCED_LOG, "segment_bytes": 4096})
-
-
-class Killed(BaseException):
-    pass
 
 
 def write(data_dir: Path, wal_dir: Path | None, value: bytes) -> None:
@@ -46,32 +41,6 @@ def read(data_dir: Path, wal_dir: Path | None) -> bytes | None:
     row = shell.serve(wal=LOG, wal_dir=wal_dir, backend=BACKEND).store.get(b"k")
     shell.close()
     return row
-
-
-def dying_at(step: int):
-    """Raise ``Killed`` inside the block, before the directory change with this number."""
-    steps = count()
-
-    def dying(function):
-        def call(*args, **options):
-            if next(steps) == step:
-                raise Killed
-            return function(*args, **options)
-
-        return call
-
-    names = ("rename", "mkdir", "rmdir", "symlink")
-    return patch.multiple(os, **{name: dying(getattr(os, name)) for name in names})
-
-
-def set_aside_until(step: int, data_dir: Path, wal_dir: Path | None) -> bool:
-    """Set the files aside, dying before a directory change; return True if done."""
-    try:
-        with dying_at(step):
-            files.RepairFiles(data_dir, wal_dir, BACKEND).set_aside(keep_log=False)
-    except Killed:
-        return False
-    return True
 
 
 @pytest.fixture

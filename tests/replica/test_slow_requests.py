@@ -7,7 +7,7 @@ from unittest.mock import patch
 import pytest
 
 from revstore.replica import applier
-from tests.replica.virtual import VirtualShell
+from tests.support.members.virtual_shell import VirtualShell
 
 
 def tick(shell: VirtualShell, seconds: float) -> None:

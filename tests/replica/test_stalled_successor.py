@@ -8,7 +8,7 @@ from unittest import mock
 
 import pytest
 
-from tests.replica.nodes import TIMEOUT_S, make_urls, open_node
+from tests.support.members.nodes import TIMEOUT_S, make_urls, open_node
 
 
 @pytest.mark.slow

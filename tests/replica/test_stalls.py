@@ -14,8 +14,12 @@ from revstore.api.inprocess import DirectCall
 from revstore.proto import rpc_pb2 as r
 from revstore.replica.mode import Mode
 from revstore.replica.stalls import Part
-from tests.replica.cluster import MakeCluster, VirtualCluster, VirtualMember
-from tests.replica.test_leases import LEASE, KeepAliveStream, exists_after, grant
+from tests.replica.leases import LEASE, KeepAliveStream, exists_after, grant
+from tests.support.members.virtual_cluster import (
+    MakeCluster,
+    VirtualCluster,
+    VirtualMember,
+)
 
 TTL = 2
 HANDOVER_S = {Part.LOG: 1.3, Part.APPLY: 2.3, Part.FLUSH: 10.0}

@@ -7,7 +7,11 @@ import pytest
 from revstore import errors
 from revstore.api import gate
 from revstore.proto import rpc_pb2 as r
-from tests.replica.cluster import MakeCluster, VirtualCluster, VirtualMember
+from tests.support.members.virtual_cluster import (
+    MakeCluster,
+    VirtualCluster,
+    VirtualMember,
+)
 
 FUTURE_TOKEN = {"token": "abcdefghijklmnop.99999999"}
 LOCAL_READ = r.RangeRequest(key=b"k", serializable=True)

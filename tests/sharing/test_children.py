@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.library.programs import run_python
+from tests.support.programs import run_python
 
 pytestmark = pytest.mark.slow
 

@@ -15,10 +15,10 @@ import pytest
 
 import revstore
 from revstore_sim.linearizability import check, partitions
-from tests.differential.harness import SEED_VARIABLE, get_seed
 from tests.sharing import worker
+from tests.support.differential.harness import SEED_VARIABLE, get_seed
 from tests.support.process import wait_for
-from tests.tidy.files import REPOSITORY
+from tests.support.repository import REPOSITORY
 
 PROCESSES = 8
 FAULTS = ("kill", "exit", "freeze", "freeze kill")

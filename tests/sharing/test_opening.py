@@ -17,12 +17,9 @@ from revstore.embedded.settings import TUNABLE
 from revstore.plugin.listeners import listener_flags
 from revstore_net import unix_paths
 from revstore_tcp.blocking import TcpBlockingLink
+from tests.sharing.opening import shared
 from tests.support.process import wait_for
 from tests.support.sharer import Sharer
-
-
-def shared(path, **options):
-    return revstore.open(path, shared=True, **options)
 
 
 @pytest.mark.parametrize("has_proc", [True, False])

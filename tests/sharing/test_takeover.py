@@ -9,7 +9,7 @@ import pytest
 import revstore
 from revstore import errors
 from revstore.recipes import Lock
-from tests.sharing.test_opening import shared
+from tests.sharing.opening import shared
 from tests.support.process import wait_for
 from tests.support.sharer import Sharer
 

@@ -15,7 +15,7 @@ import pytest
 import revstore
 from tests.support.etcd import free_ports
 from tests.support.process import wait_for
-from tests.tidy.files import REPOSITORY
+from tests.support.repository import REPOSITORY
 
 GUNICORN = "gunicorn -w4 -b 127.0.0.1:{port} --timeout 120 visit_counter:app"
 SERVERS = {

@@ -18,8 +18,8 @@ from revstore.replica.settings import PluginChoice
 from revstore.requests import MemberChange, MemberChangeKind
 from revstore.server.asyncio_shell import AsyncNode
 from revstore.types import ApplyResult
-from tests.replica.nodes import TIMEOUT_S, make_urls, open_node, put
 from tests.snapshot.support import assert_same_data, flip_bit
+from tests.support.members.nodes import TIMEOUT_S, make_urls, open_node, put
 
 pytestmark = pytest.mark.slow
 

@@ -27,8 +27,12 @@ from revstore.replica.snapshots import (
 from revstore.state.mvcc.query import RangeQuery
 from revstore.state.snapshot.format import decode_header, encode_header
 from revstore.types import SnapshotMeta
-from tests.replica.cluster import UNSYNCED_LOG, VirtualCluster, copy_snapshot
 from tests.snapshot.support import assert_same_data, flip_bit
+from tests.support.members.virtual_cluster import (
+    UNSYNCED_LOG,
+    VirtualCluster,
+    copy_snapshot,
+)
 
 KEYS = 24
 

@@ -6,7 +6,6 @@ import json
 import re
 import shutil
 import sys
-from pathlib import Path
 from urllib.request import ProxyHandler, build_opener
 
 import pytest
@@ -15,8 +14,9 @@ import yaml
 from tests.support.cluster import free_host
 from tests.support.etcd import tool
 from tests.support.process import REVSTORE, LoggingProcess, run_command, wait_for
+from tests.support.repository import REPOSITORY
 
-CHART = Path(__file__).parents[2] / "examples" / "deploy" / "chart"
+CHART = REPOSITORY / "examples" / "deploy" / "chart"
 HELM = tool("helm") or shutil.which("helm")
 DOMAIN = "revstore-peers.test.svc"
 

@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Self
 
-from tests.clients.etcdctl import ENV, ETCDCTL, NO_ETCDCTL
+from tests.support.etcdctl import ENV, ETCDCTL, NO_ETCDCTL
 from tests.support.process import READY_S, REVSTORE, wait_for
 from tests.support.server import SEGMENT_BYTES, ServerProcess, ready_line
 

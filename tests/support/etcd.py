@@ -10,11 +10,12 @@ from pathlib import Path
 import pytest
 
 from tests.support.process import READY_S, format_flags, system_tool
+from tests.support.repository import REPOSITORY
 from tests.support.server import ServerProcess
 
 ETCD = system_tool("etcd")
 NO_ETCD = "no etcd on this machine (Debian: apt-get install etcd-server)"
-TOOLS = Path(__file__).parents[2] / ".tools" / "bin"
+TOOLS = REPOSITORY / ".tools" / "bin"
 NO_TOOLS = "etcd 3.7 is not built (make tools; needs Go)"
 READY = "serving client traffic "
 

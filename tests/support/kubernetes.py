@@ -15,9 +15,9 @@ from typing import Any
 
 import pytest
 
-from tests.support.certificates import make_identity
 from tests.support.etcd import free_ports, tool
 from tests.support.process import LoggingProcess, format_flags
+from tests.support.tls.certificates import make_identity
 
 APISERVER = tool("kube-apiserver") or shutil.which("kube-apiserver")
 NO_APISERVER = "kube-apiserver is not on PATH (conda-forge: kubernetes-server)"

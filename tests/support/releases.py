@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.process import REVSTORE, run_command
-from tests.tidy.files import REPOSITORY
+from tests.support.repository import REPOSITORY
 
 RELEASE = "c02c13a8"
 ROOTS = ("core", "plugins", "backends", "transports")

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.backup.content import Api
 from tests.support.etcd import needs_etcd, start_etcd
 from tests.support.server import start_server
+from tests.support.servers.content import Api
 
 
 def put(address: str) -> int:

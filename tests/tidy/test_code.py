@@ -10,7 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.tidy.files import python_files, relative, source_files, tree
+from tests.support.repository import relative
+from tests.tidy.files import python_files, source_files, tree
 
 
 @pytest.fixture(scope="module", autouse=True)

@@ -4,7 +4,8 @@ import ast
 import re
 from functools import cache
 
-from tests.tidy.files import REPOSITORY, source_files, tracked
+from tests.support.repository import REPOSITORY, tracked
+from tests.tidy.files import source_files
 
 KERNEL_LINE = re.compile(r"Kernel: ``([\w.]+)``\s+\(([\w/.]+)\)\.")
 DEFINITION = re.compile(

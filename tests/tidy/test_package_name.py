@@ -6,7 +6,7 @@ import tomllib
 import pytest
 from packaging.requirements import Requirement
 
-from tests.tidy.files import relative, tracked
+from tests.support.repository import relative, tracked
 
 INSTALLER = (
     r"(?:pip3?|pipx|uv\ tool|conda)\ install | pipx\ run | uvx"

@@ -8,7 +8,8 @@ from typing import Any
 
 from revstore.client import raw
 from revstore.interfaces import plugin_tools
-from tests.tidy.files import REPOSITORY, ROOTS, packages, relative, tracked
+from tests.support.repository import REPOSITORY, ROOTS, relative, tracked
+from tests.tidy.files import packages
 from tests.tools import make_sync
 
 

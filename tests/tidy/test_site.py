@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.tidy.files import REPOSITORY
+from tests.support.repository import REPOSITORY
 from tests.tools.site.docstrings import to_rst
 from tests.tools.site.links import find_problems
 from tests.tools.site.sources import write_sources

@@ -17,7 +17,7 @@ from contextlib import suppress
 from itertools import chain, product
 from pathlib import Path
 
-from tests.tidy.files import REPOSITORY, relative, tracked
+from tests.support.repository import REPOSITORY, relative, tracked
 from tests.tools.pages import script
 
 BIN = Path(sys.executable).parent

@@ -9,9 +9,8 @@ import re
 import sys
 import tomllib
 from itertools import chain
-from pathlib import Path
 
-REPOSITORY = Path(__file__).parents[2]
+from tests.support.repository import REPOSITORY
 
 
 def lowest_pins(project):

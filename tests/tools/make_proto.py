@@ -10,7 +10,8 @@ from __future__ import annotations
 
 import subprocess
 import sys
-from pathlib import Path
+
+from tests.support.repository import REPOSITORY
 
 DEFAULT_POOL = "_descriptor_pool.Default()"
 POOL_IMPORT = "from google.protobuf import descriptor_pool as _descriptor_pool\n"
@@ -19,7 +20,7 @@ PRIVATE_POOL_IMPORT = "from revstore.proto._pool import POOL as _POOL\n"
 
 def main() -> None:
     """Regenerate every protobuf module in this directory."""
-    here = Path(__file__).resolve().parents[2] / "core" / "revstore" / "proto"
+    here = REPOSITORY / "core" / "revstore" / "proto"
     root = here.parent.parent
     protos = sorted(here.glob("*.proto"))
     command = [sys.executable, "-m", "grpc_tools.protoc", f"-I{root}"]

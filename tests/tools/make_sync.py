@@ -11,7 +11,9 @@ import subprocess
 import sys
 from pathlib import Path
 
-CORE = Path(__file__).parents[2] / "core" / "revstore"
+from tests.support.repository import REPOSITORY
+
+CORE = REPOSITORY / "core" / "revstore"
 
 HEADER = "# Generated from {source} by tests.tools.make_sync; do not edit.\n"
 

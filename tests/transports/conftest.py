@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 from tests.support.dns import FakeDns
-from tests.transports.certificates import Authority
+from tests.support.tls.authority import Authority
 from tests.transports.support import Logs
 
 from revstore_conformance.transport.members import captured_logs

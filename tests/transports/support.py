@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from functools import partial
 from typing import Any, Self
@@ -13,6 +13,7 @@ from unittest.mock import Mock
 from urllib.parse import urlsplit
 
 import pytest
+from tests.support.transports import TRANSPORTS
 
 from revstore.errors import ConfigError, TransportError
 from revstore.interfaces.channel import Channel, ChannelOptions
@@ -31,17 +32,6 @@ from revstore_conformance.transport.server import (
     unary,
     until,
 )
-from revstore_etcd.transport import EtcdTransport
-from revstore_grpc.transport import GrpcTransport
-from revstore_grpcio.transport import GrpcioTransport
-from revstore_tcp.transport import TcpTransport
-
-TRANSPORTS: dict[str, Callable[[], Any]] = {
-    "etcd": EtcdTransport,
-    "grpc": GrpcTransport,
-    "grpcio": GrpcioTransport,
-    "tcp": TcpTransport,
-}
 
 ECHO, PARK, STREAM, SIZED = "/t.S/Echo", "/t.S/Park", "/t.S/Stream", "/t.S/Sized"
 

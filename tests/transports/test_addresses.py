@@ -13,7 +13,8 @@ from tempfile import TemporaryDirectory
 
 import pytest
 from tests.support.dns import FakeDns
-from tests.transports.certificates import Authority
+from tests.support.tls.authority import Authority
+from tests.transports.peers import all_peers, needs_ipv6, with_host
 from tests.transports.support import (
     LocalServer,
     Logs,
@@ -30,13 +31,6 @@ from revstore.common.urls import same_urls
 from revstore.interfaces.channel import NotSent
 from revstore_conformance.transport.server import until
 from revstore_net.addresses import parse_http_url
-
-needs_ipv6 = pytest.mark.skipif(not socket.has_dualstack_ipv6(), reason="no IPv6")
-all_peers = pytest.mark.parametrize("kind", ["etcd", "grpc", "tcp"])
-
-
-def with_host(url: str, host: str) -> str:
-    return f"{url.partition(':')[0]}://{host}:{url.rpartition(':')[2]}"
 
 
 @pytest.fixture

@@ -6,10 +6,10 @@ import ssl
 from contextlib import ExitStack, suppress
 
 import pytest
-from tests.differential.certificates import drafts as d
-from tests.differential.certificates.doors import Member, Presenter, security_section
-from tests.support.certificates import PEM, key_pem, make_identity
 from tests.support.etcd import READY
+from tests.support.tls import drafts as d
+from tests.support.tls.certificates import PEM, key_pem, make_identity
+from tests.support.tls.doors import Member, Presenter, security_section
 
 from revstore.interfaces.transport import TlsOptions
 from revstore_net.tls import server_context

@@ -14,7 +14,8 @@ import h2.connection
 import h2.events
 import pytest
 from cryptography import x509
-from tests.support.certificates import PEM, make_identity
+from tests.support.tls.certificates import PEM, make_identity
+from tests.transports.peers import REJECTED, all_peers
 from tests.transports.support import (
     ECHO,
     TIMEOUT_S,
@@ -24,8 +25,6 @@ from tests.transports.support import (
     grpc_and_tcp,
     make_cluster,
 )
-from tests.transports.test_addresses import all_peers
-from tests.transports.test_peers_tls import REJECTED
 
 from revstore.errors import TransportError
 from revstore.interfaces.channel import ChannelTls, NotSent

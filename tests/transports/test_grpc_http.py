@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import Any
 
 import pytest
-from tests.transports.certificates import Authority
+from tests.support.tls.authority import Authority
 from tests.transports.support import LocalServer, assert_echoes, exchange, open_socket
 from tests.transports.virtual import Pipe, attach
 

@@ -17,7 +17,7 @@ import hpack
 import msgspec
 import pytest
 from google_crc32c import value as crc32c
-from tests.http2 import wire
+from tests.support.http2 import wire
 from tests.transports.grpc_peers_support import (
     FAKE,
     RAW_CALLER,

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import contextlib
 import re
-from pathlib import Path
 from typing import Any
 
 import msgspec
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from tests.support.repository import REPOSITORY
 
 from revstore.errors import Code
 from revstore.interfaces.peers import QUESTION_BYTES_MAX, Lane
@@ -48,7 +48,7 @@ from revstore_grpc.peer_wire import (
 from revstore_net.errors import ProtocolError
 from revstore_net.peers.streams import PEER_STREAMS_MAX
 
-PAGE = (Path(__file__).parents[2] / "docs/design/grpc-peers.md").read_text()
+PAGE = (REPOSITORY / "docs/design/grpc-peers.md").read_text()
 IDS = st.integers(0, 2**64 - 1)
 READERS = (read_lane, read_pong, read_chunk, read_response)
 ALL_FRAMES = (

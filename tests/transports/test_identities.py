@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 from tests.support.etcd import NO_TOOLS, free_ports, start_etcd, tool
-from tests.transports.certificates import Authority
+from tests.support.tls.authority import Authority
 from tests.transports.support import make_cluster
 
 from revstore.errors import TransportError

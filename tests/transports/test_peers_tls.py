@@ -6,7 +6,8 @@ import asyncio
 from typing import Any
 
 import pytest
-from tests.transports.certificates import Authority
+from tests.support.tls.authority import Authority
+from tests.transports.peers import REJECTED
 from tests.transports.support import (
     connected_pair,
     grpc_and_tcp,
@@ -21,8 +22,6 @@ from revstore_conformance.transport.members import (
     captured_logs,
     was_logged,
 )
-
-REJECTED = "rejected connection on peer endpoint"
 
 
 @pytest.fixture(params=["etcd", "grpc", "tcp"])

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
-from tests.config.test_load import load
+from tests.support.config import load
 
 from revstore.client.endpoints import parse_endpoints
 from revstore.plugin.manager import PluginManager

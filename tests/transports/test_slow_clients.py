@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager
 
 import hpack
 import pytest
-from tests.http2.wire import (
+from tests.support.http2.wire import (
     END,
     END_HEADERS,
     call_fields,
@@ -20,7 +20,7 @@ from tests.http2.wire import (
     settings,
     window,
 )
-from tests.transports.certificates import Authority
+from tests.support.tls.authority import Authority
 from tests.transports.support import (
     SIZED,
     LocalServer,

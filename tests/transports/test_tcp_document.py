@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import re
-from pathlib import Path
 from typing import Any
 
+from tests.support.repository import REPOSITORY
 from tests.transports.tcp_support import HELLO
 
 from revstore.errors import EMPTY_KEY
@@ -35,7 +35,7 @@ from revstore_tcp.messages import (
 )
 from revstore_tcp.server import _NO_MESSAGE
 
-PAGE = (Path(__file__).parents[2] / "docs/design/tcp-framing.md").read_text()
+PAGE = (REPOSITORY / "docs/design/tcp-framing.md").read_text()
 
 
 def example(name: str) -> bytes:

@@ -13,7 +13,7 @@ from random import Random
 from typing import Any
 
 import pytest
-from tests.transports.certificates import Authority
+from tests.support.tls.authority import Authority
 from tests.transports.support import (
     LocalServer,
     all_servers,

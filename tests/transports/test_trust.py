@@ -10,8 +10,9 @@ from typing import Any
 
 import pytest
 import uvloop
-from tests.support.certificates import Identity, key_pem, make_identity
 from tests.support.dns import FakeDns
+from tests.support.tls.certificates import Identity, key_pem, make_identity
+from tests.transports.peers import all_peers, needs_ipv6, with_host
 from tests.transports.support import (
     ECHO,
     LocalServer,
@@ -22,7 +23,6 @@ from tests.transports.support import (
     listen_error,
     make_cluster,
 )
-from tests.transports.test_addresses import all_peers, needs_ipv6, with_host
 
 from revstore.common import detached
 from revstore.interfaces.channel import ChannelTls, NotSent

@@ -15,6 +15,7 @@ from revstore.state.watch.stream import WatchStream
 from revstore.types import Event
 from revstore_memory.backend import MemoryBackend
 from tests.support.clock import ManualClock
+from tests.support.members.watch_sink import Sink
 
 Op = tuple[bytes, bytes | None]
 """A key and its new value, or None to delete it."""
@@ -57,37 +58,6 @@ class RecordingStore(Store):
         while self.compaction_step():
             pass
         self.flush()
-
-
-class Sink:
-    """Records responses, and is not writable while ``capacity`` of them are unread."""
-
-    def __init__(self, capacity: int | None = None) -> None:
-        self.capacity = capacity
-        self.responses: list[rpc_pb2.WatchResponse] = []
-        self.read_count = 0
-
-    def send(self, header_revision: int, body: bytes) -> None:
-        self.responses.append(rpc_pb2.WatchResponse.FromString(body))
-        self.responses[-1].header.revision = header_revision
-
-    def writable(self) -> bool:
-        return (
-            self.capacity is None
-            or len(self.responses) - self.read_count < self.capacity
-        )
-
-    @property
-    def revisions(self) -> list[int]:
-        return [response.header.revision for response in self.responses]
-
-    def take(self) -> list[rpc_pb2.WatchResponse]:
-        """Return the unread responses."""
-        unread, self.read_count = self.responses[self.read_count :], len(self.responses)
-        return unread
-
-    def read(self) -> list[str]:
-        return [summarize(response) for response in self.take()]
 
 
 class Member:
@@ -162,19 +132,3 @@ def create(
     return rpc_pb2.WatchCreateRequest(
         key=key, range_end=end, start_revision=start, **fields
     )
-
-
-def summarize(response: rpc_pb2.WatchResponse) -> str:
-    """Describe a response as ``#1 created``, ``k@5 -k@6`` (put, delete) and so on."""
-    parts = [
-        response.watch_id and f"#{response.watch_id}",
-        response.created and "created",
-        response.canceled and "canceled",
-        response.compact_revision and f"compacted@{response.compact_revision}",
-        response.cancel_reason and f"({response.cancel_reason})",
-    ]
-    for event in response.events:
-        sign = "-" if event.type == event.DELETE else ""
-        parts.append(f"{sign}{event.kv.key.decode()}@{event.kv.mod_revision}")
-    parts.append(response.fragment and "...")
-    return " ".join(str(part) for part in parts if part) or "progress"

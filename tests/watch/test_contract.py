@@ -15,7 +15,7 @@ import pytest
 from revstore.proto import rpc_pb2
 from revstore.proto.kv_pb2 import KeyValue
 from revstore.types import Event
-from tests.mvcc.model import in_range
+from tests.support.requests.key_ranges import in_range
 from tests.watch.support import NODELETE, NOPUT, Member, create
 
 KEYS = [b"a", b"aa", b"ab", b"b", b"ba", b"c"]

@@ -8,7 +8,8 @@ from typing import Any
 import pytest
 
 from revstore.state.watch.stream import WatchStream
-from tests.watch.support import NODELETE, NOPUT, Member, Op, Sink, create
+from tests.support.members.watch_sink import Sink
+from tests.watch.support import NODELETE, NOPUT, Member, Op, create
 
 ALL = b"\0"
 

@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import Any
 
 from msgspec.structs import replace
-from tests.conformance.faulty.plugin import make_hook
 from tests.support.direct_sqlite.backend import SqliteBackend, SqliteSnapshot
-from tests.support.old_lmdb import create_unpadded
+from tests.support.plugins.registration import make_hook
+from tests.support.stores.old_lmdb import create_unpadded
 
 from revstore.errors import StorageError, UsageError
 from revstore.hookspecs import BackendPlugin

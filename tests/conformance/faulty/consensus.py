@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from random import SystemRandom
 
 from msgspec.structs import replace
-from tests.conformance.faulty.plugin import make_hook
+from tests.support.plugins.registration import make_hook
 
 from revstore.hookspecs import ConsensusPlugin
 from revstore.interfaces.consensus import (

@@ -17,7 +17,7 @@ from pathlib import Path
 from msgspec.structs import replace
 from revstore_sqlitelog.log import Header, SqliteWal
 from tests.conformance.faulty.file_log import FileWal, Record
-from tests.conformance.faulty.plugin import make_hook
+from tests.support.plugins.registration import make_hook
 
 from revstore.errors import CorruptionError, StorageError
 from revstore.hookspecs import WalPlugin

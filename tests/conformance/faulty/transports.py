@@ -9,7 +9,7 @@ from unittest.mock import Mock
 
 from msgspec import structs
 from revstore_percall import transport as percall
-from tests.conformance.faulty.plugin import make_hook
+from tests.support.plugins.registration import make_hook
 
 from revstore.errors import ApiError, Code
 from revstore.hookspecs import TransportPlugin

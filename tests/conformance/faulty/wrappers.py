@@ -12,7 +12,7 @@ from pathlib import Path
 from urllib.parse import unquote
 
 from msgspec.structs import replace
-from tests.conformance.faulty.plugin import make_hook
+from tests.support.plugins.registration import make_hook
 
 from revstore.errors import CorruptionError
 from revstore.hookspecs import BackendPlugin

@@ -12,10 +12,10 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
 from ipaddress import ip_address, ip_network
 
-from tests.differential.certificates import drafts as d
-from tests.differential.certificates.drafts import Draft, integer, oid, seq, tlv
+from tests.support.tls import drafts as d
+from tests.support.tls.doors import USERS
+from tests.support.tls.drafts import Draft, integer, oid, seq, tlv
 
-USERS = ("ann", "Ann", "ann ", "\u00e4nn", "bob", "ops", "ops, Example Inc")
 HOSTS = ("a.b.test", "127.0.0.9")
 """The allowed host names, where there is such a list."""
 

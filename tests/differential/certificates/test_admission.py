@@ -17,26 +17,21 @@ from typing import Any
 
 import pytest
 
-from tests.differential.certificates import drafts
-from tests.differential.certificates.doors import (
+from tests.differential.certificates.generate import CHANGES, HOSTS, Case, generate
+from tests.differential.page import PAGE
+from tests.support.differential.harness import SEED_VARIABLE, get_seed
+from tests.support.etcd import needs_tools
+from tests.support.servers.raw_http import LOCAL
+from tests.support.tls import drafts
+from tests.support.tls.certificates import PEM, key_pem, make_identity
+from tests.support.tls.doors import (
     EXTRA_DOORS,
+    USERS,
     Member,
     Outcome,
     Presenter,
     security_section,
 )
-from tests.differential.certificates.generate import (
-    CHANGES,
-    HOSTS,
-    USERS,
-    Case,
-    generate,
-)
-from tests.differential.harness import SEED_VARIABLE, get_seed
-from tests.differential.network.probes import LOCAL
-from tests.differential.test_docs import PAGE
-from tests.support.certificates import PEM, key_pem, make_identity
-from tests.support.etcd import needs_tools
 
 CASES, SEEDS_LONG = 110, 10
 """The cases for each configuration."""

@@ -10,9 +10,10 @@ from collections.abc import Iterator
 import pytest
 
 from tests.differential.network import probes as p
-from tests.differential.network.probes import LOCAL, Side
-from tests.differential.test_docs import PAGE
+from tests.differential.network.probes import Side
+from tests.differential.page import PAGE
 from tests.support.etcd import needs_tools
+from tests.support.servers.raw_http import LOCAL
 
 BOTH, NEITHER = {"etcd", "revstore"}, set[str]()
 ETCD, REVSTORE = {"etcd"}, {"revstore"}

@@ -23,10 +23,10 @@ from revstore.interfaces.channel import (
 )
 from revstore.plugin.manager import PluginManager
 from revstore.proto import rpc_pb2 as rpc
-from tests.differential.network.probes import lenient
 from tests.faults.churn import raw
-from tests.support.certificates import Identity
 from tests.support.cluster import MemberProcess
+from tests.support.servers.raw_http import lenient
+from tests.support.tls.certificates import Identity
 
 PLAIN_PORT, TLS_PORT = 2379, 2381
 KEYS, VALUE_BYTES = 32, 2000

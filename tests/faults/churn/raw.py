@@ -14,7 +14,7 @@ from google.protobuf.message import Message
 
 from revstore.errors import ApiError, Code
 from revstore_http2.codes import PREFACE, FrameType
-from tests.http2 import wire
+from tests.support.http2 import wire
 
 STAGES = ("connected", "half sent", "sent", "answered")
 

@@ -21,8 +21,8 @@ from revstore.state.auth.tokens import _Token
 from tests.faults.churn import probe
 from tests.faults.churn.clients import KEYS, TLS_PORT, VALUE_BYTES, Client
 from tests.faults.churn.usage import Usage, measure, read_metrics
-from tests.support.certificates import make_identity
 from tests.support.cluster import Cluster
+from tests.support.tls.certificates import make_identity
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(3600)]
 

@@ -10,7 +10,7 @@ from tempfile import TemporaryDirectory
 
 from sphinx.cmd.build import build_main
 
-from tests.tidy.files import REPOSITORY, tracked
+from tests.support.repository import REPOSITORY, tracked
 from tests.tools.site.links import find_problems
 from tests.tools.site.sources import write_sources
 

@@ -5,7 +5,7 @@ import re
 import shutil
 from pathlib import Path
 
-from tests.tidy.files import REPOSITORY
+from tests.support.repository import REPOSITORY
 
 INDEX = Path("docs/README.md")
 REFERENCE = Path("docs/reference")

@@ -1,0 +1,1 @@
+"""Runs the same operations on two servers, and compares the responses."""

@@ -1,0 +1,1 @@
+"""Injects faults, generates load, and verifies the history."""

@@ -1,0 +1,1 @@
+"""Scripted HTTP/2 peers and traffic."""

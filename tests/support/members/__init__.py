@@ -1,0 +1,1 @@
+"""Members and clusters that run inside the test's process."""

@@ -1,0 +1,1 @@
+"""Builders and random generators of requests."""

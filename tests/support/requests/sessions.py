@@ -1,0 +1,7 @@
+"""Lists the sessions that were recorded against etcd."""
+
+from __future__ import annotations
+
+from tests.support.repository import REPOSITORY
+
+SESSIONS = sorted((REPOSITORY / "tests/api/sessions").glob("*.txt"))

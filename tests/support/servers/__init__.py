@@ -1,0 +1,1 @@
+"""Helpers that start, fill and observe real servers."""

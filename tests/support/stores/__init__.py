@@ -1,0 +1,1 @@
+"""Helpers that build, alter and describe stored data."""

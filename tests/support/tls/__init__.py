@@ -1,0 +1,1 @@
+"""Certificates, and servers to present them to."""
