@@ -126,18 +126,18 @@ soak-fuzz:
 	nice -n 19 $(MAKE) fuzz ARGS=
 
 soak-tests: $(STAMP)
-	$(PYTEST) -m soak --ignore=tests/postgres --long --timeout=3600 $(ARGS)
-	for programs in $(or $(PGBINS),''); do PGBIN=$$programs $(PYTEST) tests/postgres --long --timeout=3600 $(ARGS) || exit; done
+	$(PYTEST) -m soak --ignore=tests/plugins/postgres --long --timeout=3600 $(ARGS)
+	for programs in $(or $(PGBINS),''); do PGBIN=$$programs $(PYTEST) tests/plugins/postgres --long --timeout=3600 $(ARGS) || exit; done
 	$(BIN)/python -m revstore_conformance.table docs/plugins/conformance.md
 	git diff --exit-code docs/plugins/conformance.md
 
 FUZZ_S ?= 600
 
 fuzz: $(STAMP) ## fuzz each kernel under the sanitizers (FUZZ_S=seconds ARGS="NAME ...")
-	$(BIN)/python -m tests.kernels.fuzz --seconds $(FUZZ_S) $(ARGS)
+	$(BIN)/python -m tests.system.kernels.fuzz --seconds $(FUZZ_S) $(ARGS)
 
 mutation: $(STAMP) ## measure the conformance suite against mutants of the SQLite examples
-	$(BIN)/python -m tests.mutation.run $(ARGS)
+	$(BIN)/python -m tests.conformance.mutation.run $(ARGS)
 
 proto: ## regenerate the protobuf code with the pinned compiler version
 	$(PYTHON) -m venv .proto-venv
@@ -150,7 +150,7 @@ SAMPLED := v1/Pod,v1/Event,v1/Node,apps/v1/ControllerRevision,certificates.k8s.i
 kubernetes: ## regenerate the table of Kubernetes' fields, and the samples that test it (needs Go)
 	cd tests/tools/kubernetes && go build -o $(TOOLS)/kubernetes-fields .
 	$(TOOLS)/kubernetes-fields >plugins/revstore_render/kubernetes/fields.txt
-	$(TOOLS)/kubernetes-fields -samples 4 -only $(SAMPLED) | gzip -9n >tests/render/samples.jsonl.gz
+	$(TOOLS)/kubernetes-fields -samples 4 -only $(SAMPLED) | gzip -9n >tests/plugins/render/samples.jsonl.gz
 
 lock: $(STAMP) ## refresh constraints.txt
 	$(BIN)/uv pip compile pyproject.toml --all-extras --group dev --universal --no-header --no-annotate -U -o constraints.txt

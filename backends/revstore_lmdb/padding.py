@@ -60,7 +60,7 @@ def pad_range(
 def pad_rows(padding: bytes, rows: Iterable[Pair]) -> list[Pair]:
     """Pad rows whose keys are not empty.
 
-    Kernel: ``walk_kernel.pad_rows`` (tests/kernels/compare_padding.py).
+    Kernel: ``walk_kernel.pad_rows`` (tests/system/kernels/compare_padding.py).
     """
     if _KERNEL.code is None:
         return [(padding + key, value) for key, value in rows]
@@ -83,7 +83,7 @@ def unpad_keys(padding: bytes, keys: list[bytes]) -> list[bytes]:
 def unpad_rows(padding: bytes, rows: list[Pair]) -> list[Pair]:
     """Remove the padding. A damaged one stays, so that the row fails its checksum.
 
-    Kernel: ``walk_kernel.unpad_rows`` (tests/kernels/compare_padding.py).
+    Kernel: ``walk_kernel.unpad_rows`` (tests/system/kernels/compare_padding.py).
     """
     if _KERNEL.code is None:
         return [(stored.removeprefix(padding), value) for stored, value in rows]

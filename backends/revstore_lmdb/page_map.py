@@ -204,7 +204,7 @@ class PageMap:
         LMDB copies a page without looking at it, and the copy of a damaged page can look
         intact. The original stays in the file, on the free list, for another commit.
 
-        Kernel: ``walk_kernel.check_freed`` (tests/kernels/compare_walk.py).
+        Kernel: ``walk_kernel.check_freed`` (tests/system/kernels/compare_walk.py).
         """
         newest, previous = self._metas()
         pages = min(previous.pages, len(self._source) // self._page_bytes)

@@ -73,7 +73,7 @@ class TreeCheck:
     def confirm(self, lo: bytes, hi: bytes | None, rows: int) -> None:
         """Verify that the pages hold this many rows with lo <= key < hi.
 
-        Kernel: ``walk_kernel.Tree.locate`` (tests/kernels/compare_walk.py).
+        Kernel: ``walk_kernel.Tree.locate`` (tests/system/kernels/compare_walk.py).
         """
         stored = self._counts.get((lo, hi)) if self.tree.depth else 0
         if stored is None:

@@ -361,7 +361,7 @@ def _read_pairs(
 ) -> tuple[list[Pair], bytes | None]:
     """Read a block of rows below ``stop``; also return the last row key seen.
 
-    Kernel: ``scan_kernel.read_pairs`` (tests/kernels/compare_ranges.py).
+    Kernel: ``scan_kernel.read_pairs`` (tests/system/kernels/compare_ranges.py).
     """
     key, value, step = cursor.key, cursor.value, cursor.next
     block: list[Pair] = []

@@ -150,7 +150,7 @@ def encode_entries(
 ) -> EncodedRecords:
     """Encode entries, which must have consecutive indexes.
 
-    Kernel: ``records_kernel.encode_entries`` (tests/kernels/compare_records.py).
+    Kernel: ``records_kernel.encode_entries`` (tests/system/kernels/compare_records.py).
     """
     if _RECORDS.code is not None:
         found = _RECORDS.code.encode_entries(entries, crc, sample_bytes)

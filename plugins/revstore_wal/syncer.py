@@ -25,7 +25,7 @@ class Syncer:
 
     One thread at a time may post or finish, and only one thread may wait.
 
-    Kernel: ``syncer_kernel.Syncer`` (tests/kernels/compare_records.py).
+    Kernel: ``syncer_kernel.Syncer`` (tests/system/kernels/compare_records.py).
     """
 
     writes_on_wake = False

@@ -8,8 +8,6 @@ from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
-from tests.support.plugins import strict_engine
-from tests.support.plugins.strict_engine import FlatEngine, ShortKeyEngine, StrictView
 
 from revstore.errors import (
     CorruptionError,
@@ -30,6 +28,8 @@ from revstore_conformance.backend.harness import (
 )
 from revstore_conformance.harness import Subject
 from revstore_conformance.testing import conformance_test
+from tests.support.plugins import strict_engine
+from tests.support.plugins.strict_engine import FlatEngine, ShortKeyEngine, StrictView
 
 ABOUT_ROWS = re.compile(
     "edge_case|longest_key|^order_|every_pair|every_small|other_reads|any_order"

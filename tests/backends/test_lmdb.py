@@ -20,7 +20,6 @@ from unittest import mock
 
 import lmdb
 import pytest
-from tests.backends.lmdb_support import MIB, open_lmdb
 
 from revstore import errors
 from revstore.errors import CorruptionError, FormatError, PoisonedError, StorageError
@@ -30,6 +29,7 @@ from revstore_lmdb import batch_size, long_keys
 from revstore_lmdb.backend import LmdbBackend
 from revstore_lmdb.padding import PADDING
 from revstore_lmdb.writes import is_appendable
+from tests.backends.lmdb_support import MIB, open_lmdb
 
 
 @pytest.fixture

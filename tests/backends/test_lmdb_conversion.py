@@ -11,10 +11,6 @@ from random import Random
 from unittest import mock
 
 import pytest
-from tests.backends.lmdb_support import open_lmdb
-from tests.support.process import REVSTORE, run_command
-from tests.support.stores import released_data
-from tests.support.stores.old_lmdb import create_unpadded, without_room
 
 import revstore
 from revstore.errors import StorageError
@@ -25,6 +21,10 @@ from revstore_lmdb.inspection import LmdbInspection
 from revstore_lmdb.padding import PADDING
 from revstore_lmdb.pages import PageFile
 from revstore_lmdb.plugin import LmdbOptions
+from tests.backends.lmdb_support import open_lmdb
+from tests.support.process import REVSTORE, run_command
+from tests.support.stores import released_data
+from tests.support.stores.old_lmdb import create_unpadded, without_room
 
 LENGTHS = (0, 1, 5, 6, 7, *range(503, 513), *range(1005, 1015), 5000)
 """Both layouts cut long keys near these lengths."""

@@ -3,12 +3,12 @@
 from contextlib import closing
 
 import pytest
-from tests.support.kernels import needs_kernels
 
 from revstore.errors import StorageError
 from revstore.interfaces.backend import PLACE, Durability, WriteBatch
 from revstore.plugin.manager import PluginManager
 from revstore.state.mvcc.checked_view import CHECKS
+from tests.support.kernels import needs_kernels
 
 pytestmark = needs_kernels
 LONG = b"0500" + b"x" * 600

@@ -11,8 +11,6 @@ from struct import pack, unpack_from
 from unittest import mock
 
 import pytest
-from tests.support.faults.damage import overwrite
-from tests.support.stores.old_lmdb import create_unpadded, without_room
 
 from revstore.errors import CorruptionError
 from revstore.interfaces.backend import Durability, WriteBatch
@@ -25,6 +23,8 @@ from revstore_lmdb.page_map import PageMap
 from revstore_lmdb.pages import HEADER_BYTES, PageFile, decode_tree
 from revstore_lmdb.tree_check import TreeCheck
 from revstore_lmdb.verify import page_problems
+from tests.support.faults.damage import overwrite
+from tests.support.stores.old_lmdb import create_unpadded, without_room
 
 pytestmark = pytest.mark.slow
 PLUGINS = PluginManager()

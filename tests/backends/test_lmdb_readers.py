@@ -7,7 +7,6 @@ from contextlib import closing, contextmanager, suppress
 from itertools import count
 
 import pytest
-from tests.backends.lmdb_support import MIB, open_lmdb
 
 import revstore
 from revstore.errors import CorruptionError, LockedError, StorageError
@@ -15,6 +14,7 @@ from revstore.plugin.manager import PluginManager
 from revstore_conformance.backend.harness import read_all, write_pairs
 from revstore_lmdb import backend as backend_module
 from revstore_lmdb import long_keys
+from tests.backends.lmdb_support import MIB, open_lmdb
 
 ROWS = [(b"%02d" % n + b"x" * (600 * (n % 2)), b"v" * 900) for n in range(6)]
 

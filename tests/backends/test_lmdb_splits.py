@@ -6,7 +6,6 @@ from struct import pack_into
 
 import lmdb
 import pytest
-from tests.backends.lmdb_support import open_lmdb
 
 from revstore.plugin.manager import PluginManager
 from revstore_conformance.backend.harness import KEYSPACES, read_all, write_pairs
@@ -14,6 +13,7 @@ from revstore_conformance.backend.skew import write_skewed
 from revstore_lmdb.environment import ENGINES
 from revstore_lmdb.padding import PADDING
 from revstore_lmdb.pages import HEADER_BYTES, META_BYTES, META_PAGES
+from tests.backends.lmdb_support import open_lmdb
 
 SWEEP_BATCHES = 100_000
 SWEEP_SEEDS = 10

@@ -15,8 +15,6 @@ from unittest import mock
 
 import pytest
 import rocksdict
-from tests.backends.rocksdb_support import ROWS, open_rocksdb
-from tests.support.repository import REPOSITORY
 
 from revstore.errors import CorruptionError, FormatError, PoisonedError, StorageError
 from revstore.interfaces.backend import Durability, WriteBatch
@@ -24,6 +22,8 @@ from revstore_conformance.backend.harness import contents, read_all, write_pairs
 from revstore_rocksdb.backend import FORMAT_ROW, POINT_DELETES_MAX, RocksdbBackend
 from revstore_rocksdb.engine import open_database
 from revstore_rocksdb.plugin import RocksdbOptions, make_backend
+from tests.backends.rocksdb_support import ROWS, open_rocksdb
+from tests.support.repository import REPOSITORY
 
 MIB = 1024 * 1024
 CACHE_CAPACITY = "rocksdb.block-cache-capacity"

@@ -7,7 +7,6 @@ import re
 from importlib import import_module
 
 import pytest
-from tests.support.repository import REPOSITORY
 
 from revstore.plugin.kinds import KINDS
 from revstore.plugin.sources import BUILTIN
@@ -19,6 +18,7 @@ from revstore_conformance.harness import (
     load_suite,
     short_name,
 )
+from tests.support.repository import REPOSITORY
 
 PAGE = REPOSITORY / "docs/plugins/conformance.md"
 

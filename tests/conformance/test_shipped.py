@@ -73,7 +73,8 @@ for _name, _kind in EXAMPLES.items():
         kind=_kind, module=f"revstore_{_name}.plugin", name=_name, quick=True
     )
     globals()[f"test_{_name}"] = shipped_test(_example)
-for _name in sorted(BUILTIN.keys() - {"postgres"}):  # See tests/postgres for that one.
+# See tests/plugins/postgres for the one that is left out.
+for _name in sorted(BUILTIN.keys() - {"postgres"}):
     globals()[f"test_{_name}"] = shipped_test(find(_name))
 for _name, _options in VARIANTS.items():
     _variant = find(_name.partition("-")[0], options=_options, quick=True)

@@ -5,7 +5,6 @@ from contextlib import closing
 
 import pytest
 from revstore_sqlite.backend import LOG_BYTES, SqliteBackend
-from tests.support.direct_sqlite import backend as released
 
 from revstore.errors import CorruptionError, StorageError
 from revstore_conformance.backend.harness import (
@@ -14,6 +13,7 @@ from revstore_conformance.backend.harness import (
     numbered_rows,
     write,
 )
+from tests.support.direct_sqlite import backend as released
 
 
 def test_failed_open_releases_the_directory(tmp_path):

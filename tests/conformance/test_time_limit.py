@@ -4,12 +4,12 @@ import asyncio
 from functools import partial
 
 import pytest
-from tests.support.virtual_loop import VirtualLoop
 
 from revstore_conformance.checks import make_outcome
 from revstore_conformance.harness import find
 from revstore_conformance.runner import Runner
 from revstore_conformance.verdict import Verdict
+from tests.support.virtual_loop import VirtualLoop
 
 PASS, FAIL, NOT_RUN = Verdict.PASS, Verdict.FAIL, Verdict.NOT_RUN
 

@@ -7,11 +7,11 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from tests.support.process import REVSTORE, wait_for
 
 from revstore_conformance import cli
 from revstore_conformance.harness import find
 from revstore_conformance.runner import Runner
+from tests.support.process import REVSTORE, wait_for
 
 PLUGIN = """
 import os, signal, socket, subprocess, sys, time

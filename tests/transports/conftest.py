@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 import pytest
+
+from revstore_conformance.transport.members import captured_logs
 from tests.support.dns import FakeDns
 from tests.support.tls.authority import Authority
 from tests.transports.support import Logs
-
-from revstore_conformance.transport.members import captured_logs
 
 
 @pytest.fixture(autouse=True)

@@ -13,7 +13,6 @@ from unittest.mock import Mock
 from urllib.parse import urlsplit
 
 import pytest
-from tests.support.transports import TRANSPORTS
 
 from revstore.errors import ConfigError, TransportError
 from revstore.interfaces.channel import Channel, ChannelOptions
@@ -32,6 +31,7 @@ from revstore_conformance.transport.server import (
     unary,
     until,
 )
+from tests.support.transports import TRANSPORTS
 
 ECHO, PARK, STREAM, SIZED = "/t.S/Echo", "/t.S/Park", "/t.S/Stream", "/t.S/Sized"
 

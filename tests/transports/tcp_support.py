@@ -10,8 +10,6 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from typing import Any
 
-from tests.transports.support import open_socket
-
 from revstore_conformance.transport.server import TIMEOUT_S
 from revstore_tcp.framing import (
     MAGIC,
@@ -32,6 +30,7 @@ from revstore_tcp.messages import (
     write_hello,
     write_open,
 )
+from tests.transports.support import open_socket
 
 
 def greeting(hello: Hello) -> bytes:

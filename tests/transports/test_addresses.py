@@ -12,6 +12,13 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import pytest
+
+from revstore.client.endpoints import parse_endpoints
+from revstore.common import resolver
+from revstore.common.urls import same_urls
+from revstore.interfaces.channel import NotSent
+from revstore_conformance.transport.server import until
+from revstore_net.addresses import parse_http_url
 from tests.support.dns import FakeDns
 from tests.support.tls.authority import Authority
 from tests.transports.peers import all_peers, needs_ipv6, with_host
@@ -24,13 +31,6 @@ from tests.transports.support import (
     listen_error,
     make_cluster,
 )
-
-from revstore.client.endpoints import parse_endpoints
-from revstore.common import resolver
-from revstore.common.urls import same_urls
-from revstore.interfaces.channel import NotSent
-from revstore_conformance.transport.server import until
-from revstore_net.addresses import parse_http_url
 
 
 @pytest.fixture

@@ -6,13 +6,13 @@ import ssl
 from contextlib import ExitStack, suppress
 
 import pytest
+
+from revstore.interfaces.transport import TlsOptions
+from revstore_net.tls import server_context
 from tests.support.etcd import READY
 from tests.support.tls import drafts as d
 from tests.support.tls.certificates import PEM, key_pem, make_identity
 from tests.support.tls.doors import Member, Presenter, security_section
-
-from revstore.interfaces.transport import TlsOptions
-from revstore_net.tls import server_context
 
 BASIC, KEY_USAGE = "2.5.29.19", "2.5.29.15"
 

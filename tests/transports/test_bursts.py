@@ -4,11 +4,11 @@ import asyncio
 import random
 
 import pytest
-from tests.transports.support import LocalServer
 
 from revstore.errors import ApiError
 from revstore.interfaces.transport import StreamHandler
 from revstore_conformance.transport.server import receive, server_stream
+from tests.transports.support import LocalServer
 
 PATH = "/t.S/Burst"
 ERROR = ApiError(11, "out of range")

@@ -6,13 +6,13 @@ import asyncio
 from typing import Any
 
 import pytest
-from tests.transports.support import PARK, STREAM, grpc_and_tcp
-from tests.transports.virtual import VirtualServer
 
 from revstore.errors import ApiError
 from revstore_grpc.client import GrpcClientStream
 from revstore_net import deadlines
 from revstore_tcp.client import TcpClientStream
+from tests.transports.support import PARK, STREAM, grpc_and_tcp
+from tests.transports.virtual import VirtualServer
 
 pytestmark = [pytest.mark.usefixtures("virtual_time"), grpc_and_tcp]
 

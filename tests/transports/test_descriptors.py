@@ -11,9 +11,9 @@ from typing import Any
 
 import grpc
 import pytest
-from tests.support.server import start_server
 
 from revstore.proto import rpc_pb2
+from tests.support.server import start_server
 
 LIMIT = 200
 SEGMENT_BYTES = 256 * 1024

@@ -14,6 +14,15 @@ import h2.connection
 import h2.events
 import pytest
 from cryptography import x509
+
+from revstore.errors import TransportError
+from revstore.interfaces.channel import ChannelTls, NotSent
+from revstore.interfaces.peers import PeerTls
+from revstore.interfaces.transport import TlsLimits, TlsOptions
+from revstore_conformance.transport.members import captured_logs
+from revstore_conformance.transport.server import expect_failure
+from revstore_grpcio import callers
+from revstore_net import tls as net_tls
 from tests.support.tls.certificates import PEM, make_identity
 from tests.transports.peers import REJECTED, all_peers
 from tests.transports.support import (
@@ -25,15 +34,6 @@ from tests.transports.support import (
     grpc_and_tcp,
     make_cluster,
 )
-
-from revstore.errors import TransportError
-from revstore.interfaces.channel import ChannelTls, NotSent
-from revstore.interfaces.peers import PeerTls
-from revstore.interfaces.transport import TlsLimits, TlsOptions
-from revstore_conformance.transport.members import captured_logs
-from revstore_conformance.transport.server import expect_failure
-from revstore_grpcio import callers
-from revstore_net import tls as net_tls
 
 pytestmark = pytest.mark.slow
 

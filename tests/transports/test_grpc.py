@@ -9,17 +9,6 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
-from tests.transports.support import (
-    ECHO,
-    PARK,
-    SIZED,
-    LocalServer,
-    assert_echoes,
-    exchange,
-    open_socket,
-    stable_length,
-)
-from tests.transports.virtual import ADDRESS, VirtualServer, attach
 
 from revstore.api.http import HttpRoutes
 from revstore.errors import ApiError, Code, ConfigError
@@ -36,6 +25,17 @@ from revstore_grpc.server import GrpcServer
 from revstore_http2.codes import PREFACE, ErrorCode
 from revstore_http2.frames import ping, rst_stream, settings
 from revstore_http2.limits import Limits
+from tests.transports.support import (
+    ECHO,
+    PARK,
+    SIZED,
+    LocalServer,
+    assert_echoes,
+    exchange,
+    open_socket,
+    stable_length,
+)
+from tests.transports.virtual import ADDRESS, VirtualServer, attach
 
 virtual = pytest.mark.usefixtures("virtual_time")
 

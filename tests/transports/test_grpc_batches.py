@@ -8,7 +8,6 @@ from itertools import product
 from typing import Any
 
 import pytest
-from tests.transports.virtual import VirtualServer
 
 from revstore.interfaces.transport import (
     BATCH_CALLS_MAX,
@@ -20,6 +19,7 @@ from revstore.interfaces.transport import (
 )
 from revstore.interfaces.transport_tools import INTERNAL_ERROR
 from revstore_net import deadlines
+from tests.transports.virtual import VirtualServer
 
 pytestmark = pytest.mark.usefixtures("virtual_time")
 

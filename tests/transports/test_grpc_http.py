@@ -7,9 +7,6 @@ from collections.abc import Mapping
 from typing import Any
 
 import pytest
-from tests.support.tls.authority import Authority
-from tests.transports.support import LocalServer, assert_echoes, exchange, open_socket
-from tests.transports.virtual import Pipe, attach
 
 from revstore.api.http import HttpCall, HttpRoutes
 from revstore.interfaces.transport import ServeOptions
@@ -18,6 +15,9 @@ from revstore_grpc.http1 import EVENTS_PER_ITERATION
 from revstore_grpc.limits import HTTP_HEAD_BYTES_MAX, HTTP_IDLE_S, JSON_EXPANSION
 from revstore_grpc.server import GrpcServer, ServerLink
 from revstore_http2.limits import Limits
+from tests.support.tls.authority import Authority
+from tests.transports.support import LocalServer, assert_echoes, exchange, open_socket
+from tests.transports.virtual import Pipe, attach
 
 POST = b"POST / HTTP/1.1\r\nhost: test\r\n"
 CHUNKED = POST + b"transfer-encoding: chunked\r\n"

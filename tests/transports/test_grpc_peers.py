@@ -17,27 +17,6 @@ import hpack
 import msgspec
 import pytest
 from google_crc32c import value as crc32c
-from tests.support.http2 import wire
-from tests.transports.grpc_peers_support import (
-    FAKE,
-    RAW_CALLER,
-    VALID_HELLO,
-    assert_unaffected,
-    fake_peer,
-    hang,
-    make_hello,
-    raw_call,
-    raw_stream,
-)
-from tests.transports.support import (
-    Logs,
-    assert_no_library_warnings,
-    assert_read_fails,
-    connected_pair,
-    exchange,
-    make_cluster,
-    open_socket,
-)
 
 from revstore.errors import ApiError, Code, TransportError
 from revstore.interfaces.channel import NotSent
@@ -74,6 +53,27 @@ from revstore_grpc.peer_wire import (
 from revstore_grpcio.client import GrpcioClient
 from revstore_http2.codes import PREFACE, FrameType
 from revstore_net import unread_responses
+from tests.support.http2 import wire
+from tests.transports.grpc_peers_support import (
+    FAKE,
+    RAW_CALLER,
+    VALID_HELLO,
+    assert_unaffected,
+    fake_peer,
+    hang,
+    make_hello,
+    raw_call,
+    raw_stream,
+)
+from tests.transports.support import (
+    Logs,
+    assert_no_library_warnings,
+    assert_read_fails,
+    connected_pair,
+    exchange,
+    make_cluster,
+    open_socket,
+)
 
 NO_SENDER = tuple(pair for pair in VALID_HELLO if pair[0] != "revstore-sender")
 BAD_SENDER = "revstore-sender is missing or not a number"

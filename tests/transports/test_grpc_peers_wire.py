@@ -10,7 +10,6 @@ import msgspec
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from tests.support.repository import REPOSITORY
 
 from revstore.errors import Code
 from revstore.interfaces.peers import QUESTION_BYTES_MAX, Lane
@@ -47,6 +46,7 @@ from revstore_grpc.peer_wire import (
 )
 from revstore_net.errors import ProtocolError
 from revstore_net.peers.streams import PEER_STREAMS_MAX
+from tests.support.repository import REPOSITORY
 
 PAGE = (REPOSITORY / "docs/design/grpc-peers.md").read_text()
 IDS = st.integers(0, 2**64 - 1)

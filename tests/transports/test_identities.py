@@ -9,12 +9,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.support.etcd import NO_TOOLS, free_ports, start_etcd, tool
-from tests.support.tls.authority import Authority
-from tests.transports.support import make_cluster
 
 from revstore.errors import TransportError
 from revstore_conformance.transport.members import TIMEOUT_S
+from tests.support.etcd import NO_TOOLS, free_ports, start_etcd, tool
+from tests.support.tls.authority import Authority
+from tests.transports.support import make_cluster
 
 pytestmark = [pytest.mark.etcd, pytest.mark.slow]
 

@@ -9,11 +9,11 @@ from typing import Any
 
 import pytest
 import uvloop
-from tests.transports.support import open_socket
 
 from revstore.common import open_file_limit
 from revstore_net.addresses import Address
 from revstore_net.listen import Listener
+from tests.transports.support import open_socket
 
 ANY_PORT = Address("tcp://127.0.0.1:0", "tcp", "127.0.0.1", 0)
 

@@ -7,8 +7,6 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
-from tests.transports.support import PARK, SIZED, STREAM, grpc_and_tcp
-from tests.transports.virtual import BACKLOG_BYTES, VirtualServer
 
 from revstore.errors import ApiError, Code
 from revstore.interfaces.transport import Method, MethodKind
@@ -32,6 +30,8 @@ from revstore_net.unread_responses import (
 )
 from revstore_tcp.framing import Flag, RecordType, split
 from revstore_tcp.messages import write_open
+from tests.transports.support import PARK, SIZED, STREAM, grpc_and_tcp
+from tests.transports.virtual import BACKLOG_BYTES, VirtualServer
 
 pytestmark = pytest.mark.usefixtures("virtual_time")
 

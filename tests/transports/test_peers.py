@@ -10,13 +10,6 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
-from tests.transports.support import (
-    Logs,
-    assert_no_library_warnings,
-    connected_pair,
-    grpc_and_tcp,
-    make_cluster,
-)
 
 from revstore.errors import TransportError
 from revstore.interfaces.peers import Lane
@@ -24,6 +17,13 @@ from revstore_conformance.transport.members import PeerGroup, captured_logs, was
 from revstore_conformance.transport.server import TIMEOUT_S, until
 from revstore_grpc.peer_wire import META_BYTES_MAX
 from revstore_net.peers.streams import PEER_STREAMS_MAX
+from tests.transports.support import (
+    Logs,
+    assert_no_library_warnings,
+    connected_pair,
+    grpc_and_tcp,
+    make_cluster,
+)
 
 pytestmark = grpc_and_tcp
 

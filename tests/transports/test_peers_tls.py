@@ -6,6 +6,14 @@ import asyncio
 from typing import Any
 
 import pytest
+
+from revstore.errors import ConfigError, TransportError
+from revstore_conformance.transport.members import (
+    TIMEOUT_S,
+    PeerGroup,
+    captured_logs,
+    was_logged,
+)
 from tests.support.tls.authority import Authority
 from tests.transports.peers import REJECTED
 from tests.transports.support import (
@@ -15,18 +23,10 @@ from tests.transports.support import (
     make_cluster,
 )
 
-from revstore.errors import ConfigError, TransportError
-from revstore_conformance.transport.members import (
-    TIMEOUT_S,
-    PeerGroup,
-    captured_logs,
-    was_logged,
-)
-
 
 @pytest.fixture(params=["etcd", "grpc", "tcp"])
 def kind(request: pytest.FixtureRequest) -> str:
-    """Return each peer transport. Queries over "etcd" are tested in tests/rafthttp."""
+    """Return each peer transport. tests/etcd/rafthttp covers queries over "etcd"."""
     return str(request.param)
 
 

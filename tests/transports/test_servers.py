@@ -9,6 +9,16 @@ from typing import Any
 from urllib.parse import urlsplit
 
 import pytest
+
+from revstore.errors import ApiError, Code
+from revstore.interfaces.channel import Channel
+from revstore_conformance.transport.server import (
+    TIMEOUT_S,
+    bidi,
+    expect_failure,
+    receive,
+    until,
+)
 from tests.transports.support import (
     ECHO,
     PARK,
@@ -23,16 +33,6 @@ from tests.transports.support import (
     stable_length,
 )
 from tests.transports.virtual import VirtualServer
-
-from revstore.errors import ApiError, Code
-from revstore.interfaces.channel import Channel
-from revstore_conformance.transport.server import (
-    TIMEOUT_S,
-    bidi,
-    expect_failure,
-    receive,
-    until,
-)
 
 
 def connect(server: LocalServer, url: str = "") -> Channel:

@@ -10,6 +10,11 @@ from contextlib import asynccontextmanager
 
 import hpack
 import pytest
+
+from revstore_conformance.transport.server import expect_failure, until
+from revstore_http2.codes import INITIAL_WINDOW, PREFACE, WINDOW_MAX, FrameType, Setting
+from revstore_net.unread_responses import TOO_SLOW, Backlog
+from revstore_tcp import framing
 from tests.support.http2.wire import (
     END,
     END_HEADERS,
@@ -29,11 +34,6 @@ from tests.transports.support import (
     open_socket,
 )
 from tests.transports.tcp_support import HELLO, open_record
-
-from revstore_conformance.transport.server import expect_failure, until
-from revstore_http2.codes import INITIAL_WINDOW, PREFACE, WINDOW_MAX, FrameType, Setting
-from revstore_net.unread_responses import TOO_SLOW, Backlog
-from revstore_tcp import framing
 
 RESPONSE_BYTES = 20_000_000
 """Larger than the kernel's socket buffers."""

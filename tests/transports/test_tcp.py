@@ -8,6 +8,20 @@ import contextlib
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+
+from revstore.errors import ApiError, Code
+from revstore.interfaces.channel import NotSent
+from revstore.interfaces.transport import Stream
+from revstore_conformance.transport.server import (
+    TIMEOUT_S,
+    expect_failure,
+    server_stream,
+    until,
+)
+from revstore_net.server import CLIENT_NAME_KEY
+from revstore_tcp.framing import MAGIC, RecordType, frame, record
+from revstore_tcp.limits import MESSAGE_COST, STREAM_WINDOW
+from revstore_tcp.messages import GoAway, Hello, Role, read_goaway, write_credit
 from tests.transports.support import (
     ECHO,
     PARK,
@@ -27,20 +41,6 @@ from tests.transports.tcp_support import (
     raw,
 )
 from tests.transports.virtual import VirtualServer, attach
-
-from revstore.errors import ApiError, Code
-from revstore.interfaces.channel import NotSent
-from revstore.interfaces.transport import Stream
-from revstore_conformance.transport.server import (
-    TIMEOUT_S,
-    expect_failure,
-    server_stream,
-    until,
-)
-from revstore_net.server import CLIENT_NAME_KEY
-from revstore_tcp.framing import MAGIC, RecordType, frame, record
-from revstore_tcp.limits import MESSAGE_COST, STREAM_WINDOW
-from revstore_tcp.messages import GoAway, Hello, Role, read_goaway, write_credit
 
 
 @pytest.fixture

@@ -5,9 +5,6 @@ from __future__ import annotations
 import re
 from typing import Any
 
-from tests.support.repository import REPOSITORY
-from tests.transports.tcp_support import HELLO
-
 from revstore.errors import EMPTY_KEY
 from revstore.interfaces.peers import Lane
 from revstore.proto import rpc_pb2
@@ -34,6 +31,8 @@ from revstore_tcp.messages import (
     write_welcome,
 )
 from revstore_tcp.server import _NO_MESSAGE
+from tests.support.repository import REPOSITORY
+from tests.transports.tcp_support import HELLO
 
 PAGE = (REPOSITORY / "docs/design/tcp-framing.md").read_text()
 

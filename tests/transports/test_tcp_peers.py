@@ -16,8 +16,6 @@ from unittest.mock import patch
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from tests.transports.support import assert_read_fails, connected_pair, make_cluster
-from tests.transports.tcp_support import RawConnection, greeting, open_record, raw
 
 from revstore.errors import ConfigError
 from revstore.interfaces.peers import Lane, LaneLimits, PeerOptions
@@ -41,6 +39,8 @@ from revstore_tcp.messages import (
     write_welcome,
 )
 from revstore_tcp.transport import TcpTransport
+from tests.transports.support import assert_read_fails, connected_pair, make_cluster
+from tests.transports.tcp_support import RawConnection, greeting, open_record, raw
 
 CLUSTER = DEFAULT_CLUSTER
 

@@ -13,6 +13,15 @@ from random import Random
 from typing import Any
 
 import pytest
+
+from revstore.errors import Code, ConfigError
+from revstore.interfaces.channel import ChannelTls, NotSent
+from revstore.interfaces.peers import PeerTls
+from revstore.interfaces.transport import Call, TlsLimits, TlsOptions
+from revstore_conformance.transport.server import expect_failure, unary
+from revstore_grpc.link import TLS_WRITE_BYTES
+from revstore_net.name_and_crl_checks import common_name
+from revstore_net.tls import peer_contexts
 from tests.support.tls.authority import Authority
 from tests.transports.support import (
     LocalServer,
@@ -23,15 +32,6 @@ from tests.transports.support import (
     local_url,
     open_socket,
 )
-
-from revstore.errors import Code, ConfigError
-from revstore.interfaces.channel import ChannelTls, NotSent
-from revstore.interfaces.peers import PeerTls
-from revstore.interfaces.transport import Call, TlsLimits, TlsOptions
-from revstore_conformance.transport.server import expect_failure, unary
-from revstore_grpc.link import TLS_WRITE_BYTES
-from revstore_net.name_and_crl_checks import common_name
-from revstore_net.tls import peer_contexts
 
 
 def whoami(call: Call, message: bytes) -> None:

@@ -14,6 +14,7 @@ from urllib.parse import urlsplit
 
 import pytest
 import uvloop
+
 from tests.transports.support import (
     LocalServer,
     assert_no_library_warnings,

@@ -10,6 +10,14 @@ from typing import Any
 
 import pytest
 import uvloop
+
+from revstore.common import detached
+from revstore.interfaces.channel import ChannelTls, NotSent
+from revstore.interfaces.peers import PeerTls
+from revstore.interfaces.transport import TlsOptions
+from revstore_conformance.transport.server import expect_failure, until
+from revstore_net import watched_files
+from revstore_net.peers import caller_names
 from tests.support.dns import FakeDns
 from tests.support.tls.certificates import Identity, key_pem, make_identity
 from tests.transports.peers import all_peers, needs_ipv6, with_host
@@ -23,14 +31,6 @@ from tests.transports.support import (
     listen_error,
     make_cluster,
 )
-
-from revstore.common import detached
-from revstore.interfaces.channel import ChannelTls, NotSent
-from revstore.interfaces.peers import PeerTls
-from revstore.interfaces.transport import TlsOptions
-from revstore_conformance.transport.server import expect_failure, until
-from revstore_net import watched_files
-from revstore_net.peers import caller_names
 
 pytestmark = pytest.mark.slow
 

@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
-from tests.support.tls import drafts
-from tests.support.tls.certificates import PEM, make_identity
 
 from revstore.errors import ConfigError
 from revstore_net.trust_files import read_revoked, read_trusted, trusted_pem
+from tests.support.tls import drafts
+from tests.support.tls.certificates import PEM, make_identity
 
 SAME = {
     "plain": lambda text: text,

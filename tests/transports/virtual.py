@@ -8,8 +8,6 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, cast
 
-from tests.transports.support import SIZED, Service
-
 from revstore.interfaces.channel import ChannelOptions
 from revstore.interfaces.transport import Method, ServeOptions
 from revstore_grpc import client as grpc_client
@@ -20,6 +18,7 @@ from revstore_net.server import LinkServer
 from revstore_net.unread_responses import Backlog
 from revstore_tcp import client as tcp_client
 from revstore_tcp.server import TcpServer
+from tests.transports.support import SIZED, Service
 
 BACKLOG_BYTES = 4_000_000
 ADDRESS = Address("http://x:1", "http", "x", 1)

@@ -187,7 +187,7 @@ class Connection(Role, ABC):
         Returns the number of bytes queued on the stream, or -1 if it is closed. If the
         count reaches ``stream_high_bytes``, a ``Writable`` event will follow.
 
-        Kernel: ``unary_kernel.write_messages`` (tests/kernels/compare_unary.py).
+        Kernel: ``unary_kernel.write_messages`` (tests/system/kernels/compare_unary.py).
         """
         stream = self._streams.find(stream_id)
         if stream is None or stream.trailers is not None:
@@ -202,7 +202,7 @@ class Connection(Role, ABC):
     def send_all(self, stream_id: int, messages: Sequence[bytes]) -> int:
         """Like ``send``, for small messages that follow others; they share frames.
 
-        Kernel: ``unary_kernel.write_messages`` (tests/kernels/compare_unary.py).
+        Kernel: ``unary_kernel.write_messages`` (tests/system/kernels/compare_unary.py).
         """
         stream = self._streams.find(stream_id)
         if stream is None or stream.trailers is not None:
@@ -376,7 +376,8 @@ class Connection(Role, ABC):
     def _on_data(self, flags: int, stream_id: int, payload: bytes) -> None:
         """Handle a DATA frame (6.1).
 
-        Kernel: ``unary_kernel.Calls.on_stream_data`` (tests/kernels/compare_unary.py).
+        Kernel: ``unary_kernel.Calls.on_stream_data``
+        (tests/system/kernels/compare_unary.py).
         """
         size = len(payload)
         self._receiver.received += size
@@ -424,7 +425,7 @@ class Connection(Role, ABC):
     def _on_rst_stream(self, flags: int, stream_id: int, payload: bytes) -> None:
         """Handle a RST_STREAM frame (6.4).
 
-        Kernel: ``unary_kernel.Calls.on_reset`` (tests/kernels/compare_unary.py).
+        Kernel: ``unary_kernel.Calls.on_reset`` (tests/system/kernels/compare_unary.py).
         """
         if len(payload) != 4:
             raise frame_size_error("RST_STREAM must be 4 bytes (6.4)")

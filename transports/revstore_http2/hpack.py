@@ -188,7 +188,7 @@ class Decoder:
     def decode(self, block: bytes) -> Headers:
         """Decode a complete header block and set ``timeout``.
 
-        Kernel: ``unary_kernel.Calls.decode`` (tests/kernels/compare_unary.py).
+        Kernel: ``unary_kernel.Calls.decode`` (tests/system/kernels/compare_unary.py).
 
         Raises:
             HpackError: the block is invalid, and the decoder is no longer usable.
@@ -207,7 +207,7 @@ class Decoder:
     def _read(self, block: bytes) -> Headers:
         """Decode a block that is not cached.
 
-        Kernel: ``hpack_kernel.read_block`` (tests/kernels/compare_unary.py).
+        Kernel: ``hpack_kernel.read_block`` (tests/system/kernels/compare_unary.py).
         """
         entries = self._entries
         fields: list[Field] = []
@@ -313,7 +313,7 @@ class Decoder:
     def _table_changed(self) -> None:
         """Drop the blocks that refer to the table, and evict what no longer fits.
 
-        Kernel: ``hpack_kernel.Block`` (tests/kernels/compare_unary.py).
+        Kernel: ``hpack_kernel.Block`` (tests/system/kernels/compare_unary.py).
         """
         if self._dynamic_blocks:
             self._dynamic_blocks.clear()

@@ -66,7 +66,7 @@ _START = _state(1)
 def decode(text: bytes) -> bytes:
     """Decode a string, raising ``HpackError`` if it is invalid.
 
-    Kernel: ``hpack_kernel.put_symbols`` (tests/kernels/compare_unary.py).
+    Kernel: ``hpack_kernel.put_symbols`` (tests/system/kernels/compare_unary.py).
     """
     state = _START
     if len(text) <= SHORT_BYTES:

@@ -42,7 +42,7 @@ RESERVED = frozenset(
 def decode_timeout(value: bytes) -> float:
     """Decode ``grpc-timeout``, returning -1 if it is malformed.
 
-    Kernel: ``unary_kernel.seconds`` (tests/kernels/compare_unary.py).
+    Kernel: ``unary_kernel.seconds`` (tests/system/kernels/compare_unary.py).
     """
     digits = value[:-1]
     if digits.isdigit() and len(digits) <= TIMEOUT_DIGITS_MAX:

@@ -78,7 +78,7 @@ class Responder:
     def reply_all(self, stream_ids: Sequence[int], messages: Sequence[bytes]) -> None:
         """Like ``reply``, for several calls.
 
-        Kernel: ``unary_kernel.write_replies`` (tests/kernels/compare_unary.py).
+        Kernel: ``unary_kernel.write_replies`` (tests/system/kernels/compare_unary.py).
         """
         sender = self._sender
         streams = self._open

@@ -159,7 +159,7 @@ class ServerConnection(Connection):
     def _read_frames(self, data: bytes, position: int) -> int:
         """Handle the whole frames from ``position`` on; return where they end.
 
-        Kernel: ``unary_kernel.read_calls`` (tests/kernels/compare_unary.py).
+        Kernel: ``unary_kernel.read_calls`` (tests/system/kernels/compare_unary.py).
         """
         size = len(data)
         frame_max = self.limits.frame_bytes_max
@@ -198,7 +198,8 @@ class ServerConnection(Connection):
     def _read_call_head(self, flags: int, stream_id: int, block: bytes) -> bool:
         """Handle a new call's whole header block; return False for any other HEADERS.
 
-        Kernel: ``unary_kernel.Calls.on_headers`` (tests/kernels/compare_unary.py).
+        Kernel: ``unary_kernel.Calls.on_headers``
+        (tests/system/kernels/compare_unary.py).
         """
         # A client's stream ids are odd, and ascend (5.1.1).
         if flags != _END_HEADERS or stream_id <= self._last_stream or not stream_id & 1:
@@ -234,7 +235,7 @@ class ServerConnection(Connection):
 
         Returns False if the frame needs the slow path; the call then has a ``Stream``.
 
-        Kernel: ``unary_kernel.Calls.on_data`` (tests/kernels/compare_unary.py).
+        Kernel: ``unary_kernel.Calls.on_data`` (tests/system/kernels/compare_unary.py).
         """
         if kind == _WINDOW_UPDATE and self._keep_credit(stream_id, data[start:end]):
             return True

@@ -1,7 +1,7 @@
 """The ``committed`` and ``vote`` commands, which test quorum decisions.
 
-etcd's versions also cross-check each result; ``tests/raft/test_properties.py`` does
-that here.
+etcd's versions also cross-check each result; ``tests/plugins/raft/test_properties.py``
+does that here.
 """
 
 from __future__ import annotations

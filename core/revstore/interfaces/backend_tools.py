@@ -71,7 +71,7 @@ class Survey(NamedTuple):
 def survey(pairs: Sequence[Pair]) -> Survey:
     """Measure pairs in one pass, pausing as ``paced`` does.
 
-    Kernel: ``survey_kernel.survey`` (tests/kernels/compare_flush.py).
+    Kernel: ``survey_kernel.survey`` (tests/system/kernels/compare_flush.py).
     """
     if _SURVEY.code is not None:
         found = _SURVEY.code.survey(paced(pairs))

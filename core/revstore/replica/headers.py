@@ -52,7 +52,7 @@ class Headers:
     def responses(self, results: Sequence[ApplyResult], current: int) -> list[bytes]:
         """Return whole responses; ``current`` is for results without a revision.
 
-        Kernel: ``headers_kernel.responses`` (tests/kernels/compare_writes.py).
+        Kernel: ``headers_kernel.responses`` (tests/system/kernels/compare_writes.py).
         """
         if (code := _KERNEL.code) is None:
             return [self.with_revision(r.revision or current) + r.body for r in results]

@@ -84,7 +84,7 @@ AnyTxn = TxnPlan | TxnRequest
 
 
 def plan_put(put: PutRequest) -> PutPlan:
-    """Kernel: ``decode_kernel.decode_put`` (tests/kernels/compare_writes.py)."""
+    """Kernel: ``decode_kernel.decode_put`` (tests/system/kernels/compare_writes.py)."""
     return PutPlan(
         put.key, put.value, put.lease, put.prev_kv, put.ignore_value, put.ignore_lease
     )
@@ -97,7 +97,7 @@ def plan_compare(compare: Compare) -> ComparePlan:
 
 
 def make_query(request: RangeRequest) -> RangeQuery:
-    """Kernel: ``decode_kernel.decode_get`` (tests/kernels/compare_writes.py)."""
+    """Kernel: ``decode_kernel.decode_get`` (tests/system/kernels/compare_writes.py)."""
     return RangeQuery(
         request.key,
         request.range_end,
@@ -118,7 +118,7 @@ def make_query(request: RangeRequest) -> RangeQuery:
 def plan_txn(txn: AnyTxn, width_max: int = maxsize) -> TxnPlan:
     """Return the plan for a transaction's top level; a plan is returned unchanged.
 
-    Kernel: ``decode_kernel.decode_txn`` (tests/kernels/compare_writes.py).
+    Kernel: ``decode_kernel.decode_txn`` (tests/system/kernels/compare_writes.py).
 
     Raises:
         ApiError: TOO_MANY_OPS, before any operation is decoded.

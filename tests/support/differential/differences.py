@@ -91,7 +91,7 @@ class Differences:
     def is_earlier_error(self, request: Any, response: Any, actual: Any) -> bool:
         """Return whether a transaction may fail with ``actual`` before etcd's error.
 
-        tests/agreement checks the exact error, against etcd 3.7.
+        tests/etcd/agreement checks the exact error, against etcd 3.7.
         """
         put_errors = (errors.LEASE_NOT_FOUND, errors.KEY_NOT_FOUND)
         if not isinstance(request, rpc.TxnRequest) or response not in put_errors:

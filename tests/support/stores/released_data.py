@@ -10,7 +10,7 @@ import revstore
 from revstore.errors import ApiError
 from tests.support.repository import REPOSITORY
 
-DATA = REPOSITORY / "tests/released/data"
+DATA = REPOSITORY / "tests/system/released/data"
 TIMEOUT_S = 120.0
 
 

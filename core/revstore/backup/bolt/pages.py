@@ -92,7 +92,7 @@ def pages_for(content_bytes: int) -> int:
 def leaf(number: int, slices: list[Slice], flags: int = 0) -> bytes:
     """Encode a leaf page; ``flags`` apply to every element.
 
-    Kernel: ``leaves_kernel.encode`` (tests/kernels/compare_leaves.py).
+    Kernel: ``leaves_kernel.encode`` (tests/system/kernels/compare_leaves.py).
     """
     if LEAVES.code is not None:
         return LEAVES.code.encode(number, slices, flags)
@@ -113,7 +113,7 @@ def leaf(number: int, slices: list[Slice], flags: int = 0) -> bytes:
 def join_rows(slices: list[Slice]) -> bytes:
     """Return each key followed by its value, as in a leaf.
 
-    Kernel: ``leaves_kernel.join`` (tests/kernels/compare_leaves.py).
+    Kernel: ``leaves_kernel.join`` (tests/system/kernels/compare_leaves.py).
     """
     if LEAVES.code is not None:
         return LEAVES.code.join(slices)

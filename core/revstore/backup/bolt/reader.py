@@ -193,7 +193,7 @@ class BoltFile(Closing):
     def _decode(self, leaves: list[Leaf], flags: int, floor: bytes) -> RowBatch:
         """Return the rows of consecutive leaves, whose keys must ascend from ``floor``.
 
-        Kernel: ``leaves_kernel.decode`` (tests/kernels/compare_leaves.py).
+        Kernel: ``leaves_kernel.decode`` (tests/system/kernels/compare_leaves.py).
         """
         if pages.LEAVES.code is not None:
             batch = pages.LEAVES.code.decode(leaves, flags, floor)

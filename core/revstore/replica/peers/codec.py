@@ -142,7 +142,7 @@ def encode_message(message: Message) -> bytes:
 def encode_entries(entries: Sequence[Entry]) -> bytes:
     """Encode entries as the repeated field 7 of raftpb.Message.
 
-    Kernel: ``codec_kernel.encode_entries`` (tests/kernels/compare_records.py).
+    Kernel: ``codec_kernel.encode_entries`` (tests/system/kernels/compare_records.py).
     """
     if _KERNEL.code is not None:
         encoded = _KERNEL.code.encode_entries(entries)
@@ -175,7 +175,7 @@ def _encode_snapshot(snapshot: Snapshot) -> bytes:
 def decode_message(payload: bytes) -> Message:
     """Decode and validate an untrusted message. Raises: TransportError.
 
-    Kernel: ``codec_kernel.decode_message`` (tests/kernels/compare_records.py).
+    Kernel: ``codec_kernel.decode_message`` (tests/system/kernels/compare_records.py).
     """
     if _KERNEL.code is not None:
         message = _KERNEL.code.decode_message(payload, _SENT)

@@ -92,7 +92,7 @@ def holds_for_key(compare: ComparePlan, row: bytes | None) -> bool:
     """Evaluate a comparison for one key. A missing key has no value, and all its other
     fields are 0. As in etcd, an unknown operator always holds.
 
-    Kernel: ``apply_kernel.Writes.holds`` (tests/kernels/compare_writes.py).
+    Kernel: ``apply_kernel.Writes.holds`` (tests/system/kernels/compare_writes.py).
     """
     name = COMPARED_FIELDS.get(compare.target)
     if row is None and name == "value":

@@ -95,7 +95,7 @@ class Oversized(msgspec.Struct):
 def decode_entry(data: bytes) -> LoggedRequest:
     """Decode an entry. If this version would not propose it, its tag is 0.
 
-    Kernel: ``entries_kernel.decode_run`` (tests/kernels/compare_writes.py).
+    Kernel: ``entries_kernel.decode_run`` (tests/system/kernels/compare_writes.py).
     """
     request_id = 0
     try:
@@ -199,7 +199,7 @@ class StateMachine:
 
         ``results`` starts out empty. After a fault, it shows how many were applied.
 
-        Kernel: ``apply_kernel.apply_all`` (tests/kernels/compare_writes.py).
+        Kernel: ``apply_kernel.apply_all`` (tests/system/kernels/compare_writes.py).
         """
         while len(results) < len(requests):
             self._apply_compiled(tag, requests, info, results)

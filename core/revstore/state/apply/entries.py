@@ -95,7 +95,7 @@ class RequestEncoder:
     ) -> list[bytes]:
         """Like ``encode``, for several requests of one kind.
 
-        Kernel: ``entries_kernel.wrap_all`` (tests/kernels/compare_writes.py).
+        Kernel: ``entries_kernel.wrap_all`` (tests/system/kernels/compare_writes.py).
         """
         first = self._next_id
         field = FIELD_TAGS[tag]
@@ -116,7 +116,7 @@ class RequestEncoder:
 def decode(data: bytes) -> DecodedEntry:
     """Decode an entry, but leave the request as bytes.
 
-    Kernel: ``entries_kernel.unwrap`` (tests/kernels/compare_writes.py).
+    Kernel: ``entries_kernel.unwrap`` (tests/system/kernels/compare_writes.py).
 
     Raises:
         DecodeError: the bytes are not an InternalRaftRequest.

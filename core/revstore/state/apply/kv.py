@@ -48,7 +48,7 @@ def apply_range(store: Store, request: rpc_pb2.RangeRequest) -> ApplyResult:
 def key_body(query: RangeQuery, row: bytes | None) -> bytes:
     """Serialize the RangeResponse for one key; ``row`` is None if it is absent.
 
-    Kernel: ``apply_kernel.get_body`` (tests/kernels/compare_writes.py).
+    Kernel: ``apply_kernel.get_body`` (tests/system/kernels/compare_writes.py).
     """
     if row is None:
         return b""
@@ -63,7 +63,7 @@ def key_body(query: RangeQuery, row: bytes | None) -> bytes:
 def apply_put(store: Store, request: PutPlan) -> ApplyResult:
     """Execute a Put.
 
-    Kernel: ``apply_kernel.Writes.apply_one`` (tests/kernels/compare_writes.py).
+    Kernel: ``apply_kernel.Writes.apply_one`` (tests/system/kernels/compare_writes.py).
 
     Raises:
         ApiError: LEASE_NOT_FOUND, or KEY_NOT_FOUND if ``ignore_value`` or
@@ -84,7 +84,7 @@ def apply_delete_range(
 ) -> ApplyResult | Steps[Applied]:
     """Delete a key at once, or a range of keys in steps.
 
-    Kernel: ``apply_kernel.Writes.apply_one`` (tests/kernels/compare_writes.py).
+    Kernel: ``apply_kernel.Writes.apply_one`` (tests/system/kernels/compare_writes.py).
 
     Raises:
         StorageError: the backend failed.
@@ -114,7 +114,7 @@ def apply_compaction(store: Store, request: rpc_pb2.CompactionRequest) -> ApplyR
 def check_put(txn: WriteTxn, request: PutPlan) -> None:
     """Check a put against the store.
 
-    Kernel: ``apply_kernel.Writes.check`` (tests/kernels/compare_writes.py).
+    Kernel: ``apply_kernel.Writes.check`` (tests/system/kernels/compare_writes.py).
 
     Raises: ApiError (LEASE_NOT_FOUND, KEY_NOT_FOUND), StorageError.
     """
@@ -127,7 +127,7 @@ def check_put(txn: WriteTxn, request: PutPlan) -> None:
 def put(txn: WriteTxn, request: PutPlan) -> bytes | None:
     """Execute a put that has passed its checks; return the previous row.
 
-    Kernel: ``apply_kernel.Writes.put`` (tests/kernels/compare_writes.py).
+    Kernel: ``apply_kernel.Writes.put`` (tests/system/kernels/compare_writes.py).
 
     Raises:
         ApiError: DUPLICATE_KEY; the transaction must be aborted.
@@ -145,7 +145,7 @@ def put(txn: WriteTxn, request: PutPlan) -> bytes | None:
 def delete_key(txn: WriteTxn, request: rpc_pb2.DeleteRangeRequest) -> bytes:
     """Like ``delete_range``, for a request without a range end.
 
-    Kernel: ``apply_kernel.Writes.delete`` (tests/kernels/compare_writes.py).
+    Kernel: ``apply_kernel.Writes.delete`` (tests/system/kernels/compare_writes.py).
     """
     row = txn.delete_key(request.key)
     if row is None:

@@ -58,7 +58,7 @@ def decode_valid(
 ) -> tuple[list[Any], Sequence[int]]:
     """Like ``maybe_decode_valid``; also return the positions that are left to fill.
 
-    Kernel: ``decode_kernel.decode_all`` (tests/kernels/compare_writes.py).
+    Kernel: ``decode_kernel.decode_all`` (tests/system/kernels/compare_writes.py).
     """
     if _KERNEL.code is None or tag not in _KERNEL_TAGS:
         return [None] * len(messages), range(len(messages))
@@ -71,7 +71,7 @@ def decode_valid(
 def read_request(tag: int, data: bytes, ops_max: int) -> tuple[bytes, Any]:
     """Parse a client's request; return the bytes to propose, and their plan.
 
-    Kernel: ``decode_kernel.decode`` (tests/kernels/compare_writes.py).
+    Kernel: ``decode_kernel.decode`` (tests/system/kernels/compare_writes.py).
 
     Raises:
         DecodeError: the bytes are not a request of this kind.

@@ -78,7 +78,7 @@ def apply_txn(
 ) -> ApplyResult | Steps[Applied]:
     """Execute a transaction.
 
-    Kernel: ``apply_kernel.Writes.apply_txn`` (tests/kernels/compare_writes.py).
+    Kernel: ``apply_kernel.Writes.apply_txn`` (tests/system/kernels/compare_writes.py).
 
     Raises:
         ApiError: LEASE_NOT_FOUND, KEY_NOT_FOUND, COMPACTED or FUTURE_REV, before the
@@ -243,7 +243,7 @@ def _range(view: View, head: int, query: RangeQuery) -> Steps[list[bytes]]:
 def _check_ops(txn: WriteTxn, ops: Sequence[Op]) -> None:
     """Raise what these operations would, before any of them runs (invariant 1).
 
-    Kernel: ``apply_kernel.Writes.check`` (tests/kernels/compare_writes.py).
+    Kernel: ``apply_kernel.Writes.check`` (tests/system/kernels/compare_writes.py).
     """
     for op in ops:
         if type(op) is PutPlan:
@@ -261,7 +261,7 @@ def _check_revisions(txn: ReadTxn, ops: Sequence[Op]) -> None:
 def _run_on_key(txn: WriteTxn, op: Op) -> bytes:
     """Execute an operation on a single key; return its element of ``responses``.
 
-    Kernel: ``apply_kernel.Writes.run`` (tests/kernels/compare_writes.py).
+    Kernel: ``apply_kernel.Writes.run`` (tests/system/kernels/compare_writes.py).
     """
     if type(op) is PutPlan:
         prev = put(txn, op)

@@ -47,7 +47,7 @@ def check_range_request(request: RangeRequest) -> None:
 def check_query(query: RangeQuery) -> None:
     """Like ``check_range_request``, for its plan.
 
-    Kernel: ``decode_kernel.decode_get`` (tests/kernels/compare_writes.py).
+    Kernel: ``decode_kernel.decode_get`` (tests/system/kernels/compare_writes.py).
     """
     if not query.key:
         raise errors.EMPTY_KEY.fresh()
@@ -58,7 +58,7 @@ def check_query(query: RangeQuery) -> None:
 def check_put_request(request: PutPlan) -> None:
     """Check a Put.
 
-    Kernel: ``decode_kernel.decode_put`` (tests/kernels/compare_writes.py).
+    Kernel: ``decode_kernel.decode_put`` (tests/system/kernels/compare_writes.py).
 
     Raises:
         ApiError: EMPTY_KEY, VALUE_PROVIDED or LEASE_PROVIDED.
@@ -74,7 +74,7 @@ def check_put_request(request: PutPlan) -> None:
 def check_delete_request(request: DeleteRangeRequest) -> None:
     """Check a DeleteRange.
 
-    Kernel: ``decode_kernel.decode_delete`` (tests/kernels/compare_writes.py).
+    Kernel: ``decode_kernel.decode_delete`` (tests/system/kernels/compare_writes.py).
 
     Raises:
         ApiError: EMPTY_KEY.
@@ -86,7 +86,7 @@ def check_delete_request(request: DeleteRangeRequest) -> None:
 def check_txn_request(request: AnyTxn, max_ops: int) -> Steps[None] | None:
     """Check a transaction. If it is nested, return steps that check it instead.
 
-    Kernel: ``decode_kernel.decode_txn`` (tests/kernels/compare_writes.py).
+    Kernel: ``decode_kernel.decode_txn`` (tests/system/kernels/compare_writes.py).
 
     Raises:
         ApiError: TOO_MANY_OPS, EMPTY_KEY, KEY_NOT_FOUND (an empty operation),
@@ -131,7 +131,7 @@ _CHECKS: dict[type, Callable[[Any], None]] = {
 def _check_compares(plan: TxnPlan) -> None:
     """Check that each comparison has a key.
 
-    Kernel: ``decode_kernel.decode_compare`` (tests/kernels/compare_writes.py).
+    Kernel: ``decode_kernel.decode_compare`` (tests/system/kernels/compare_writes.py).
     """
     for compare in plan.compares:
         if not compare.key:
@@ -157,7 +157,7 @@ def _check_shape(request: AnyTxn, max_ops: int) -> Steps[None]:
 def _own_changes(branch: Sequence[Op]) -> Changes:
     """Check a branch without its nested transactions.
 
-    Kernel: ``decode_kernel.decode_branch`` (tests/kernels/compare_writes.py).
+    Kernel: ``decode_kernel.decode_branch`` (tests/system/kernels/compare_writes.py).
     """
     keys = [op.key for op in branch if type(op) is PutPlan]
     puts = set(keys)

@@ -21,7 +21,7 @@ def apply_grant(
 ) -> ApplyResult:
     """Create a lease, raising its TTL to the minimum if necessary.
 
-    Kernel: ``apply_kernel.apply_grant`` (tests/kernels/compare_writes.py).
+    Kernel: ``apply_kernel.apply_grant`` (tests/system/kernels/compare_writes.py).
     """
     lease_id = request.ID
     if lease_id == 0:

@@ -59,7 +59,7 @@ class Column(msgspec.Struct, frozen=True, gc=False):
     def of(cls, items: Sequence[bytes]) -> Column:
         """Return the column of these items.
 
-        Kernel: ``checks_kernel.pack`` (tests/kernels/compare_history.py).
+        Kernel: ``checks_kernel.pack`` (tests/system/kernels/compare_history.py).
         """
         if CHECKS.code is not None:
             return cls(*CHECKS.code.pack(items))
@@ -105,7 +105,7 @@ class RowBatch(msgspec.Struct, frozen=True, gc=False):
     def extend_crc(self, crc: int) -> int:
         """Continue a CRC-32C with the key and the value of each row.
 
-        Kernel: ``checks_kernel.extend_crc`` (tests/kernels/compare_history.py).
+        Kernel: ``checks_kernel.extend_crc`` (tests/system/kernels/compare_history.py).
         """
         if CHECKS.code is not None:
             return CHECKS.code.extend_crc(self, crc)
@@ -127,7 +127,7 @@ def read_batch(
 ) -> Scanned:
     """Return the first rows with lo <= key < hi. Raises: StorageError.
 
-    Kernel: ``checks_kernel.read_batch`` (tests/kernels/compare_history.py).
+    Kernel: ``checks_kernel.read_batch`` (tests/system/kernels/compare_history.py).
     """
     if scanned := read_in_place(view, keyspace, lo, hi, rows, bytes_max):
         return scanned
@@ -177,7 +177,7 @@ def _with_resume(batch: RowBatch, rows: int, bytes_max: int) -> Scanned:
 def add_to_tally(tally: Tally, ledger: Ledger, keyspace: str, batch: RowBatch) -> Tally:
     """Return a tally with those of a batch's rows that the ledger covers.
 
-    Kernel: ``checks_kernel.sum_checksums`` (tests/kernels/compare_history.py).
+    Kernel: ``checks_kernel.sum_checksums`` (tests/system/kernels/compare_history.py).
     """
     if CHECKS.code is not None and keyspace not in ledger.unconverted:
         added = CHECKS.code.sum_checksums(batch, seed_of(keyspace), mask_of(keyspace))
@@ -190,7 +190,7 @@ def find_checksums(
 ) -> tuple[Sequence[bytes], list[int]]:
     """Return those keys that have a row, and the rows' checksums. Raises: StorageError.
 
-    Kernel: ``checks_kernel.find_checksums`` (tests/kernels/compare_history.py).
+    Kernel: ``checks_kernel.find_checksums`` (tests/system/kernels/compare_history.py).
     """
     present: list[bytes] = []
     sums: list[int] = []

@@ -155,7 +155,7 @@ class CheckedView(Snapshot):
     def get_many(self, keyspace: str, keys: Sequence[bytes]) -> list[bytes | None]:
         """See ``Snapshot.get_many``.
 
-        Kernel: ``checks_kernel.look_up`` (tests/kernels/compare_walk.py).
+        Kernel: ``checks_kernel.look_up`` (tests/system/kernels/compare_walk.py).
         """
         code = CHECKS.code
         lent = code and self.read_lent(keyspace, list(keys), None, 1, code.look_up)
@@ -242,7 +242,7 @@ class CheckedView(Snapshot):
         Only the rows at both ends are verified: a damaged key between them is either
         out of order or does not change the count.
 
-        Kernel: ``checks_kernel.count`` (tests/kernels/compare_ranges.py).
+        Kernel: ``checks_kernel.count`` (tests/system/kernels/compare_ranges.py).
         """
         # No key sorts between the empty key and a single zero byte.
         is_whole = lo <= b"\0" and hi is None
@@ -474,7 +474,7 @@ class CheckedView(Snapshot):
 
         In a scan of the whole keyspace, ``found`` adds up the rows so far (invariant 3).
 
-        Kernel: ``checks_kernel.scan`` (tests/kernels/compare_walk.py).
+        Kernel: ``checks_kernel.scan`` (tests/system/kernels/compare_walk.py).
         """
         ledger = self.ledger
         count = 0
@@ -516,7 +516,7 @@ class CheckedView(Snapshot):
     ) -> tuple[list[bytes], list[bytes]]:
         """Verify a chunk's checksums and order; return its keys and its values.
 
-        Kernel: ``checks_kernel.split`` (tests/kernels/compare_ranges.py).
+        Kernel: ``checks_kernel.split`` (tests/system/kernels/compare_ranges.py).
         """
         seed = self._seed(keyspace)
         if CHECKS.code is not None and not reverse and (seed or not self._sealed):
@@ -567,7 +567,7 @@ class CheckedView(Snapshot):
 def _check_order(keyspace: str, keys: list[bytes], lo: bytes, hi: bytes | None) -> None:
     """Verify that keys ascend within [lo, hi), which also bounds every scan.
 
-    Kernel: ``checks_kernel.check_order`` (tests/kernels/compare_ranges.py).
+    Kernel: ``checks_kernel.check_order`` (tests/system/kernels/compare_ranges.py).
     """
     if keys[0] < lo:
         key = keys[0]

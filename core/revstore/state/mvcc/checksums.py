@@ -138,7 +138,7 @@ def seal(
 ) -> tuple[list[int], Sequence[Pair]]:
     """Return the rows' checksums, and the rows, with the checksums if ``has_suffix``.
 
-    Kernel: ``flush_kernel.seal`` (tests/kernels/compare_flush.py).
+    Kernel: ``flush_kernel.seal`` (tests/system/kernels/compare_flush.py).
     """
     seed, mask = seed_of(keyspace), mask_of(keyspace)
     if FLUSH.code is not None:

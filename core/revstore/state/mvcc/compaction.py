@@ -222,7 +222,7 @@ class Compactor:
 def obsolete_keys(changes: RowBatch, finished: int, goal: int) -> list[list[bytes]]:
     """Return the keys to delete from CHANGES, REPLACED and VERSIONS for these changes.
 
-    Kernel: ``pages_kernel.obsolete_keys`` (tests/kernels/compare_history.py).
+    Kernel: ``pages_kernel.obsolete_keys`` (tests/system/kernels/compare_history.py).
     """
     if PAGES.code is not None:
         keys = PAGES.accept(PAGES.code.obsolete_keys(changes, finished, goal))

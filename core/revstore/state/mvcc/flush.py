@@ -212,7 +212,7 @@ def _history(
 ) -> tuple[list[Pair], list[Pair], list[Event]]:
     """Return the sorted rows of CHANGES and REPLACED, and the deletions' events.
 
-    Kernel: ``flush_kernel.history`` (tests/kernels/compare_flush.py).
+    Kernel: ``flush_kernel.history`` (tests/system/kernels/compare_flush.py).
     """
     changes: list[Pair] = []
     replaced: list[Pair] = []
@@ -245,7 +245,7 @@ def _history(
 def _add_sorted(keyspace: KeyspaceBatch, rows: dict[bytes, bytes | None]) -> None:
     """Add rows in key order, without holding the GIL for long; None deletes a row.
 
-    Kernel: ``flush_kernel.split_sorted`` (tests/kernels/compare_flush.py).
+    Kernel: ``flush_kernel.split_sorted`` (tests/system/kernels/compare_flush.py).
     """
     if FLUSH.code is not None:
         puts, deletes = FLUSH.code.split_sorted(rows.items())

@@ -149,7 +149,7 @@ class _HashPass:
 def hash_page(running: RunningHash, page: LogPage, rule: HashRule) -> RunningHash:
     """Add a page's changes to a hash.
 
-    Kernel: ``pages_kernel.hash_page`` (tests/kernels/compare_history.py).
+    Kernel: ``pages_kernel.hash_page`` (tests/system/kernels/compare_history.py).
     """
     if PAGES.code is not None:
         return RunningHash(*PAGES.code.hash_page(running, page, rule))

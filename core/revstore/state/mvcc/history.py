@@ -71,7 +71,7 @@ def _search(
 
     ``find_indexed`` returns a key's first indexed change after a revision, or 0.
 
-    Kernel: ``history_kernel.Join.on_row`` (tests/kernels/compare_history.py).
+    Kernel: ``history_kernel.Join.on_row`` (tests/system/kernels/compare_history.py).
     """
     results = [_ABSENT] * len(searches)
     ends: dict[int, int] = {}
@@ -128,7 +128,8 @@ def _damaged(snapshot: Snapshot, key: bytes, revision: int, problem: str) -> Exc
 def next_indexed(snapshot: Snapshot, key: bytes, revision: int) -> int:
     """Return a key's first change in VERSIONS after ``revision``, or 0.
 
-    Kernel: ``history_kernel.Join.seek_in_tree`` (tests/kernels/compare_history.py).
+    Kernel: ``history_kernel.Join.seek_in_tree``
+    (tests/system/kernels/compare_history.py).
     """
     lo = version_key(key, revision + 1)
     hi = version_key(key, _REVISION_MAX)
@@ -142,7 +143,8 @@ def find_written_rows(snapshot: Snapshot, changes: Sequence[Change]) -> list[Ver
 
     For a deletion the row is None.
 
-    Kernel: ``history_kernel.Join.search_group`` (tests/kernels/compare_history.py).
+    Kernel: ``history_kernel.Join.search_group``
+    (tests/system/kernels/compare_history.py).
 
     Raises:
         CorruptionError: a put's row is missing.
@@ -183,7 +185,8 @@ def find_replaced_rows(
 ) -> list[bytes | None]:
     """Return the row that each change replaced, or None up to revision ``after``.
 
-    Kernel: ``history_kernel.Join.search_group`` (tests/kernels/compare_history.py).
+    Kernel: ``history_kernel.Join.search_group``
+    (tests/system/kernels/compare_history.py).
 
     Raises:
         CorruptionError: a row is missing.
@@ -243,7 +246,8 @@ def _split_by_revision(
 ) -> tuple[list[Pair], list[Search]]:
     """Return the pairs written up to a revision, and a search for each of the others.
 
-    Kernel: ``ranges_kernel.split_by_revision`` (tests/kernels/compare_ranges.py).
+    Kernel: ``ranges_kernel.split_by_revision``
+    (tests/system/kernels/compare_ranges.py).
     """
     if RANGES.code is not None:
         parts = RANGES.code.split_by_revision(pairs, revision)

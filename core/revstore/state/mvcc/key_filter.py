@@ -57,7 +57,7 @@ class KeyFilter:
     def add(self, keys: Collection[bytes], stored_keys: int) -> None:
         """Add keys. The first call sizes the filter for ``stored_keys``.
 
-        Kernel: ``flush_kernel.add_to_filter`` (tests/kernels/compare_flush.py).
+        Kernel: ``flush_kernel.add_to_filter`` (tests/system/kernels/compare_flush.py).
         """
         with self._lock:
             if not self._bits:

@@ -68,7 +68,7 @@ class Layers:
     def stored(self, key: bytes) -> bytes | None:
         """Return a key's newest row, even if a range tombstone hides it.
 
-        Kernel: ``apply_kernel.Writes.find`` (tests/kernels/compare_writes.py).
+        Kernel: ``apply_kernel.Writes.find`` (tests/system/kernels/compare_writes.py).
         """
         row = self.unflushed(key)
         if row is MISSING and (row := self.active.fetched.get(key, MISSING)) is MISSING:
@@ -275,7 +275,7 @@ class Layers:
     ) -> _Merged:
         """Return the rows, the end of the range that they cover, and their size.
 
-        Kernel: ``ranges_kernel.Merge`` (tests/kernels/compare_ranges.py).
+        Kernel: ``ranges_kernel.Merge`` (tests/system/kernels/compare_ranges.py).
         """
         for layer in overlays:
             hi = layer.cut(lo, hi, limit)

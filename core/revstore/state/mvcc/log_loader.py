@@ -124,7 +124,7 @@ class LogLoader(Closing):
 def sort_keys(rows: RowBatch, last: bytes) -> Column:
     """Return the sort keys of log rows, which must follow the row key ``last``.
 
-    Kernel: ``load_kernel.sort_keys`` (tests/kernels/compare_load.py).
+    Kernel: ``load_kernel.sort_keys`` (tests/system/kernels/compare_load.py).
 
     Raises: CorruptionError.
     """
@@ -166,7 +166,7 @@ def _derive(rows: RowBatch, live: bytes | None, following: bytes) -> Derived:
     ``live`` is the row that the first change replaces, and ``following`` the sort key
     after the last, if any.
 
-    Kernel: ``load_kernel.derive`` (tests/kernels/compare_load.py).
+    Kernel: ``load_kernel.derive`` (tests/system/kernels/compare_load.py).
     """
     if LOAD.code is not None:
         derived = LOAD.code.derive(rows, live, following)
@@ -195,7 +195,7 @@ class _Deriver:
         }
 
     def add(self, sort_key: bytes, row: bytes, next_key: bytes) -> None:
-        """Kernel: ``load_kernel.add_row`` (tests/kernels/compare_load.py)."""
+        """Kernel: ``load_kernel.add_row`` (tests/system/kernels/compare_load.py)."""
         main, sub, deleted = _POSITION.unpack(sort_key[-_POSITION.size :])
         # etcd writes an empty row when a restore bumps the revision. We store it under
         # the empty key, which users cannot write.

@@ -114,7 +114,7 @@ class LogPage(msgspec.Struct, frozen=True, gc=False):
     def events(self) -> list[Event]:
         """Return an event for each change.
 
-        Kernel: ``pages_kernel.events`` (tests/kernels/compare_history.py).
+        Kernel: ``pages_kernel.events`` (tests/system/kernels/compare_history.py).
         """
         if PAGES.code is not None:
             return PAGES.code.events(self)
@@ -214,7 +214,7 @@ def _join(
 ) -> tuple[LogPage, Position]:
     """Return the page for some rows of CHANGES, and the position after it.
 
-    Kernel: ``history_kernel.Join`` (tests/kernels/compare_history.py).
+    Kernel: ``history_kernel.Join`` (tests/system/kernels/compare_history.py).
     """
     changes = [
         change
@@ -233,7 +233,7 @@ def _fetch(
 ) -> Iterator[Logged]:
     """Yield the changes with their rows, until those reach ``bytes_max``.
 
-    Kernel: ``history_kernel.Join.run`` (tests/kernels/compare_history.py).
+    Kernel: ``history_kernel.Join.run`` (tests/system/kernels/compare_history.py).
     """
     count = size = 0
     group_rows = _FIRST_GROUP_ROWS

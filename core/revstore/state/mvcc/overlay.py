@@ -139,7 +139,7 @@ class Overlay:
     def count_delta(self, lo: bytes, hi: bytes | None, revision: int | None) -> int:
         """Return the number of live keys that this layer adds to the range.
 
-        Kernel: ``ranges_kernel.count_delta`` (tests/kernels/compare_ranges.py).
+        Kernel: ``ranges_kernel.count_delta`` (tests/system/kernels/compare_ranges.py).
         """
         keys = _between(self._update_counted(), lo, hi)
         changes = self.records if revision is None else self._update_history()

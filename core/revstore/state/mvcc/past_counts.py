@@ -58,7 +58,8 @@ class PastCounts:
 def _created_and_deleted(pairs: list[Pair]) -> tuple[list[bytes], list[bytes]]:
     """Return the keys that rows of CHANGES have created, and those deleted.
 
-    Kernel: ``ranges_kernel.created_and_deleted`` (tests/kernels/compare_ranges.py).
+    Kernel: ``ranges_kernel.created_and_deleted``
+    (tests/system/kernels/compare_ranges.py).
     """
     if RANGES.code is not None:
         keys = RANGES.code.created_and_deleted(pairs)

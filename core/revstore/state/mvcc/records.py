@@ -180,7 +180,7 @@ def strip_value(row: bytes) -> bytes:
 def strip_values(rows: list[bytes]) -> list[bytes]:
     """Return the rows without their values.
 
-    Kernel: ``ranges_kernel.strip_values`` (tests/kernels/compare_ranges.py).
+    Kernel: ``ranges_kernel.strip_values`` (tests/system/kernels/compare_ranges.py).
     """
     if RANGES.code is not None:
         stripped = RANGES.code.strip_values(rows)
@@ -195,7 +195,7 @@ def messages_field(
 ) -> bytes:
     """Encode messages as a repeated field below 16, between ``head`` and ``tail``.
 
-    Kernel: ``ranges_kernel.frame`` (tests/kernels/compare_ranges.py).
+    Kernel: ``ranges_kernel.frame`` (tests/system/kernels/compare_ranges.py).
     """
     if RANGES.code is not None:
         return RANGES.code.frame(field << 3 | 2, messages, head, tail)

@@ -118,7 +118,7 @@ class _StoredRows:
     def pairs(self, prefix: bytes = b"") -> list[Pair]:
         """Return the rows, with a prefix before each key.
 
-        Kernel: ``load_kernel.stored_pairs`` (tests/kernels/compare_load.py).
+        Kernel: ``load_kernel.stored_pairs`` (tests/system/kernels/compare_load.py).
         """
         suffixes = self._suffixes
         if LOAD.code is not None:
@@ -137,7 +137,7 @@ def _examine(
 
     Returns the encoded checksums, their sum, and the least and the greatest key size.
 
-    Kernel: ``load_kernel.examine`` (tests/kernels/compare_load.py).
+    Kernel: ``load_kernel.examine`` (tests/system/kernels/compare_load.py).
     """
     if LOAD.code is not None:
         result = LOAD.code.examine(rows, floor, seed_of(keyspace), mask_of(keyspace))

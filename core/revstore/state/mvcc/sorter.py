@@ -150,7 +150,7 @@ class _Run:
 def _sort(batches: list[RowBatch]) -> Iterator[RowBatch]:
     """Sort rows in memory.
 
-    Kernel: ``sort_kernel.Sort`` (tests/kernels/compare_load.py).
+    Kernel: ``sort_kernel.Sort`` (tests/system/kernels/compare_load.py).
     """
     if SORT.code is not None:
         return iter(SORT.code.Sort(batches, BATCH_ROWS, BATCH_BYTES).next_batch, None)
@@ -160,7 +160,7 @@ def _sort(batches: list[RowBatch]) -> Iterator[RowBatch]:
 def _merge(runs: list[Iterator[RowBatch]]) -> Iterator[RowBatch]:
     """Merge sorted runs.
 
-    Kernel: ``sort_kernel.Merge`` (tests/kernels/compare_load.py).
+    Kernel: ``sort_kernel.Merge`` (tests/system/kernels/compare_load.py).
     """
     if SORT.code is not None:
         return iter(SORT.code.Merge(runs, BATCH_ROWS, BATCH_BYTES).next_batch, None)

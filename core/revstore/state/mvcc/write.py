@@ -154,7 +154,7 @@ class WriteTxn:
     def put(self, key: bytes, value: bytes, lease: int = 0) -> bytes | None:
         """Put a key; return its previous row.
 
-        Kernel: ``apply_kernel.Writes.put`` (tests/kernels/compare_writes.py).
+        Kernel: ``apply_kernel.Writes.put`` (tests/system/kernels/compare_writes.py).
 
         Raises:
             ApiError: DUPLICATE_KEY if the transaction has already put this key; it must
@@ -258,7 +258,7 @@ class WriteTxn:
     def delete_key(self, key: bytes) -> bytes | None:
         """Delete a key; return its row. Raises: StorageError.
 
-        Kernel: ``apply_kernel.Writes.delete`` (tests/kernels/compare_writes.py).
+        Kernel: ``apply_kernel.Writes.delete`` (tests/system/kernels/compare_writes.py).
         """
         row = self._layers.get(key)
         if row is not None:
@@ -384,7 +384,7 @@ class WriteTxn:
     def commit(self) -> int:
         """Publish the changes as the newest revision; return the current revision.
 
-        Kernel: ``apply_kernel.Writes.commit`` (tests/kernels/compare_writes.py).
+        Kernel: ``apply_kernel.Writes.commit`` (tests/system/kernels/compare_writes.py).
         """
         store = self._store
         if self.changed:

@@ -51,7 +51,7 @@ def reason_field(reason: str) -> bytes:
 def event_fields(events: list[Event], previous: list[bytes | None]) -> list[bytes]:
     """Encode each event with its previous pair.
 
-    Kernel: ``events_kernel.event_fields`` (tests/kernels/compare_events.py).
+    Kernel: ``events_kernel.event_fields`` (tests/system/kernels/compare_events.py).
     """
     if (kernel := EVENTS.code) is not None:
         return kernel.event_fields(events, previous)

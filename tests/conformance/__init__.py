@@ -1,0 +1,1 @@
+"""Tests of the conformance suite, the simulator and the benchmarks."""

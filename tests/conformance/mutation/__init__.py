@@ -1,0 +1,1 @@
+"""Measures which mutated plugins the conformance suite detects."""

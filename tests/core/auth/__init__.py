@@ -1,0 +1,1 @@
+"""Tests for users, roles and tokens."""

@@ -1,0 +1,1 @@
+"""Tests for flags, environment variables and configuration files."""

@@ -1,0 +1,1 @@
+"""Tests for finding, loading and creating plugins."""

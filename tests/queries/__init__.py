@@ -1,1 +1,0 @@
-"""Tests of du, history, diff, export and import."""
