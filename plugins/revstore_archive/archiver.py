@@ -107,11 +107,9 @@ class Archiver(Listener):
 
     def metrics(self) -> list[Measurement]:
         # The lag goes first: a lag of 0 must not be paired with an older revision.
-        lag_s, segments, state = (
-            self._lag_s(),
-            self._segments,
-            self._segments.writer_state,
-        )
+        lag_s = self._lag_s()
+        segments = self._segments
+        state = segments.writer_state
         last, base = (state.tail.header, state.base) if state else (None, None)
         proved = last if state and state.unproved_since_us is None else None
         # Until this process has uploaded, the last entry's time is the best estimate.

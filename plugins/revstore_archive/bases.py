@@ -29,7 +29,7 @@ DELAY_MAX_S = 600.0
 """While the bucket loses every base, or takes only a part of it, the delay doubles."""
 
 
-class _WriterStateEndedError(Exception):
+class _WriterStoppedError(Exception):
     """Abandons an upload. It is no failure, so a close still waits for the next base."""
 
 
@@ -71,7 +71,7 @@ class Bases:
         state = self._current()  # Read first: it is set after ``begin_span``.
         if self._first and (state is not None or not self._feed.is_leader()):
             owner, tail, backup = self._first.popleft()
-            with closing(backup.stream), suppress(_WriterStateEndedError):
+            with closing(backup.stream), suppress(_WriterStoppedError):
                 if owner is self._current():
                     self._upload(owner, tail, backup)
             return True
@@ -92,7 +92,7 @@ class Bases:
         if not is_due or native.monotonic() < self._not_before:
             return False
         tail, backup = state.tail, open_backup(self._feed)
-        with closing(backup.stream), suppress(_WriterStateEndedError):
+        with closing(backup.stream), suppress(_WriterStoppedError):
             self._upload(state, tail, backup)
         return True
 
@@ -174,7 +174,7 @@ class Bases:
 
     def _check_is_current(self, state: WriterState) -> None:
         if self._current() is not state:
-            raise _WriterStateEndedError
+            raise _WriterStoppedError
 
     def _write(
         self, state: WriterState, name: str, header: object, body: bytes = b""

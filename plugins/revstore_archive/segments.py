@@ -6,7 +6,7 @@ Invariants:
    members that both think they lead, one succeeds and the other reads the tail again.
    A merge frees names, but only before the head, so the writer checks that too.
 2. Only committed entries are uploaded, so even a deposed leader uploads the truth.
-3. A follower writes nothing, except to finish the last upload of its own state.
+3. A follower writes nothing, except to finish its last upload as the writer.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ class Segments:
         stopwatch: Stopwatch,
         on_takeover: Callable[[WriterState, OpenBackup | None], None],
     ) -> None:
-        """``on_takeover`` gets a new span's first base, before the writer's state is visible."""
+        """``on_takeover`` gets a new span's first base, before ``writer_state`` is set."""
         self._options = options
         self._archive = options.archive
         self._feed = feed

@@ -16,7 +16,8 @@ Invariants:
 4. There is one call to the log at a time. After an error, the next waits for a tick.
 5. A read only raises the suspicion of a loss; ``confirm_loss`` decides (C-32).
 6. A message has an effect only if its sender is proved to use the same store: a leader
-   by ``FailureDetector``, and a follower by ``Followers``. Others cause a poll at most (C-33).
+   by ``FailureDetector``, and a follower by ``Followers``. Others cause a poll at most
+   (C-33).
 7. A slow call changes no role. If calls fail, the leader is reported as a candidate, and
    resumes its term with the first write that succeeds.
 """
@@ -523,9 +524,8 @@ class SharedLogConsensus(Consensus):
         context: bytes = b"",
         entries: tuple[Entry, ...] = (),
     ) -> None:
-        term = (
-            self._detector.term
-        )  # Also as ``log_term``, which ``Followers`` requires.
+        # The term is also sent as ``log_term``, which ``Followers`` requires.
+        term = self._detector.term
         self._messages.append(
             Message(kind, to, self._id, term, term, index, entries, context=context)
         )

@@ -44,7 +44,7 @@ class Reads:
         self._unconfirmed: dict[bytes, tuple[list[OnFinished], float]] = {}
         """By context, the reads that wait for consensus, and their deadline."""
         self._unapplied: deque[_Wait] = deque()
-        """Confirmed reads. Their indexes only grow, so the first is the next one due."""
+        """Confirmed reads, served in order. One with a lower index just waits longer."""
         self._index_waits: list[_Wait] = []
         """The callers of ``wait_until``, in no order."""
         self._sequence = seed & SEQUENCE_MAX

@@ -197,9 +197,8 @@ class Layers:
     def _past_counts_at(self, revision: int) -> PastCounts:
         past = self._past_counts.pop(revision, None) or PastCounts(revision)
         if len(self._past_counts) == REVISIONS_MAX:
-            del self._past_counts[
-                next(iter(self._past_counts))
-            ]  # The least recently used.
+            least_recently_used = next(iter(self._past_counts))
+            del self._past_counts[least_recently_used]
         self._past_counts[revision] = past
         return past
 

@@ -11,7 +11,7 @@ Invariants:
 3. The put path is one long function for speed. A new row reuses the encoded key and
    create_revision of the old one.
 
-With kernels, small writes never get here: ``apply_kernel`` makes the same changes.
+With kernels, a small write gets here only if ``apply_kernel`` does not apply it.
 """
 
 from __future__ import annotations
