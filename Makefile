@@ -87,6 +87,7 @@ fix: $(STAMP) ## format the code, fix lint errors and regenerate the synchronous
 	$(BIN)/ruff check --fix .
 	$(BIN)/python -m tests.tools.make_sync
 	$(BIN)/python -m tests.tools.reference
+	$(BIN)/python -m revstore_conformance.reference docs/plugins/interfaces.md
 
 docs: $(STAMP) ## build the site into site/; a broken link fails the build
 	$(BIN)/python -m tests.tools.site site

@@ -1,1 +1,1 @@
-"""Backend checks."""
+"""Backend checks: the ``check_`` functions of the modules that ``suite`` lists."""

@@ -1,4 +1,8 @@
-"""Member settings."""
+"""Member settings.
+
+A server fills them from its flags (``server.server.member_settings``). Most are also
+keywords of ``revstore.open``, which ``embedded.options`` lists for type checkers.
+"""
 
 from __future__ import annotations
 

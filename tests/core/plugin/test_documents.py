@@ -77,7 +77,7 @@ def test_hook_examples_register_and_report_missing_driver(
 
 
 def test_interfaces_page_is_up_to_date() -> None:
-    """The page is current; regenerate it with ``revstore_conformance.reference``."""
+    """The page is current; regenerate it with ``make fix``."""
     text = page("interfaces.md")
     assert with_interfaces(text) == text
 

@@ -1,5 +1,8 @@
 """Stateless validation of key-value requests.
 
+A write that ``decode_kernel`` accepts skips these checks, so the kernel must decline
+whatever they reject.
+
 Invariants:
 
 1. All functions are pure, and raise the same ApiError as etcd.
