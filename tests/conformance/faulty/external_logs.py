@@ -222,14 +222,14 @@ class TrustsTheHead(SharedLogConsensus):
 
     def _observe(self, head):
         super()._observe(head)
-        self._witness.term, self._witness.leader = head.term, head.leader
+        self._detector.term, self._witness.leader = head.term, head.leader
 
 
 class TrustsAnyFollower(SharedLogConsensus):
     """Accepts proposals whatever their term."""
 
     def _on_follower_message(self, message):
-        term = self._witness.term
+        term = self._detector.term
         super()._on_follower_message(replace(message, term=term, log_term=term))
 
 
