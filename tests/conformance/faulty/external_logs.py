@@ -222,7 +222,7 @@ class TrustsTheHead(SharedLogConsensus):
 
     def _observe(self, head):
         super()._observe(head)
-        self._detector.term, self._witness.leader = head.term, head.leader
+        self._detector.term, self._detector.leader = head.term, head.leader
 
 
 class TrustsAnyFollower(SharedLogConsensus):
