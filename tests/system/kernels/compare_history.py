@@ -128,11 +128,17 @@ def compare_damaged(engine, rng, stored, reads, intact):
         forged = flip(rng, value)[: rng.choice((-4, -4, rng.randrange(9)))]
         damaged = seal(name, [(key, forged)], has_suffix=True)[1][0][1]
     set_row(engine, name, key, damaged)
+    one_batch = reads[4]
     for read, right in zip(reads, intact, strict=True):
         compiled, reference = both_ways(engine, read)
         answers = [a for a in (compiled, reference) if not isinstance(a, Exception)]
         if len(answers) == 2:
             assert compiled == reference
+        elif read is one_batch and compiled == right:
+            # Python verifies a whole chunk, even the rows after a full batch.
+            _, resume = right
+            assert resume is not None
+            assert key >= resume
         elif read not in reads[:2]:
             assert repr(compiled) == repr(reference)
         elif not is_forged:
