@@ -7,7 +7,7 @@ from tests.plugins.ctl.servers import ETCD_KIND, start
 from tests.support.kubernetes import needs_apiserver, start_apiserver
 from tests.support.process import wait_for
 
-pytestmark = [pytest.mark.slow, needs_apiserver]
+pytestmark = [pytest.mark.slow, pytest.mark.soak, needs_apiserver]
 
 NAMESPACES = "/api/v1/namespaces"
 MAPS = f"{NAMESPACES}/shop/configmaps"

@@ -14,6 +14,7 @@ from tests.support.servers.postgres import PostgresCluster, wipe
 MAPS = "/api/v1/namespaces/test/configmaps"
 
 
+@pytest.mark.soak
 @needs_apiserver
 @pytest.mark.slow
 @pytest.mark.timeout(900)

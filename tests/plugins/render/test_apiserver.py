@@ -16,7 +16,12 @@ from tests.support.kubernetes import needs_apiserver, start_apiserver
 from tests.support.process import wait_for
 from tests.support.server import start_server
 
-pytestmark = [pytest.mark.slow, needs_apiserver, pytest.mark.timeout(900)]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.soak,
+    needs_apiserver,
+    pytest.mark.timeout(900),
+]
 
 WORKLOADS = yaml.safe_load(Path(__file__).with_name("workloads.yaml").read_text())
 UNSERVED_KINDS = {"RangeAllocation"}

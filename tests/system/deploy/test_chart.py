@@ -152,6 +152,7 @@ def pod_of(owner):
     return {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "a"}, "spec": spec}
 
 
+@pytest.mark.soak
 @needs_apiserver
 @pytest.mark.timeout(600)
 def test_api_server_accepts_each_option(tmp_path):

@@ -16,7 +16,13 @@ from tests.support.process import run_command
 from tests.support.server import start_server
 from tests.support.tls.certificates import make_identity
 
-pytestmark = [pytest.mark.slow, needs_apiserver, needs_tools, pytest.mark.timeout(900)]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.soak,
+    needs_apiserver,
+    needs_tools,
+    pytest.mark.timeout(900),
+]
 
 MAPS = "/api/v1/namespaces/test/configmaps"
 COUNT = 25
