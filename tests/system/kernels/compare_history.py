@@ -63,13 +63,15 @@ def choose_reads(store, rng, keys, stored):
     """Return functions of a read view."""
     floor, head = store.compact_revision, store.revision
     upto = rng.randint(max(floor, 1), head)
-    limits = rng.choice((3, 20, 4096)), rng.choice((300, 9000, 1 << 20, 1 << 20))
+    rows = rng.choice((3, 20, 4096))
+    bytes_max = rng.choice((300, 9000, 1 << 20, 1 << 20))
+    limits = rows, bytes_max
     span = rng.choice((b"", b"", keys[1])), rng.choice((None, None, keys[0] + b"\0"))
     selection = Selection(span, rng.choice((floor, NO_PREVIOUS)))
     start = rng.choice((0, rng.randrange(head))), rng.randrange(3)
     name = rng.choice(NAMES)
     near = [key + tail for key, _ in stored[name][::3] for tail in (b"", b"\0")]
-    bounds = sorted(rng.choices([b"", *near], k=2))
+    lo, hi = sorted(rng.choices([b"", *near], k=2))
 
     def hash_kv(view):
         open_view = partial(nullcontext, view)
@@ -84,7 +86,14 @@ def choose_reads(store, rng, keys, stored):
         hash_kv,
         compaction,
         hashing_all,
-        lambda view: batches.read_batch(view, name, *bounds, *limits),
+        partial(
+            batches.read_batch,
+            keyspace=name,
+            lo=lo,
+            hi=hi,
+            rows=rows,
+            bytes_max=bytes_max,
+        ),
         lambda view: list(batches.scan_batches(view, name, *limits)),
         lambda view: dict(zip(*batches.find_checksums(view, name, near), strict=True)),
         verify,
@@ -135,10 +144,11 @@ def compare_damaged(engine, rng, stored, reads, intact):
         if len(answers) == 2:
             assert compiled == reference
         elif read is one_batch and compiled == right:
-            # Python verifies a whole chunk, even the rows after a full batch.
+            # Python also verifies the neighbors of a range that can hold no key, and
+            # the rest of a chunk after a full batch.
             _, resume = right
-            assert resume is not None
-            assert key >= resume
+            is_void = read.keywords["lo"] == read.keywords["hi"]
+            assert is_void or (resume is not None and key >= resume)
         elif read not in reads[:2]:
             assert repr(compiled) == repr(reference)
         elif not is_forged:
