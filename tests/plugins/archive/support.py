@@ -95,3 +95,11 @@ def running_minio(directory):
         server.spawn()
         server.wait_for_log(lambda text: "API: http" in text or None)
         yield port
+
+
+def audit_listings_max(seconds):
+    """Return the most LISTs that a follower may make under one leader.
+
+    It makes five early audits, and then one in ten minutes; each has four listings.
+    """
+    return 4 * (5 + seconds / 600)

@@ -8,6 +8,7 @@ from revstore.proto.raft_internal_pb2 import InternalRaftRequest
 from revstore_archive import downloads
 from revstore_archive.journal import FILE, SPARE_MARKS
 from tests.plugins.archive.simulation import World, denied
+from tests.plugins.archive.support import audit_listings_max
 
 pytestmark = pytest.mark.slow
 
@@ -54,8 +55,7 @@ def test_a_day(interval_s, may_delete, tmpfs_path, monkeypatch, long_run):
     print(counts, f"{billed=:.3f} {fetched=} stored={len(world.objects)}")  # noqa: T201
     for follower in "bc":
         assert {kind for actor, kind in counts if actor == follower} == {"GET", "LIST"}
-        # Five early audits, and then one in ten minutes at most; each has four listings.
-        assert counts[follower, "LIST"] <= 4 * (5 + seconds / 600)
+        assert counts[follower, "LIST"] <= audit_listings_max(seconds)
     assert 0.95 < billed <= 1.1
     assert fetched <= 500
     assert len(world.objects) <= 500 or not may_delete

@@ -3,6 +3,7 @@
 import re
 import secrets
 import time
+from contextlib import ExitStack
 from itertools import count
 from math import inf
 from random import Random
@@ -19,7 +20,14 @@ from revstore_archive.options import open_archive
 from revstore_archive.plugin import initial_history
 from revstore_archive.segments import Segments
 from tests.plugins.archive.link import running_link
-from tests.plugins.archive.support import SECRET_KEY, metric, metrics_of, s3_url, write
+from tests.plugins.archive.support import (
+    SECRET_KEY,
+    audit_listings_max,
+    metric,
+    metrics_of,
+    s3_url,
+    write,
+)
 from tests.support.cluster import Cluster
 from tests.support.etcd import free_ports
 from tests.support.process import wait_for
@@ -395,21 +403,35 @@ def test_unclear_urls_are_refused(old, new, message):
         open_archive(s3_url(9, "bucket/path").replace(old, new), {})
 
 
-def test_billed_requests_of_a_cluster(link, url, tmp_path, long_run, capsys):
+@pytest.fixture
+def links(minio_port):
+    """A link for each of three members, so that their requests are counted apart."""
+    with ExitStack() as stack:
+        yield {name: stack.enter_context(running_link(minio_port)) for name in "abc"}
+
+
+def test_billed_requests_of_a_cluster(links, tmp_path, long_run, capsys):
     """The simulated counts hold for real members: with ``--long``, at the real pace."""
     interval_s, intervals = (1, 200) if long_run else (0.1, 100)
-    flags = (f"--archive={url}", f"--archive-interval={interval_s}s")
-    with Cluster(tmp_path, flags=(*flags, "--election-timeout=3000")) as cluster:
+    flags = (f"--archive-interval={interval_s}s", "--election-timeout=3000")
+    path = secrets.token_hex(4)
+    with Cluster(tmp_path, flags=flags) as cluster:
+        for name, member in cluster.members.items():
+            member.command = cluster.command(
+                member, f"--archive={links[name].url(path)}"
+            )
         cluster.start()
 
         def restorable():
             return max(metric(m, "restorable_revision") for m in cluster.running())
 
         wait_for(restorable, "the first check", poll_s=0.05)
+        link = links[cluster.leader().name]
         with revstore.connect(cluster.running()[0].url, timeout_s=60) as client:
             for number in range(-5, intervals):
                 if number == 0:
-                    link.requests.clear()
+                    for each in links.values():
+                        each.requests.clear()
                     started_at = time.monotonic()
                 uploads = link.count("PUT", "/log/")
                 for key in "abcde":
@@ -422,10 +444,13 @@ def test_billed_requests_of_a_cluster(link, url, tmp_path, long_run, capsys):
         wait_for(lambda: restorable() == revision, "the last upload", poll_s=0.05)
         wait_for(lambda: link.count("DELETE"), "a merge", poll_s=0.05)
         billed = link.count("PUT") + link.count("LIST")
-        elapsed = (time.monotonic() - started_at) / interval_s
+        seconds = time.monotonic() - started_at
         segments = link.count("PUT", "/log/")
         assert f"at revision {revision};" in run(
-            capsys, "restore", url, f"--data-dir={tmp_path}/new"
+            capsys, "restore", link.url(path), f"--data-dir={tmp_path}/new"
         )
-    print(f"{billed} PUTs and LISTs, {segments} segments, {elapsed:.0f} intervals")  # noqa: T201
+    print(f"{billed} PUTs and LISTs, {segments} segments, {seconds:.0f} s")  # noqa: T201
     assert billed <= 1.1 * segments
+    for follower in set(links.values()) - {link}:
+        assert follower.count("PUT") == 0
+        assert follower.count("LIST") <= audit_listings_max(seconds)
