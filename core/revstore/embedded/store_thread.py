@@ -459,10 +459,12 @@ class EmbeddedShell:
 
     def _close_member(self) -> None:
         """Fail the pending jobs, then release all resources."""
-        member, self._member = self._member, None
+        member = self._member
         if member is None:
             return
+        # Stopping fails the pending requests, whose callbacks still use the member.
         member.replica.stop()
+        self._member = None
         failure = member.replica.failure
         if failure is not None:
             # Include the traceback: the program's log format may not show extra fields.
