@@ -80,8 +80,10 @@ def test_copy_is_independent(kind, older, tmp_path, request, long_run):
         leader, follower, moved, newcomer = stack.enter_context(
             cluster
         ).members.values()
-        for member in (leader, follower, moved):
+        for member in (leader, follower):
             run_as(programs["original"], cluster, member)
+        # An older release cannot open a directory that this one has used.
+        run_as(programs.get(older, [REVSTORE]), cluster, moved)
         with connect(moved) as client:
             lease = client.lease(600)
             client.put("shared", "value", lease=lease)
