@@ -7,6 +7,8 @@ neither starts without room. Driver errors propagate.
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Container, Iterator
+from contextlib import contextmanager
 from operator import itemgetter
 from pathlib import Path
 from typing import Any
@@ -18,6 +20,8 @@ from revstore.interfaces.plugin_tools import check_room_for_copy
 
 COMPACT_BYTES = 128 << 20
 """Approximate bytes merged per step."""
+ORDINARY_MERGE_BYTES = 25 * (64 << 20)
+"""RocksDB's default for ``max_compaction_bytes``: 25 tables."""
 
 Table = dict[str, Any]
 
@@ -32,7 +36,8 @@ def plan(db: rocksdict.Rdict, directory: Path) -> list[bytes]:
         sizes[table["level"]] += table["size"]
     below = min(filter(None, sizes), default=1)
     check_room_for_copy(directory, unflushed + sizes[0] + sizes[below])
-    db.flush()
+    with _narrow_tables(db):
+        db.flush()
     tables: list[Table] = db.live_files()
     last = max((table["level"] for table in tables), default=0)
     bounds: list[bytes] = []
@@ -50,28 +55,71 @@ def merge(
     db: rocksdict.Rdict, directory: Path, first: bytes | None, end: bytes | None
 ) -> None:
     """Rewrite the tables that overlap a range. Raises StorageError if that fails."""
-    before = _tables(db, first, end)
-    check_room_for_copy(directory, sum(before.values()))
-    options = rocksdict.CompactOptions()
-    options.set_bottommost_level_compaction(
-        rocksdict.BottommostLevelCompaction.force_optimized()
-    )
-    db.compact_range(first, end, options)
+    tables: list[Table] = db.live_files()
+    check_room_for_copy(directory, _merged_bytes(tables, first, end))
+    names = _sizes(tables, first, end).keys()
+    with _narrow_tables(db):
+        _compact_range(db, first, end)
+    # Under that limit, RocksDB goes through the last level in parts, and stops early at
+    # a part whose tables are all new.
+    if left := _still_live(db, names):
+        resume_at = min(table["start_key"] for table in left)
+        _compact_range(db, max(resume_at, first or b""), end)
     # The driver drops the error, but a merge that succeeds replaces every table.
-    if before.keys() & _tables(db, first, end).keys():
+    if _still_live(db, names):
         raise StorageError(
             f"{directory} could not be defragmented, and its data is unchanged; see "
             f"{directory / 'LOG'} for the cause"
         )
 
 
-def _tables(
-    db: rocksdict.Rdict, first: bytes | None, end: bytes | None
+def _compact_range(db: rocksdict.Rdict, first: bytes | None, end: bytes | None) -> None:
+    options = rocksdict.CompactOptions()
+    options.set_bottommost_level_compaction(
+        rocksdict.BottommostLevelCompaction.force_optimized()
+    )
+    db.compact_range(first, end, options)
+
+
+@contextmanager
+def _narrow_tables(db: rocksdict.Rdict) -> Iterator[None]:
+    """Make merges end a table once it overlaps ``COMPACT_BYTES`` of the next level.
+
+    RocksDB merges whole tables, and a table of new rows spans nearly all keys. Unless it
+    is cut on its way down, each step after a write would rewrite the whole store.
+    """
+    try:
+        # The option takes effect even if the call then fails to save it.
+        db.set_options({"max_compaction_bytes": str(COMPACT_BYTES)})
+        yield
+    finally:
+        db.set_options({"max_compaction_bytes": str(ORDINARY_MERGE_BYTES)})
+
+
+def _merged_bytes(tables: list[Table], first: bytes | None, end: bytes | None) -> int:
+    """Estimate how much a step rewrites, including the tables beside its range."""
+    last = max((table["level"] for table in tables), default=0)
+    sizes = _sizes(tables, first, end)
+    above = [t for t in tables if t["level"] == last - 1 and t["name"] in sizes]
+    for table in above:  # An ordinary merge may have left it wide.
+        sizes |= _sizes(tables, table["start_key"], table["end_key"])
+    # A narrow table may reach beyond each end of the range.
+    estimate = sum(sizes.values()) + 2 * COMPACT_BYTES
+    total: int = sum(table["size"] for table in tables)
+    return min(estimate, total)
+
+
+def _sizes(
+    tables: list[Table], first: bytes | None, end: bytes | None
 ) -> dict[str, int]:
-    """Return the size of each table that overlaps a range."""
+    """Return the size of each table that overlaps a range, by name."""
     return {
         table["name"]: table["size"]
-        for table in db.live_files()
+        for table in tables
         if (first is None or table["end_key"] > first)
         and (end is None or table["start_key"] < end)
     }
+
+
+def _still_live(db: rocksdict.Rdict, names: Container[str]) -> list[Table]:
+    return [table for table in db.live_files() if table["name"] in names]

@@ -1,0 +1,120 @@
+"""A step of RocksDB's defragmentation is bounded, because writes wait for it."""
+
+from contextlib import closing
+from random import Random
+from unittest.mock import patch
+
+import pytest
+
+from revstore.errors import StorageError
+from revstore.interfaces.backend import Durability, WriteBatch
+from revstore_conformance.backend.harness import contents
+from revstore_rocksdb import compaction, ingest
+from tests.backends.rocksdb_support import ROWS, open_rocksdb
+
+STEP_BYTES = 128 << 10
+KEYS = 4000
+VALUE_BYTES = 1000
+SCALED_DOWN = {
+    "target_file_size_base": str(STEP_BYTES // 2),
+    "max_bytes_for_level_base": str(2 * STEP_BYTES),
+    "disable_auto_compactions": "true",
+}
+"""RocksDB's defaults, in the same proportion to a step."""
+
+
+class Store:
+    """A backend of about 30 steps, and the rows that it should have."""
+
+    def __init__(self, backend):
+        self.backend = backend
+        self.rows = {}
+        self._random = Random(1)
+        backend._db.set_options(SCALED_DOWN)
+        self.put(range(KEYS))
+        backend._db.flush()
+        self.put([0, KEYS - 1])
+        backend._db.compact_range(None, None)
+
+    def put(self, numbers):
+        batch = WriteBatch()
+        for number in numbers:
+            key = b"%04d" % number
+            self.rows[key] = self._random.randbytes(VALUE_BYTES)
+            batch.put("rows", key, self.rows[key])
+        self.backend.write(batch, Durability.ORDERED)
+
+    def put_anywhere(self):
+        self.put(self._random.sample(range(KEYS), 20))
+
+    def put_at_both_ends(self):
+        self.put([0, KEYS - 1])
+
+    def delete_ranges(self):
+        batch = WriteBatch()
+        for start in (100, KEYS - 300):
+            self.put(range(start, start + 110))
+            batch.delete_range("rows", b"%04d" % start, b"%04d" % (start + 110))
+            for number in range(start, start + 110):
+                del self.rows[b"%04d" % number]
+        self.backend.write(batch, Durability.ORDERED)
+
+    def last_level(self):
+        tables = self.backend._db.live_files()
+        last = max(table["level"] for table in tables)
+        return {(t["name"], t["size"]) for t in tables if t["level"] == last}
+
+    def merge_limit(self):
+        lines = max(self.backend.directory.glob("OPTIONS-*")).read_text().split()
+        return next(line for line in lines if line.startswith("max_compaction_bytes="))
+
+
+@pytest.fixture
+def store(tmp_path, monkeypatch):
+    monkeypatch.setattr(compaction, "COMPACT_BYTES", STEP_BYTES)
+    with closing(open_rocksdb(tmp_path)) as backend:
+        yield Store(backend)
+
+
+@pytest.mark.parametrize(
+    "write", [Store.put_anywhere, Store.put_at_both_ends, Store.delete_ranges]
+)
+def test_writes_do_not_widen_a_step(store, write, monkeypatch):
+    """New rows span all keys, so a plain merge of one range rewrites the whole store."""
+    room = []
+    monkeypatch.setattr(compaction, "check_room_for_copy", lambda _, n: room.append(n))
+    original = before = store.last_level()
+    assert len(original) > 30
+    write(store)
+    for _ in store.backend.compact():
+        rewritten = sum(size for _, size in before - store.last_level())
+        assert rewritten <= room[-1] <= 10 * STEP_BYTES
+        assert rewritten <= 5 * STEP_BYTES
+        before = store.last_level()
+        write(store)
+    assert not original & before
+    assert dict(contents(store.backend, ROWS)["rows"]) == store.rows
+
+
+def test_room_covers_an_older_table_that_spans_all_keys(store, monkeypatch):
+    """An ordinary merge may leave one just above the last level."""
+    monkeypatch.setattr(compaction, "check_room_for_copy", lambda _, n: room.append(n))
+    monkeypatch.setattr(ingest, "ROWS_MIN", 1)
+    room = []
+    store.put_anywhere()  # RocksDB ingests a table at the lowest level that is free.
+    before = store.last_level()
+    next(store.backend.compact())
+    rewritten = sum(size for _, size in before - store.last_level())
+    assert 10 * STEP_BYTES < rewritten <= room[-1]
+
+
+def test_ordinary_merges_keep_their_size(store):
+    ordinary = store.merge_limit()
+    steps = store.backend.compact()
+    next(steps)
+    assert store.merge_limit() == ordinary
+    with patch.object(store.backend, "_db", wraps=store.backend._db) as driver:
+        driver.compact_range.return_value = None  # The driver drops a merge's error.
+        with pytest.raises(StorageError, match="could not be defragmented"):
+            next(steps)
+    assert store.merge_limit() == ordinary
