@@ -501,13 +501,22 @@ class RocksdbBackend(Backend):
 
     def compact(self) -> Generator[None, None, None]:
         """See ``Backend.compact``; each step merges the rows of a few files."""
-        with self._maintaining("defragmented"):
-            self._cutoff.before_merge()
-            bounds = compaction.plan(self._db, self.directory)
-        for first, end in pairwise((None, *bounds, None)):
+        with ExitStack() as at_end:
             with self._maintaining("defragmented"):
-                compaction.merge(self._db, self.directory, first, end)
-            yield
+                self._cutoff.before_merge()
+                if compaction.needs_steps(self._db):
+                    at_end.callback(self._widen_merges)
+                    compaction.narrow_merges(self._db)
+                bounds = compaction.plan(self._db, self.directory)
+            for first, end in pairwise((None, *bounds, None)):
+                with self._maintaining("defragmented"):
+                    compaction.merge(self._db, self.directory, first, end)
+                yield
+
+    def _widen_merges(self) -> None:
+        # An option takes effect even if it cannot be saved, and reopening resets it.
+        with suppress(StorageError), self._maintaining("configured"):
+            compaction.widen_merges(self._db)
 
     @contextmanager
     def _maintaining(self, action: str) -> Iterator[None]:

@@ -7,8 +7,7 @@ neither starts without room. Driver errors propagate.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Container, Iterator
-from contextlib import contextmanager
+from collections.abc import Container
 from operator import itemgetter
 from pathlib import Path
 from typing import Any
@@ -26,6 +25,26 @@ ORDINARY_MERGE_BYTES = 25 * (64 << 20)
 Table = dict[str, Any]
 
 
+def needs_steps(db: rocksdict.Rdict) -> bool:
+    """Return whether the tables hold more than one step should merge."""
+    size: int = sum(table["size"] for table in db.live_files())
+    return size > COMPACT_BYTES
+
+
+def narrow_merges(db: rocksdict.Rdict) -> None:
+    """Make merges end a table once it overlaps ``COMPACT_BYTES`` of the next level.
+
+    RocksDB merges whole tables, and a table of new rows spans nearly all keys. Unless it
+    is cut on its way down, each step after a write would rewrite the whole store.
+    """
+    db.set_options({"max_compaction_bytes": str(COMPACT_BYTES)})
+
+
+def widen_merges(db: rocksdict.Rdict) -> None:
+    """Undo ``narrow_merges``, which would leave many small tables over time."""
+    db.set_options({"max_compaction_bytes": str(ORDINARY_MERGE_BYTES)})
+
+
 def plan(db: rocksdict.Rdict, directory: Path) -> list[bytes]:
     """Flush; return keys that split the last level into parts of ``COMPACT_BYTES``."""
     # Deletions that are still in memory must be merged with the files, too. The flush
@@ -36,8 +55,7 @@ def plan(db: rocksdict.Rdict, directory: Path) -> list[bytes]:
         sizes[table["level"]] += table["size"]
     below = min(filter(None, sizes), default=1)
     check_room_for_copy(directory, unflushed + sizes[0] + sizes[below])
-    with _narrow_tables(db):
-        db.flush()
+    db.flush()
     tables: list[Table] = db.live_files()
     last = max((table["level"] for table in tables), default=0)
     bounds: list[bytes] = []
@@ -57,20 +75,19 @@ def merge(
     """Rewrite the tables that overlap a range. Raises StorageError if that fails."""
     tables: list[Table] = db.live_files()
     check_room_for_copy(directory, _merged_bytes(tables, first, end))
-    names = _sizes(tables, first, end).keys()
-    with _narrow_tables(db):
-        _compact_range(db, first, end)
-    # Under that limit, RocksDB goes through the last level in parts, and stops early at
-    # a part whose tables are all new.
-    if left := _still_live(db, names):
-        resume_at = min(table["start_key"] for table in left)
-        _compact_range(db, max(resume_at, first or b""), end)
-    # The driver drops the error, but a merge that succeeds replaces every table.
-    if _still_live(db, names):
-        raise StorageError(
-            f"{directory} could not be defragmented, and its data is unchanged; see "
-            f"{directory / 'LOG'} for the cause"
-        )
+    # A table that starts earlier may have no key in the range, and is then skipped.
+    names = {table["name"] for table in tables if _starts_in(table, first, end)}
+    _compact_range(db, first, end)
+    # RocksDB goes through the last level in parts of ``max_compaction_bytes``, and stops
+    # early at a part whose tables are all new.
+    while left := _still_live(db, names):
+        _compact_range(db, min(table["start_key"] for table in left), end)
+        # The driver drops the error, but a merge that succeeds replaces a table.
+        if len(_still_live(db, names)) == len(left):
+            raise StorageError(
+                f"{directory} could not be defragmented, and its data is unchanged; see "
+                f"{directory / 'LOG'} for the cause"
+            )
 
 
 def _compact_range(db: rocksdict.Rdict, first: bytes | None, end: bytes | None) -> None:
@@ -79,21 +96,6 @@ def _compact_range(db: rocksdict.Rdict, first: bytes | None, end: bytes | None) 
         rocksdict.BottommostLevelCompaction.force_optimized()
     )
     db.compact_range(first, end, options)
-
-
-@contextmanager
-def _narrow_tables(db: rocksdict.Rdict) -> Iterator[None]:
-    """Make merges end a table once it overlaps ``COMPACT_BYTES`` of the next level.
-
-    RocksDB merges whole tables, and a table of new rows spans nearly all keys. Unless it
-    is cut on its way down, each step after a write would rewrite the whole store.
-    """
-    try:
-        # The option takes effect even if the call then fails to save it.
-        db.set_options({"max_compaction_bytes": str(COMPACT_BYTES)})
-        yield
-    finally:
-        db.set_options({"max_compaction_bytes": str(ORDINARY_MERGE_BYTES)})
 
 
 def _merged_bytes(tables: list[Table], first: bytes | None, end: bytes | None) -> int:
@@ -119,6 +121,11 @@ def _sizes(
         if (first is None or table["end_key"] > first)
         and (end is None or table["start_key"] < end)
     }
+
+
+def _starts_in(table: Table, first: bytes | None, end: bytes | None) -> bool:
+    start: bytes = table["start_key"]
+    return (first is None or start >= first) and (end is None or start < end)
 
 
 def _still_live(db: rocksdict.Rdict, names: Container[str]) -> list[Table]:

@@ -12,6 +12,7 @@
 - ``write`` holds the GIL, even during a stall or a sync; ``flush_wal`` does not. We
   therefore never let ``write`` itself sync or stall.
 - ``compact_range`` ignores errors.
+- ``set_options`` syncs files while it holds the GIL, so it must be rare.
 - Its wheels for macOS sync with ``fsync``, which leaves the data in the drive's cache.
 - A range delete whose end is before its start corrupts the open database.
 - The database stays locked while one of its iterators or snapshots exists, and none of

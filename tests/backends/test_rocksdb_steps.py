@@ -59,6 +59,13 @@ class Store:
                 del self.rows[b"%04d" % number]
         self.backend.write(batch, Durability.ORDERED)
 
+    def delete_the_middle(self):
+        batch = WriteBatch()
+        batch.delete_range("rows", b"1000", b"3000")
+        for number in range(1000, 3000):
+            del self.rows[b"%04d" % number]
+        self.backend.write(batch, Durability.ORDERED)
+
     def last_level(self):
         tables = self.backend._db.live_files()
         last = max(table["level"] for table in tables)
@@ -108,13 +115,56 @@ def test_room_covers_an_older_table_that_spans_all_keys(store, monkeypatch):
     assert 10 * STEP_BYTES < rewritten <= room[-1]
 
 
-def test_ordinary_merges_keep_their_size(store):
-    ordinary = store.merge_limit()
-    steps = store.backend.compact()
-    next(steps)
-    assert store.merge_limit() == ordinary
-    with patch.object(store.backend, "_db", wraps=store.backend._db) as driver:
+def finish(backend, steps):
+    list(steps)
+
+
+def abandon(backend, steps):
+    steps.close()
+
+
+def fail(backend, steps):
+    with patch.object(backend, "_db", wraps=backend._db) as driver:
         driver.compact_range.return_value = None  # The driver drops a merge's error.
         with pytest.raises(StorageError, match="could not be defragmented"):
             next(steps)
+
+
+@pytest.mark.parametrize("end", [finish, abandon, fail])
+def test_later_merges_have_their_ordinary_size(store, end):
+    ordinary = store.merge_limit()
+    steps = store.backend.compact()
+    next(steps)
+    assert store.merge_limit() != ordinary
+    end(store.backend, steps)
     assert store.merge_limit() == ordinary
+
+
+def test_steps_may_be_abandoned_after_closing(store):
+    ordinary = store.merge_limit()
+    steps = store.backend.compact()
+    next(steps)
+    store.backend.close()
+    steps.close()
+    with closing(open_rocksdb(store.backend.directory)):
+        assert store.merge_limit() == ordinary
+
+
+def test_small_store_keeps_its_options(tmp_path):
+    """Changing them pauses all threads."""
+    with closing(open_rocksdb(tmp_path)) as backend:
+        Store(backend)
+        saved = set(tmp_path.glob("OPTIONS-*"))
+        list(backend.compact())
+        assert set(tmp_path.glob("OPTIONS-*")) == saved
+
+
+@pytest.mark.parametrize("write", [Store.put_at_both_ends, Store.delete_the_middle])
+def test_table_without_a_key_in_the_range_is_no_failure(store, write):
+    """RocksDB skips it, although its first and last keys enclose the range."""
+    steps = store.backend.compact()
+    next(steps)
+    write(store)
+    store.backend._db.flush()
+    list(steps)
+    assert dict(contents(store.backend, ROWS)["rows"]) == store.rows
