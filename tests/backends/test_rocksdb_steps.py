@@ -132,6 +132,7 @@ def fail(backend, steps):
 
 @pytest.mark.parametrize("end", [finish, abandon, fail])
 def test_later_merges_have_their_ordinary_size(store, end):
+    """The limit lasts only as long as the defragmentation, however that ends."""
     ordinary = store.merge_limit()
     steps = store.backend.compact()
     next(steps)
@@ -141,6 +142,7 @@ def test_later_merges_have_their_ordinary_size(store, end):
 
 
 def test_steps_may_be_abandoned_after_closing(store):
+    """The limit cannot be undone then, so it must not outlast a restart."""
     ordinary = store.merge_limit()
     steps = store.backend.compact()
     next(steps)
