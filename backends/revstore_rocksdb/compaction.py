@@ -101,17 +101,17 @@ def _compact_range(db: rocksdict.Rdict, first: bytes | None, end: bytes | None) 
 def _merged_bytes(tables: list[Table], first: bytes | None, end: bytes | None) -> int:
     """Estimate how much a step rewrites, including the tables beside its range."""
     last = max((table["level"] for table in tables), default=0)
-    sizes = _sizes(tables, first, end)
+    sizes = _overlapping(tables, first, end)
     above = [t for t in tables if t["level"] == last - 1 and t["name"] in sizes]
     for table in above:  # An ordinary merge may have left it wide.
-        sizes |= _sizes(tables, table["start_key"], table["end_key"])
+        sizes |= _overlapping(tables, table["start_key"], table["end_key"])
     # A narrow table may reach beyond each end of the range.
     estimate = sum(sizes.values()) + 2 * COMPACT_BYTES
     total: int = sum(table["size"] for table in tables)
     return min(estimate, total)
 
 
-def _sizes(
+def _overlapping(
     tables: list[Table], first: bytes | None, end: bytes | None
 ) -> dict[str, int]:
     """Return the size of each table that overlaps a range, by name."""
