@@ -1,31 +1,47 @@
-"""The profiles follow the published sweeps, as docs/profiles.md says."""
+"""The profiles follow the published sweep, as docs/profiles.md says."""
 
 import pytest
 
 from revstore.config.profiles import PROFILES
 from revstore_bench.results import load
-from revstore_bench.verdict import choose
+from revstore_bench.verdict import TIE_BREAK_MIN, choose, lead_over
 from tests.support.repository import REPOSITORY
 
-SWEEPS = sorted(REPOSITORY.glob("docs/runs/backends*.parquet"))
+SWEEP = REPOSITORY / "docs/runs/backends.parquet"
 SIZES = ("20 MB", "200 MB", "2 GB")
 EVIDENCE = {
     "read-heavy": (("writes-0", "writes-1", "writes-5", "ranges"), SIZES),
-    "write-heavy": (("writes-100", "cold"), ("2 GB",)),
+    "write-heavy": (
+        ("small-cache", "small-cache-writes", "cold", "long-reader"),
+        ("2 GB",),
+    ),
     "kubernetes": (("kubernetes",), SIZES),
     "embedded": (("writes-20", "crash"), ("20 MB",)),
 }
 
 
+@pytest.fixture(scope="module")
+def results():
+    return {c.name: results for c, results in load([SWEEP]).comparisons()}
+
+
 @pytest.mark.parametrize("profile", PROFILES)
-def test_profile_uses_the_chosen_backend(profile):
+def test_profile_uses_the_chosen_backend(results, profile):
     """It has a lead, or wins a tie by a cost; an open tie is no evidence."""
     workloads, sizes = EVIDENCE[profile]
-    results = {c.name: results for c, results in load(SWEEPS).comparisons()}
     for name in (f"{workload} {size}" for workload in workloads for size in sizes):
         choice = choose(results[name])
         assert choice.cost or not choice.is_tie, name
         assert choice.subject == PROFILES[profile].settings["backend"], name
+
+
+@pytest.mark.parametrize("cost", ["disk_mb", "written"])
+def test_write_heavy_spares_the_disk(results, cost):
+    """LMDB overwrites faster, so these costs are the profile's reason for RocksDB."""
+    by_backend = {result.subject: result for result in results["writes-100 2 GB"]}
+    lead = lead_over(by_backend["rocksdb"], by_backend["lmdb"], metric=cost)
+    assert lead.value > TIE_BREAK_MIN
+    assert lead.low > 1
 
 
 def test_released_profiles_keep_their_backend():
