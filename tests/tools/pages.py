@@ -12,7 +12,9 @@ SLOW_START_S = 8
 """Delays background servers beyond ctl's default timeouts, as a busy machine can."""
 
 UNTIL_CTRL_C = """
-{command} >foreground.log 2>&1 &
+# Empty the log before the job starts, or grep may find the previous command's line.
+: >foreground.log
+{command} >>foreground.log 2>&1 &
 foreground=$!
 for attempt in $(seq 240); do
   grep -q {ready} foreground.log && break
