@@ -127,7 +127,10 @@ __getattr__, __dir__ = lazy_names(
 # Exit handlers run in reverse order, so handlers that are registered after
 # importing revstore can still use their stores.
 @atexit.register
-def _close_stores() -> None:
+def _prepare_exit() -> None:
     running = sys.modules.get("revstore.embedded.open_stores")
     if running is not None:
         running.close_all()
+    native = sys.modules.get("revstore.common.native")
+    if native is not None:
+        native.leave_hubs()

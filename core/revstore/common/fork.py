@@ -65,6 +65,8 @@ def _abandon_imports() -> None:
 
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_abandon_imports)
+    # The child's exit must not wait for threads that only the parent has.
+    os.register_at_fork(after_in_child=native.in_hub.clear)
     os.register_at_fork(after_in_child=_disable_all_in_child)
     # Register these separately, because servers written in C may only call the child's
     # hooks.

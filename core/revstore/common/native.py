@@ -29,8 +29,15 @@ __all__ = [
 
 T = TypeVar("T")
 
+HUB_WAIT_S = 10.0
+"""How long the exit waits for threads in their hubs; a plugin's greenlet may block one."""
+HUB_POLL_S = 0.001
+
 running: set[int] = set()
 """The ID by which the standard library knows each running ``Thread``."""
+in_hub: set[int] = set()
+"""The threads that run their gevent hub now, or are about to."""
+_is_exiting = False
 
 
 def is_green() -> bool:
@@ -115,7 +122,7 @@ class Thread(threading.Thread):
             if is_green():
                 from revstore.common.greenlets import destroy_hub
 
-                destroy_hub()
+                _enter_hub(destroy_hub)
 
     def join(self, timeout: float | None = None) -> None:
         if self._ended is None:
@@ -147,7 +154,31 @@ def finish_closes() -> None:
     if is_green():
         from revstore.common.greenlets import run_hub
 
-        run_hub()
+        _enter_hub(run_hub)
+
+
+def _enter_hub(work: Callable[[], None]) -> None:
+    """Call ``work``, which switches to this thread's hub, unless the program is exiting."""
+    # Register before the check, so that ``leave_hubs`` sees every thread that passes it.
+    in_hub.add(get_ident())
+    try:
+        if not _is_exiting:
+            work()
+    finally:
+        in_hub.discard(get_ident())
+
+
+def leave_hubs() -> None:
+    """At exit, wait until our threads have left their hubs, and keep them out.
+
+    CPython ends a daemon thread by unwinding its stack. A hub is a greenlet, whose stack
+    cannot be unwound, so the process would crash.
+    """
+    global _is_exiting
+    _is_exiting = True
+    deadline = monotonic() + HUB_WAIT_S
+    while in_hub and monotonic() < deadline:
+        sleep(HUB_POLL_S)
 
 
 def check_threads() -> None:

@@ -43,6 +43,41 @@ for call in (
     except revstore.RevstoreError as error:
         print(error)
 """
+EXIT_BESIDE_HUB = """
+from gevent import monkey
+monkey.patch_all()
+import atexit, sys, gevent
+
+@atexit.register  # Before the import, so that it runs after revstore's handlers.
+def report():
+    print(*events)
+    start(lambda: events.append("late")).join()
+    print(*events)
+
+from revstore.common import native
+
+events = []
+entered = native.Event()
+
+def linger():
+    events.append("entered")
+    entered.set()
+    native.sleep(0.5)
+    events.append("left")
+
+def start(callback):
+    def run():
+        gevent.get_hub().loop.run_callback(callback)
+        if sys.argv[1] == "running":
+            native.finish_closes()
+
+    thread = native.Thread(target=run, daemon=True)
+    thread.start()
+    return thread
+
+start(linger)
+entered.wait()
+"""
 
 
 @pytest.fixture(scope="module")
@@ -70,6 +105,13 @@ def test_plugins_that_gevent_breaks_are_refused(tmp_path):
     threaded, grpcio = run_python("-c", REFUSALS, cwd=tmp_path).splitlines()
     assert threaded.startswith("gevent has made a plugin's thread 'helper'")
     assert "does not work under gevent" in grpcio
+
+
+@pytest.mark.parametrize("thread", ["running", "ending"])
+def test_no_thread_is_in_its_hub_at_exit(thread):
+    """The exit waits for a thread that is in its hub, and no other enters one."""
+    output = run_python("-c", EXIT_BESIDE_HUB, thread, check_stderr=True)
+    assert output.splitlines() == ["entered left", "entered left"]
 
 
 def test_eventlet_is_refused(tmp_path, monkeypatch):
