@@ -1,4 +1,4 @@
-"""The last release, as a program that can run beside this one."""
+"""Earlier releases, as programs that can run beside this one."""
 
 from __future__ import annotations
 
@@ -14,7 +14,9 @@ import pytest
 from tests.support.process import REVSTORE, run_command
 from tests.support.repository import REPOSITORY
 
-RELEASE = "c02c13a8"
+RELEASE = "e396f682"
+LEGACY_RELEASE = "c02c13a8"
+"""0.4.0, the last release that applies log entries by the legacy rules."""
 ROOTS = ("core", "plugins", "backends", "transports")
 FIND_PACKAGES = (
     "import importlib.util, sys\n"

@@ -11,7 +11,7 @@ from tests.etcd.agreement.traffic import Traffic
 from tests.support import etcd
 from tests.support.cluster import Cluster
 from tests.support.process import REVSTORE, run_command, wait_for
-from tests.support.releases import last_release
+from tests.support.releases import LEGACY_RELEASE, release
 from tests.support.requests.random_logged import ROLES, USERS
 from tests.support.servers.backups import backup_of
 from tests.support.servers.mixed_cluster import ETCD, NEEDS_ETCD, MixedCluster
@@ -100,7 +100,8 @@ def test_new_member_agrees_with_a_legacy_replay(tmp_path):
                 traffic.call(
                     founder, "Auth/RoleGrantPermission", name=ROLES[0], perm=perm
                 )
-            traffic.join(cluster, "b", "lmdb", last_release(tmp_path / "release"))
+            old_program = release(LEGACY_RELEASE, tmp_path / "release")
+            traffic.join(cluster, "b", "lmdb", old_program)
             heir = cluster.members["b"]
         cluster.kill()
         del cluster.members["a"]

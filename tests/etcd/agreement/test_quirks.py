@@ -10,7 +10,7 @@ import revstore
 from tests.etcd.agreement.traffic import Traffic
 from tests.support.differential.harness import get_seed
 from tests.support.process import wait_for
-from tests.support.releases import last_release
+from tests.support.releases import LEGACY_RELEASE, release
 from tests.support.requests.random_logged import PASSWORD
 from tests.support.servers.mixed_cluster import ETCD, NEEDS_ETCD, MixedCluster
 
@@ -133,7 +133,7 @@ def test_etcd_joins_an_upgraded_cluster(tmp_path):
     """etcd gets the state that the legacy rules gave, instead of replaying their log."""
     with MixedCluster(tmp_path, ("lmdb",), *FLAGS) as cluster:
         member = cluster.members["a"]
-        member.command = [*last_release(tmp_path / "release"), *member.command[1:]]
+        member.command[:1] = release(LEGACY_RELEASE, tmp_path / "release")
         cluster.start()
         with Traffic([member], 1) as traffic:
             traffic.enable_auth()

@@ -11,7 +11,7 @@ from tests.etcd.agreement.traffic import Traffic
 from tests.support.cluster import Cluster
 from tests.support.differential.harness import get_seed
 from tests.support.process import REVSTORE
-from tests.support.releases import last_release
+from tests.support.releases import LEGACY_RELEASE, release
 from tests.support.requests.random_logged import WEIGHTS
 from tests.support.servers.mixed_cluster import ETCD, NEEDS_ETCD, MixedCluster
 
@@ -81,7 +81,7 @@ def test_members_agree_through_an_upgrade(tmp_path, tokens, peers, long_run):
 
     Each member is killed, so the new release replays its log and what it has missed.
     """
-    old_program = last_release(tmp_path / "release")
+    old_program = release(LEGACY_RELEASE, tmp_path / "release")
     options = (*flags(tokens, tmp_path), f"--peer-transport={peers}")
     with Cluster(tmp_path, ("lmdb", "rocksdb", "memory"), options) as cluster:
         members = list(cluster.members.values())

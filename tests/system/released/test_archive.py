@@ -11,7 +11,7 @@ from revstore_archive import catalog, merging
 from revstore_archive.objects import FORMAT
 from revstore_archive.plugin import open_history
 from revstore_archive.times import parse_time
-from tests.support.releases import last_release
+from tests.support.releases import LEGACY_RELEASE, release
 from tests.support.stores.archives import (
     open_store,
     restored_state,
@@ -62,11 +62,11 @@ def test_stored_archive_replays_identically(path, tmp_path, monkeypatch):
 
 
 @pytest.mark.slow
-def test_last_release_refuses_entries_under_etcds_rules(tmp_path):
+def test_legacy_release_refuses_entries_under_etcds_rules(tmp_path):
     """It would replay them to other users and leases."""
     write_objects(load(ARCHIVES / "format-3-plain.json.gz"), tmp_path / "archive")
     restore = ("restore", f"file://{tmp_path}/archive", f"--data-dir={tmp_path}/data")
-    command = [*last_release(tmp_path / "release"), *restore]
+    command = [*release(LEGACY_RELEASE, tmp_path / "release"), *restore]
     result = subprocess.run(command, capture_output=True, text=True)
     assert result.returncode != 0
     assert "upgrade revstore" in result.stderr
