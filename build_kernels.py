@@ -5,17 +5,21 @@
 
 An installation gets all kernels or none. REVSTORE_KERNELS=0 builds none, and
 REVSTORE_KERNELS=required turns a failure into an error.
+Builds that name one directory in REVSTORE_BUILD_CACHE reuse each other's results.
 """
 
 from __future__ import annotations
 
 import os
 import shlex
+import shutil
 import subprocess
 import sys
 import sysconfig
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
+from functools import cache
+from hashlib import sha256
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -27,6 +31,8 @@ ROOT = Path(__file__).resolve().parent
 FOLDERS = [ROOT / name for name in ("core", "plugins", "backends", "transports")]
 HEADERS = ROOT / "core" / "revstore" / "common"
 SUFFIX = sysconfig.get_config_var("EXT_SUFFIX")
+# Python's lists keep their bounds checks; only ``spans`` has raw pointers.
+CYTHON = (sys.executable, "-m", "cython", "-3", "-X", "cdivision=True")
 OPTIMIZED = ("-O2", "-g0", "-DNDEBUG")
 SANITIZED = (
     *("-O0", "-g", "-fno-omit-frame-pointer"),
@@ -70,8 +76,7 @@ class KernelsHook(BuildHookInterface[Any]):
 def build(output: Path | None, flags: Sequence[str] = OPTIMIZED) -> list[Path]:
     """Compile the outdated kernels below ``output``, or beside their sources."""
     sources = _sources(output)
-    shared = [path for folder in FOLDERS for path in folder.rglob("*.pxd")]
-    shared += [*HEADERS.glob("*.h"), Path(__file__).resolve()]
+    shared = _shared_sources()
     # ``kernels.status`` compares this list with the sources. Wheels have neither.
     record = (output or FOLDERS[0]) / f"revstore/common/spans_kernel{SUFFIX}.sources"
     lines = {path: _describe(path, record) for path in [*shared, *sources.values()]}
@@ -99,6 +104,12 @@ def _sources(output: Path | None) -> dict[Path, Path]:
     }
 
 
+def _shared_sources() -> list[Path]:
+    """Return the files that every kernel depends on."""
+    declarations = [path for folder in FOLDERS for path in folder.rglob("*.pxd")]
+    return sorted([*declarations, *HEADERS.glob("*.h"), Path(__file__).resolve()])
+
+
 def _describe(source: Path, record: Path) -> bytes:
     """Return a source's CRC, and its path relative to the record's directory."""
     name = os.fsencode(os.path.relpath(source, record.parent))
@@ -107,20 +118,56 @@ def _describe(source: Path, record: Path) -> bytes:
 
 def _compile(source: Path, module: Path, flags: Sequence[str]) -> None:
     module.parent.mkdir(parents=True, exist_ok=True)
-    link = shlex.split(sysconfig.get_config_var("LDSHARED") or "cc -shared")
-    link[:1] = shlex.split(os.environ.get("CC", link[0]))
+    # Relative names let a copy of the sources, such as the sdist, find the results.
+    inputs = [
+        (path.relative_to(ROOT).as_posix(), path.read_bytes())
+        for path in (source, *_shared_sources())
+    ]
     with TemporaryDirectory(dir=module.parent) as scratch:
         code, draft = Path(scratch, f"{source.stem}.c"), Path(scratch, module.name)
-        # Python's lists keep their bounds checks; only ``spans`` has raw pointers.
-        cython = [sys.executable, "-m", "cython", "-3", "-X", "cdivision=True"]
-        cython += [f"-I{folder}" for folder in FOLDERS]
-        subprocess.run([*cython, source, "-o", code], check=True)
-        link += [*flags, "-fPIC", "-fwrapv", "-fno-strict-aliasing"]
-        link += [f"-I{HEADERS}", f"-I{sysconfig.get_path('include')}"]
-        link += shlex.split(os.environ.get("ARCHFLAGS", ""))
-        subprocess.run([*link, code, "-o", draft], check=True)
+        includes = [f"-I{folder}" for folder in FOLDERS]
+        _run_cached(CYTHON, [*includes, source], code, inputs)
+        compiler = _compiler(flags)
+        c_inputs = [*inputs, code.read_bytes(), compiler, sys.version]
+        _run_cached(compiler, [f"-I{HEADERS}", code], draft, c_inputs)
         # A running process may have the old file mapped.
         draft.replace(module)
+
+
+def _compiler(flags: Sequence[str]) -> tuple[str, ...]:
+    """Return the command that turns C into a module for this Python."""
+    command = shlex.split(sysconfig.get_config_var("LDSHARED") or "cc -shared")
+    command[:1] = shlex.split(os.environ.get("CC", command[0]))
+    command += [*flags, "-fPIC", "-fwrapv", "-fno-strict-aliasing"]
+    command += [f"-I{sysconfig.get_path('include')}"]
+    command += shlex.split(os.environ.get("ARCHFLAGS", ""))
+    return tuple(command)
+
+
+def _run_cached(
+    tool: tuple[str, ...], arguments: Sequence[str | Path], output: Path, inputs: object
+) -> None:
+    """Make ``output`` with a tool, or copy what it made from the same ``inputs``."""
+    command = [*tool, *arguments, "-o", output]
+    directory = os.environ.get("REVSTORE_BUILD_CACHE")
+    if not directory:
+        subprocess.run(command, check=True)
+        return
+    key = sha256(repr((_version(tool), inputs)).encode()).hexdigest()
+    entry = Path(directory, f"{key}-{output.name}")
+    if entry.exists():
+        shutil.copy(entry, output)
+        return
+    subprocess.run(command, check=True)
+    entry.parent.mkdir(parents=True, exist_ok=True)
+    # A concurrent build must not see half of an entry.
+    with TemporaryDirectory(dir=directory) as scratch:
+        Path(shutil.copy(output, scratch)).replace(entry)
+
+
+@cache
+def _version(tool: tuple[str, ...]) -> bytes:
+    return subprocess.check_output([*tool, "--version"], stderr=subprocess.STDOUT)
 
 
 if __name__ == "__main__":
