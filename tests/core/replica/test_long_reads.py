@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable
+from math import ceil
 
 import pytest
 
@@ -11,11 +12,14 @@ from revstore import errors
 from revstore.common.steps import Steps, off_loop
 from revstore.errors import StorageError
 from revstore.interfaces.transport_tools import INTERNAL_ERROR
-from revstore.replica.long_reads import STARTED_MAX, TURN_S, LongReads
+from revstore.replica.long_reads import SHORT_TURNS, STARTED_MAX, TURN_S, LongReads
 from revstore.replica.scheduler import SLICE_S, Scheduler
 from tests.support.clock import ManualClock
 
 TURN_STEPS = round(TURN_S / SLICE_S)
+FIRST_STEPS, SECOND_STEPS = (ceil(turn_s / SLICE_S) for turn_s, _ in SHORT_TURNS)
+SHORT_STEPS = FIRST_STEPS + SECOND_STEPS + 1
+"""Enough for both short turns, however their sums are rounded."""
 
 
 class FakeLoop:
@@ -82,20 +86,55 @@ def test_steps_per_iteration(loop: FakeLoop) -> None:
 
 
 def test_fifo_within_turn(loop: FakeLoop) -> None:
-    """Reads that fit in one turn run in arrival order."""
-    for name in "ab":
+    """After their short turns, reads that fit in one turn run in arrival order."""
+    for name in "abc":
         loop.read(name, TURN_STEPS)
+    while not loop.results:
+        loop.iterate()
+    assert max(loop.steps.count("b"), loop.steps.count("c")) <= SHORT_STEPS
     loop.drain()
-    assert loop.steps == ["a"] * TURN_STEPS + ["b"] * TURN_STEPS
+    assert loop.results == ["a", "b", "c"]
 
 
 def test_long_read_is_preempted(loop: FakeLoop) -> None:
-    """A long read yields to others after its turn."""
-    loop.read("long", 100 * TURN_STEPS)
-    loop.read("short", 2)
-    for _ in range(TURN_STEPS + 2):
+    """A very long read yields to other long ones after its turn."""
+    loop.read("very long", 100 * TURN_STEPS)
+    loop.read("long", TURN_STEPS)
+    for _ in range(3 * TURN_STEPS):
+        loop.iterate()
+    assert loop.results == ["long"]
+
+
+@pytest.mark.parametrize(
+    ("long_count", "steps"),
+    [(1, 2), (STARTED_MAX, 2), (STARTED_MAX, SECOND_STEPS), (3 * STARTED_MAX, 2)],
+)
+def test_short_read_passes_long_ones(
+    loop: FakeLoop, long_count: int, steps: int
+) -> None:
+    """The wait of a short read depends on its own length, not on the long reads."""
+    for _ in range(long_count):
+        loop.read("long", 100 * TURN_STEPS)
+    while len(loop.steps) < 3 * long_count * SHORT_STEPS:
+        loop.iterate()
+    loop.steps.clear()
+    loop.read("short", steps)
+    while not loop.results:
         loop.iterate()
     assert loop.results == ["short"]
+    assert len(loop.steps) <= 3 * steps
+
+
+def test_short_reads_do_not_starve_a_long_one(loop: FakeLoop) -> None:
+    """A long read gets half of the time while short ones keep arriving."""
+    loop.read("long", 2 * TURN_STEPS)
+    while "long" not in loop.results:
+        if len(loop.steps) >= SHORT_STEPS:
+            loop.read("short", 1)
+            loop.read("short", 1)
+        loop.iterate()
+        assert len(loop.steps) <= 4 * TURN_STEPS
+    assert loop.results.count("short") > TURN_STEPS
 
 
 def test_cancellation(loop: FakeLoop) -> None:
@@ -152,12 +191,18 @@ def test_reads_pass_a_job(loop: FakeLoop) -> None:
     assert loop.results.count("job") == 2 * STARTED_MAX + 1
 
 
-def test_concurrency_limit(loop: FakeLoop) -> None:
-    """Reads beyond the limit start only as earlier ones finish."""
-    for number in range(2 * STARTED_MAX):
-        loop.read(f"{number}", 2 * TURN_STEPS)
+@pytest.mark.slow
+def test_concurrency_limits(loop: FakeLoop) -> None:
+    """The more work the unfinished reads have done, the fewer of them there are."""
+    (_, first_max), (_, second_max) = SHORT_TURNS
+    for number in range(2 * first_max):
+        loop.read(f"{number}", 8 * TURN_STEPS)
     while not loop.results:
         loop.iterate()
-    assert len(set(loop.steps)) == STARTED_MAX
+    progress = Counter(loop.steps).values()
+    assert len(progress) == first_max
+    assert sum(steps > FIRST_STEPS for steps in progress) == second_max
+    assert sum(steps > SHORT_STEPS for steps in progress) == STARTED_MAX
+    loop.canceled = True
     loop.drain()
-    assert len(loop.results) == 2 * STARTED_MAX
+    assert len(loop.closed) == first_max
