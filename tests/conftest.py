@@ -16,6 +16,7 @@ from typing import Any
 import hypothesis
 import pytest
 
+from tests.support.sampling import mark_cases
 from tests.support.virtual_loop import VirtualLoop
 
 pytest_plugins = ["revstore.testing"]
@@ -63,10 +64,13 @@ def pytest_collection():
         gc.enable()
 
 
-def pytest_itemcollected(item):
-    """Mark the tests that do more with ``--long``, so that the soak misses none."""
-    if "long_run" in getattr(item, "fixturenames", ()):
-        item.add_marker("soak")
+@pytest.hookimpl(wrapper=True)
+def pytest_pycollect_makeitem(collector):
+    """Sample each test while all its cases are there, whichever were asked for."""
+    cases = yield
+    if isinstance(cases, list) and cases:
+        mark_cases(cases, collector.config.getoption("--long"))
+    return cases
 
 
 def pytest_sessionfinish():

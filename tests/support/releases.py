@@ -17,6 +17,8 @@ from tests.support.repository import REPOSITORY
 RELEASE = "e396f682"
 LEGACY_RELEASE = "c02c13a8"
 """0.4.0, the last release that applies log entries by the legacy rules."""
+UPGRADABLE = (RELEASE, LEGACY_RELEASE)
+"""The releases from which the tests upgrade a running cluster."""
 ROOTS = ("core", "plugins", "backends", "transports")
 FIND_PACKAGES = (
     "import importlib.util, sys\n"
@@ -24,15 +26,13 @@ FIND_PACKAGES = (
 )
 
 
-def last_release(source: Path) -> list[str]:
-    """Return ``REVSTORE_PREVIOUS``, or a command for the release unpacked in ``source``."""
-    if program := os.environ.get("REVSTORE_PREVIOUS"):
-        return [program]
-    return release(RELEASE, source)
-
-
 def release(commit: str, source: Path) -> list[str]:
-    """Unpack a release into ``source``, and return a command that runs it."""
+    """Unpack a release into ``source``, and return a command that runs it.
+
+    ``REVSTORE_PREVIOUS`` can name an installed program for the last release.
+    """
+    if commit == RELEASE and (program := os.environ.get("REVSTORE_PREVIOUS")):
+        return [program]
     command = ["git", "archive", commit, *ROOTS]
     result = subprocess.run(command, cwd=REPOSITORY, capture_output=True, check=False)
     if result.returncode:

@@ -7,7 +7,7 @@ import pytest
 from tests.support.cluster import Cluster
 from tests.support.etcd import tool
 from tests.support.process import run_command
-from tests.support.releases import last_release
+from tests.support.releases import UPGRADABLE, release
 from tests.support.servers.content import Api, fill
 from tests.support.servers.digests import (
     FREQUENT,
@@ -81,13 +81,13 @@ def test_beside_etcd_with_a_bumped_revision(tmp_path):
         wait_for_report(learner, "b")
 
 
-def test_beside_the_last_release(tmp_path, long_run):
+@pytest.mark.long
+@pytest.mark.parametrize("commit", UPGRADABLE)
+def test_beside_an_earlier_release(tmp_path, commit):
     """During a rolling upgrade, the new member reports a difference."""
-    if not long_run:
-        pytest.skip("needs --long")
     with Cluster(tmp_path, ["lmdb", "lmdb"]) as cluster:
         old, new = cluster.members.values()
-        old.command = [*last_release(tmp_path / "release"), *old.command[1:]]
+        old.command = [*release(commit, tmp_path / "release"), *old.command[1:]]
         new.command = cluster.command(new, FREQUENT)
         cluster.start()
         cluster.ctl("put", "key", "right")

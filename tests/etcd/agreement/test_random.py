@@ -11,7 +11,7 @@ from tests.etcd.agreement.traffic import Traffic
 from tests.support.cluster import Cluster
 from tests.support.differential.harness import get_seed
 from tests.support.process import REVSTORE
-from tests.support.releases import LEGACY_RELEASE, release
+from tests.support.releases import LEGACY_RELEASE, RELEASE, UPGRADABLE, release
 from tests.support.requests.random_logged import WEIGHTS
 from tests.support.servers.mixed_cluster import ETCD, NEEDS_ETCD, MixedCluster
 
@@ -75,13 +75,15 @@ def test_members_agree_with_etcd(tmp_path, tokens, long_run):
             check_run(traffic, long_run)
 
 
+@pytest.mark.sample(f"{LEGACY_RELEASE}-simple-tcp", f"{RELEASE}-signed-etcd")
 @pytest.mark.parametrize(("tokens", "peers"), [("simple", "tcp"), ("signed", "etcd")])
-def test_members_agree_through_an_upgrade(tmp_path, tokens, peers, long_run):
-    """The states stay equal, and etcd's rules take over after the last member.
+@pytest.mark.parametrize("commit", UPGRADABLE)
+def test_members_agree_through_an_upgrade(tmp_path, commit, tokens, peers, long_run):
+    """The states stay equal, and etcd's rules take over after the last legacy member.
 
     Each member is killed, so the new release replays its log and what it has missed.
     """
-    old_program = release(LEGACY_RELEASE, tmp_path / "release")
+    old_program = release(commit, tmp_path / "release")
     options = (*flags(tokens, tmp_path), f"--peer-transport={peers}")
     with Cluster(tmp_path, ("lmdb", "rocksdb", "memory"), options) as cluster:
         members = list(cluster.members.values())
@@ -96,7 +98,8 @@ def test_members_agree_through_an_upgrade(tmp_path, tokens, peers, long_run):
                 traffic.send(ROUND_REQUESTS // 3)
                 member.kill()
                 traffic.send(ROUND_REQUESTS // 3, others)
-                assert not any(SWITCHED in each.log_text for each in members)
+                if commit == LEGACY_RELEASE:
+                    assert not any(SWITCHED in each.log_text for each in members)
                 member.command = cluster.command(member)
                 member.start()
                 for number in range(LONG_ROUNDS // 3 if long_run else 1):
@@ -104,5 +107,6 @@ def test_members_agree_through_an_upgrade(tmp_path, tokens, peers, long_run):
                     traffic.send(ROUND_REQUESTS)
                     traffic.check_agreement()
             for member in members:
-                member.wait_for_log(lambda text: SWITCHED in text or None, 60)
+                if commit == LEGACY_RELEASE:
+                    member.wait_for_log(lambda text: SWITCHED in text or None, 60)
             check_run(traffic, long_run)

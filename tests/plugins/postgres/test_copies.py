@@ -17,7 +17,7 @@ from revstore_postgres.temporary import find_programs
 from tests.plugins.postgres.support import lost_marks
 from tests.support.cluster import MemberProcess
 from tests.support.process import REVSTORE, wait_for
-from tests.support.releases import RELEASE, release
+from tests.support.releases import RELEASE, UPGRADABLE, release
 from tests.support.servers.postgres import (
     PostgresCluster,
     connect,
@@ -113,7 +113,8 @@ def test_copy_is_independent(kind, older, tmp_path, request, long_run):
         assert {leader, follower, newcomer} <= set(cluster.running())
 
 
-@pytest.mark.parametrize("commit", [BEFORE_ORIGINS, RELEASE])
+@pytest.mark.sample(RELEASE)
+@pytest.mark.parametrize("commit", [BEFORE_ORIGINS, *UPGRADABLE])
 def test_rolling_upgrade(cluster: PostgresCluster, commit, tmp_path):
     """Both releases serve side by side, with a leader from either, and lose nothing."""
     old_program = release(commit, tmp_path / "release")

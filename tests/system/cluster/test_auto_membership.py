@@ -7,7 +7,7 @@ import shutil
 import pytest
 
 from tests.support.cluster import Cluster, MemberProcess, free_host
-from tests.support.releases import last_release
+from tests.support.releases import UPGRADABLE, release
 
 pytestmark = [pytest.mark.etcd, pytest.mark.slow]
 
@@ -111,11 +111,11 @@ def test_forcing_once(tmp_path):
             assert "refusing a member" not in member.log_text
 
 
-def test_adoption_in_a_rolling_upgrade(tmp_path, long_run):
-    """The last release's members keep their seats, despite lost disks and stale flags."""
-    if not long_run:
-        pytest.skip("needs --long")
-    old_program = last_release(tmp_path / "release")
+@pytest.mark.long
+@pytest.mark.parametrize("commit", UPGRADABLE)
+def test_adoption_in_a_rolling_upgrade(tmp_path, commit):
+    """Members of a release keep their seats, despite lost disks and stale flags."""
+    old_program = release(commit, tmp_path / "release")
     with Cluster(tmp_path, ("lmdb",) * 3) as cluster:
         for member in cluster.members.values():
             member.command[:1] = old_program

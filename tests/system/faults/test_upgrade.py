@@ -1,4 +1,4 @@
-"""A rolling upgrade from the last release, under load."""
+"""A rolling upgrade from an earlier release, under load."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import revstore
 from tests.support.cluster import Cluster, MemberProcess
 from tests.support.faults.load import Load
 from tests.support.faults.verify import verify_history
-from tests.support.releases import last_release
+from tests.support.releases import RELEASE, UPGRADABLE, release
 
 pytestmark = [pytest.mark.etcd, pytest.mark.slow, pytest.mark.timeout(900)]
 
@@ -48,12 +48,14 @@ async def upgrade_under_load(
         await load.close()
 
 
+@pytest.mark.sample(f"{RELEASE}-*")
 @pytest.mark.parametrize("leader_turn", ["first", "last"])
+@pytest.mark.parametrize("commit", UPGRADABLE)
 def test_upgrade_loses_nothing(
-    tmp_path: Path, leader_turn: str, long_run: bool
+    tmp_path: Path, commit: str, leader_turn: str, long_run: bool
 ) -> None:
     """No write, event or lease is lost, whichever release leads the mixed cluster."""
-    old_program = last_release(tmp_path / "release")
+    old_program = release(commit, tmp_path / "release")
     with Cluster(tmp_path, flags=FLAGS) as cluster:
         members = list(cluster.members.values())
         for member in members:
