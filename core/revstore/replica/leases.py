@@ -6,15 +6,14 @@ Invariants:
    Otherwise a stalled, deposed leader could revoke leases that its successor has
    renewed (etcd #15247). The confirmation also waits for earlier grants to be applied.
 2. Revocations are proposed like other requests, but never forwarded to another leader.
-3. A renewal succeeds only if the lease still exists afterwards.
+3. A renewal succeeds only if the lease still exists afterwards, and reports TTL 0 only
+   if it is gone. A client may then reuse its ID or its keys, as with etcd.
 4. Leases age only between confirmations that follow each other closely (``LeaseClock``).
    This covers every kind of outage, with any consensus plugin: a paused process, a
    blocked loop, a lost quorum or database, and entries that cannot be applied.
 """
 
 from __future__ import annotations
-
-from collections.abc import Callable
 
 from revstore import errors
 from revstore.common import logs
@@ -68,6 +67,8 @@ class Leases:
         self._confirming = False
         self._waiting: dict[OnFinished, None] = {}
         """Callbacks that wait for a confirmation."""
+        self._late_renewals: dict[int, list[OnResponse]] = {}
+        """Renewals that wait for the revocation of their lease, by its ID."""
         self._response = rpc_pb2.LeaseKeepAliveResponse()
         """Reused, because creating a message takes longer than the renewal."""
 
@@ -92,6 +93,8 @@ class Leases:
         waiting, self._waiting = self._waiting, {}
         for done in waiting:
             done(errors.LEADER_CHANGED)
+        for lease_id in list(self._late_renewals):
+            self._answer_late_renewals(lease_id, errors.LEADER_CHANGED)
 
     def _confirm(self, done: OnFinished) -> None:
         def on_read(error: ApiError | None) -> None:
@@ -113,23 +116,27 @@ class Leases:
         if error is not None or not replica.is_leader or replica.stopped:
             return
         for lease in replica.lessor.expired():
-            request = rpc_pb2.LeaseRevokeRequest(ID=lease)
-            done = self._on_revoked(lease)
-            proposer.propose_as_leader(Tag.LEASE_REVOKE, request, done)
+            self._revoke(lease)
         if checkpoints := replica.lessor.checkpoints():
             checkpoint = rpc_pb2.LeaseCheckpointRequest(checkpoints=checkpoints)
             proposer.propose_as_leader(Tag.LEASE_CHECKPOINT, checkpoint, lambda _: None)
 
-    def _on_revoked(self, lease: int) -> Callable[[ApplyResult | ApiError], None]:
+    def _revoke(self, lease: int) -> None:
         def done(result: ApplyResult | ApiError) -> None:
-            if isinstance(result, ApiError):
+            if isinstance(result, ApiError) and result != errors.LEASE_NOT_FOUND:
                 self._replica.lessor.revoke_failed(lease)
-                if result != errors.LEASE_NOT_FOUND:
-                    LOG.warn("lease revoke failed", lease=lease, error=result.message)
+                LOG.warn("lease revoke failed", lease=lease, error=result.message)
+                self._answer_late_renewals(lease, result)
             else:
+                self._answer_late_renewals(lease, self._encode_renewal(lease, 0))
                 self._replica.shell.schedule(self._revoke_next)
 
-        return done
+        request = rpc_pb2.LeaseRevokeRequest(ID=lease)
+        self._proposer.propose_as_leader(Tag.LEASE_REVOKE, request, done)
+
+    def _answer_late_renewals(self, lease_id: int, answer: bytes | ApiError) -> None:
+        for respond in self._late_renewals.pop(lease_id, ()):
+            respond(answer)
 
     def _revoke_next(self) -> None:
         if not self._replica.stopped:
@@ -156,13 +163,25 @@ class Leases:
                 respond(outcome)
             elif lessor.is_primary:
                 lessor.clock.confirm()
-                respond(self._renewal_response(lease_id))
+                self._finish_renewal(lease_id, respond)
             else:
                 # We lost leadership in the meantime. The lessor would return TTL 0,
                 # and the client would conclude that its lease has expired.
                 respond(errors.LEADER_CHANGED)
 
         self._confirm(on_confirmed)
+
+    def _finish_renewal(self, lease_id: int, respond: OnResponse) -> None:
+        """Respond to a renewal, after this member has confirmed its leadership."""
+        lessor = self._replica.lessor
+        ttl = lessor.renew(lease_id)
+        if ttl or lease_id not in lessor:
+            respond(self._encode_renewal(lease_id, ttl))
+            return
+        self._late_renewals.setdefault(lease_id, []).append(respond)
+        # Other renewals on its stream wait too, so it does not queue for its turn.
+        if lessor.maybe_begin_revoking(lease_id):
+            self._revoke(lease_id)
 
     def renew_now(self, lease_id: int) -> bytes | None:
         """Renew a lease inline, or return None if a Raft round trip is needed."""
@@ -172,12 +191,15 @@ class Leases:
             and self._reads.can_serve_now()
             and not lessor.must_checkpoint(lease_id)
         ):
-            return self._renewal_response(lease_id, lessor.clock.confirm())
+            ttl = lessor.renew(lease_id, lessor.clock.confirm())
+            if ttl or lease_id not in lessor:
+                return self._encode_renewal(lease_id, ttl)
         return None
 
-    def _renewal_response(self, lease_id: int, now: float | None = None) -> bytes:
+    def _encode_renewal(self, lease_id: int, ttl: int) -> bytes:
         response = self._response
-        response.ID, response.TTL = lease_id, self._replica.lessor.renew(lease_id, now)
+        response.ID = lease_id
+        response.TTL = ttl
         return response.SerializeToString()
 
     def time_to_live(

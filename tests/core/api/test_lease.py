@@ -104,12 +104,13 @@ def test_revoked_lease_is_not_renewed(member: FakeMember) -> None:
 
 
 def test_expired_lease_is_not_renewed(member: FakeMember) -> None:
-    """Renewing an expired lease returns TTL 0, even before it is revoked."""
+    """Renewing an expired lease returns TTL 0 once it is revoked, as in etcd."""
     grant(member, 10, 1)
     member.clock.time += 10
     stream = open_keep_alive(member)
     renew(stream, 1)
     assert receive(stream) == [(1, 1, 0)]
+    grant(member, 10, 1)
 
 
 def test_no_renewal_without_leadership(member: FakeMember) -> None:

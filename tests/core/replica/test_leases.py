@@ -71,6 +71,40 @@ def test_unknown_lease(cluster: VirtualCluster) -> None:
     assert client.responses() == [(UNKNOWN, 0)]
 
 
+def expire_unnoticed(cluster: VirtualCluster) -> None:
+    """Let the lease expire between two ticks."""
+    grant(cluster["a"])
+    cluster["a"].replica.lessor.shorten({LEASE: 0})
+
+
+@pytest.mark.parametrize("name", ["a", "b"])
+def test_late_renewal_waits_for_the_revocation(cluster: VirtualCluster, name) -> None:
+    """A client that is told TTL 0 can use the ID again, and will not lose that lease."""
+    expire_unnoticed(cluster)
+    clients = [KeepAliveStream(cluster[name]) for _ in range(2)]
+    cluster.settle()
+    assert [client.responses() for client in clients] == [[(LEASE, 0)]] * 2
+    grant(cluster[name])
+    assert all(exists_after(cluster, 5.0))
+    assert count_revocations(cluster["a"]) == 1
+
+
+def test_late_renewal_goes_to_the_next_leader(cluster: VirtualCluster) -> None:
+    """If the revocation is lost with its leader, the lease lives on."""
+    expire_unnoticed(cluster)
+    cluster.should_drop = lambda sender, to, data: data.startswith(APPEND)
+    client = KeepAliveStream(cluster["a"])
+    cluster.settle()
+    assert count_revocations(cluster["a"]) == 1
+    assert client.responses() == []
+    cluster.partition("a")
+    cluster.stop_dropping()
+    cluster.until(lambda: set(cluster.leaders()) - {cluster["a"]})
+    cluster.heal()
+    cluster.advance(2.0)
+    assert client.responses() == [(LEASE, 20)]
+
+
 def test_single_member(make_cluster: MakeCluster) -> None:
     """A single member renews leases itself."""
     member = make_cluster(count=1)["a"]

@@ -130,7 +130,8 @@ class FakeMember(Closing):
         self.changes: list[MemberChange] = []
         self.transfers: list[int] = []
         self.index = 0
-        self.long_reads = LongReads(Scheduler(self))
+        self.scheduler = Scheduler(self)
+        self.long_reads = LongReads(self.scheduler)
         self.replica = cast(Replica, self)
         self.leases = Leases(
             self.replica, cast(Proposer, self), cast(Reads, self), self.long_reads
@@ -154,6 +155,9 @@ class FakeMember(Closing):
         self.proposals.append(Proposal(tag, payload, identity))
         assert PARSERS[tag](payload) == request
         done(self.apply(tag, request, identity))
+
+    def propose_as_leader(self, tag: int, request: Message, done: OnApplied) -> None:
+        self.propose(tag, request.SerializeToString(), request, done)
 
     def propose_group(
         self, tag: int, payloads: Any, requests: Any, replies: GroupReplies, info: Any

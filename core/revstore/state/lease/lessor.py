@@ -71,8 +71,8 @@ def _checksum(lease_id: int, ttl: int) -> int:
 class Lease:
     """A lease's in-memory state.
 
-    On the primary, a lease that is not ``revoking`` has exactly one queue entry, which
-    is due no later than its ``deadline``.
+    On the primary, a lease that is not ``revoking`` has a queue entry, which is due
+    no later than its ``deadline``.
     """
 
     lease_id: int
@@ -323,7 +323,7 @@ class Lessor:
         for _ in range(EXAMINED_MAX):
             if len(expired_ids) >= limit or (lease := self._queue.pop_due(now)) is None:
                 break
-            if not lease.alive:
+            if not lease.alive or lease.revoking:
                 continue
             # Renewed since it was queued (invariant 3).
             if lease.deadline > now:
@@ -334,6 +334,18 @@ class Lessor:
         self._revoking += len(expired_ids)
         self._round_count += len(expired_ids)
         return expired_ids
+
+    def maybe_begin_revoking(self, lease_id: int) -> bool:
+        """Like ``expired``, for one expired lease and without the rate limits.
+
+        Return False if its revocation is already in flight.
+        """
+        lease = self._leases[lease_id]
+        if lease.revoking:
+            return False
+        lease.revoking = True
+        self._revoking += 1
+        return True
 
     def revoke_failed(self, lease_id: int) -> None:
         """Schedule a retry for a failed revocation."""
