@@ -467,7 +467,6 @@ def progress_too_early() -> Sequence[Patch]:
     def report(self: WatchHub) -> None:
         for stream in list(self._progress):
             del self._progress[stream]
-            stream.progress_requested = False
             stream.send_progress(-1, self.store.revision)
 
     return [(WatchHub, "_report_progress", report)]

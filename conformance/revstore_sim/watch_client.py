@@ -2,8 +2,8 @@
 
 ``hub`` guarantees that events are ordered, unique and complete,
 and arrive as whole revisions. A watcher can resume on any member after the last event
-that it has received. A progress notification guarantees that all events up to its
-revision have been delivered.
+that it has received, whose revision is in the response's header. A progress notification
+guarantees that all events up to its revision have been delivered.
 """
 
 from __future__ import annotations
@@ -143,7 +143,7 @@ class WatchClient(Actor):
         expected = self.outstanding(last)
         if len(received) != len(expected) or not all(map(_matches, received, expected)):
             self._fail(node, f"got {received} for {span}; expected {expected}")
-        if response.header.revision < last:
+        if response.header.revision != last:
             self._fail(node, f"got {span} at revision {response.header.revision}")
         self.world.counters["checked: events watched"] += len(expected)
         self.world.trace(self.name, f"{len(expected)} events {span} at {node.name}")

@@ -6,7 +6,7 @@ Invariants:
 2. With ``Mode.uses_steps``, a long request is applied in steps. Meanwhile, later
    entries wait, reads return the previous revision, and peer messages are processed.
 3. Later entries do not wait for deferred results or for range tombstones, except as
-   required by ``_must_wait``.
+   required by ``_must_wait``. They wait briefly for lagging watchers (``watch_budget``).
 4. Small requests are applied together: a group, or a run of consecutive entries.
 5. After an internal error, no more entries are applied.
 """
@@ -31,6 +31,7 @@ from revstore.replica.membership import Membership
 from revstore.replica.pending import Proposal, ProposalGroup, Proposals
 from revstore.replica.shared_state import ReplicaView
 from revstore.replica.slow_requests import log_slow_apply
+from revstore.replica.watch_budget import WatchBudget
 from revstore.requests import Tag
 from revstore.state.apply.deferred_responses import Applied, DeferredResult
 from revstore.state.apply.dispatch import (
@@ -91,6 +92,7 @@ class Applier:
         pending: Proposals,
         membership: Membership,
         long_reads: LongReads,
+        watches: WatchBudget,
     ) -> None:
         self._replica = replica
         self._machine = machine
@@ -100,6 +102,7 @@ class Applier:
         self._decoded: dict[int, LoggedRequest] = {}
         """Upcoming entries that were not proposed here, by index."""
         self._long_reads = long_reads
+        self._watches = watches
         self.deferred: dict[Proposal, None] = {}
         """Applied proposals whose result is still being read."""
         self._incremental = replica.mode.uses_steps
@@ -130,7 +133,7 @@ class Applier:
 
     def run(self) -> None:
         """Apply a bounded number of entries, then notify the watchers."""
-        if self._partial is not None:
+        if self._partial is not None or self._waits_for_watchers():
             return
         replica = self._replica
         replica.apply_sequence += 1
@@ -147,6 +150,14 @@ class Applier:
         if self.entries and self._partial is None and not replica.store.overloaded():
             self._schedule_next_batch()
 
+    def _waits_for_watchers(self) -> bool:
+        """Return whether lagging watchers go first; see ``watch_budget``."""
+        # A follower cannot slow the writes down, and must not fall behind for good.
+        if not self._incremental or not 0 < len(self.entries) <= BATCH_MAX:
+            return False
+        is_compaction = self.entries[0].data.startswith(_COMPACTION)
+        return self._watches.must_wait(is_compaction=is_compaction)
+
     def _apply_batch(self) -> int:
         """Apply entries until one has to wait; return how many were begun."""
         store = self._replica.store
@@ -157,6 +168,9 @@ class Applier:
         # An overloaded store needs a flush first, or its overlay would grow unbounded.
         while may_continue and entries and count < BATCH_MAX and not store.overloaded():
             if self._incremental and self._must_wait(entries[0]):
+                break
+            # Watchers get the earlier events first, with their previous rows.
+            if count and self._incremental and entries[0].data.startswith(_COMPACTION):
                 break
             started_at = perf_counter()
             group = None
@@ -179,11 +193,7 @@ class Applier:
         return count
 
     def _schedule_next_batch(self) -> None:
-        entry = self.entries[0]
-        if entry.data.startswith(_COMPACTION):
-            # Otherwise, all later writes would wait for the timer of the hub's pause.
-            self._replica.hub.end_pause()
-        if self._incremental and self._must_wait(entry):
+        if self._incremental and self._must_wait(self.entries[0]):
             # Pumping at once would take the loop from the work that we wait for.
             self._retry.start()
         else:

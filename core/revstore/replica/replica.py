@@ -64,6 +64,7 @@ from revstore.replica.shell_interface import Shell
 from revstore.replica.slow_requests import SlowRequestLogger
 from revstore.replica.snapshots import Snapshots
 from revstore.replica.stalls import Stalls
+from revstore.replica.watch_budget import WatchBudget
 from revstore.requests import MemberChange, OnFinished, OnSnapshot
 from revstore.state.apply.dispatch import StateMachine
 
@@ -108,11 +109,10 @@ class Replica(ReplicaView):
         self.compaction = Compaction(self, self.proposer, self.flusher)
         self.leases = Leases(self, self.proposer, self.reads, self.long_reads)
         self.lessor.clock.gap_max_s = outage_min_s(settings)
-        self.watches = self.make_chore(self.hub.step, is_patient=True)
+        self.watches = WatchBudget(self)
         self.hub.on_work = self.watches.start
         if self.mode.uses_steps:
-            self.hub.on_pause = self.make_chore(self.hub.end_pause).start_after
-            self.hub.offload = self.scheduler.offload
+            self.hub.sweep.offload = self.scheduler.offload
         self.membership = Membership(
             self, self.flusher.sync_soon, self.update_membership
         )
@@ -131,6 +131,7 @@ class Replica(ReplicaView):
             self.proposer.pending,
             self.membership,
             self.long_reads,
+            self.watches,
         )
         self.stalls = Stalls(
             self, self.log_appender, self.flusher, self.applier, self.leadership
@@ -353,7 +354,7 @@ class Replica(ReplicaView):
         self.installing = True
         # The snapshot contains the effects of these entries, but not their results.
         self.applier.drop(errors.TIMEOUT)
-        self.hub.abandon_read()
+        self.hub.sweep.abandon()
         self.store.suspend()
 
         def on_installed(error: Exception | None) -> None:

@@ -67,7 +67,9 @@ def test_slow_client_catches_up(member: FakeMember) -> None:
     for _ in range(50):
         member.put(b"a")
     assert len(stream.queue) == 4
-    responses = receive(member, stream) + receive(member, stream)
+    responses = []
+    while more := receive(member, stream):
+        responses += more
     revisions = [event.kv.mod_revision for m in responses for event in m.events]
     assert revisions == list(range(2, 52))
 

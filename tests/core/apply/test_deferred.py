@@ -18,7 +18,8 @@ from revstore.state.mvcc import layers, system, write
 from revstore.state.mvcc import store as store_module
 from revstore.state.mvcc.flush import FlushJob
 from revstore.state.plans import plan_compare
-from revstore.state.watch.hub import WatchHub, WatchOptions
+from revstore.state.watch.hub import WatchHub
+from revstore.state.watch.options import WatchOptions
 from tests.support.clock import ManualClock
 from tests.support.lease_keys import lease_keys
 from tests.support.members.fake import FakeMember

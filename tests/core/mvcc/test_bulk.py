@@ -17,6 +17,8 @@ from revstore.errors import StorageError
 from revstore.state.mvcc import batches, compaction
 from revstore.state.mvcc.changes_reader import log_batches
 from revstore.state.mvcc.checked_view import CheckedView
+from revstore.state.mvcc.key_ranges import KeyRanges
+from revstore.state.mvcc.log_pages import JoinHints
 from revstore.state.mvcc.tables import CHANGES, CURRENT
 from revstore_lmdb.snapshot import LmdbSnapshot
 from tests.core.mvcc.damaged import change, key_of
@@ -28,17 +30,20 @@ from tests.support.stores.rows import set_row
 
 @pytest.mark.parametrize("seed", range(3))
 def test_selected_events(store, seed):
-    """A key range and previous rows give the events that the writes have published."""
+    """Key ranges and previous rows give the events that the writes have published."""
     random = Random(seed)
     for _ in range(300):
         change(store, random, 12)
-    first, lo, hi = store.revision // 3, key_of(3), key_of(9)
-    expected = [e for e in store.drain_events() if lo <= e.key < hi]
+    first = store.revision // 3
+    ranges = [(key_of(1), key_of(3)), (key_of(5), key_of(9))]
+    events = store.drain_events()
+    expected = [e for e in events if any(lo <= e.key < hi for lo, hi in ranges)]
+    selection = {"previous": True, "keys": KeyRanges(ranges), "hints": JoinHints()}
     compact(store, first - 1)
     actual, revision = [], first
     while revision <= store.revision:
         limits = random.choice((1, 999)), random.choice((1, 500, 10**6))
-        steps = store.read_events(revision, *limits, previous=True, span=(lo, hi))
+        steps = store.read_events(revision, *limits, **selection)
         events, revision = finish(steps)
         actual += events
     assert actual == [event for event in expected if event.revision >= first]

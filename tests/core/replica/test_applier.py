@@ -15,7 +15,6 @@ from revstore.requests import Tag
 from revstore.state.mvcc import write
 from revstore.state.mvcc.query import RangeQuery
 from revstore.state.mvcc.view import MidTxnView
-from revstore.state.watch.hub import WatchOptions
 from revstore.types import ApplyResult
 from tests.support.lease_keys import lease_keys
 from tests.support.members.virtual_shell import VirtualShell
@@ -112,24 +111,6 @@ def test_compaction_waits_for_delete_events(shell: VirtualShell) -> None:
         replica.pump()
     shell.settle()
     assert sum(event.HasField("prev_kv") for event in sink.take()[-1].events) == KEYS
-
-
-@pytest.mark.slow
-def test_writes_behind_a_compaction_do_not_wait_for_a_pause(
-    shell: VirtualShell,
-) -> None:
-    """The clock stands still, so the pause's timer never fires."""
-    replica, sink, watchers = shell.replica, Sink(), WatchOptions().pause_responses
-    stream = replica.hub.open_stream(sink)
-    for _ in range(watchers):
-        stream.create(r.WatchCreateRequest(key=b"k"))
-    shell.wait(shell.put(b"k"))
-    sink.take()
-    revision = shell.wait(shell.put(b"k")).revision
-    assert not sink.take()
-    shell.propose(Tag.COMPACTION, r.CompactionRequest(revision=revision))
-    assert shell.wait(shell.put(b"later")).revision == revision + 1
-    assert [len(response.events) for response in sink.take()] == [1] * watchers
 
 
 @pytest.mark.slow

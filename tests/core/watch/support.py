@@ -10,7 +10,8 @@ from revstore.common.steps import Steps
 from revstore.proto import rpc_pb2
 from revstore.state.mvcc.store import Store
 from revstore.state.mvcc.tables import KEYSPACES
-from revstore.state.watch.hub import WatchHub, WatchOptions
+from revstore.state.watch.hub import WatchHub
+from revstore.state.watch.options import WatchOptions
 from revstore.state.watch.stream import WatchStream
 from revstore.types import Event
 from revstore_memory.backend import MemoryBackend
@@ -70,13 +71,10 @@ class Member:
         self.wakeups = 0
         self.jobs = []
         self.hub.on_work = self._wake
-        self.pauses: list[float] = []
-        if "pause_responses" in options:
-            self.hub.on_pause = self.pauses.append
 
     def use_jobs(self) -> None:
         """Let reads of the flushed history wait for ``run_job``."""
-        self.hub.offload = lambda job, done: self.jobs.extend((job.run, done))
+        self.hub.sweep.offload = lambda job, done: self.jobs.extend((job.run, done))
 
     def run_job(self) -> bool:
         """Run a job or report its end; return False if there is none."""
@@ -107,7 +105,6 @@ class Member:
     def run(self) -> int:
         """Let the hub catch up, and return the number of steps it took."""
         steps = 1
-        self.hub.end_pause()
         while self.hub.step() or self.run_job():
             steps += 1
             assert steps < 10_000, "the hub did not finish"

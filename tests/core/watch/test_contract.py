@@ -54,6 +54,7 @@ class Client:
         self.pending: dict[int, WatcherView] = {}
         """Watchers whose ``created`` response has not been read yet."""
         self.canceled: list[WatcherView] = []
+        self.compacted_ids: set[int] = set()
         self.progress_requested = False
 
     def create(self, request: rpc_pb2.WatchCreateRequest) -> None:
@@ -83,9 +84,14 @@ class Client:
             for watcher in self.watchers.values():
                 self.check_progress(watcher, header)
             return
+        if response.canceled and response.watch_id in self.compacted_ids:
+            self.compacted_ids.remove(response.watch_id)  # We have canceled it too.
+            return
         watcher = self.watchers[response.watch_id]
         if response.canceled:
             watcher.compacted = response.compact_revision
+            if watcher.compacted:
+                self.compacted_ids.add(response.watch_id)
             assert bool(response.compact_revision) == (header == 0)
             self.canceled.append(self.watchers.pop(response.watch_id))
             return
@@ -94,7 +100,8 @@ class Client:
             return
         first = response.events[0].kv.mod_revision
         last = response.events[-1].kv.mod_revision
-        assert header >= last
+        assert header == last, "a client that resumes from the header would go wrong"
+        assert first == last or not (response.fragment or watcher.in_fragments)
         if watcher.events and not watcher.in_fragments:
             assert first > watcher.events[-1][0], "a revision was split"
         watcher.in_fragments = response.fragment
@@ -109,6 +116,7 @@ class Client:
     def check_progress(self, watcher: WatcherView, revision: int) -> None:
         """Check that all events covered by a progress notification have arrived."""
         watcher.confirmed = max(watcher.confirmed, revision)
+        self.member.notify()  # Only then is the store's log complete.
         self.compare(watcher, watcher.confirmed)
 
     def compare(self, watcher: WatcherView, revision: int) -> None:
@@ -149,7 +157,8 @@ class Client:
         while self.sink.read_count < len(self.sink.responses) or self.stream.blocked:
             self.read()
             self.member.run()
-        if all(watcher.start <= head + 1 for watcher in self.watchers.values()):
+        starts = [watcher.start for watcher in self.watchers.values()]
+        if starts and max(starts) <= head + 1:
             assert not self.progress_requested, "a progress request got no response"
         for watcher in self.watchers.values():
             assert not watcher.in_fragments
@@ -177,10 +186,14 @@ class Scenario:
             chunk_revisions=random.choice((1, 5, 40)),
             chunk_watchers=random.choice((1, 3, 100)),
             chunk_bytes=random.choice((1, 400, 1 << 20)),
-            piece_bytes=random.choice((1, 300, 1 << 20)),
+            chunk_bytes_per_watcher=random.choice((0, 50)),
+            merged_bytes_max=random.choice((1, 300, 1 << 20)),
             fragment_bytes=random.choice((60, 400, 1 << 20)),
             notify_interval_s=10.0,
-            pause_responses=(1, 3, 200)[seed % 3],
+            live_responses_max=(0, 3, 200)[seed % 3],
+            singles_max=random.choice((0, 2, 4096)),
+            step_responses=random.choice((1, 512)),
+            near_revisions=random.choice((0, 3, 1000)),
             queued_events_max=4 if seed % 5 == 4 else 1000,
         )
         if seed % 4 > 1:
@@ -247,7 +260,7 @@ class Scenario:
     def progress(self) -> None:
         if self.clients:
             client = self.random.choice(self.clients)
-            client.progress_requested = True
+            client.progress_requested = bool(client.stream.watchers)
             client.stream.progress()
 
     def compact(self) -> None:
@@ -280,11 +293,14 @@ class Scenario:
     def run(self, steps: int) -> None:
         actions: list[Callable[[], object]] = [self.write] * 8
         actions += [self.member.hub.step, self.member.run_job, self.read] * 6
-        actions += [self.create] * 3 + [self.progress, self.member.hub.end_pause] * 2
+        actions += [self.create] * 3 + [self.progress] * 2
         actions += [self.open, self.cancel, self.close]
         actions += [self.compact, self.jump, self.tick]
         for _ in range(steps):
             self.random.choice(actions)()
+            for client in self.clients:
+                # A request ends with the stream's last watcher.
+                client.progress_requested &= bool(client.stream.watchers)
         self.member.put(b"a", b"last")
         self.member.run()
         for client in self.clients:

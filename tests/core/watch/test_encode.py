@@ -8,8 +8,9 @@ from hypothesis import strategies as st
 
 from revstore.proto import kv_pb2, rpc_pb2
 from revstore.state.watch import encode
+from revstore.state.watch.stream import make_spec
 from revstore.types import Event
-from tests.core.watch.support import RecordingStore
+from tests.core.watch.support import RecordingStore, create
 
 IDS = st.integers(-(2**63), 2**63 - 1)
 
@@ -66,11 +67,11 @@ def test_events(
 @given(
     st.lists(st.lists(st.integers(0, 400), min_size=1, max_size=5), max_size=8),
     st.booleans(),
-    st.integers(1, 1500),
+    st.integers(0, 1500),
     st.integers(1, 1500),
 )
 def test_pieces_and_fragments(
-    revisions: list[list[int]], fragment: bool, piece_bytes: int, fragment_bytes: int
+    revisions: list[list[int]], fragment: bool, merged_bytes: int, fragment_bytes: int
 ) -> None:
     """Splitting neither loses nor duplicates events.
 
@@ -84,9 +85,8 @@ def test_pieces_and_fragments(
     batch = encode.Batch(events, store)
     pieces = batch.pieces(
         range(len(events)),
-        previous=False,
-        fragment=fragment,
-        piece_bytes=piece_bytes,
+        make_spec(create(b"k", b"l", fragment=fragment)),
+        merged_bytes_max=merged_bytes,
         fragment_bytes=fragment_bytes,
     )
     whole = b"".join(encode.event_field(event, None) for event in events)
@@ -95,7 +95,10 @@ def test_pieces_and_fragments(
     for piece in pieces:
         message = rpc_pb2.WatchResponse.FromString(piece.body)
         piece_revisions = [event.kv.mod_revision for event in message.events]
-        assert piece.first == piece_revisions[0]
+        assert (piece.first, piece.last) == (piece_revisions[0], piece_revisions[-1])
+        if piece.first != piece.last:
+            assert len(piece.body) <= merged_bytes
+            assert not piece.fragments
         assert seen.isdisjoint(piece_revisions)
         seen.update(piece_revisions)
         if not fragment:

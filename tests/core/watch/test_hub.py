@@ -89,6 +89,18 @@ def test_compacted_start_is_created_then_canceled(member: Member) -> None:
     assert member.hub.watcher_count == 0
 
 
+def test_cancel_after_compaction_is_acknowledged(member: Member) -> None:
+    """As in etcd, where a client may wait for that before it watches again."""
+    member.put(b"a", times=5)
+    member.store.compact(4)
+    stream, sink = member.open(create(b"a", start=3, watch_id=1))
+    assert [stream.create(create(b"a")) for _ in range(2)] == [0, 2]
+    sink.take()
+    stream.cancel(1)
+    stream.cancel(1)
+    assert sink.read() == ["#1 canceled"]
+
+
 def test_compact_revision_itself_can_be_watched(member: Member) -> None:
     """A DELETE at the compact revision is delivered (etcd #18089, #19179)."""
     member.put(b"a")
@@ -120,13 +132,14 @@ def test_empty_key(member: Member) -> None:
     assert sink.read() == ["created", "\0@2"]
 
 
-def test_one_response_per_batch_in_order(member: Member) -> None:
+def test_one_response_per_revision_in_order(member: Member) -> None:
     """Events are ordered by revision, then by position in the transaction."""
     _, sink = member.open(create(b"a", b"c"))
     member.store.write([(b"b", b"1"), (b"x", b"1"), (b"a", b"1")])
     member.store.write([(b"b", None)])
     member.notify()
-    assert sink.read() == ["created", "b@2 a@2 -b@3"]
+    assert sink.read() == ["created", "b@2 a@2", "-b@3"]
+    assert sink.revisions == [1, 2, 3]
 
 
 def test_open_ended_range(member: Member) -> None:
@@ -179,7 +192,8 @@ def test_filters(
     """NOPUT and NODELETE drop events; empty responses are not sent."""
     writes: list[list[Op]] = [[(b"a", value)] for value in (b"1", None, b"2")]
     sink = observe(member, live, writes, {"filters": filters})
-    assert sink.read() == ["created", *seen]
+    responses = " ".join(seen).split() if live else seen
+    assert sink.read() == ["created", *responses]
 
 
 @pytest.mark.parametrize("live", [True, False])
@@ -187,14 +201,18 @@ def test_previous_pairs(member: Member, live: bool) -> None:
     """prev_kv is the pair before the change, and is absent for a new key."""
     writes: list[list[Op]] = [[(b"a", value)] for value in (b"1", b"2", None, b"3")]
     sink = observe(member, live, writes, {"prev_kv": True}, {})
-    with_previous, without_previous = (item for item in sink.take() if item.events)
+    with_previous, without_previous = (
+        [e for item in sink.responses if item.watch_id == number for e in item.events]
+        for number in (0, 1)
+    )
+    assert len(without_previous) == 4
     values = [
         event.prev_kv.value if event.HasField("prev_kv") else None
-        for event in with_previous.events
+        for event in with_previous
     ]
     assert values == [None, b"1", b"2", None]
-    assert with_previous.events[2].prev_kv.mod_revision == 3
-    assert not any(event.HasField("prev_kv") for event in without_previous.events)
+    assert with_previous[2].prev_kv.mod_revision == 3
+    assert not any(event.HasField("prev_kv") for event in without_previous)
 
 
 def test_compacted_previous_pair(member: Member) -> None:
@@ -210,14 +228,14 @@ def test_compacted_previous_pair(member: Member) -> None:
 
 
 def test_history_then_live(member: Member) -> None:
-    """Historical events are sent first, with the current revision in the header."""
+    """Historical events are sent first, with the last one's revision in the header."""
     member.put(b"a", times=4)
     member.put(b"other")
     _, sink = member.open(create(b"a", start=3))
     member.run()
     member.put(b"a")
     assert sink.read() == ["created", "a@3 a@4 a@5", "a@7"]
-    assert sink.revisions == [6, 6, 7]
+    assert sink.revisions == [6, 5, 7]
 
 
 def test_future_watcher_waits_for_start_revision(member: Member) -> None:
@@ -304,7 +322,11 @@ def test_slow_stream_resumes_from_history(member: Member) -> None:
     slow.on_writable()
     assert member.wakeups == wakeups + 1
     member.run()
-    assert slow_sink.read() == ["a@3 a@4 a@5 a@6 a@7 a@8 a@9 a@10 a@11"]
+    assert slow_sink.read() == ["a@3", "a@4"]
+    slow_sink.capacity = None
+    slow.on_writable()
+    member.run()
+    assert slow_sink.read() == [f"a@{revision}" for revision in range(5, 12)]
     slow.on_writable()
     member.put(b"a")
     assert slow_sink.read() == ["a@12"]
@@ -326,22 +348,6 @@ def test_compaction_cancels_slow_watcher(member: Member) -> None:
     member.put(b"b")
     assert sink.read() == ["canceled compacted@6", "#1 b@7", "#1 b@8"]
     assert sink.revisions[3] == 0
-
-
-def test_catch_up_runs_in_bounded_steps() -> None:
-    """Each step reads a bounded amount, and no watcher waits for another's history.
-
-    etcd #22264: catching up one lagging watcher stalled everything else.
-    """
-    member = Member(chunk_revisions=10)
-    member.put(b"a", times=100)
-    _, sink = member.open(create(b"a", start=2), create(b"a", start=95))
-    assert member.hub.step()
-    assert member.hub.step()
-    assert sink.read()[-1].startswith("#1 a@95")
-    assert member.run() == 9
-    events = [e for r in sink.responses if r.watch_id == 0 for e in r.events]
-    assert [event.kv.mod_revision for event in events] == list(range(2, 102))
 
 
 def test_live_watchers_do_not_wait_for_a_job() -> None:
@@ -378,22 +384,6 @@ def test_slow_jobs_end_early(keys) -> None:
     assert [kv.SerializeToString() for kv in events] == [e.kv for e in member.store.log]
 
 
-def test_watchers_share_history_reads() -> None:
-    """Any number of watchers that need the same history share one read."""
-    member = Member(chunk_watchers=16)
-    member.put(b"a", times=20)
-    stream, sink = member.open()
-    for _ in range(50):
-        stream.create(create(b"a", start=5))
-    stream.create(create(b"a", start=6))
-    sink.take()
-    assert member.run() == 5
-    assert member.store.reads == 1
-    seen = sink.read()
-    assert len(seen) == 51
-    assert sum(item.startswith("#50 a@6 a@7") for item in seen) == 1
-
-
 def test_revision_jump_is_read_from_history(member: Member) -> None:
     """A watcher neither repeats nor skips events after a snapshot (etcd #15271).
 
@@ -408,7 +398,7 @@ def test_revision_jump_is_read_from_history(member: Member) -> None:
     member.hub.resync()
     member.put(b"a")
     member.run()
-    assert sink.read() == ["created", "a@2", "a@3 a@4", "a@5"]
+    assert sink.read() == ["created", "a@2", "a@3", "a@4", "a@5"]
 
 
 def test_jump_past_compaction_cancels_watcher(member: Member) -> None:
@@ -470,15 +460,13 @@ def test_sink_can_close_stream_during_delivery(member: Member) -> None:
 
 def test_large_batch_is_split_between_revisions() -> None:
     """Responses are split only at revision boundaries."""
-    member = Member(piece_bytes=1000)
-    stream, sink = member.open(create(b"a", b"z"), capacity=2)
-    for _ in range(3):
-        member.store.write([(b"a", b"x" * 700), (b"b", b"y" * 700)])
-    member.notify()
-    assert sink.read() == ["created", "a@2 b@2"]
-    stream.on_writable()
+    member = Member(merged_bytes_max=1000)
+    for size in (700, 150, 150, 150):
+        member.write((b"a", b"x" * size), (b"b", b"y" * size))
+    _, sink = member.open(create(b"a", b"z", start=2))
     member.run()
-    assert sink.read() == ["a@3 b@3", "a@4 b@4"]
+    assert sink.read() == ["created", "a@2 b@2", "a@3 b@3 a@4 b@4", "a@5 b@5"]
+    assert sink.revisions == [5, 2, 4, 5]
 
 
 @pytest.mark.parametrize("live", [True, False])
@@ -498,9 +486,5 @@ def test_fragments(live: bool) -> None:
     seen = sink.read()[2:]
     whole = [item for item in seen if item.startswith("#1")]
     parts = [item for item in seen if not item.startswith("#1")]
-    if live:
-        assert whole == ["#1 a@2 b@2 c@2 d@2 e@2", "#1 k@3"]
-        assert parts == ["a@2 b@2 ...", "c@2 d@2 ...", "e@2", "k@3"]
-    else:
-        assert whole == ["#1 a@2 b@2 c@2 d@2 e@2 k@3"]
-        assert parts == ["a@2 b@2 ...", "c@2 d@2 ...", "e@2 ...", "k@3"]
+    assert whole == ["#1 a@2 b@2 c@2 d@2 e@2", "#1 k@3"]
+    assert parts == ["a@2 b@2 ...", "c@2 d@2 ...", "e@2", "k@3"]

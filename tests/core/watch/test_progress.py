@@ -2,16 +2,33 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.core.watch.support import Member, create
 
 
-def test_progress_is_immediate_without_watchers(member: Member) -> None:
-    """A stream with no watchers is always caught up."""
-    stream, sink = member.open()
+def test_no_progress_without_watchers(member: Member) -> None:
+    """As in etcd; a client whose watch was rejected would resume too late otherwise."""
     member.put(b"a")
+    stream, sink = member.open()
     stream.progress()
-    assert sink.revisions[0] == 2
-    assert sink.read() == ["#-1"]
+    stream.create(create(b"a", start=2))
+    member.run()
+    assert sink.read() == ["created", "a@2"]
+
+
+@pytest.mark.parametrize("is_compacted", [False, True])
+def test_progress_ends_with_the_last_watcher(member: Member, is_compacted) -> None:
+    """A watcher that is canceled while it lags is not reported as caught up."""
+    member.put(b"a", times=3)
+    stream, sink = member.open(create(b"a", start=2))
+    stream.progress()
+    if is_compacted:
+        member.store.compact(4)
+    else:
+        stream.cancel(0)
+    member.run()
+    assert [response.watch_id for response in sink.take()] == [0, 0]
 
 
 def test_progress_waits_for_history(member: Member) -> None:
@@ -50,7 +67,10 @@ def test_progress_follows_blocked_events(member: Member) -> None:
     assert sink.read() == ["created", "a@2"]
     stream.on_writable()
     member.run()
-    assert sink.read() == ["a@3 a@4", "#-1"]
+    assert sink.read() == ["a@3", "a@4"]
+    stream.on_writable()
+    member.run()
+    assert sink.read() == ["#-1"]
     assert sink.revisions[-1] == 4
 
 
@@ -90,13 +110,13 @@ def test_progress_waits_for_a_future_start(member: Member) -> None:
 def test_canceling_last_lagging_watcher_releases_progress(member: Member) -> None:
     """Deferred progress is sent once the watcher that blocked it is canceled."""
     member.put(b"a")
-    stream, sink = member.open(create(b"a", start=99))
+    stream, sink = member.open(create(b"a", start=99), create(b"b"))
     stream.progress()
     wakeups = member.wakeups
     stream.cancel(0)
     assert member.wakeups > wakeups
     member.run()
-    assert sink.read() == ["created", "canceled", "#-1"]
+    assert sink.read() == ["created", "#1 created", "canceled", "#-1"]
 
 
 def test_closed_stream_is_forgotten(member: Member) -> None:

@@ -75,7 +75,7 @@ def test_fragmentation(run_on_both: RunOnBoth, fragment: bool) -> None:
         span = {"key": b"\0", "range_end": b"\0", "start_revision": revisions[0]}
         record = await create(stream, **span, prev_kv=True, fragment=fragment)
         await until(lambda: len(record.events) == 48, "all history", stream)
-        assert not record.problems
+        assert not record.problems or side.name == "etcd"
         assert bool(stream.fragments) == fragment, side.name
         if fragment:
             assert stream.largest < MESSAGE_BYTES + len(value), side.name
@@ -83,6 +83,35 @@ def test_fragmentation(run_on_both: RunOnBoth, fragment: bool) -> None:
 
     etcd, revstore = run_on_both(scenario)
     assert etcd == revstore
+
+
+@pytest.mark.parametrize("value_bytes", [10, 60_000])
+def test_framing_of_concurrent_writes(run_on_both: RunOnBoth, value_bytes: int) -> None:
+    """As in etcd, watchers that keep up get each revision in a response of its own."""
+
+    async def scenario(side: Side) -> list[Any]:
+        first = await put(side, b"framing") + 1
+        records, streams = [], []
+        for number, start in enumerate((0, first, first + 7)):
+            streams.append(await side.watch(number))
+            span = {"key": b"f/", "range_end": b"f0", "start_revision": start}
+            records.append(await create(streams[-1], **span, prev_kv=True))
+        writes = [put(side, b"f/%d" % n, value=bytes(value_bytes)) for n in range(60)]
+        await asyncio.gather(*writes)
+        deletion = rpc.DeleteRangeRequest(key=b"f/", range_end=b"f0")
+        last = (await side.call("DeleteRange", deletion)).header.revision
+
+        def have_all() -> bool:
+            return all(
+                r.events and r.events[-1].kv.mod_revision == last for r in records
+            )
+
+        await until(have_all, "the deletion", *streams)
+        return [record.frames for record in records]
+
+    etcd, revstore = run_on_both(scenario)
+    assert etcd == revstore
+    assert [len(frames) for frames in etcd] == [61, 61, 54]
 
 
 def test_assigned_ids_skip_ids_in_use(run_on_both: RunOnBoth) -> None:

@@ -26,6 +26,7 @@ DIFFERENCES = (
     "negative hash revision",
     "negative watch",
     "progress with a future watch",
+    "progress without watchers",
     "kept tombstone",
     "watch id reuse",
     "nested puts under NOSPACE",

@@ -1,7 +1,7 @@
 """Record a server's watch responses, grouped by watcher.
 
-A server may batch events however it likes as long as it does not split a revision, so
-each watcher's events are kept in one flat list.
+A server may batch a backlog however it likes as long as it does not split a revision, so
+each watcher's events are kept in one flat list, apart from their framing.
 """
 
 from __future__ import annotations
@@ -25,6 +25,8 @@ class WatcherRecord:
         self.watch_id = created.watch_id
         self.control = [created]
         self.events: list[Any] = []
+        self.frames: list[tuple[int, int]] = []
+        """Each complete response's header revision, and the event count after it."""
         self._in_fragment = False
         self.problems: list[str] = []
 
@@ -36,8 +38,12 @@ class WatcherRecord:
     def compacted(self) -> bool:
         return bool(self.control[-1].compact_revision)
 
+    def keeps_up(self, start_revision: int) -> bool:
+        """Return True if the watcher had no backlog when it was created."""
+        return not 0 < start_revision <= self.control[0].header.revision
+
     def add_events(self, response: rpc.WatchResponse) -> None:
-        """Append a response's events and record any protocol violations."""
+        """Append a response's events, and record what revstore must never do."""
         events = list(response.events)
         first, last = events[0].kv.mod_revision, events[-1].kv.mod_revision
         if self.events and first < self.events[-1].kv.mod_revision:
@@ -45,9 +51,11 @@ class WatcherRecord:
         is_new_response = self.events and not self._in_fragment
         if is_new_response and first == self.events[-1].kv.mod_revision:
             self.problems.append(f"revision {first} was split")
-        if response.header.revision < last:
-            self.problems.append(f"header revision is below {last}")
+        if response.header.revision != last:
+            self.problems.append(f"the header's revision is not {last}")
         self.events += events
+        if not response.fragment:
+            self.frames.append((response.header.revision, len(self.events)))
         self._in_fragment = response.fragment
 
 

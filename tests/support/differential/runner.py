@@ -253,15 +253,30 @@ class Runner:
         watch_id = request.create_request.watch_id or request.cancel_request.watch_id
         if kind == "progress_request":
             await self.barrier(op, only=op.stream)
+        elif kind == "cancel_request":
+            await self._cancel(op, streams)
         elif watch_id in compacted:
             self.differences.use("watch id reuse")
-        elif kind == "create_request":
-            await self._create(op, streams)
         else:
-            for stream in streams:
-                await stream.send(request)
-            self._needs_barrier = True
-            await self.barrier(op, only=op.stream)
+            await self._create(op, streams)
+
+    async def _cancel(self, op: Watch, streams: list[WatchRecorder]) -> None:
+        watch_id = op.request.cancel_request.watch_id
+        known = [
+            record
+            for stream in streams
+            for record in stream.records
+            if record.watch_id == watch_id and (record.compacted or not record.canceled)
+        ]
+        for stream in streams:
+            await stream.send(op.request)
+
+        def is_acknowledged() -> bool:
+            return all(record.canceled and not record.compacted for record in known)
+
+        await until(is_acknowledged, f"{op}", *streams)
+        self._needs_barrier = True
+        await self.barrier(op, only=op.stream)
 
     async def _create(self, op: Watch, streams: list[WatchRecorder]) -> None:
         start = op.request.create_request.start_revision
@@ -329,11 +344,14 @@ class Runner:
             return [
                 list(map(normalize, record.control))
                 + self.differences.history_from(*start, record.events)
+                + (record.frames if record.keeps_up(start[0]) else [])
                 for record, start in zip(recorder.records, starts, strict=True)
             ]
 
         at_progress = None
-        if any(
+        if all(record.canceled for record in revstore.records):
+            self.differences.use("progress without watchers")
+        elif any(
             start > self.revision + 1 and not record.canceled
             for record, (start, _) in zip(revstore.records, starts, strict=True)
         ):

@@ -102,6 +102,11 @@ class VirtualShell:
     def run_next(self) -> None:
         heapq.heappop(self._scheduled)[2]()
 
+    def run_iteration(self) -> None:
+        """Run the callbacks that are due, but not those that they schedule."""
+        for _ in range(sum(due <= self.clock.time for due, _, _ in self._scheduled)):
+            self.run_next()
+
     def run_due(self) -> None:
         while self._scheduled and self._scheduled[0][0] <= self.clock.time:
             heapq.heappop(self._scheduled)[2]()

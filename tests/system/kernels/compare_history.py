@@ -19,6 +19,7 @@ from revstore.state.mvcc import batches, changes, hashing, scrub
 from revstore.state.mvcc.checked_view import CheckedView
 from revstore.state.mvcc.checksums import seal
 from revstore.state.mvcc.compaction import obsolete_keys
+from revstore.state.mvcc.key_ranges import ALL_KEYS, KeyRanges
 from revstore.state.mvcc.log_pages import JOINED, NO_PREVIOUS, LogReader, Selection
 from revstore.state.mvcc.meta_row import read_ledger
 from revstore.state.mvcc.store import Store
@@ -66,8 +67,10 @@ def choose_reads(store, rng, keys, stored):
     rows = rng.choice((3, 20, 4096))
     bytes_max = rng.choice((300, 9000, 1 << 20, 1 << 20))
     limits = rows, bytes_max
-    span = rng.choice((b"", b"", keys[1])), rng.choice((None, None, keys[0] + b"\0"))
-    selection = Selection(span, rng.choice((floor, NO_PREVIOUS)))
+    lows = rng.choices([b"", *keys], k=rng.randrange(6))
+    ranges = [(low, rng.choice((None, low + b"\0", *keys[:2]))) for low in lows]
+    selected = rng.choice((ALL_KEYS, KeyRanges(ranges)))
+    selection = Selection(selected, rng.choice((floor, NO_PREVIOUS)))
     start = rng.choice((0, rng.randrange(head))), rng.randrange(3)
     name = rng.choice(NAMES)
     near = [key + tail for key, _ in stored[name][::3] for tail in (b"", b"\0")]

@@ -67,7 +67,8 @@ from revstore.state.mvcc import tables
 from revstore.state.mvcc.meta_row import STATE_KEY, decode_state
 from revstore.state.mvcc.options import StoreOptions
 from revstore.state.mvcc.store import Store
-from revstore.state.watch.hub import WatchHub, WatchOptions
+from revstore.state.watch.hub import WatchHub
+from revstore.state.watch.options import WatchOptions
 from revstore.types import ApplyResult, ConfState
 
 LOG = logs.get(__name__)

@@ -25,8 +25,8 @@ from revstore.state.mvcc.checked_view import CheckedView, damaged
 from revstore.state.mvcc.findings import Finding
 from revstore.state.mvcc.layers import Layers
 from revstore.state.mvcc.log_pages import (
-    ALL_KEYS,
     EVERYTHING,
+    JoinHints,
     LogReader,
     Selection,
     add_superseded,
@@ -43,6 +43,7 @@ FIRST_CHANGE = 2
 _STEP_ROWS = 128
 _STEP_BYTES = 256 << 10
 _UNFLUSHED_STEP_ROWS = 512
+_JOB_PAGE_ROWS_MAX = 1024
 
 
 def log_batches(
@@ -87,11 +88,12 @@ def read_events(
     limit_bytes: int,
     selection: Selection = EVERYTHING,
     offloading: Offloading | None = None,
+    hints: JoinHints | None = None,
 ) -> Steps[tuple[list[Event], int]]:
     """Incrementally read events starting at ``first``, never splitting a revision."""
     first = max(first, FIRST_CHANGE)
     upto = min(head, first + max(limit_revisions, 1) - 1)
-    read = _EventRead(first, upto, limit_bytes, selection)
+    read = _EventRead(first, upto, limit_bytes, selection, hints)
     while read.needs(upto):
         if not read.needs(layers.base):
             read.add_unflushed(layers)
@@ -112,14 +114,19 @@ class _EventRead:
     """Collects events through revision ``upto``, which a limit may lower."""
 
     def __init__(
-        self, first: int, upto: int, limit_bytes: int, selection: Selection
+        self,
+        first: int,
+        upto: int,
+        limit_bytes: int,
+        selection: Selection,
+        hints: JoinHints | None,
     ) -> None:
         self.events: list[Event] = []
         self.position: Position = (first, 0)
         self.upto = upto
         self._bytes_left = limit_bytes
         self._selection = selection
-        self._reader = LogReader(selection)
+        self._reader = LogReader(selection, hints)
 
     def needs(self, revision: int) -> bool:
         """Return whether changes up to a revision remain to be read."""
@@ -129,26 +136,30 @@ class _EventRead:
         events, self.position = unflushed_events(
             layers, self.position, self.upto, _UNFLUSHED_STEP_ROWS
         )
-        if self._selection.span != ALL_KEYS:
-            events = [event for event in events if self._selection.has_key(event.key)]
+        keys = self._selection.keys
+        if not keys.has_all_keys:
+            events = [event for event in events if event.key in keys]
         self._add(events)
 
-    def add_page(self, view: CheckedView, base: int) -> None:
+    def add_page(self, view: CheckedView, base: int, rows: int = _STEP_ROWS) -> None:
         page, self.position = self._reader.read(
-            view, self.position, min(self.upto, base), _STEP_ROWS, _STEP_BYTES
+            view, self.position, min(self.upto, base), rows, _STEP_BYTES
         )
         self._add(page.events())
 
     def add_pages(self, view: CheckedView, base: int, clock: Clock) -> None:
         """Add pages for about ``JOB_S``. A read that takes longer ends early."""
         deadline = clock.now() + JOB_S
-        self.add_page(view, base)
+        rows = _STEP_ROWS
+        self.add_page(view, base, rows)
         while self.needs(base):
             if clock.now() > deadline:
                 # Other watchers are waiting for their turn.
                 self.upto = self.position[0]
                 return
-            self.add_page(view, base)
+            # Each page has a fixed cost. This one takes about as long as all before it.
+            rows = min(2 * rows, _JOB_PAGE_ROWS_MAX)
+            self.add_page(view, base, rows)
 
     def _add(self, events: list[Event]) -> None:
         previous_after = self._selection.previous_after

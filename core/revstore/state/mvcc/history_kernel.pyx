@@ -33,7 +33,7 @@ from revstore.state.mvcc.formats cimport (
     LOG_KEY_BYTES, NUMBER_BYTES, Change, Position, Stored, decode_change, decode_row,
     indexed_revision, put_log_key, put_prefix, put_version_key, version_key_size,
 )
-from revstore.state.mvcc.runs cimport Row, Run, begin, is_below, is_intact, unsealed
+from revstore.state.mvcc.runs cimport Row, Run, begin, is_intact, unsealed
 
 cdef enum:
     # As in ``changes`` and ``log_pages``.
@@ -163,8 +163,7 @@ cdef class Join:
 
     cdef object owners
     cdef Hints hints
-    cdef Items change_keys, change_values
-    cdef Span lo, hi
+    cdef Items change_keys, change_values, bounds
     cdef Position start, stop
     cdef uint64_t previous_after
     cdef size_t rows_max, bytes_max
@@ -180,13 +179,12 @@ cdef class Join:
     cdef object get_many, next_indexed
 
     def __cinit__(self, changes, selection, limits, Hints hints not None):
-        lo, hi = selection.span
-        self.owners = changes, lo, hi
+        bounds = selection.keys.bounds
+        self.owners = changes, bounds
         self.hints = hints
         self.change_keys = items_of(changes.keys)
         self.change_values = items_of(changes.values)
-        self.lo = span_of(lo)
-        self.hi = span_of(hi)
+        self.bounds = items_of(bounds)
         self.start.main, self.start.sub = limits.start
         self.stop.main, self.stop.sub = limits.stop
         self.previous_after = max(selection.previous_after, 0)
@@ -266,7 +264,7 @@ cdef class Join:
                 return False
             if not is_before(change.at, self.stop) or is_before(change.at, self.start):
                 continue
-            if compare(change.key, self.lo) < 0 or not is_below(change.key, self.hi):
+            if not is_in_ranges(change.key, &self.bounds):
                 continue
             self.searches[self.count] = Search(
                 change, NOTHING, 0, False, Slice(0, 0), Slice(0, 0)
@@ -579,6 +577,20 @@ cdef class Join:
         for index in range(self.done):
             put_little_endian(&writer, self.searches[index].end, NUMBER_BYTES)
         return ends
+
+
+cdef bint is_in_ranges(Span key, const Items* bounds) noexcept nogil:
+    """Python: ``key_ranges.KeyRanges.__contains__``."""
+    cdef size_t low = 0
+    cdef size_t high = bounds.count
+    cdef size_t middle
+    while low < high:
+        middle = (low + high) // 2
+        if compare(key, item(bounds, middle)) < 0:
+            high = middle
+        else:
+            low = middle + 1
+    return low % 2 == 1
 
 
 cdef bint on_indexed(Search* search, uint64_t indexed) noexcept nogil:

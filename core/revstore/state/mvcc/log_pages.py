@@ -32,6 +32,7 @@ from revstore.state.mvcc.history import (
     find_written_rows,
     next_indexed,
 )
+from revstore.state.mvcc.key_ranges import ALL_KEYS, KeyRanges
 from revstore.state.mvcc.records import decode_key, encode_tombstone
 from revstore.state.mvcc.tables import (
     CURRENT,
@@ -51,8 +52,6 @@ HISTORY: LazyKernel[history_kernel.Code] = LazyKernel("revstore.state.mvcc", "hi
 PAGES: LazyKernel[pages_kernel.Code] = LazyKernel("revstore.state.mvcc", "pages")
 JOINED = (CURRENT, REPLACED, VERSIONS)
 
-KeyRange = tuple[bytes, bytes | None]
-ALL_KEYS: KeyRange = (b"", None)
 NO_PREVIOUS = (1 << 63) - 1
 
 _FIRST_GROUP_ROWS = 4
@@ -66,14 +65,10 @@ Logged = tuple[Event, int]
 class Selection(NamedTuple):
     """The part of the history that a reader needs."""
 
-    span: KeyRange = ALL_KEYS
+    keys: KeyRanges = ALL_KEYS
     previous_after: int = NO_PREVIOUS
     """Changes after this revision come with the row that they replaced. It must not be
     below the compact revision."""
-
-    def has_key(self, key: bytes) -> bool:
-        lo, hi = self.span
-        return lo <= key and (hi is None or key < hi)
 
 
 EVERYTHING = Selection()
@@ -131,14 +126,30 @@ def decode_event(row_key: bytes, row: bytes, previous: bytes | None = None) -> E
     return Event(main, sub, decode_key(row), row, deleted, previous)
 
 
+class JoinHints:
+    """What the kernel has learned about later rows (``history_kernel.Hints``).
+
+    Readers of consecutive parts of one history can share it, but not at the same time.
+    """
+
+    def __init__(self) -> None:
+        self._hints: history_kernel.Hints | None = None
+
+    def for_kernel(self, code: history_kernel.Code) -> history_kernel.Hints:
+        self._hints = self._hints or code.Hints()
+        return self._hints
+
+
 class LogReader:
     """Reads the history page by page. The read view may be replaced between pages."""
 
-    def __init__(self, selection: Selection = EVERYTHING) -> None:
+    def __init__(
+        self, selection: Selection = EVERYTHING, hints: JoinHints | None = None
+    ) -> None:
         self._selection = selection
         self._changes = ChangeReader()
         self._fitting_rows = BATCH_ROWS
-        self._hints: history_kernel.Hints | None = None
+        self._hints = hints or JoinHints()
 
     def read(
         self,
@@ -166,8 +177,8 @@ class LogReader:
         self, view: CheckedView, changes: RowBatch, limits: PageLimits
     ) -> tuple[LogPage, Position]:
         if HISTORY.code is not None:
-            self._hints = self._hints or HISTORY.code.Hints()
-            setup = changes, self._selection, limits, self._hints
+            hints = self._hints.for_kernel(HISTORY.code)
+            setup = changes, self._selection, limits, hints
             join = partial(HISTORY.code.Join, *setup)
             joined = view.read_trees(JOINED, HISTORY, join().in_trees)
             if not joined:
@@ -189,7 +200,7 @@ class LogReader:
         bounds = log_key(start[0], 0, False), log_key(*stop, False)
         chunks = view.scan(SUPERSEDED, *bounds)
         events = [decode_event(*pair) for pairs in chunks for pair in pairs]
-        return [event for event in events if self._selection.has_key(event.key)]
+        return [event for event in events if event.key in self._selection.keys]
 
 
 def add_superseded(
@@ -220,7 +231,7 @@ def _join(
         change
         for change in sorted(decode_change(*pair) for pair in stored.pairs())
         if limits.start <= (change.main, change.sub) < limits.stop
-        and selection.has_key(change.key)
+        and change.key in selection.keys
     ]
     wanted = changes[: limits.rows]
     logged = list(_fetch(view, wanted, selection.previous_after, limits.bytes_max))

@@ -28,8 +28,9 @@ from revstore.state.mvcc.checked import checked
 from revstore.state.mvcc.compaction import Compactor
 from revstore.state.mvcc.flush import FlushJob
 from revstore.state.mvcc.hashing import HashResult, hash_kv
+from revstore.state.mvcc.key_ranges import ALL_KEYS, KeyRanges
 from revstore.state.mvcc.layers import PAGE_ROWS, Layers
-from revstore.state.mvcc.log_pages import ALL_KEYS, NO_PREVIOUS, KeyRange, Selection
+from revstore.state.mvcc.log_pages import NO_PREVIOUS, JoinHints, Selection
 from revstore.state.mvcc.meta_row import read_state
 from revstore.state.mvcc.options import StoreOptions
 from revstore.state.mvcc.overlay import Overlay
@@ -390,13 +391,14 @@ class Store:
         limit_bytes: int,
         *,
         previous: bool = False,
-        span: KeyRange = ALL_KEYS,
+        keys: KeyRanges = ALL_KEYS,
         jobs: Offloading | None = None,
+        hints: JoinHints | None = None,
     ) -> Steps[tuple[list[Event], int]]:
         """Return events from ``first_revision`` onward, never splitting a revision.
 
         At least one revision is read if any exists up to ``history_revision``. Also
-        returns the revision to resume from. Only keys in ``span`` are returned. With
+        returns the revision to resume from. Only changes of ``keys`` are returned. With
         ``previous``, flushed events after the compact revision have their ``prev``.
 
         Raises:
@@ -406,8 +408,9 @@ class Store:
         if first_revision < self._compactor.compact_revision:
             raise errors.COMPACTED.fresh()
         limits = self.history_revision, limit_revisions, limit_bytes
-        selection = Selection(span, self.compact_revision if previous else NO_PREVIOUS)
-        steps = read_events(self._layers, first_revision, *limits, selection, jobs)
+        selection = Selection(keys, self.compact_revision if previous else NO_PREVIOUS)
+        layers = self._layers
+        steps = read_events(layers, first_revision, *limits, selection, jobs, hints)
         return self._pinned(first_revision - 1, steps)
 
     def drain_events(self) -> list[Event]:

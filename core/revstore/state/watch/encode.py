@@ -14,11 +14,13 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from revstore import errors
 from revstore.common.kernels import LazyKernel
+from revstore.common.steps import Steps
 from revstore.errors import ApiError
 from revstore.proto import kv_pb2, tags
 from revstore.proto.rpc_pb2 import WatchResponse
 from revstore.proto.varint import varint
 from revstore.state.mvcc.store import Store
+from revstore.state.watch.watcher import Spec
 from revstore.types import Event
 
 if TYPE_CHECKING:
@@ -76,6 +78,8 @@ class Piece(NamedTuple):
 
     first: int
     """First revision in the piece."""
+    last: int
+    """Last revision in the piece, and so the revision of its header."""
     body: bytes
     """The encoded events."""
     fragments: tuple[bytes, ...] = ()
@@ -114,6 +118,14 @@ class Batch:
             encoded.update(zip(missing, event_fields(events, pairs), strict=True))
         return list(map(encoded.__getitem__, positions))
 
+    def pre_encode(
+        self, positions: Sequence[int], spec: Spec, step_events: int
+    ) -> Steps[None]:
+        """Warm the encoding cache in steps, if there are many events."""
+        for end in range(step_events, len(positions), step_events):
+            self.encode(positions[end - step_events : end], previous=spec.previous)
+            yield
+
     def _find_previous(self, position: int) -> bytes | None:
         event = self.events[position]
         if event.revision <= self.floor:
@@ -138,35 +150,44 @@ class Batch:
     def pieces(
         self,
         positions: Sequence[int],
+        spec: Spec,
         *,
-        previous: bool,
-        fragment: bool,
-        piece_bytes: int,
+        merged_bytes_max: int,
         fragment_bytes: int,
     ) -> list[Piece]:
         """Encode the events at ``positions`` as responses.
 
-        A piece ends at the first revision boundary after ``piece_bytes``. With
-        ``fragment``, pieces of ``fragment_bytes`` or more are split further.
+        A piece has one revision, or as many as fit into ``merged_bytes_max``. If the
+        spec allows it, a revision of ``fragment_bytes`` or more is split further.
         """
-        fields = self.encode(positions, previous=previous)
-        revisions = self.revisions
-        if sum(map(len, fields)) < min(piece_bytes, fragment_bytes):
-            return [Piece(revisions[positions[0]], b"".join(fields))] if fields else []
+        fields = self.encode(positions, previous=spec.previous)
+        revisions = list(map(self.revisions.__getitem__, positions))
         offsets = list(accumulate(map(len, fields), initial=0))
+        # Fragments share one header, which would be ahead of an earlier revision.
+        merged_bytes_max = min(merged_bytes_max, fragment_bytes - 1)
         pieces = []
         start = 0
         while start < len(fields):
-            cutoff = bisect_left(offsets, offsets[start] + piece_bytes, start + 1)
-            last = revisions[positions[min(cutoff, len(fields)) - 1]]
-            end = bisect_right(positions, last, key=revisions.__getitem__)
-            part = fields[start:end]
-            body = b"".join(part)
-            should_split = fragment and len(body) >= fragment_bytes and len(part) > 1
-            fragments = _fragments(part, fragment_bytes) if should_split else ()
-            pieces.append(Piece(revisions[positions[start]], body, fragments))
+            end = bisect_right(revisions, revisions[start], start)
+            if merged_bytes_max:
+                end = max(end, _merged_end(revisions, offsets, start, merged_bytes_max))
+            body = b"".join(fields[start:end])
+            fragments: tuple[bytes, ...] = ()
+            if len(body) >= fragment_bytes and spec.fragment and end > start + 1:
+                fragments = _fragments(fields[start:end], fragment_bytes)
+            pieces.append(Piece(revisions[start], revisions[end - 1], body, fragments))
             start = end
         return pieces
+
+
+def _merged_end(
+    revisions: list[int], offsets: list[int], start: int, bytes_max: int
+) -> int:
+    """Return where the whole revisions end that fit, from event ``start`` on."""
+    end = bisect_right(offsets, offsets[start] + bytes_max, start) - 1
+    if end < len(revisions):
+        return bisect_left(revisions, revisions[end], start)
+    return end
 
 
 def _predecessors(events: Sequence[Event]) -> list[int]:

@@ -54,9 +54,10 @@ class WatchStream:
     watchers: dict[int, Watcher] = field(default_factory=dict)
     blocked: dict[Watcher, None] = field(default_factory=dict)
     """Watchers waiting for the sink to become writable."""
+    compacted: set[int] = field(default_factory=set)
+    """The IDs of watchers that a compaction has canceled, but the client has not."""
     unsynced: int = 0
     """Number of watchers that are not LIVE."""
-    progress_requested: bool = False
     _next_id: int = 0
 
     def create(self, request: rpc_pb2.WatchCreateRequest) -> int | None:
@@ -74,13 +75,14 @@ class WatchStream:
             return None
         watch_id = request.watch_id
         if watch_id == 0:
-            while self._next_id in self.watchers:
+            while self._next_id in self.watchers or self._next_id in self.compacted:
                 self._next_id += 1
             watch_id = self._next_id
             self._next_id += 1
         elif watch_id in self.watchers:
             self.reject(DUPLICATE_ID)
             return None
+        self.compacted.discard(watch_id)
         sink = self._sink
         prefix = id_field(watch_id)
         watcher = Watcher(watch_id, self, spec, prefix, sink.send, sink.writable)
@@ -104,17 +106,17 @@ class WatchStream:
         watcher = self.watchers.get(watch_id)
         if watcher is not None:
             self._hub.drop(watcher)
-            self._sink.send(self._hub.store.revision, watcher.prefix + CANCELED)
+        elif watch_id in self.compacted:
+            # etcd acknowledges this too, and a client may wait for that to watch again.
+            self.compacted.remove(watch_id)
+        else:
+            return
+        self._sink.send(self._hub.store.revision, id_field(watch_id) + CANCELED)
 
     def progress(self) -> None:
         """Report progress once all watchers have caught up. Requests are coalesced."""
-        if self.closed:
-            return
-        if self.watchers:
-            self.progress_requested = True
+        if not self.closed:
             self._hub.request_progress(self)
-        else:
-            self.send_progress(NO_WATCH_ID, self._hub.store.revision)
 
     def send_progress(self, watch_id: int, revision: int) -> None:
         """Report that all events up to ``revision`` have been sent."""
@@ -122,6 +124,7 @@ class WatchStream:
 
     def send_compacted(self, watcher: Watcher) -> None:
         """Cancel a watcher that needs compacted history."""
+        self.compacted.add(watcher.watch_id)
         revision = encode.compact_revision_field(self._hub.store.compact_revision)
         self._sink.send(0, watcher.prefix + CANCELED + revision)
 

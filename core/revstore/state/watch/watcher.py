@@ -8,6 +8,7 @@ from enum import IntEnum
 from random import Random
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
+from revstore.state.mvcc.key_ranges import KeyRange
 from revstore.state.watch.intervals import IntervalIndex
 from revstore.types import Event
 
@@ -45,6 +46,10 @@ class Spec(NamedTuple):
     notify: bool
     """True to send progress notifications while the watcher is idle."""
 
+    @property
+    def key_range(self) -> KeyRange:
+        return self.key, self.key + b"\0" if self.end == b"" else self.end
+
 
 class WatcherState(IntEnum):
     DETACHED = 0
@@ -73,6 +78,8 @@ class Watcher:
     next_revision: int = 0
     """All requested events before this revision have been sent. It never decreases.
     For a LIVE watcher it is only a lower bound, since the hub tracks its position."""
+    singles_left: int = 0
+    """The number of revisions that it still gets one to a response while it lags."""
     state: WatcherState = WatcherState.DETACHED
     selection: Selection | None = None
     idle: bool = True
@@ -85,8 +92,6 @@ class Selection:
 
     spec: Spec
     watchers: dict[Watcher, None] = field(default_factory=dict)
-    floor: int = 0
-    """From this revision onward, all the watchers need the same events."""
 
 
 class Selections:
@@ -113,7 +118,6 @@ class Selections:
             else:
                 self._by_range.add(spec.key, spec.end, selection)
         selection.watchers[watcher] = None
-        selection.floor = max(selection.floor, watcher.next_revision)
         watcher.selection = selection
 
     def remove(self, watcher: Watcher) -> None:

@@ -1,0 +1,195 @@
+"""Catches lagging watchers up, with one sweep over the history.
+
+A turn reads one chunk, and serves every watcher whose next revision is in it. They all
+continue after the chunk, so the sweep collects watchers on its way to the head.
+
+Invariants:
+
+1. Turns alternate between the oldest and the newest lagging watchers. A watcher near
+   the head thus waits for one chunk at most, and new watchers of old revisions cannot
+   starve those that are ahead of them.
+2. A chunk has only the keys that its watchers want, and none is read for a full stream.
+3. With ``offload``, another thread reads the flushed history.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from revstore.common.steps import Job, Steps
+from revstore.interfaces.ports import Clock
+from revstore.state.mvcc.changes_reader import Offloading
+from revstore.state.mvcc.key_ranges import KeyRanges
+from revstore.state.mvcc.log_pages import JoinHints
+from revstore.state.mvcc.store import Store
+from revstore.state.watch.chunk import Chunk
+from revstore.state.watch.encode import Batch, Piece
+from revstore.state.watch.options import WatchOptions
+from revstore.state.watch.registry import Registry
+from revstore.state.watch.watcher import Spec, Watcher, WatcherState
+
+Offload = Callable[[Job[Any], Callable[[], None]], None]
+
+
+class Sweep:
+    """Serves the watchers that are BEHIND, a bounded step at a time."""
+
+    def __init__(
+        self,
+        store: Store,
+        clock: Clock,
+        options: WatchOptions,
+        watchers: Registry,
+        on_work: Callable[[], None],
+    ) -> None:
+        self._store = store
+        self._clock = clock
+        self._options = options
+        self._watchers = watchers
+        self._on_work = on_work
+        self._turn: Steps[None] | None = None
+        self._is_reading = False
+        """True while another thread runs a job of ``_turn``."""
+        self._serves_newest = False
+        self._hints = JoinHints()
+        self.offload: Offload | None = None
+        """Runs a job on another thread, then calls back. If None, ``step`` reads."""
+
+    def step(self) -> bool:
+        """Do a bounded amount of work. Return True if more can be done at once."""
+        if self._is_reading:
+            return False
+        behind = self._watchers.behind
+        if behind:
+            turn = self._turn or self._take_turn()
+            outcome = next(turn, False)
+            self._turn = None if outcome is False else turn
+            if isinstance(outcome, Job) and self.offload is not None:
+                self._is_reading = True
+                self.offload(outcome, self._on_read)
+                return False
+        if not self._watchers.has_lagging:
+            self.abandon()
+        elif not behind:
+            self._turn = None  # Blocked watchers will need the hints again.
+        return bool(behind)
+
+    def abandon(self) -> None:
+        """Drop the history being read, with its pin and read view; ``step`` restarts."""
+        self._turn = None
+        self._hints = JoinHints()
+
+    def _on_read(self) -> None:
+        self._is_reading = False
+        self._on_work()
+
+    def _take_turn(self) -> Steps[None]:
+        store = self._store
+        behind = self._watchers.behind
+        if behind.oldest() < store.compact_revision:
+            self._cancel_compacted()
+            return
+        if behind.oldest() > store.history_revision:
+            return  # A large deletion has yet to write these events.
+        watchers = self._pick_writable(self._next_start())
+        if not watchers:
+            return
+        self._serves_newest = not self._serves_newest
+        head = store.history_revision
+        chunk = yield from self._read(watchers)
+        yield from self._send(chunk, watchers, reaches_head=chunk.next_revision > head)
+
+    def _cancel_compacted(self) -> None:
+        """Cancel watchers whose next events are gone; they must never skip any."""
+        end = self._store.compact_revision
+        for watcher in self._watchers.behind.pick(0, end, self._options.step_responses):
+            # Sending to another watcher may have canceled this one.
+            if watcher.state is WatcherState.BEHIND:
+                self._watchers.remove(watcher)
+                watcher.stream.send_compacted(watcher)
+
+    def _next_start(self) -> int:
+        """Return the revision at which this turn reads (invariant 1)."""
+        behind = self._watchers.behind
+        if self._serves_newest:
+            start = behind.oldest(behind.newest() - self._options.near_revisions)
+            if start <= self._store.history_revision:
+                return start
+        return behind.oldest()
+
+    def _pick_writable(self, first: int) -> list[Watcher]:
+        """Return the watchers that a chunk from ``first`` may reach, oldest first."""
+        options = self._options
+        end = min(first + options.chunk_revisions, self._store.history_revision + 1)
+        picked = []
+        for watcher in self._watchers.behind.pick(first, end, options.chunk_watchers):
+            if watcher.writable():
+                picked.append(watcher)
+            else:
+                self._watchers.block(watcher, watcher.next_revision)
+        return picked
+
+    def _read(self, watchers: Sequence[Watcher]) -> Steps[Chunk]:
+        store = self._store
+        options = self._options
+        specs = {watcher.spec for watcher in watchers}
+        # Watchers with one spec share the bytes, and those on one stream its capacity.
+        shares = min(len(specs), len({watcher.stream for watcher in watchers}))
+        first = watchers[0].next_revision
+        floor = store.compact_revision
+        jobs = Offloading(store.backend.snapshot, self._clock)
+        events, next_revision = yield from store.read_events(
+            first,
+            options.chunk_revisions,
+            max(options.chunk_bytes, shares * options.chunk_bytes_per_watcher),
+            previous=any(spec.previous for spec in specs),
+            keys=KeyRanges(spec.key_range for spec in specs),
+            jobs=None if self.offload is None else jobs,
+            hints=self._hints,
+        )
+        chunk = Chunk(first, next_revision, Batch(events, store, floor))
+        yield from chunk.index(options.step_events)
+        return chunk
+
+    def _send(
+        self, chunk: Chunk, watchers: Sequence[Watcher], *, reaches_head: bool
+    ) -> Steps[None]:
+        """Send each watcher its part of a chunk. Watchers that are alike share pieces."""
+        registry = self._watchers
+        shared: dict[tuple[Spec, int, bool], list[Piece]] = {}
+        work = 0
+        for watcher in watchers:
+            if watcher.next_revision >= chunk.next_revision:
+                break
+            request = (watcher.spec, watcher.next_revision, watcher.singles_left <= 0)
+            pieces = shared.get(request)
+            if pieces is None:
+                pieces = shared[request] = yield from self._encode(chunk, *request)
+            # It may have been canceled during a yield or another watcher's send.
+            if watcher.state is not WatcherState.BEHIND:
+                continue
+            if not pieces or registry.push(watcher, pieces):
+                registry.move(watcher, chunk.next_revision, self._store.revision)
+                # Under constant writes, it may keep up without ever becoming live.
+                if reaches_head:
+                    registry.mark_current(watcher)
+            work += 1 + len(pieces)
+            if work >= self._options.step_responses:
+                work = 0
+                yield
+
+    def _encode(
+        self, chunk: Chunk, spec: Spec, next_revision: int, may_merge: bool
+    ) -> Steps[list[Piece]]:
+        options = self._options
+        positions = chunk.positions(spec, next_revision)
+        if not positions:
+            return []
+        yield from chunk.batch.pre_encode(positions, spec, options.step_events)
+        return chunk.batch.pieces(
+            positions,
+            spec,
+            merged_bytes_max=options.merged_bytes_max if may_merge else 0,
+            fragment_bytes=options.fragment_bytes,
+        )
