@@ -13,7 +13,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from revstore.proto import rpc_pb2
-from revstore_bench import remote, shapes
+from revstore_bench import lagging_watchers, remote, shapes
 from revstore_bench.comparisons import Benchmark, WorkloadBenchmark, wait_for_flush
 from revstore_bench.connection import Connection
 from revstore_bench.fixed_rate import COMPACTION, QUIET, FixedRateBenchmark, all_chores
@@ -78,6 +78,10 @@ TARGETS = (
         for chore in all_chores(0)
         if chore != COMPACTION
     ),
+    *(
+        Target("lagging-watchers", f"seconds during {load}", at_most=3)
+        for load in lagging_watchers.LOADS
+    ),
     Target("fixed-rate", f"max_us during {COMPACTION}", at_most=1),
     Target("fixed-rate", f"event_p99_us during {QUIET}", at_most=1),
     Target("three-fixed-rate", f"p50_us during {QUIET}", at_most=1.1),
@@ -134,6 +138,8 @@ def suite(flags: tuple[str, ...], small: bool) -> list[Entry]:
     ]
     subjects = [Subject("revstore", "lmdb", extra_flags=flags), Subject(ETCD, ETCD)]
     entries: list[Entry] = [(bench, subjects) for bench in benchmarks]
+    catch_up = lagging_watchers.LaggingWatchersBenchmark(int(40_000 * scale))
+    entries.append((catch_up, [*subjects, Subject("revstore-rocksdb", "rocksdb")]))
     if program := os.environ.get(BASELINE_VARIABLE):
         baseline = Subject(shapes.BASELINE, "lmdb", program=(program,))
         entries.append((shapes.BaselineBenchmark(scale), [subjects[0], baseline]))

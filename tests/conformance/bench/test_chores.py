@@ -1,10 +1,11 @@
-"""The benchmarks of many rows and of a fixed rate, at their smallest."""
+"""The benchmarks of many rows, a fixed rate and lagging watchers, at their smallest."""
 
 import os
 
 import pytest
 
 from revstore_bench import comparisons, fixed_rate, measure, vs_etcd
+from revstore_bench.lagging_watchers import LaggingWatchersBenchmark
 from revstore_bench.many_rows import ManyRowsBenchmark
 from revstore_bench.results import Run
 from revstore_bench.steal import StealMonitor
@@ -16,6 +17,7 @@ BENCHMARKS = [
     ManyRowsBenchmark(200),
     fixed_rate.FixedRateBenchmark("fixed-rate", 600, 300),
     fixed_rate.FixedRateBenchmark("three-fixed-rate", 100, 300, CLUSTER),
+    LaggingWatchersBenchmark(400),
 ]
 
 
