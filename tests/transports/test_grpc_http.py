@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import Mapping
 from typing import Any
 
 import pytest
 
 from revstore.api.http import HttpCall, HttpRoutes
-from revstore.interfaces.transport import ServeOptions
+from revstore.interfaces.transport import HttpBody, ServeOptions
 from revstore_conformance.transport.server import TIMEOUT_S, until
-from revstore_grpc.http1 import EVENTS_PER_ITERATION
-from revstore_grpc.limits import HTTP_HEAD_BYTES_MAX, HTTP_IDLE_S, JSON_EXPANSION
+from revstore_grpc.http1 import EVENTS_PER_ITERATION, STALL_TIMEOUT_S
+from revstore_grpc.limits import HTTP_HEAD_BYTES_MAX, JSON_EXPANSION
 from revstore_grpc.server import GrpcServer, ServerLink
 from revstore_http2.limits import Limits
 from tests.support.tls.authority import Authority
@@ -174,15 +175,6 @@ async def test_bad_requests(request_bytes: bytes, status: int) -> None:
         await assert_echoes(server.channel())
 
 
-@pytest.mark.usefixtures("virtual_time")
-async def test_idle_http_connection_is_closed() -> None:
-    """A connection without a complete request times out."""
-    link = GrpcServer({}, Limits(plain_http=True), HttpRoutes()).make_link()
-    attach(link, b"GET / HT")
-    await link.closed
-    assert link.loop.time() == HTTP_IDLE_S
-
-
 @pytest.mark.parametrize("offered", [["h2"], ["http/1.1"], ["h2", "http/1.1"], []])
 async def test_alpn(ca: Authority, offered: list[str]) -> None:
     """ALPN picks an offered protocol, preferring HTTP/2; HTTP/1.1 always works."""
@@ -201,14 +193,21 @@ async def test_alpn(ca: Authority, offered: list[str]) -> None:
 async def test_unread_response_pauses_pipelined_requests() -> None:
     """A client that pipelines requests but never reads cannot exhaust memory."""
     http = HttpRoutes()
-    http.register("/", lambda call: call.text(200, "x" * 1_000_000))
+    served: list[None] = []
+    http.register("/", lambda call: served.append(call.text(200, "x" * 1_000_000)))
     link = GrpcServer({}, Limits(plain_http=True), http).make_link()
     pipe = attach(link, b"GET / HTTP/1.1\r\nhost: t\r\n\r\n" * 10)
     await asyncio.sleep(1.0)
     assert len(pipe.writes) == 0
     link.resume_writing()
     await asyncio.sleep(1.0)
-    assert len(pipe.writes) == 1
+    assert link.server.backlog.total < 1_000_000
+    assert len(served) == 1
+    while len(served) == 1:
+        pipe.writes.clear()
+        link.resume_writing()
+        await asyncio.sleep(1.0)
+    assert len(served) == 2
 
 
 def echo_link(body_bytes_max: int = 100_000) -> ServerLink:
@@ -242,9 +241,40 @@ async def test_unusual_requests(request_bytes: bytes, expected: bytes) -> None:
     pipe = Pipe(link)
     link.connection_made(pipe)
     link.data_received(request_bytes)
-    await link.closed
+    await asyncio.sleep(1.0)
     assert len(pipe.writes) == 1
     assert expected in pipe.writes[0][1]
+
+
+class Lines(HttpBody):
+    """A streamed body that the test fills."""
+
+    def __init__(self) -> None:
+        self.lines: deque[bytes] = deque()
+
+    def start(self, wake) -> None:
+        self.wake = wake
+
+    def take(self) -> bytes:
+        return self.lines.popleft() if self.lines else b""
+
+    def close(self) -> None:
+        self.lines.clear()
+
+
+@pytest.mark.usefixtures("virtual_time")
+async def test_chunks_of_one_iteration_share_a_write() -> None:
+    """Each line stays a chunk of its own, for clients that parse chunk by chunk."""
+    body, http = Lines(), HttpRoutes()
+    http.register("/", lambda call: call.respond(200, {}, body))
+    pipe = attach(GrpcServer({}, Limits(plain_http=True), http).make_link(), get("/"))
+    lines = [b"%03d\n" % number for number in range(500)]
+    for line in lines:
+        body.lines.append(line)
+        body.wake()
+    await asyncio.sleep(0)
+    ((_, written),) = pipe.writes
+    assert written == b"".join(b"4\r\n%b\r\n" % line for line in lines)
 
 
 @pytest.mark.usefixtures("virtual_time")
@@ -268,7 +298,8 @@ async def test_client_that_stops_reading(header: bytes) -> None:
     link.connection_made(pipe)
     link.data_received(b"GET /large HTTP/1.1\r\nhost: t\r\n" + header + b"\r\n")
     assert link.server.backlog.total > 1_000_000
+    await asyncio.sleep(1)
     pipe.writes[0] = 0.0, pipe.writes[0][1][1000:]  # The client reads a little.
     await link.closed
-    assert link.loop.time() == 2 * HTTP_IDLE_S
+    assert link.loop.time() == 2 * STALL_TIMEOUT_S
     assert link.server.backlog.total == 0

@@ -6,13 +6,15 @@ Invariants:
    requests are buffered, up to a limit.
 2. A malformed request gets an error response and closes the connection. That includes
    any request that two parsers could interpret differently (RFC 9112, section 11.2).
-3. A client that stops sending its request, or reading a finished response, is
-   disconnected after ``HTTP_IDLE_S``.
+3. A client is disconnected if it takes ``STALL_TIMEOUT_S`` to send a request, counted
+   from its first byte, or reads nothing of a finished response for that long.
+4. Between requests there is no timeout; see ``revstore_net.idle_connections``.
 """
 
 from __future__ import annotations
 
 import re
+from collections import deque
 from collections.abc import Mapping
 from http.client import responses
 from typing import TYPE_CHECKING
@@ -21,17 +23,24 @@ import h11
 
 from revstore.interfaces.transport import HttpBody
 from revstore.interfaces.transport_tools import TEXT
-from revstore_grpc.limits import HTTP_HEAD_BYTES_MAX, HTTP_IDLE_S
+from revstore_grpc.limits import HTTP_HEAD_BYTES_MAX
 from revstore_grpc.plain_http import Request, Responder
 from revstore_net.errors import HttpStatusError
+from revstore_net.idle_connections import idle_connections
 
 if TYPE_CHECKING:
+    from asyncio import TimerHandle
+
     from revstore_grpc.server import ServerLink
 
+STALL_TIMEOUT_S = 30.0
 CHUNK_LINE_BYTES_MAX = 8192
 """Size limit for an unfinished chunk-size line, and for unfinished trailers."""
 FEED_BYTES = 64 * 1024
 """Input goes to h11 in pieces, because h11 only limits what it cannot parse yet."""
+WRITE_BYTES = 256 * 1024
+"""Output goes to the transport in pieces. A TLS transport would take a response of any
+size without counting it as unsent, and the connection would pass for idle."""
 EVENTS_PER_ITERATION = 128
 """Bounds the time that a body of tiny chunks takes from other connections."""
 
@@ -54,11 +63,16 @@ class Http1(Responder):
         """Bytes that the parser has not seen yet."""
         self._head: h11.Request | None = None
         self._request_body = bytearray()
+        self._output: deque[memoryview] = deque()
+        """Pieces that wait for the transport to become writable."""
         self._busy = False
         self._closed = False
         self._close_after_response = False
         self._is_scheduled = False
-        self._timer = self._loop.call_later(HTTP_IDLE_S, self._on_idle, 0)
+        self._has_partial_request = False
+        self._timer: TimerHandle | None = None
+        self._idle = idle_connections()
+        self._await_client()
 
     @property
     def buffered_bytes(self) -> int:
@@ -68,6 +82,10 @@ class Http1(Responder):
     def receive(self, data: bytes) -> None:
         if self._closed:
             return
+        if not self._has_partial_request:
+            self._has_partial_request = True
+            self._idle.discard(self._link)
+            self._cancel_timer()  # The request gets the whole timeout.
         self._input += data
         if not self._is_scheduled:
             self._serve_next()
@@ -75,18 +93,26 @@ class Http1(Responder):
             self._close()
 
     def on_writable(self) -> None:
+        self.paused = False
         self._link.server.backlog.set(self._link, 0)
-        super().on_writable()
+        self._flush()
+        self._pump()
+        if not (self._has_partial_request or self._closed):
+            self._cancel_timer()  # The connection may be idle now.
         self._serve_soon()
 
     def drain(self) -> bool:
         """Close after the current response. Return False if there is none."""
         self._close_after_response = True
-        return self._busy and not self._closed
+        if self._output and not self._busy:
+            self._close()
+        return bool(self._output) or (self._busy and not self._closed)
 
     def cancel(self) -> None:
         self._closed = True
-        self._timer.cancel()
+        self._output.clear()
+        self._idle.discard(self._link)
+        self._cancel_timer()
         if self._busy:
             super().cancel()
         self._cancel_request = None
@@ -98,8 +124,12 @@ class Http1(Responder):
 
     def _serve_next(self) -> None:
         self._is_scheduled = False
-        if self._busy or self.paused or self._closed:
-            return
+        if not (self._busy or self.paused or self._closed):
+            self._serve_request()
+        if not (self._busy or self._closed or self._is_scheduled or self._timer):
+            self._await_client()
+
+    def _serve_request(self) -> None:
         try:
             request = self._read_request()
         except HttpStatusError as error:
@@ -108,7 +138,7 @@ class Http1(Responder):
             return
         if request is not None:
             self._busy = True
-            self._timer.cancel()
+            self._cancel_timer()
             self.serve(request)
         self._link.track_partial(self.buffered_bytes)
 
@@ -194,50 +224,74 @@ class Http1(Responder):
         if not self._closed:
             super()._pump()
 
-    def _write_chunk(self, chunk: bytes | None) -> None:
-        if chunk is None:
-            self._finish_response()
+    def _write_chunks(self, chunks: list[bytes], is_end: bool) -> None:
+        # Chunks are never joined, because some clients parse each as one message.
+        if is_end:
+            self._finish_response(*map(h11.Data, chunks))
         else:
-            self._send(h11.Data(chunk))
+            self._send(*map(h11.Data, chunks))
 
     def _send(self, *events: h11.Event) -> None:
-        self._transport.write(b"".join(self._parser.send(e) or b"" for e in events))
+        data = memoryview(b"".join([self._parser.send(e) or b"" for e in events]))
+        for start in range(0, len(data), WRITE_BYTES):
+            self._output.append(data[start : start + WRITE_BYTES])
+        self._flush()
+
+    def _flush(self) -> None:
+        transport = self._transport
+        while self._output and not self.paused and not transport.is_closing():
+            transport.write(self._output.popleft())
         if self.paused:
-            unsent = self._transport.get_write_buffer_size()
-            self._link.server.backlog.set(self._link, unsent)
+            self._link.server.backlog.set(self._link, self._unsent_bytes())
+        # Never close twice; see ``BaseLink``.
+        if self._closed and not self._output and not transport.is_closing():
+            transport.close()
+
+    def _unsent_bytes(self) -> int:
+        return sum(map(len, self._output)) + self._transport.get_write_buffer_size()
 
     def _finish_response(self, *events: h11.Event) -> None:
         self._send(*events, h11.EndOfMessage())
         self._busy, self._head = False, None
-        self._restart_timer()
         if self._close_after_response or self._parser.our_state is not h11.DONE:
             self._close()
-        else:
-            self._parser.start_next_cycle()
-            # Defer, so that pipelined requests do not recurse.
-            self._serve_soon()
+            return
+        self._parser.start_next_cycle()
+        self._has_partial_request = bool(self._input or self._parser.trailing_data[0])
+        # Defer, so that pipelined requests do not recurse, and so that uvloop has sent
+        # the response when we check whether the connection is idle.
+        self._serve_soon()
 
-    def _restart_timer(self) -> None:
-        self._timer.cancel()
-        unsent = self._transport.get_write_buffer_size()
-        self._timer = self._loop.call_later(HTTP_IDLE_S, self._on_idle, unsent)
-
-    def _on_idle(self, unsent_before: int) -> None:
-        unsent = self._transport.get_write_buffer_size()
-        if not unsent:
-            self._close()
-        elif unsent < unsent_before:
-            self._restart_timer()  # The client is still reading.
+    def _await_client(self) -> None:
+        """Start the timeout if it is the client's turn to act, or else become idle."""
+        self._cancel_timer()
+        unsent = self._unsent_bytes()
+        if unsent or self._has_partial_request or self._closed:
+            self._timer = self._loop.call_later(
+                STALL_TIMEOUT_S, self._on_timeout, unsent
+            )
         else:
+            self._idle.add(self._link)
+
+    def _cancel_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def _on_timeout(self, unsent_before: int) -> None:
+        if self._unsent_bytes() < unsent_before:
+            self._await_client()  # The client has read some or all of its response.
+        elif unsent_before or self._closed:
             self._transport.abort()
+        else:
+            self._close()
 
     def _close(self) -> None:
         """Close once the output is sent; the timer aborts if it never is."""
         if not self._closed:
             self._closed = True
-            self._restart_timer()
-            if not self._transport.is_closing():  # See ``BaseLink``.
-                self._transport.close()
+            self._await_client()
+            self._flush()
 
 
 def _check_head(head: h11.Request, body_bytes_max: int) -> None:

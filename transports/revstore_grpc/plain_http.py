@@ -15,6 +15,9 @@ if TYPE_CHECKING:
 Request = tuple[str, str, Mapping[str, str], bytes]
 """Method, target, headers and body."""
 
+PUMP_BYTES = 256 * 1024
+"""A streamed body gives up the event loop once it has produced this much."""
+
 
 class Responder(ABC):
     """Passes requests to the handler and streams response bodies with backpressure."""
@@ -34,8 +37,8 @@ class Responder(ABC):
         """Send the handler's response."""
 
     @abstractmethod
-    def _write_chunk(self, chunk: bytes | None) -> None:
-        """Send part of a streamed body. None marks the end."""
+    def _write_chunks(self, chunks: list[bytes], is_end: bool) -> None:
+        """Send parts of a streamed body."""
 
     def serve(self, request: Request) -> None:
         handler = self._link.server.http
@@ -61,25 +64,36 @@ class Responder(ABC):
 
     def _stream(self, body: HttpBody) -> None:
         self._body = body
-        body.start(self._pump)
+        body.start(self._schedule_pump)
         self._pump()
 
-    def _pump(self) -> None:
-        if self._body is None or self.paused or self._pump_scheduled:
-            return
-        chunk = self._body.take()
-        if chunk is None:
-            self._body = None
-            self._write_chunk(None)
-        elif chunk:
-            self._write_chunk(chunk)
-            # Yield to the event loop so that a long body cannot starve other requests.
+    def _schedule_pump(self) -> None:
+        # Wait for the next iteration, so that this one's chunks share a write.
+        if not self._pump_scheduled:
             self._pump_scheduled = True
             self._loop.call_soon(self._resume_pump)
 
     def _resume_pump(self) -> None:
         self._pump_scheduled = False
         self._pump()
+
+    def _pump(self) -> None:
+        body = self._body
+        if body is None or self.paused:
+            return
+        chunks: list[bytes] = []
+        size = 0
+        while chunk := body.take():
+            chunks.append(chunk)
+            size += len(chunk)
+            if size >= PUMP_BYTES:
+                self._schedule_pump()
+                break
+        is_end = chunk is None
+        if is_end:
+            self._body = None
+        if chunks or is_end:
+            self._write_chunks(chunks, is_end)
 
 
 class Http2Response(Responder):
@@ -108,14 +122,15 @@ class Http2Response(Responder):
             body.close()
         link.schedule_flush()
 
-    def _write_chunk(self, chunk: bytes | None) -> None:
+    def _write_chunks(self, chunks: list[bytes], is_end: bool) -> None:
         link = self._link
-        if chunk is None:
-            del link.responses[self._id]
-            link.connection.end_body(self._id)
-        else:
+        for chunk in chunks:
             queued = link.connection.send_body(self._id, chunk)
             self.paused = queued >= STREAM_QUEUE_BYTES_FLOOR
             if queued < 0:
                 self.cancel()
+                break
+        if is_end and self._id in link.responses:
+            del link.responses[self._id]
+            link.connection.end_body(self._id)
         link.schedule_flush()

@@ -22,6 +22,7 @@ from revstore.interfaces.peers import PeerOptions
 from revstore.interfaces.plugin_tools import get_logger, open_file_limit
 from revstore.interfaces.transport import ServeOptions, TlsOptions
 from revstore_net.addresses import Address, host_port, numeric_host
+from revstore_net.idle_connections import idle_connections
 from revstore_net.link import CLOSE_S, HANDSHAKE_TIMEOUT_S, source_host
 from revstore_net.unix_paths import socket_name
 
@@ -90,6 +91,7 @@ class Listener:
     """A server's listening sockets for either clients or peers.
 
     Some file descriptors are reserved for storage. Clients hit the limit before peers.
+    At the limit, a new connection replaces the longest idle one, or else is rejected.
     """
 
     def __init__(self, endpoint: Literal["client", "peer"] = "client") -> None:
@@ -108,6 +110,8 @@ class Listener:
         self._accepting: dict[asyncio.Task[None], socket.socket] = {}
         self._handshakes: set[asyncio.Task[None]] = set()
         self._timers: set[asyncio.TimerHandle] = set()
+        self._idle = idle_connections()
+        self._replacing: set[asyncio.Task[None]] = set()
         self._factory: Callable[[], asyncio.Protocol] = asyncio.Protocol
 
     def open(
@@ -154,6 +158,8 @@ class Listener:
 
     async def wait_closed(self) -> None:
         """Wait for in-progress accepts to finish."""
+        if self._replacing:
+            await asyncio.wait(tuple(self._replacing))
         if self._accepting:
             await asyncio.wait(tuple(self._accepting))
 
@@ -214,15 +220,44 @@ class Listener:
                 if error.errno in _RESOURCE_ERRNOS:
                     self._pause(listener, context)
                 return
-            if sock.fileno() >= self._fd_limit:
+            if sock.fileno() < self._fd_limit:
+                self._admit(sock, context)
+            elif self._idle:
+                # Accept no more for now, as each would take a reserved descriptor.
+                self._loop.remove_reader(listener.fileno())
+                task = self._loop.create_task(
+                    self._replace_idle(sock, listener, context)
+                )
+                self._replacing.add(task)
+                task.add_done_callback(self._replacing.discard)
+                return
+            else:
                 self._reject(sock)
-                continue
-            sock.setblocking(False)
-            task = self._loop.create_task(self._establish(sock, context))
-            self._accepting[task] = sock
-            if context is not None:
-                self._handshakes.add(task)
-            task.add_done_callback(self._on_established)
+
+    def _admit(self, sock: socket.socket, context: FileContext | None) -> None:
+        sock.setblocking(False)
+        task = self._loop.create_task(self._establish(sock, context))
+        self._accepting[task] = sock
+        if context is not None:
+            self._handshakes.add(task)
+        task.add_done_callback(self._on_established)
+
+    async def _replace_idle(
+        self, sock: socket.socket, listener: socket.socket, context: FileContext | None
+    ) -> None:
+        """Move a new connection to an idle one's descriptor, then accept again."""
+        # Another listener or a file can take the freed descriptor first.
+        while sock.fileno() >= self._fd_limit and self._idle:
+            await self._idle.close_longest_idle()
+            sock = _move_down(sock)
+        if listener not in self._sockets:  # We have stopped listening meanwhile.
+            sock.close()
+            return
+        if sock.fileno() < self._fd_limit:
+            self._admit(sock, context)
+        else:
+            self._reject(sock)
+        self._start_accepting(listener, context)
 
     def _reject(self, sock: socket.socket) -> None:
         """Close a new connection because the remaining file descriptors are reserved."""
@@ -279,6 +314,16 @@ class Listener:
 
         timer = self._loop.call_later(ACCEPT_RETRY_S, resume)
         self._timers.add(timer)
+
+
+def _move_down(sock: socket.socket) -> socket.socket:
+    """Return the socket with the lowest free descriptor, if any is free."""
+    try:
+        moved = sock.dup()
+    except OSError:
+        return sock
+    sock.close()
+    return moved
 
 
 def _peer_name(sock: socket.socket) -> str:

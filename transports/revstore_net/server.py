@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from abc import abstractmethod
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Generic, Self
 from weakref import WeakSet
 
@@ -19,6 +20,7 @@ from revstore.interfaces.transport import (
     StreamHandler,
 )
 from revstore.interfaces.transport_tools import INTERNAL_ERROR, services_of
+from revstore_net.idle_connections import SilentConnection
 from revstore_net.inflight_requests import RequestTotal
 from revstore_net.link import LinkT, close_all
 from revstore_net.listen import Listener, ParseUrl, client_addresses
@@ -49,6 +51,7 @@ class LinkServer(ClientServer, Generic[LinkT]):
         self.draining = False
         self._listener = Listener()
         self._held: WeakSet[AddressCheckedConnection] = WeakSet()
+        self._silent: set[SilentConnection] = set()
 
     @abstractmethod
     def make_link(self) -> LinkT:
@@ -68,12 +71,16 @@ class LinkServer(ClientServer, Generic[LinkT]):
             from revstore_net.tls import server_context
 
             context = server_context(tls, alpn)
-        factory = self._hold if tls and tls.checks_address else self.make_link
+        factory: Callable[[], asyncio.Protocol] = self.make_link
+        if options.http is not None and "http/1.1" in alpn:
+            factory = partial(SilentConnection, factory, self._silent)
+        if tls and tls.checks_address:
+            factory = partial(self._hold, factory)
         self._listener.open(addresses, factory, context)
         return self
 
-    def _hold(self) -> asyncio.Protocol:
-        self._held.add(connection := AddressCheckedConnection(self.make_link))
+    def _hold(self, factory: Callable[[], asyncio.Protocol]) -> asyncio.Protocol:
+        self._held.add(connection := AddressCheckedConnection(factory))
         return connection
 
     def addresses(self) -> Sequence[str]:
@@ -87,8 +94,11 @@ class LinkServer(ClientServer, Generic[LinkT]):
             for check in checks:
                 check.cancel()
             await asyncio.wait(checks)
+        silent = tuple(self._silent)
+        for connection in silent:
+            connection.close()  # Before it can start a call that we would not drain.
         await self._drain_links(grace_s)
-        await close_all(*self.links)
+        await close_all(*self.links, *silent)
 
 
 class ServerStream(Stream):
