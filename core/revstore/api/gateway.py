@@ -5,17 +5,18 @@ Invariants:
 1. Gateway calls use the service table, with the same checks as other calls.
 2. If a streaming call fails before its first message, the error determines the HTTP
    status. Later errors are sent as the last line of the body.
-3. Large messages are converted in steps, because each row takes about 40 us. They do
-   not use the worker thread, which storage needs and a slow disk can block.
+3. Small messages are converted at once, and so wait for nothing.
+4. Large messages are converted in steps, because each row takes several microseconds.
+   They do not use the worker thread, which storage needs and a slow disk can block.
+5. Streamed messages have a queue of their own, so that no list delays a watch event.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any
 
 from google.protobuf.message import Message
 
@@ -27,12 +28,14 @@ from revstore.api.gateway_requests import (
     parse_timeout,
 )
 from revstore.api.gateway_rules import RULES, Rule
+from revstore.api.gateway_streams import STREAM_MESSAGES_MAX, StreamBody, error_line
 from revstore.api.http import JSON, HttpCall, HttpFunction, HttpRoutes
 from revstore.api.inprocess import DirectCall, DirectStream, invoke, open_stream
-from revstore.api.json_messages import to_json, write_value
+from revstore.api.json_messages import error_to_json, to_json, write_value
 from revstore.common.steps import Steps, finish
 from revstore.errors import STOPPED, ApiError, Code
-from revstore.interfaces.transport import CallCounts, GiveUp, HttpBody, ServiceTable
+from revstore.interfaces.transport import CallCounts, GiveUp, ServiceTable
+from revstore.replica.long_reads import LongReads
 from revstore.replica.replica import Replica
 
 HTTP_STATUS = {
@@ -69,8 +72,9 @@ def add_gateway(
     txn_ops_max: int,
 ) -> HttpFunction:
     """Mount the gateway at ``/v3/`` and its legacy alias, and return its handler."""
-    reader = RequestReader(replica, request_bytes_max, txn_ops_max)
-    gateway = Gateway(replica, table, reader)
+    conversions = LongReads(replica.scheduler)
+    reader = RequestReader(conversions, request_bytes_max, txn_ops_max)
+    gateway = Gateway(replica, table, reader, conversions, LongReads(replica.scheduler))
     routes.register("/v3/", gateway.serve)
     routes.register("/v3beta/", gateway.serve)
     routes.on_drain = gateway.drain
@@ -82,6 +86,9 @@ class Gateway:
     replica: Replica
     table: ServiceTable
     reader: RequestReader
+    conversions: LongReads
+    """Converts requests and unary responses."""
+    stream_conversions: LongReads
     streaming: set[Exchange] = field(default_factory=set)
     deadlines: dict[Exchange, float] = field(default_factory=dict)
     _is_timer_set: bool = False
@@ -182,14 +189,14 @@ class Exchange:
             self._counts.started += 1
             self._rpc = invoke(table, path, requests[0], metadata, self._on_done, peer)
             return
-        stream = open_stream(table, path, metadata, address=peer)
+        stream = open_stream(table, path, metadata, STREAM_MESSAGES_MAX, peer)
         self._rpc = stream
         self._gateway.streaming.add(self)
         steps = self._push(stream, requests)
         if len(requests) <= MESSAGES_PER_STEP:
             finish(steps)
         else:
-            self._gateway.replica.long_reads.run(steps, lambda _: None, self.is_closed)
+            self._gateway.conversions.run(steps, lambda _: None, self.is_closed)
 
     def _push(self, stream: DirectStream, requests: list[bytes]) -> Steps[None]:
         for number, request in enumerate(requests, 1):
@@ -220,12 +227,11 @@ class Exchange:
         elif not stream.queue and stream.error is not None:
             error = stream.error
             self._unregister()
-            self._call.respond(
-                _http_status(error), JSON, _line("error", _error_json(error))
-            )
+            self._call.respond(_http_status(error), JSON, error_line(error))
         else:
+            conversions = self._gateway.stream_conversions
             body = StreamBody(
-                self._gateway, stream, self._rule.response, self._unregister
+                conversions, stream, self._rule.response, self._unregister
             )
             self._call.respond(200, JSON, body)
 
@@ -238,7 +244,7 @@ class Exchange:
         if len(outcome) <= INLINE_BYTES_MAX:
             self._send(finish(steps))
         else:
-            self._gateway.replica.long_reads.run(steps, self._send, self.is_closed)
+            self._gateway.conversions.run(steps, self._send, self.is_closed)
 
     def _send(self, body: bytes | ApiError) -> None:
         if isinstance(body, ApiError):
@@ -247,74 +253,11 @@ class Exchange:
             self._call.respond(200, JSON, body)
 
 
-@dataclass(eq=False)
-class StreamBody(HttpBody):
-    """A streaming response body, with one JSON object per line."""
-
-    _gateway: Gateway
-    _stream: DirectStream
-    _response_type: type[Message]
-    _unregister: Callable[[], None]
-    _wake: Callable[[], None] | None = None
-    _line: bytes = b""
-    _converting: bool = False
-    _in_take: bool = False
-    """True during ``take``, when the transport does not need to be woken up."""
-    _closed: bool = False
-
-    def start(self, wake: Callable[[], None]) -> None:
-        self._wake = wake
-        self._stream.on_event = self._notify
-
-    def take(self) -> bytes | None:
-        if not (self._line or self._converting or self._closed):
-            self._in_take = True
-            self._read()
-            self._in_take = False
-        line, self._line = self._line, b""
-        return line or (None if self._closed else b"")
-
-    def close(self) -> None:
-        self._unregister()
-        self._wake = None
-        self._stream.cancel()
-
-    def _notify(self) -> None:
-        if self._wake is not None and not self._in_take:
-            self._wake()
-
-    def _read(self) -> None:
-        """Start converting the next message, or finish the body."""
-        stream = self._stream
-        message = stream.take()
-        if message is not None:
-            self._converting = True
-            # A watch response can hold many events, so convert it in steps.
-            self._gateway.replica.long_reads.run(
-                _result_steps(self._response_type, message),
-                self._on_converted,
-                lambda: self._wake is None,
-            )
-        elif stream.closed:
-            self._closed = True
-            self._unregister()
-            if stream.error is not None:
-                self._line = _line("error", _error_json(stream.error))
-
-    def _on_converted(self, line: bytes | ApiError) -> None:
-        self._converting = False
-        if isinstance(line, ApiError):
-            self._stream.fail(line)
-        else:
-            self._line = line
-        self._notify()
-
-
 def _send_error(call: HttpCall, error: ApiError) -> None:
     headers = JSON
     if error.code == Code.UNAUTHENTICATED:
         headers = {**JSON, "www-authenticate": error.message}
-    call.respond(_http_status(error), headers, write_value(_error_json(error)))
+    call.respond(_http_status(error), headers, write_value(error_to_json(error)))
 
 
 def extract_metadata(headers: Mapping[str, str]) -> Mapping[str, str]:
@@ -333,20 +276,8 @@ def extract_metadata(headers: Mapping[str, str]) -> Mapping[str, str]:
     }
 
 
-def _result_steps(message_type: type[Message], message: bytes) -> Steps[bytes]:
-    return _line("result", (yield from to_json(message_type.DESCRIPTOR, message)))
-
-
 def _response_steps(message_type: type[Message], message: bytes) -> Steps[bytes]:
     return write_value((yield from to_json(message_type.DESCRIPTOR, message)))
-
-
-def _line(name: str, value: Any) -> bytes:
-    return write_value({name: value}) + b"\n"
-
-
-def _error_json(error: ApiError) -> dict[str, Any]:
-    return {"code": int(error.code), "message": error.message}
 
 
 def _http_status(error: ApiError) -> int:

@@ -5,14 +5,17 @@ Invariants:
 1. A body is parsed in one step, so the number of its JSON values is limited.
 2. Bodies with many values are converted one at a time. They wait only for each other,
    and only one parsed body is in memory. Their queue is limited in bytes.
+3. Parsing a large body is a long step, even if it has few values. So each size class
+   converts one body at a time, and no request waits for dozens of much larger ones.
 """
 
 from __future__ import annotations
 
 import re
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
 
 from revstore.api.gateway_rules import Rule
 from revstore.api.json_messages import (
@@ -29,7 +32,7 @@ from revstore.errors import (
     bad_request,
     message_too_large,
 )
-from revstore.replica.replica import Replica
+from revstore.replica.long_reads import LongReads
 
 INLINE_BYTES_MAX = 16 * 1024
 """Larger messages are converted in steps."""
@@ -55,19 +58,29 @@ class Body:
     is_cancelled: Callable[[], bool]
 
 
+@dataclass(slots=True)
+class _Queue:
+    bodies: deque[Body] = field(default_factory=deque)
+    """The body that is being converted, followed by the waiting ones."""
+    size_bytes: int = 0
+
+
 @dataclass
 class RequestReader:
     """Converts the bodies of one listener."""
 
-    replica: Replica
+    conversions: LongReads
     request_bytes_max: int
     txn_ops_max: int
-    _costly: deque[Body] = field(default_factory=deque)
-    """The body that is being converted, followed by the waiting ones."""
-    _costly_bytes: int = 0
+    _costly: _Queue = field(default_factory=_Queue)
+    _by_size: defaultdict[int, _Queue] = field(
+        default_factory=lambda: defaultdict(_Queue)
+    )
+    """The queues of all other bodies, by the power of two of their size."""
 
     def read(self, body: Body) -> None:
         """Call ``body.done`` with the serialized requests, now or later."""
+        costly = self._costly
         values = count_values(body.data)
         values_max = VALUES_MAX + VALUES_PER_TXN_OP * self.txn_ops_max
         if values > values_max:
@@ -76,36 +89,42 @@ class RequestReader:
         elif values <= VALUES_PER_STEP and len(body.data) <= INLINE_BYTES_MAX:
             body.done(finish(self._convert(body)))
         elif values <= CHEAP_VALUES_MAX:
-            self._start(body, body.done)
-        elif self._costly and self._costly_bytes + len(body.data) > QUEUE_BYTES_MAX:
+            self._enqueue(self._by_size[len(body.data).bit_length()], body)
+        elif costly.bodies and costly.size_bytes + len(body.data) > QUEUE_BYTES_MAX:
             body.done(TOO_MANY_REQUESTS)
         else:
-            self._costly.append(body)
-            self._costly_bytes += len(body.data)
-            if len(self._costly) == 1:
-                self._start(body, self._on_costly_done)
+            self._enqueue(costly, body)
 
-    def _start(
-        self, body: Body, done: Callable[[list[bytes] | ApiError], None]
-    ) -> None:
+    def _enqueue(self, queue: _Queue, body: Body) -> None:
+        queue.bodies.append(body)
+        queue.size_bytes += len(body.data)
+        if len(queue.bodies) == 1:
+            self._start(queue)
+
+    def _start(self, queue: _Queue) -> None:
+        body = queue.bodies[0]
+
         def steps() -> Steps[list[bytes] | ApiError]:
             yield  # Let the transport finish with its other input first.
             return [] if body.is_cancelled() else (yield from self._convert(body))
 
+        done = partial(self._on_first_done, queue)
         # The scheduler must not drop the work, because ``done`` advances the queue.
-        self.replica.long_reads.run(steps(), done, lambda: False)
+        self.conversions.run(steps(), done, lambda: False)
 
-    def _on_costly_done(self, result: list[bytes] | ApiError) -> None:
-        body = self._costly.popleft()
-        self._costly_bytes -= len(body.data)
-        if self._costly:
-            self._start(self._costly[0], self._on_costly_done)
+    def _on_first_done(self, queue: _Queue, result: list[bytes] | ApiError) -> None:
+        body = queue.bodies.popleft()
+        queue.size_bytes -= len(body.data)
+        if queue.bodies:
+            self._start(queue)
         body.done(result)
 
     def _convert(self, body: Body) -> Steps[list[bytes] | ApiError]:
         rule, requests = body.rule, list[bytes]()
         try:
             for value in read_values(body.data):
+                if not requests:
+                    yield  # Parsing has been a step of its own.
                 message = yield from from_json(rule.request.DESCRIPTOR, value)
                 if len(message) > self.request_bytes_max:
                     return message_too_large(len(message), self.request_bytes_max)

@@ -25,7 +25,9 @@ _log = logging.getLogger(__name__)
 NO_METADATA: Mapping[str, str] = MappingProxyType({})
 
 QUEUE_MESSAGES_MAX = 64
-"""A stream stops being writable once this many messages are unread."""
+"""By default, a stream stops being writable once this many messages are unread."""
+QUEUE_BYTES_MAX = 1024 * 1024
+"""A stream also stops being writable once this many bytes are unread."""
 
 
 @dataclass(eq=False, slots=True)
@@ -90,6 +92,7 @@ class DirectStream(_InProcessCall, Stream):
     error: ApiError | None = None
     on_event: Callable[[], None] | None = None
     """Called whenever a message is queued or the stream closes."""
+    queued_bytes: int = 0
     _blocked: bool = False
 
     # Server side.
@@ -105,10 +108,11 @@ class DirectStream(_InProcessCall, Stream):
         if self.closed:
             return
         self.queue.append(message)
+        self.queued_bytes += len(message)
         self._notify()
 
     def writable(self) -> bool:
-        if len(self.queue) < self.queue_messages_max:
+        if self._has_room():
             return True
         self._blocked = True
         return False
@@ -141,7 +145,8 @@ class DirectStream(_InProcessCall, Stream):
         if not self.queue:
             return None
         message = self.queue.popleft()
-        if self._blocked and len(self.queue) < self.queue_messages_max:
+        self.queued_bytes -= len(message)
+        if self._blocked and self._has_room():
             self._blocked = False
             if not self.closed:
                 self._guard(self.handler.on_writable)
@@ -150,6 +155,12 @@ class DirectStream(_InProcessCall, Stream):
     def take_all(self) -> list[bytes]:
         """Return all messages that are available without waiting."""
         return list(iter(self.take, None))
+
+    def _has_room(self) -> bool:
+        return (
+            len(self.queue) < self.queue_messages_max
+            and self.queued_bytes < QUEUE_BYTES_MAX
+        )
 
     def _complete(self, error: ApiError | None) -> None:
         if self.closed:

@@ -3,9 +3,9 @@
 Bytes are base64, 64-bit integers are strings, field names match the ``.proto`` files,
 and default values are omitted. As in etcd, unknown fields are ignored.
 
-Both directions run in short steps and work on the wire format. protobuf's own JSON
-parser cannot pause, limits nesting more than etcd does, rounds large integers and skips
-invalid base64 characters (``docs/adr/0014-gateway-json-in-steps.md``).
+Both directions run in short steps and work on the wire format. protobuf's own JSON code
+is slow and cannot pause. Its parser also limits nesting more than etcd does, rounds large
+integers and skips invalid base64 characters (``docs/adr/0014-gateway-json-in-steps.md``).
 """
 
 from __future__ import annotations
@@ -13,18 +13,19 @@ from __future__ import annotations
 import binascii
 import json
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from decimal import Decimal
 from functools import cache
 from itertools import count
 from typing import Any
 
 import msgspec
-from google.protobuf import json_format
 from google.protobuf.descriptor import FieldDescriptor as Field
+from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
 from revstore.common.steps import Steps
+from revstore.errors import ApiError
 from revstore.proto.varint import read_varint, varint
 from revstore.state.apply.wire import TXN_DEPTH_MAX
 
@@ -42,6 +43,7 @@ _INTEGERS = {
     Field.TYPE_UINT64: range(2**64),
 }
 _INTEGER_DIGITS_MAX = 20
+_SCAN_BYTES = 32 * 1024
 _TOO_DEEP = "JSON is nested too deeply"
 
 _SPACE = re.compile(r"[ \t\r\n]*")
@@ -62,7 +64,12 @@ class JsonObject(tuple[tuple[str, Any], ...]):
 
 def count_values(body: bytes) -> int:
     """Return a cheap upper bound on the number of values, which decides the cost."""
-    return 1 + sum(map(body.count, (b",", b"{", b"[")))
+    values = 1
+    for start in range(0, len(body), _SCAN_BYTES):
+        part = body[start : start + _SCAN_BYTES]
+        # Searching is far faster than counting, and base64 has none of these marks.
+        values += sum([part.count(mark) for mark in b",{[" if mark in part])
+    return values
 
 
 def read_values(body: bytes) -> Iterator[Any]:
@@ -76,7 +83,8 @@ def read_values(body: bytes) -> Iterator[Any]:
             raise ValueError(_TOO_DEEP) from error
         except ArithmeticError as error:
             raise ValueError("a number is out of range") from error
-        if not _PAIRED_SURROGATES.fullmatch(text, start, end):
+        has_escapes = text.find("\\", start, end) >= 0
+        if has_escapes and not _PAIRED_SURROGATES.fullmatch(text, start, end):
             raise ValueError("a string has an unpaired surrogate")
         yield value
         start = _skip_space(text, end)
@@ -92,6 +100,15 @@ def from_json(descriptor: Any, value: Any) -> Steps[bytes]:
 def to_json(descriptor: Any, message: bytes) -> Steps[Any]:
     """Convert a serialized message to a value for ``write_value``."""
     return _decode_message(descriptor, memoryview(message), count(1))
+
+
+def to_json_at_once(message_type: type[Message], message: bytes) -> Any:
+    """A faster ``to_json`` for a small message that cannot nest, as in any stream."""
+    return _to_object(message_type.FromString(message))
+
+
+def error_to_json(error: ApiError) -> dict[str, Any]:
+    return {"code": int(error.code), "message": error.message}
 
 
 def _skip_space(text: str, position: int) -> int:
@@ -251,5 +268,37 @@ def _decode_message(
 
 
 def _decode_at_once(descriptor: Any, data: bytes) -> Any:
-    message = GetMessageClass(descriptor).FromString(data)
-    return json_format.MessageToDict(message, preserving_proto_field_name=True)
+    return _to_object(_message_class(descriptor).FromString(data))
+
+
+_message_class = cache(GetMessageClass)
+
+
+def _to_object(message: Message) -> dict[str, Any]:
+    converted = {}
+    for field, value in message.ListFields():
+        name, convert = _output_rule(field)
+        converted[name] = value if convert is None else convert(value)
+    return converted
+
+
+@cache
+def _output_rule(field: Any) -> tuple[str, Callable[[Any], Any] | None]:
+    """Return a field's name, and the conversion of its value if it needs one."""
+    convert = _item_conversion(field)
+    if not field.is_repeated:
+        return field.name, convert
+    if convert is None:
+        return field.name, list
+    return field.name, lambda items: list(map(convert, items))
+
+
+def _item_conversion(field: Any) -> Callable[[Any], Any] | None:
+    if field.message_type is not None:
+        return _to_object
+    if field.type in (Field.TYPE_INT64, Field.TYPE_UINT64):
+        return str
+    if field.type == Field.TYPE_ENUM:
+        names = {value.number: value.name for value in field.enum_type.values}
+        return lambda number: names.get(number, number)
+    return None  # ``write_value`` encodes bytes as base64.

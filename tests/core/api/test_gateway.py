@@ -17,13 +17,16 @@ from revstore.api import gateway_requests
 from revstore.api.gateway import add_gateway, extract_metadata
 from revstore.api.gateway_requests import CHEAP_VALUES_MAX, INLINE_BYTES_MAX, VALUES_MAX
 from revstore.api.gateway_rules import RULES
+from revstore.api.gateway_streams import STREAM_MESSAGES_MAX, StreamBody
 from revstore.api.http import HttpRoutes
+from revstore.api.inprocess import QUEUE_BYTES_MAX, DirectStream
 from revstore.api.json_messages import (
     ROWS_PER_STEP,
     VALUES_PER_STEP,
     from_json,
     read_values,
     to_json,
+    to_json_at_once,
     write_value,
 )
 from revstore.common.steps import finish
@@ -32,6 +35,7 @@ from revstore.proto import rpc_pb2
 from tests.support.members.fake import FakeMember
 
 REQUEST_BYTES_MAX = 100_000
+CROWD = 64
 
 SCALARS = (
     st.none()
@@ -217,6 +221,8 @@ def test_conversion_agrees_with_protobuf(seed: int) -> None:
             )
             converted = finish(to_json(message.DESCRIPTOR, message.SerializeToString()))
             assert json.loads(write_value(converted)) == expected
+            converted = to_json_at_once(message_type, message.SerializeToString())
+            assert json.loads(write_value(converted)) == expected
             assert parse(message_type, json_format.MessageToJson(message)) == message
 
 
@@ -237,6 +243,115 @@ def test_costly_requests_wait_only_for_each_other(
     client.begin("/v3/kv/put", json.dumps({"key": "QUFB" * INLINE_BYTES_MAX}))
     assert member.run() > 3 * CHEAP_VALUES_MAX // VALUES_PER_STEP
     assert [status for status, _ in client.responses] == [200, 400, 400, 400]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("crowd", ["lists", "large bodies", "watch backlogs"])
+def test_small_calls_pass_large_ones(member: FakeMember, crowd: str) -> None:
+    """Renewals, locks, small ranges and watch events need few turns beside large work."""
+    for number in range(10 * ROWS_PER_STEP * 4):
+        member.put(b"a%d" % number, bytes(20))
+    member.run()
+    client, others = Client(member), Client(member)
+    lease = client.post("/v3/lease/grant", '{"TTL": 60}')[1]["ID"]
+    _, watch = client.post("/v3/watch", '{"create_request": {"key": "eg=="}}')
+    watch.start(lambda: None)
+    assert json.loads(watch.take())["result"]["created"]
+    span = {"key": "YQ==", "range_end": "Yg=="}
+    path, body = {
+        "lists": ("/v3/kv/range", json.dumps(span)),
+        "large bodies": ("/v3/kv/range", '{"key": "eA=="}' + " " * 500_000),
+        "watch backlogs": (
+            "/v3/watch",
+            json.dumps({"create_request": {**span, "start_revision": 1}}),
+        ),
+    }[crowd]
+    for _ in range(CROWD):
+        others.begin(path, body)
+    if crowd == "watch backlogs":
+        while member.hub.slow_watcher_count:
+            member.hub.step()
+        for _, backlog in others.responses:
+            backlog.start(lambda: None)
+            backlog.take()
+    if crowd != "large bodies":
+        for _ in range(CROWD * 25):  # Let the large work use up its short turns.
+            member.turn()
+
+    def wait_for(get_result: Any) -> Any:
+        for _ in range(CROWD):
+            if result := get_result():
+                return result
+            member.turn()
+        raise AssertionError("it waits for the large work")
+
+    def call(path: str, **request: Any) -> Any:
+        client.begin(path, json.dumps(request))
+        wait_for(lambda: client.responses)
+        status, response = client.responses.pop()
+        assert status == 200
+        return response
+
+    renewal = call("/v3/lease/keepalive", ID=lease)
+    renewal.start(lambda: None)
+    assert json.loads(renewal.take())["result"]["TTL"] == "60"
+    call("/v3/kv/put", key="eg==", value="QUFB" * INLINE_BYTES_MAX, lease=lease)
+    assert len(wait_for(watch.take)) > 4 * INLINE_BYTES_MAX
+    assert call("/v3/lease/timetolive", ID=lease, keys=True)["keys"] == ["eg=="]
+    assert call("/v3/lock/lock", name="bA==", lease=lease)["key"]
+    small_range = {"request_range": {"key": "bA==", "range_end": "bQ=="}}
+    assert call("/v3/kv/txn", success=[small_range])["succeeded"]
+    assert member.waiting, "the large work must still be running"
+
+
+def open_body(member: FakeMember) -> tuple[DirectStream, StreamBody]:
+    stream = DirectStream({}, STREAM_MESSAGES_MAX)
+    body = StreamBody(member.long_reads, stream, rpc_pb2.WatchResponse, lambda: None)
+    body.start(lambda: None)
+    return stream, body
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_stream_keeps_messages_apart_and_in_order(
+    member: FakeMember, seed: int
+) -> None:
+    """Each message becomes one chunk with its own header, whatever its neighbors' sizes."""
+    random = Random(seed)
+    stream, body = open_body(member)
+    expected, chunks = [], []
+    for revision in range(1, 200):
+        message = rpc_pb2.WatchResponse(header={"revision": revision})
+        for _ in range(random.choice([1] * 30 + [3 * ROWS_PER_STEP])):
+            size = random.choice([1] * 50 + [1000] * 9 + [INLINE_BYTES_MAX])
+            message.events.add(kv={"key": b"k", "value": random.randbytes(size)})
+        stream.send(message.SerializeToString())
+        result = json_format.MessageToDict(message, preserving_proto_field_name=True)
+        expected.append({"result": result})
+        if random.random() < 0.3:
+            member.turn()
+            chunks.append(body.take())
+    stream.finish()
+    while (chunk := body.take()) is not None:
+        chunks.append(chunk)
+        member.turn()
+    assert [json.loads(chunk) for chunk in chunks if chunk] == expected
+
+
+def test_burst_of_small_events_leaves_a_watch_writable(member: FakeMember) -> None:
+    """Only unread bytes make a watcher lag, not the revisions of one iteration."""
+    _, body = Client(member).post("/v3/watch", '{"create_request": {"key": "YQ=="}}')
+    body.start(lambda: None)
+    assert json.loads(body.take())["result"]["created"]
+    for _ in range(500):
+        member.put(b"a")
+    member.run()
+    lines = []
+    while (line := body.take()) or member.run():
+        lines += [json.loads(line)["result"]] if line else []
+    assert [len(line["events"]) for line in lines] == [1] * 500
+    stream, _ = open_body(member)
+    stream.send(bytes(QUEUE_BYTES_MAX))
+    assert not stream.writable()
 
 
 def test_too_many_values(member: FakeMember) -> None:
