@@ -9,7 +9,8 @@ Invariants:
 3. If this member becomes the leader, it executes the request itself.
 4. Every request gets exactly one response or error.
 5. Lease requests are batched per loop iteration, so that thousands of renewals do not
-   delay Raft messages.
+   delay Raft messages. A batch waits for its slowest request, so renewals never share
+   one with TTL queries, which may list any number of keys.
 """
 
 from __future__ import annotations
@@ -160,16 +161,20 @@ class Forwarding:
 
     def _flush(self) -> None:
         outbox, self._outbox = self._outbox, []
+        # Skip attempts that a leader change has superseded.
+        current = [item for item in outbox if item[0].attempt == item[1]]
+        for name in LEASE_CALLS:
+            attempts = [item for item in current if item[0].name == name]
+            for start in range(0, len(attempts), BATCH_REQUESTS_MAX):
+                self._send_batch(attempts[start : start + BATCH_REQUESTS_MAX])
+
+    def _send_batch(self, batch: list[_Attempt]) -> None:
         timeout_s = (
             ATTEMPT_ELECTION_TIMEOUTS * self._replica.settings.election_timeout_s
         )
-        # Skip attempts that a leader change has superseded.
-        current = [item for item in outbox if item[0].attempt == item[1]]
-        for start in range(0, len(current), BATCH_REQUESTS_MAX):
-            batch = current[start : start + BATCH_REQUESTS_MAX]
-            body = _encode([(request.name, request.body) for request, _ in batch])
-            done = partial(self._on_batch_response, batch)
-            self._calls.call(batch[0][0].sent_to, BATCH, body, timeout_s, done)
+        body = _encode([(request.name, request.body) for request, _ in batch])
+        done = partial(self._on_batch_response, batch)
+        self._calls.call(batch[0][0].sent_to, BATCH, body, timeout_s, done)
 
     def _on_batch_response(
         self, batch: list[_Attempt], response: bytes | ApiError

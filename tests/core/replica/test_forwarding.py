@@ -9,6 +9,7 @@ from msgspec import msgpack
 
 from revstore import errors
 from revstore.proto import rpc_pb2 as r
+from tests.core.replica.leases import LEASE, KeepAliveStream, grant
 from tests.support.members.virtual_cluster import MakeCluster, VirtualCluster
 
 ADD, REMOVE = "Cluster/MemberAdd", "Cluster/MemberRemove"
@@ -77,6 +78,19 @@ def test_no_retry_on_new_leader(cluster: VirtualCluster) -> None:
     leader.paused = True
     cluster.advance(5.0)
     assert len(calls) == 1
+
+
+def test_renewal_does_not_wait_for_a_ttl_query(
+    cluster: VirtualCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A renewal is answered while the leader lists keys for the same follower."""
+    grant(cluster["a"])
+    monkeypatch.setattr(cluster["a"].replica.long_reads, "run", lambda *_: None)
+    request = r.LeaseTimeToLiveRequest(ID=LEASE, keys=True)
+    query = cluster["b"].call("Lease/LeaseTimeToLive", request)
+    renewal = KeepAliveStream(cluster["b"])
+    cluster.settle()
+    assert (query.outcome, renewal.responses()) == (None, [(LEASE, 20)])
 
 
 @pytest.mark.slow
