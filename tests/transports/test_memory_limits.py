@@ -11,7 +11,7 @@ import pytest
 from revstore.errors import ApiError, Code
 from revstore.interfaces.transport import Method, MethodKind
 from revstore_conformance.transport.server import expect_failure
-from revstore_grpc.limits import OUTPUT_BYTES_MAX
+from revstore_grpc.limits import CREDIT_POOL_BYTES, OUTPUT_BYTES_MAX
 from revstore_net.inflight_requests import (
     CONNECTION_BYTES_FLOOR,
     CONNECTION_BYTES_MAX,
@@ -30,7 +30,7 @@ from revstore_net.unread_responses import (
 )
 from revstore_tcp.framing import Flag, RecordType, split
 from revstore_tcp.messages import write_open
-from tests.transports.support import PARK, SIZED, STREAM, grpc_and_tcp
+from tests.transports.support import ECHO, PARK, SIZED, STREAM, grpc_and_tcp
 from tests.transports.virtual import BACKLOG_BYTES, VirtualServer
 
 pytestmark = pytest.mark.usefixtures("virtual_time")
@@ -111,6 +111,7 @@ def test_stream_limit_drops_to_floor_under_pressure() -> None:
 async def test_inflight_requests_pause_reading(kind: str) -> None:
     """The client is throttled, not rejected, and other connections are unaffected."""
     server = VirtualServer(kind)
+    server.impl.partial_requests = Backlog(server.impl.loop.time)
     client, body, calls = await server.connect(), bytes(1_000_000), []
     for _ in range(100):
         calls.append(asyncio.ensure_future(client.call(PARK, body)))
@@ -150,6 +151,35 @@ async def test_partial_requests_share_a_limit(kind: str) -> None:
     await asyncio.sleep(STALL_S)
     await send_partial_request()
     assert server.impl.partial_requests.total <= BACKLOG_BYTES
+
+
+@grpc_and_tcp
+@pytest.mark.slow
+async def test_many_large_requests_on_one_connection(kind: str) -> None:
+    """They take turns instead of failing, and a small call overtakes them."""
+    server = VirtualServer(kind)
+    server.impl.partial_requests = Backlog(server.impl.loop.time)
+    server.impl.backlog = Backlog(server.impl.loop.time)
+    client, body = await server.connect(), bytes(1_000_000)
+    calls = [asyncio.ensure_future(client.call(ECHO, body)) for _ in range(60)]
+    await asyncio.sleep(0)
+    assert await client.call(ECHO, b"small") == b"small"
+    assert not all(call.done() for call in calls)
+    assert all(response == body for response in await asyncio.gather(*calls))
+
+
+async def test_one_connection_cannot_hoard_unfinished_requests() -> None:
+    """Its newest requests fail; the connection and its small calls go on."""
+    server = VirtualServer("grpc")
+    client = await server.connect()
+    for _ in range(150):
+        # The message is whole, but the call never ends.
+        client.connection.send(client.start(PARK, None, {}), bytes(200_000))
+        client.schedule_flush()
+        await asyncio.sleep(0.001)
+        assert server.impl.partial_requests.total <= CREDIT_POOL_BYTES
+    assert server.impl.partial_requests.total > CREDIT_POOL_BYTES // 2
+    assert await client.call(ECHO, b"small") == b"small"
 
 
 def test_lightly_loaded_connections_are_never_paused() -> None:

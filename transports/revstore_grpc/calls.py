@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from revstore.errors import ApiError, Code
-from revstore.interfaces.transport import Call, CallBatch
+from revstore.interfaces.transport import Call, CallBatch, OnRoom
 from revstore_grpc.limits import (
     BURST_BYTES_MAX,
     BURST_MESSAGE_BYTES_MAX,
@@ -30,6 +30,8 @@ from revstore_grpc.limits import (
 )
 from revstore_http2.codes import MESSAGE_PREFIX_BYTES
 from revstore_http2.events import Request, RequestHead
+from revstore_http2.responses import COPIED_BYTES_MAX
+from revstore_net.response_room import Claim
 from revstore_net.server import NULL_HANDLER, ServerStream
 from revstore_net.unread_responses import (
     SMALL_MESSAGE_BYTES,
@@ -57,6 +59,7 @@ class UnaryCall(msgspec.Struct, Call, eq=False, metaclass=_AbstractStructMeta):
     """Request size, if it counts toward the memory limit."""
     expires: float = inf
     """Event loop time at which the call expires."""
+    _claim: Claim | None = None
 
     def metadata(self) -> Mapping[str, str]:
         link = self.link
@@ -71,8 +74,8 @@ class UnaryCall(msgspec.Struct, Call, eq=False, metaclass=_AbstractStructMeta):
         if self.done:
             return
         link = self.link
-        size = len(message)
-        if size > SMALL_MESSAGE_BYTES and not link.server.backlog.has_room(size):
+        is_large = len(message) > SMALL_MESSAGE_BYTES or self._claim is not None
+        if is_large and not self._make_room(len(message)):
             self.fail(TOO_SLOW)
             return
         self.done = True
@@ -81,8 +84,25 @@ class UnaryCall(msgspec.Struct, Call, eq=False, metaclass=_AbstractStructMeta):
         if self.size:
             link.release_request(self.size)
         link.connection.reply_all((self.id,), (message,))
+        if is_large:
+            link.on_backlog(link.connection.queued_bytes)
         if not link.flush_scheduled:
             link.server.schedule_replies(link)
+
+    def claim_room(self, size: int, on_room: OnRoom) -> bool:
+        if self.done:
+            return False
+        self._claim = self._claim or Claim(self.link.server.backlog.room, self.link)
+        return self._claim.request(size, on_room)
+
+    def _make_room(self, size: int) -> bool:
+        connection = self.link.connection
+        if not self.link.server.backlog.maybe_accept(size, self._claim):
+            return False
+        # An exempt response needs a ``Stream``, and so cannot take the fast path.
+        if size > COPIED_BYTES_MAX or connection.queued_bytes:
+            connection.exempt(self.id)
+        return True
 
     def fail(self, error: ApiError) -> None:
         if not self.done:
@@ -106,6 +126,8 @@ class UnaryCall(msgspec.Struct, Call, eq=False, metaclass=_AbstractStructMeta):
     def _unregister(self, code: int) -> None:
         self.done = True
         self._head.route.counts.fail(code)
+        if self._claim is not None:
+            self._claim.release()
         self.link.calls.pop(self.id, None)
         if self.size:
             self.link.release_request(self.size)

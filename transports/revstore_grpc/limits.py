@@ -13,8 +13,9 @@ UNREAD_MESSAGE_BYTES_MAX = 256
 BURST_MESSAGE_BYTES_MAX, BURST_BYTES_MAX = 4096, 16 * 1024
 """The largest message, and the bytes, that a stream holds back to share frames."""
 
-UNFINISHED_BYTES_MAX = 16 * 1024 * 1024
-"""Extra flow-control window shared by a connection's large requests."""
+CREDIT_POOL_BYTES = 16 * 1024 * 1024
+"""Extra flow-control window shared by a connection's large requests. A connection may
+hold this much of unfinished requests even if the server is at its limit."""
 
 OUTPUT_BYTES_MAX = 4 * 1024 * 1024
 """Maximum output queued for a socket before reading is paused."""

@@ -31,6 +31,7 @@ from revstore.interfaces.transport import (
 from revstore.interfaces.transport_tools import INTERNAL_ERROR, unimplemented
 from revstore_grpc.calls import GrpcStream, UnaryBatch, UnaryCall
 from revstore_grpc.limits import (
+    CREDIT_POOL_BYTES,
     DEADLINE_RESOLUTION_S,
     HEADER_BLOCK_BYTES_MAX,
     HTTP_BODY_BYTES_MAX,
@@ -40,7 +41,6 @@ from revstore_grpc.limits import (
     PING_DELAY_MAX_S,
     PING_DELAY_S,
     STREAM_QUEUE_BYTES_RESUME,
-    UNFINISHED_BYTES_MAX,
 )
 from revstore_grpc.link import Link
 from revstore_grpc.plain_http import Http2Response
@@ -144,7 +144,7 @@ def connection_limits(options: ServeOptions) -> Limits:
         extra = {"streams_max": streams_max, "advertise_streams_max": True}
     return Limits(
         message_bytes_max=options.request_bytes_max,
-        unfinished_bytes_max=max(UNFINISHED_BYTES_MAX, 2 * options.request_bytes_max),
+        credit_pool_bytes=max(CREDIT_POOL_BYTES, 2 * options.request_bytes_max),
         plain_http=options.http is not None,
         header_block_bytes_max=HEADER_BLOCK_BYTES_MAX,
         continuations_max=HEADER_BLOCK_BYTES_MAX // DEFAULT_FRAME_BYTES + 1,
@@ -240,7 +240,19 @@ class ServerLink(Link):
             self._has_partial_request
             or self.connection.buffered_bytes > SMALL_MESSAGE_BYTES
         ):
-            self.track_partial(self.connection.buffered_bytes)
+            self._limit_partial()
+
+    def _limit_partial(self) -> None:
+        """Fail some unfinished requests, before the server has to disconnect clients."""
+        connection = self.connection
+        allowed = max(
+            self.server.partial_requests.allowance(self),
+            self.server.limits.credit_pool_bytes,
+        )
+        if connection.buffered_bytes > allowed:
+            # Free an extra eighth, so that the next read need not search again.
+            self.dispatch(connection.shed_requests(allowed - allowed // 8))
+        self.track_partial(connection.buffered_bytes)
 
     def _on_events(self, events: list[Event], now: float) -> None:
         batch: list[Request] = []
@@ -363,8 +375,10 @@ class ServerLink(Link):
             self._update_reading()
 
     def on_backlog(self, queued_bytes: int) -> None:
+        if self.closing:
+            return  # It may have been evicted, and must not be counted again.
         self._backlogged = queued_bytes > 0
-        self.server.backlog.set(self, queued_bytes)
+        self.server.backlog.set(self, queued_bytes, self.connection.retained_bytes)
 
     def on_http2_closed(self) -> None:
         if self._http1 is None:  # Otherwise we have merely switched protocols.
@@ -466,6 +480,7 @@ class ServerLink(Link):
         if reading == self._reading or self.closing:
             return
         self._reading = reading
+        self.connection.set_reading(reading)
         if reading:
             self.transport.resume_reading()
         else:

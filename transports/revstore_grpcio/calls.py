@@ -21,13 +21,16 @@ from typing import Any, NoReturn
 import grpc
 
 from revstore.errors import ApiError, message_too_large
-from revstore.interfaces.transport import Call
+from revstore.interfaces.transport import Call, OnRoom
 from revstore_net.link import wake
+from revstore_net.response_room import Claim
 from revstore_net.server import CLIENT_NAME_KEY, ServerStream
 from revstore_net.unread_responses import (
+    SMALL_MESSAGE_BYTES,
     STREAM_QUEUE_BYTES_FLOOR,
     STREAM_QUEUE_BYTES_MAX,
     STREAMS_BYTES_MAX,
+    TOO_SLOW,
     Backlog,
 )
 
@@ -69,15 +72,31 @@ class _ContextCall(Call):
 class UnaryCall(_ContextCall):
     """A call with a single response."""
 
-    def __init__(self, context: Context, client_name: str) -> None:
+    def __init__(self, context: Context, client_name: str, backlog: Backlog) -> None:
         self._context, self._client_name = context, client_name
+        self._backlog = backlog
+        self._claim: Claim | None = None
         self._waiter: asyncio.Future[None] | None = None
         self._result: bytes | ApiError | None = None
 
     def reply(self, message: bytes) -> None:
-        if self._result is None:
-            self._result = message
-            wake(self._waiter)
+        if self._result is not None or self.cancelled():
+            return
+        if (size := len(message)) > SMALL_MESSAGE_BYTES:
+            backlog = self._backlog
+            if not backlog.maybe_accept(size, self._claim):
+                self.fail(TOO_SLOW)
+                return
+            backlog.add(size)
+            self._context.add_done_callback(lambda _: backlog.add(-size))
+        self._result = message
+        wake(self._waiter)
+
+    def claim_room(self, size: int, on_room: OnRoom) -> bool:
+        if self._result is not None or self.cancelled():
+            return False
+        self._claim = self._claim or Claim(self._backlog.room, self.peer())
+        return self._claim.request(size, on_room)
 
     def fail(self, error: ApiError) -> None:
         if self._result is None:
@@ -89,9 +108,13 @@ class UnaryCall(_ContextCall):
 
     async def result(self) -> bytes | ApiError:
         """Wait for the result. Cancelling the wait cancels the call."""
-        while self._result is None:
-            self._waiter = asyncio.get_running_loop().create_future()
-            await self._waiter
+        try:
+            while self._result is None:
+                self._waiter = asyncio.get_running_loop().create_future()
+                await self._waiter
+        finally:
+            if self._claim is not None:
+                self._claim.release()
         return self._result
 
 

@@ -38,7 +38,7 @@ from revstore_net import deadlines
 from revstore_net.addresses import Address, host_port, numeric_host, parse_listen_url
 from revstore_net.listen import check_unix_socket_unused, client_addresses
 from revstore_net.unix_paths import short_path
-from revstore_net.unread_responses import SMALL_MESSAGE_BYTES, TOO_SLOW, Backlog
+from revstore_net.unread_responses import Backlog
 
 _log = get_logger(__name__)
 
@@ -155,7 +155,7 @@ class GrpcioServer(ClientServer, grpc.GenericRpcHandler):
             # Don't start an expired call, because some clients will retry it.
             await abort(context, deadlines.PASSED)
         assert method.unary is not None
-        call = UnaryCall(context, name)
+        call = UnaryCall(context, name, self.backlog)
         try:
             method.unary(call, request)
         except Exception:
@@ -164,11 +164,6 @@ class GrpcioServer(ClientServer, grpc.GenericRpcHandler):
         result = await call.result()
         if isinstance(result, ApiError):
             await abort(context, result)
-        if (size := len(result)) > SMALL_MESSAGE_BYTES:
-            if not self.backlog.has_room(size):
-                await abort(context, TOO_SLOW)
-            self.backlog.add(size)
-            context.add_done_callback(lambda _: self.backlog.add(-size))
         return result
 
     async def _stream(

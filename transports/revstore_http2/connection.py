@@ -42,6 +42,7 @@ from revstore_http2.codes import (
     error_name,
 )
 from revstore_http2.control import Control, Role
+from revstore_http2.credit_pool import CreditPool
 from revstore_http2.errors import (
     CallError,
     FatalError,
@@ -76,10 +77,9 @@ class Connection(Role, ABC):
         table: dict[int, Stream | None] = {}
         self._rates = RateLimiter(limits, now)  # Used by unary_kernel.
         self._sender = Sender(limits, self.pending, limits.output_bytes_max)
+        self._pool = CreditPool(limits, self._sender, self.pending, self._rates)
         # Used by unary_kernel.
-        self._receiver = Receiver(
-            limits, table, self.pending, self._sender, limits.unfinished_bytes_max
-        )
+        self._receiver = Receiver(limits, table, self.pending, self._sender, self._pool)
         # Used by unary_kernel.
         self._streams = Streams(
             table,
@@ -171,10 +171,19 @@ class Connection(Role, ABC):
         self._sender.resume()
         return self.take_pending()
 
+    def set_reading(self, is_reading: bool) -> None:
+        """Signal that the shell has stopped or resumed reading from the socket."""
+        self._pool.is_input_paused = not is_reading
+
     @property
     def queued_bytes(self) -> int:
         """Total bytes queued in streams, blocked on flow control or the socket."""
         return self._sender.queued_bytes
+
+    @property
+    def retained_bytes(self) -> int:
+        """Bytes of exempt responses that were sent, but are still in memory."""
+        return self._sender.retained_bytes
 
     @property
     def buffered_bytes(self) -> int:
@@ -260,8 +269,8 @@ class Connection(Role, ABC):
     def next_tick(self) -> float:
         """Return when ``tick`` is due, or infinity if nothing is scheduled.
 
-        Call this initially, after each ``tick`` and after ``drain``. Timeouts that
-        start in between can fire late by up to ``tick_interval_s``.
+        Call this initially, and after each ``tick``, ``drain`` and ``TickMoved``.
+        Timeouts that start in between can fire late by up to ``tick_interval_s``.
         """
         if self.closed:
             return inf
@@ -403,7 +412,7 @@ class Connection(Role, ABC):
         except CallError as error:
             self._fail_call(stream, error)
         finally:
-            if stream.body or stream.buffered_bytes or stream.held_bytes:
+            if stream.body or stream.buffered_bytes or stream.held or stream.message:
                 self._receiver.update_buffered(stream)
 
     def _handle_late_frame(self, stream_id: int, frame_name: str) -> None:

@@ -25,8 +25,11 @@ class Limits(msgspec.Struct, frozen=True):
 
     stream_window_bytes: int = 256 * 1024
     connection_window_bytes: int = 16 * 1024 * 1024
-    unfinished_bytes_max: int = 64 * 1024 * 1024
-    """Shared pool of extra credit for messages that exceed their stream's window."""
+    credit_pool_bytes: int = 64 * 1024 * 1024
+    """Initial pool of extra credit for messages that exceed their stream's window."""
+    credit_stall_s: float = 0.05
+    credit_progress_bytes: int = 64 * 1024
+    """The pool doubles if less of it is used in that time while streams wait for it."""
     held_messages_max: int = 1024
     """Maximum number of messages buffered while a stream is on hold."""
 
@@ -99,8 +102,8 @@ class Limits(msgspec.Struct, frozen=True):
             "frame_bytes_max": (DEFAULT_FRAME_BYTES, FRAME_BYTES_MAX),
             "streams_max": (1, WINDOW_MAX),
             "message_bytes_max": (1, 2**32 - 1),
-            # The largest message must fit in the pool, or it could never complete.
-            "unfinished_bytes_max": (
+            # The largest message must fit in the pool without a stall.
+            "credit_pool_bytes": (
                 self.message_bytes_max + DEFAULT_FRAME_BYTES,
                 2**40,
             ),

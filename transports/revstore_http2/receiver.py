@@ -4,22 +4,22 @@ Invariants:
 
 1. The connection window is replenished as data arrives, consumed or not, so one stream
    cannot block the others. Stream windows bound how much can accumulate.
-2. A stream's window is replenished when it has no partial message and is not on hold.
-   A message larger than the remaining window borrows the difference from
-   ``unfinished_bytes_max``, waiting its turn if necessary. Grants are all or nothing,
-   so a message that gets extra credit can always complete.
+2. A stream's window is replenished after each message, unless it is on hold, so small
+   messages never wait for credit. A message larger than the remaining window borrows
+   the difference from the ``credit_pool``.
 3. A message's length is checked as soon as its prefix arrives.
 """
 
 from __future__ import annotations
 
 import zlib
-from collections import OrderedDict, deque
-from dataclasses import dataclass, field
+from collections import deque
+from dataclasses import dataclass
 from struct import Struct
 
 from revstore_http2 import frames
 from revstore_http2.codes import MESSAGE_PREFIX_BYTES, Status
+from revstore_http2.credit_pool import CreditPool
 from revstore_http2.errors import CallError, StreamError, flow_control_error
 from revstore_http2.events import Event, HalfClosed, MessageReceived
 from revstore_http2.limits import Limits
@@ -36,14 +36,11 @@ class Receiver:
     streams: dict[int, Stream | None]
     events: list[Event]
     sender: Sender
-    spare_credit: int
-    """The unreserved part of ``unfinished_bytes_max``."""
+    pool: CreditPool
     buffered_bytes: int = 0
     """Message bytes received but not yet delivered to the shell."""
     received: int = 0
     """DATA bytes received since the last connection-level WINDOW_UPDATE."""
-    waiters: OrderedDict[int, Stream] = field(default_factory=OrderedDict)
-    """Streams waiting for extra credit, oldest first."""
 
     def on_data(self, stream: Stream, data: bytes, end: bool) -> None:
         """Process a DATA payload. May raise ``CallError`` or ``StreamError``."""
@@ -53,12 +50,16 @@ class Receiver:
                 raise StreamError("body length does not match content-length (8.1.1)")
         # Set this first, so that a finished stream gets no more credit.
         stream.remote_closed = end
-        if data:
-            self._assemble(stream, data)
-        if end:
-            self._release_reservation(stream)
-            if stream.body:
-                raise CallError("unexpected EOF")
+        if stream.reserved:
+            self.pool.used_bytes += len(data)
+        has_delivered = self._assemble(stream, data)
+        # A proxy's frames need not end where messages do, and padding uses credit too.
+        if has_delivered or end or not stream.message_bytes:
+            self.replenish(stream)
+        if end and stream.body:
+            raise CallError("unexpected EOF")
+        if stream.message_bytes:
+            self._request_credit(stream)
 
     def release(self, stream: Stream) -> None:
         """Deliver the messages that arrived during ``hold`` and restore credit."""
@@ -79,18 +80,26 @@ class Receiver:
         """Update ``buffered_bytes`` with the current size of one stream."""
         buffered = 0
         if stream.stream_id in self.streams:
-            buffered = len(stream.body) + stream.held_bytes
+            buffered = len(stream.body) + len(stream.message or b"") + stream.held_bytes
         self.buffered_bytes += buffered - stream.buffered_bytes
         stream.buffered_bytes = buffered
 
     def remove(self, stream: Stream) -> None:
         if stream.reserved or stream.wanted:
-            self._release_reservation(stream)
+            self.pool.release(stream)
         if stream.buffered_bytes:
             self.update_buffered(stream)
 
+    def discard(self, stream: Stream) -> None:
+        """Drop the input of a call that has failed."""
+        stream.body = bytearray()
+        stream.message = None
+        stream.held = EMPTY
+        stream.held_bytes = 0
+        self.remove(stream)
+
     def close(self) -> None:
-        self.waiters.clear()
+        self.pool.waiters.clear()
         self.buffered_bytes = 0
 
     def replenish_connection(self) -> None:
@@ -100,17 +109,18 @@ class Receiver:
         self.received = 0
         self.sender.out.append(frames.window_update(0, received))
 
-    def _assemble(self, stream: Stream, data: bytes) -> None:
+    def _assemble(self, stream: Stream, data: bytes) -> bool:
+        """Deliver the messages that ``data`` completes; return True if there are any."""
         body = stream.body
+        has_delivered = False
         if body:
             body += data
             if not stream.message_bytes:
                 if len(body) < MESSAGE_PREFIX_BYTES:
-                    return
+                    return False
                 stream.message_bytes = self._parse_prefix(stream, body, 0)
             if len(body) < stream.message_bytes:
-                self._request_credit(stream)
-                return
+                return False
             message = bytes(
                 memoryview(body)[MESSAGE_PREFIX_BYTES : stream.message_bytes]
             )
@@ -119,6 +129,7 @@ class Receiver:
             stream.body = bytearray()
             stream.message_bytes = 0
             self._deliver(stream, compressed, message)
+            has_delivered = True
         position = 0
         size = len(data)
         while size - position >= MESSAGE_PREFIX_BYTES:
@@ -129,13 +140,11 @@ class Receiver:
                 break
             message = data[position + MESSAGE_PREFIX_BYTES : end]
             self._deliver(stream, data[position], message)
+            has_delivered = True
             position = end
         if position < size:
             stream.body += data[position:]
-            if stream.message_bytes:
-                self._request_credit(stream)
-        if not stream.message_bytes:
-            self.replenish(stream)
+        return has_delivered
 
     def _parse_prefix(
         self, stream: Stream, data: bytes | bytearray, position: int
@@ -174,41 +183,13 @@ class Receiver:
             # Stop the sender, even in the middle of a message.
             return
         wanted = stream.message_bytes - len(stream.body) - stream.credit
-        if wanted <= 0 or stream.wanted:
-            return
-        if self.waiters or wanted > self.spare_credit:
-            stream.wanted = wanted
-            self.waiters[stream.stream_id] = stream
-        else:
-            self._reserve(stream, wanted)
-
-    def _reserve(self, stream: Stream, count: int) -> None:
-        self.spare_credit -= count
-        stream.reserved += count
-        stream.credit += count
-        self.sender.out.append(frames.window_update(stream.stream_id, count))
-
-    def _release_reservation(self, stream: Stream) -> None:
-        """Release a message's extra credit for other streams to use."""
-        self.spare_credit += stream.reserved
-        stream.reserved = 0
-        if stream.wanted:
-            stream.wanted = 0
-            del self.waiters[stream.stream_id]
-        waiters = self.waiters
-        while waiters:
-            first = next(iter(waiters.values()))
-            if first.wanted > self.spare_credit:
-                return
-            waiters.popitem(last=False)
-            wanted = first.wanted
-            first.wanted = 0
-            self._reserve(first, wanted)
+        if wanted > 0 and not stream.wanted:
+            self.pool.request(stream, wanted)
 
     def replenish(self, stream: Stream) -> None:
-        """Top up a stream's window. The stream must have no partial message."""
+        """Top up a stream's window. The previous message must be complete."""
         if stream.reserved or stream.wanted:
-            self._release_reservation(stream)
+            self.pool.release(stream)
         window = self.limits.stream_window_bytes
         if stream.credit <= window // 2 and not (
             stream.on_hold or stream.remote_closed

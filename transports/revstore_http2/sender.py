@@ -36,6 +36,10 @@ class Sender:
     """DATA bytes that may still be added to ``out`` before the next ``take``."""
     out: list[bytes | memoryview] = field(default_factory=list)
     queued_bytes: int = 0
+    exempt_bytes: int = 0
+    """The full size of the exempt responses."""
+    retained_bytes: int = 0
+    """The part of them that was sent. It stays in memory until the rest is."""
     window: int = INITIAL_WINDOW
     peer_window: int = INITIAL_WINDOW
     """The initial send window for new streams."""
@@ -90,6 +94,7 @@ class Sender:
         """Drop all queued DATA; frames in the output are still sent."""
         self.closed = True
         self.fast_bytes_max = self.queued_bytes = 0
+        self.exempt_bytes = self.retained_bytes = 0
         self._ready.clear()
         self.finishing.clear()
 
@@ -118,9 +123,12 @@ class Sender:
 
     def enqueue(self, stream: Stream, pieces: tuple[bytes, ...], size: int) -> bool:
         """Queue DATA; return False if too much is queued already."""
-        queued = self.queued_bytes
+        queued = self.queued_bytes - (self.exempt_bytes - self.retained_bytes)
+        if stream.is_exempt:
+            stream.exempt_bytes += size
+            self.exempt_bytes += size
         # Accept any size if nothing is queued, so that large responses can be sent.
-        if queued and queued + size > self.limits.queued_bytes_max:
+        elif queued and queued + size > self.limits.queued_bytes_max:
             return False
         if stream.queue is EMPTY:
             stream.queue = deque()
@@ -146,6 +154,9 @@ class Sender:
         """Drop a closed stream's queued data."""
         self.finishing.pop(stream.stream_id, None)
         self.queued_bytes -= stream.queued
+        if stream.exempt_bytes:
+            self.exempt_bytes -= stream.exempt_bytes
+            self.retained_bytes -= stream.exempt_bytes - stream.queued
         stream.queue = EMPTY
         stream.queued = 0
 
@@ -216,6 +227,8 @@ class Sender:
         self.window -= size
         self.budget -= size
         self.queued_bytes -= size
+        if stream.is_exempt:
+            self.retained_bytes += size
 
     def _send_frame(self, stream: Stream) -> None:
         allowed = min(self.peer_frame_max, self.window, stream.send_window)
@@ -240,6 +253,8 @@ class Sender:
         stream.send_window -= size
         stream.queued -= size
         self.queued_bytes -= size
+        if stream.is_exempt:
+            self.retained_bytes += size
         if stream.stream_id in self.finishing:
             self.finishing[stream.stream_id] = -1.0
             self.finishing.move_to_end(stream.stream_id)

@@ -59,6 +59,8 @@ _RST_STREAM, _WINDOW_UPDATE = int(FrameType.RST_STREAM), int(FrameType.WINDOW_UP
 _END_STREAM, _END_HEADERS = int(Flag.END_STREAM), int(Flag.END_HEADERS)
 _CANCELLED = int(Status.CANCELLED)
 _HEAD_TOO_LARGE = Rejection(431, Status.RESOURCE_EXHAUSTED, "header list is too large")
+_SMALL = 64 * 1024
+_SHED = "revstore: too many large requests at once; send fewer, or retry later"
 
 
 class ServerConnection(Connection):
@@ -120,6 +122,39 @@ class ServerConnection(Connection):
             if reason is None:
                 return 0
         return super().send_all(stream_id, messages)
+
+    def exempt(self, stream_id: int) -> None:
+        """Exempt a call's only response from ``queued_bytes_max``, before it is sent.
+
+        The shell has made room for it, so it must not get any stream reset.
+        """
+        stream = self._streams.find(stream_id)
+        if stream is not None and not stream.head_sent:
+            stream.is_exempt = True
+
+    def shed_requests(self, bytes_max: int) -> list[Event]:
+        """Fail unfinished requests, newest first, until ``buffered_bytes`` fits.
+
+        Withholding credit instead could deadlock, since every message may be waiting
+        for another one's frames.
+        """
+        unfinished = [
+            stream
+            for stream in reversed(self._streams.open.values())
+            if stream is not None and stream.buffered_bytes and not stream.remote_closed
+        ]
+        # A small request may just have been split by a read, so these go last.
+        unfinished.sort(key=lambda s: max(s.message_bytes, s.buffered_bytes) < _SMALL)
+        for stream in unfinished:
+            if self.buffered_bytes <= bytes_max:
+                break
+            if stream.head.plain is None:
+                self._fail_call(stream, CallError(_SHED, Status.RESOURCE_EXHAUSTED))
+            else:
+                self.respond(stream.stream_id, 429, body=f"{_SHED}\n".encode())
+            # The response may have to wait for credit.
+            self._receiver.discard(stream)
+        return self.take_pending()
 
     def drain(self, now: float) -> None:
         """Shut down gracefully, using two GOAWAYs so that no in-flight call is lost.

@@ -60,6 +60,10 @@ class Stream(msgspec.Struct, eq=False):
     """Bytes already sent from the first item."""
     queued: int = 0
     """Total unsent bytes."""
+    is_exempt: bool = False
+    """True if the response does not count toward ``queued_bytes_max``."""
+    exempt_bytes: int = 0
+    """That response's full size."""
     ready: bool = False
     """True if the stream is in the sender's round-robin queue."""
     congested: bool = False

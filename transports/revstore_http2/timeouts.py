@@ -31,6 +31,7 @@ class Timeouts:
         """Yield the times at which ``check`` is due."""
         yield self.last_tick_at + self.limits.tick_interval_s
         yield self._next_ping()
+        yield self.streams.receiver.pool.next_check()
         yield from (deadline for deadline, _ in self._fatal_deadlines())
         since = next(iter(self.streams.sender.finishing.values()), -1)
         if since >= 0:
@@ -42,6 +43,7 @@ class Timeouts:
         for deadline, error in self._fatal_deadlines():
             if now >= deadline:
                 raise error
+        self.streams.receiver.pool.check(now)
         sender = self.streams.sender
         while (stream_id := sender.first_stalled(now)) is not None:
             stream = self.streams.open[stream_id]

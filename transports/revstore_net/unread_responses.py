@@ -4,27 +4,33 @@ Servers use a second instance to bound partially received requests.
 
 Invariants:
 
-1. All clients share ``bytes_max``. Once it is exceeded, clients that have read nothing
-   for ``STALL_S`` are disconnected, longest-stalled first.
-2. If that is not enough, large responses fail with ``TOO_SLOW``. Small responses and
-   stream messages are still queued.
+1. All clients share ``bytes_max``. Once it is exceeded, slow clients are disconnected,
+   longest-stalled first. A client is slow if it has not read ``PROGRESS_BYTES``, or an
+   eighth of its backlog, for ``STALL_S``.
+2. Large responses normally wait for their room (``response_room``). Those that cannot
+   fail with ``TOO_SLOW`` at the limit. Small responses and stream messages are always
+   queued.
 3. Above twice the limit, even clients that have only just stalled are disconnected.
    Their watches pick up where they left off when they reconnect.
-4. A response larger than the limit is allowed if nothing else is queued; otherwise it
-   could never be sent.
+4. A response that was granted room may be of any size. The limits rise by as much as
+   it exceeds that room, so that no other client pays for it.
 """
 
 from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable
+from dataclasses import dataclass
+from itertools import takewhile
 
 from revstore.errors import ApiError, Code
 from revstore.interfaces.plugin_tools import get_logger
+from revstore.interfaces.transport import SMALL_RESPONSE_BYTES
 from revstore_net.link import BaseLink
+from revstore_net.response_room import Claim, Room
 
 BACKLOG_BYTES_MAX = 256 * 1024 * 1024
-SMALL_MESSAGE_BYTES = 64 * 1024
+SMALL_MESSAGE_BYTES = SMALL_RESPONSE_BYTES
 
 STREAM_QUEUE_BYTES_MAX = 1024 * 1024
 """A stream stops being writable once this many bytes are queued (T-03)."""
@@ -32,6 +38,7 @@ STREAM_QUEUE_BYTES_FLOOR = 64 * 1024
 """The reduced limit that applies while the total backlog exceeds STREAMS_BYTES_MAX."""
 STREAMS_BYTES_MAX = 64 * 1024 * 1024
 STALL_S = 5.0
+PROGRESS_BYTES = 1024 * 1024
 
 TOO_SLOW = ApiError(
     Code.RESOURCE_EXHAUSTED,
@@ -44,6 +51,17 @@ TOO_SLOW = ApiError(
 _log = get_logger(__name__)
 
 
+@dataclass(slots=True)
+class _Share:
+    """One client's part of the backlog."""
+
+    progressed_at: float
+    held: int = 0
+    unsent: int = 0
+    moved: int = 0
+    """Bytes transferred since ``progressed_at``."""
+
+
 class Backlog:
     """Tracks the bytes queued for a server's clients."""
 
@@ -52,31 +70,59 @@ class Backlog:
         time: Callable[[], float],
         bytes_max: int = BACKLOG_BYTES_MAX,
         reason: str = "it is not reading its responses",
+        *,
+        is_input: bool = False,
     ) -> None:
+        """With ``is_input``, the bytes come from clients, so growth is progress too."""
         self.total = 0
+        self.room = Room(self, time, bytes_max)
         self._reason = reason
         self._time = time
         self._bytes_max = bytes_max
-        self._clients: OrderedDict[BaseLink, tuple[int, float]] = OrderedDict()
-        """Each client's queued bytes and last read time, oldest first."""
+        self._is_input = is_input
+        self._excess = 0
+        """The amount by which the limits have risen (invariant 4)."""
+        self._clients: OrderedDict[BaseLink, _Share] = OrderedDict()
+        """The longest-stalled client is first."""
 
-    def set(self, client: BaseLink, count: int) -> None:
-        """Record how many bytes are queued for a client."""
-        previous, since = self._clients.get(client, (0, 0.0))
-        self.total += count - previous
-        if not count:
-            self._clients.pop(client, None)
-        elif not previous or count < previous:
-            self._clients[client] = count, self._time()
+    def set(self, client: BaseLink, unsent: int, retained: int = 0) -> None:
+        """Record how many bytes are queued for a client.
+
+        ``retained`` bytes were sent, but stay in memory with the rest of their message.
+        """
+        held = unsent + retained
+        share = self._clients.get(client)
+        if share is None:
+            if not held:
+                return
+            share = self._clients[client] = _Share(self._time())
+        growth = held - share.held
+        sent = share.unsent - unsent
+        share.held = held
+        share.unsent = unsent
+        share.moved += abs(sent) if self._is_input else max(sent, 0)
+        if not held:
+            del self._clients[client]
+        elif share.moved > min(PROGRESS_BYTES, held // 8):
+            share.moved = 0
+            share.progressed_at = self._time()
             self._clients.move_to_end(client)
-        else:
-            self._clients[client] = count, since
-        if count > previous and self.total > self._bytes_max:
+        self.add(growth)
+        if growth > 0 and self.total > self._bytes_max:
             self._evict(0)
 
     def add(self, count: int) -> None:
         """Adjust the total for a client that cannot be disconnected."""
         self.total += count
+        if count < 0:
+            if self._excess:
+                self._excess = min(self._excess, max(self.total - self.room.budget, 0))
+            self.room.on_freed()
+
+    def allowance(self, client: BaseLink) -> int:
+        """Return the most that a client can hold without triggering invariant 3."""
+        share = self._clients.get(client)
+        return 2 * self._bytes_max - self.total + (share.held if share else 0)
 
     def is_writable(self, queued: int) -> bool:
         """Return True if a stream with this many queued bytes may queue more."""
@@ -84,27 +130,61 @@ class Backlog:
             queued < STREAM_QUEUE_BYTES_MAX and self.total < STREAMS_BYTES_MAX
         )
 
+    def maybe_accept(self, size: int, claim: Claim | None) -> bool:
+        """Return True if a large response may be queued, and end its claim.
+
+        The caller must record the response's bytes at once.
+        """
+        if claim is None:
+            return self.has_room(size)
+        if size <= SMALL_MESSAGE_BYTES:  # The data has changed while the call waited.
+            claim.release()
+            return True
+        is_granted = self.room.maybe_grant(claim, size)
+        if is_granted:
+            self._excess += min(size, max(self.total + size - self.room.budget, 0))
+            claim.overdraft = 0  # It is in use now, so it must not be given back.
+        claim.release()
+        return is_granted or self.has_room(size)
+
     def has_room(self, size: int = 0) -> bool:
-        """Return True if ``size`` more bytes fit; may disconnect stalled clients."""
-        if self.total + size <= self._bytes_max:
+        """Return True if ``size`` more bytes fit; may disconnect slow clients."""
+        if self._fits(size):
             return True
         self._evict(size)
-        return self.total <= 0 or self.total + size <= self._bytes_max
+        # A lone response may be of any size; otherwise it could never be sent.
+        return self.total <= 0 or self._fits(size)
+
+    def evict_slow_clients(self) -> None:
+        """Make room for calls that wait, if slow clients hold over half of the limit."""
+        cutoff = self._time() - STALL_S
+        shares = self._clients.items()
+        slow = dict(takewhile(lambda item: item[1].progressed_at <= cutoff, shares))
+        if sum(share.held for share in slow.values()) > self._bytes_max // 2:
+            for client in slow:
+                self._disconnect(client)
+
+    def _fits(self, size: int) -> bool:
+        return self.total + size <= self._bytes_max + self._excess
 
     def _evict(self, size: int) -> None:
         """Disconnect clients according to invariants 1 and 3."""
         cutoff = self._time() - STALL_S
-        # A single client may have a response of any size (invariant 4).
+        # A single client may have a response of any size.
         keep = 0 if size else 1
-        while len(self._clients) > keep and self.total + size > self._bytes_max:
-            client, (count, since) = next(iter(self._clients.items()))
-            if since > cutoff and self.total <= 2 * self._bytes_max:
+        while len(self._clients) > keep and not self._fits(size):
+            client, share = next(iter(self._clients.items()))
+            is_over_twice = self.total > 2 * self._bytes_max + self._excess
+            if share.progressed_at > cutoff and not is_over_twice:
                 return
-            _log.warn(
-                f"client disconnected: {self._reason}",
-                peer=client.peer_name,
-                queued_bytes=count,
-                total_queued_bytes=self.total,
-            )
-            self.set(client, 0)
-            client.abort()
+            self._disconnect(client)
+
+    def _disconnect(self, client: BaseLink) -> None:
+        _log.warn(
+            f"client disconnected: {self._reason}",
+            peer=client.peer_name,
+            queued_bytes=self._clients[client].held,
+            total_queued_bytes=self.total,
+        )
+        self.set(client, 0)
+        client.abort()

@@ -18,10 +18,11 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from revstore.errors import ApiError
-from revstore.interfaces.transport import Call
+from revstore.interfaces.transport import Call, OnRoom
 from revstore_net import deadlines
 from revstore_net.errors import ProtocolError
 from revstore_net.link import wake
+from revstore_net.response_room import Claim
 from revstore_net.server import ServerStream
 from revstore_net.unread_responses import SMALL_MESSAGE_BYTES, TOO_SLOW
 from revstore_tcp.framing import RecordType, record, split
@@ -52,6 +53,7 @@ class TcpCall(Call):
         self._metadata = metadata
         self._cancelled = False
         self._timer: asyncio.TimerHandle | None = None
+        self._claim: Claim | None = None
 
     def metadata(self) -> Mapping[str, str]:
         return self._metadata
@@ -82,23 +84,36 @@ class TcpCall(Call):
             wake(link.idle)
         if self._timer is not None:
             self._timer.cancel()
+        if self._claim is not None:
+            self._claim.release()
 
 
 class UnaryCall(TcpCall):
     """A call with a single response."""
 
+    def claim_room(self, size: int, on_room: OnRoom) -> bool:
+        if self.done:
+            return False
+        self._claim = self._claim or Claim(self._link.server.backlog.room, self._link)
+        return self._claim.request(size, on_room)
+
     def reply(self, message: bytes) -> None:
         if self.done:
             return
         link, size = self._link, len(message)
-        if size > SMALL_MESSAGE_BYTES and not link.server.backlog.has_room(size):
+        is_large = size > SMALL_MESSAGE_BYTES
+        if is_large and not link.server.backlog.maybe_accept(size, self._claim):
             self.fail(TOO_SLOW)
             return
         payload = REPLY_OK + message
         if len(payload) < RECORD_PAYLOAD_MAX:
             link.add(record(_END, self.id, payload))
-        else:
+        elif is_large:
             link.send_parts(split(_END, self.id, payload), len(payload))
+        else:
+            # Only the backlog limits ``send_parts``, and it was not asked.
+            for part in split(_END, self.id, payload):
+                link.add(part)
         if size > _SMALL_REPLY_BYTES:
             link.check_limits()
         self._unregister()

@@ -6,6 +6,8 @@ Invariants:
    UNAVAILABLE, and may or may not have run.
 2. We never stop reading from the socket. Per-stream credit limits what the server can
    send, so an unread stream does not block the others.
+3. Large requests take turns, because the server reassembles only so many at once.
+   Small ones do not wait for them.
 """
 
 from __future__ import annotations
@@ -13,7 +15,7 @@ from __future__ import annotations
 import asyncio
 import os
 import struct
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from functools import partial
 
@@ -31,6 +33,7 @@ from revstore_tcp.framing import Flag, RecordType, record, split
 from revstore_tcp.limits import (
     HEAD_BYTES_MAX,
     MESSAGE_COST,
+    PARTIAL_REQUESTS_MAX,
     RECORD_PAYLOAD_MAX,
     STREAM_WINDOW,
 )
@@ -56,6 +59,10 @@ _MESSAGE = int(RecordType.MESSAGE)
 _BODY = int(Flag.BODY)
 _STREAM_MAX = 0xFFFF_FFFF
 _TIMEOUT_MS_MAX = 0xFFFF_FFFF
+_SPLIT_REQUESTS_MAX = PARTIAL_REQUESTS_MAX // 2
+"""The other half is left for the messages of streams."""
+_UNSPLIT_BYTES_MAX = RECORD_PAYLOAD_MAX - HEAD_BYTES_MAX
+"""A larger message may not fit into one record with its metadata."""
 _METADATA_TOO_LARGE = ApiError(
     Code.RESOURCE_EXHAUSTED, f"revstore: call metadata exceeds {HEAD_BYTES_MAX} bytes"
 )
@@ -74,6 +81,10 @@ class ClientLink(Link, ChannelLink):
         self.slots: asyncio.Semaphore | None = None
         self._options = options
         self._next_id = 1
+        self._split_requests = 0
+        """The number of requests that are partially sent."""
+        self._turns = asyncio.Lock()
+        self._request_sent: asyncio.Future[None] | None = None
 
     @property
     def usable(self) -> bool:
@@ -107,8 +118,21 @@ class ClientLink(Link, ChannelLink):
             records = split(_OPEN, stream_id, payload, _BODY)
             # Send the first part right away, since streams must be opened in order.
             self.add(next(records))
-            self.send_parts(records, len(payload))
+            self._split_requests += 1
+            self.send_parts(self._send_rest(records), len(payload))
         return stream_id
+
+    def _send_rest(self, records: Iterator[bytes]) -> Iterator[bytes]:
+        yield from records
+        self._split_requests -= 1
+        wake(self._request_sent)
+
+    async def _wait_for_turn(self) -> None:
+        """Wait until another large request may start (invariant 3)."""
+        async with self._turns:
+            while self._split_requests >= _SPLIT_REQUESTS_MAX and not self.closing:
+                self._request_sent = self.loop.create_future()
+                await self._request_sent
 
     async def call(
         self,
@@ -118,6 +142,8 @@ class ClientLink(Link, ChannelLink):
         timeout_s: float | None = None,
     ) -> bytes:
         """Make a unary call. The caller must enforce the timeout."""
+        if len(message) > _UNSPLIT_BYTES_MAX:
+            await self._wait_for_turn()
         stream_id = self.start(path, message, metadata, timeout_s)
         self.unary[stream_id] = self.loop.create_future()
         try:
@@ -161,6 +187,7 @@ class ClientLink(Link, ChannelLink):
         message = self.reason if self.draining else f"{self.reason}: {reason}"
         error = ApiError(Code.UNAVAILABLE, message)
         fail_future(self.welcome, error)
+        wake(self._request_sent)
         for stream_id in [*self.unary, *self.streams]:
             self._complete(stream_id, error.fresh())
 

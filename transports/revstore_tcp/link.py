@@ -65,6 +65,8 @@ class Link(BaseLink):
         self._assembler = Assembler()
         self._split_bytes = 0
         """Total size of the payloads that ``send_parts`` is still sending."""
+        self._split_sent_bytes = 0
+        """The part of them that was sent."""
         self._input_paused = False
         self._deferred: deque[Record] = deque()
         """Records that were decoded while input was paused."""
@@ -98,10 +100,17 @@ class Link(BaseLink):
     def send_parts(self, records: Iterator[bytes], size: int) -> None:
         """Interleave the parts of a ``size``-byte payload with other output."""
 
+        sent = 0
+
         def next_part() -> bytes | None:
+            nonlocal sent
             part = next(records, None)
             if part is None:
                 self._split_bytes -= size
+                self._split_sent_bytes -= sent
+            else:
+                sent += len(part)
+                self._split_sent_bytes += len(part)
             return part
 
         self._split_bytes += size
@@ -116,9 +125,8 @@ class Link(BaseLink):
         return not self._paused and self._writer.size < WRITE_HIGH_WATER
 
     def output_bytes(self) -> int:
-        """Return the number of unsent bytes, excluding those in stream queues."""
-        buffered = self.transport.get_write_buffer_size()
-        return self._writer.size + self._split_bytes + buffered
+        """Return the number of unsent bytes, excluding those that take turns."""
+        return self._writer.size + self.transport.get_write_buffer_size()
 
     def flush(self) -> None:
         """Write the queued output if the socket is writable."""

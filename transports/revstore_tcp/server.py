@@ -5,8 +5,8 @@ Invariants:
 1. Methods are called directly from ``data_received``, without creating a task.
 2. Everything a client can make the server buffer is bounded: calls by
    ``concurrent_streams_max`` (if set), partial requests by PARTIAL_REQUESTS_MAX, stream
-   input by credit, and stream output by ``writable``. We stop reading from a connection
-   whose output is over the limit.
+   input by credit, and stream output by ``writable``. Large responses are bounded by
+   the backlog. We stop reading from a connection whose other output is over the limit.
 3. A misbehaving client can only break its own call or connection.
 """
 
@@ -135,7 +135,7 @@ class ServerLink(Link):
     def check_limits(self) -> None:
         """Update the memory accounting, and pause reading if over a limit."""
         output_bytes = self.output_bytes()
-        if output_bytes > OUTPUT_BYTES_MIN or self._backlogged:
+        if output_bytes + self._split_bytes > OUTPUT_BYTES_MIN or self._backlogged:
             self.update_backlog()
         if self._has_partial_request or self._assembler.reserved_bytes:
             reserved = 0 if self._input_paused else self._assembler.reserved_bytes
@@ -148,9 +148,13 @@ class ServerLink(Link):
             self.transport.pause_reading()
 
     def update_backlog(self) -> None:
-        queued = self.output_bytes() + self.queued_bytes
-        self._backlogged = queued > OUTPUT_BYTES_MIN
-        self.server.backlog.set(self, queued if self._backlogged else 0)
+        held = self.output_bytes() + self._split_bytes + self.queued_bytes
+        self._backlogged = held > OUTPUT_BYTES_MIN and not self.closing
+        if self._backlogged:
+            retained = self._split_sent_bytes
+            self.server.backlog.set(self, held - retained, retained)
+        else:
+            self.server.backlog.set(self, 0)
 
     def on_flush(self) -> None:
         if self._backlogged:

@@ -27,7 +27,7 @@ from revstore.activity.slow_log import RECORD_MARGIN, SlowLog
 from revstore.common import logs
 from revstore.common.histogram import DISK_BOUNDS_S, Durations
 from revstore.errors import ApiError
-from revstore.interfaces.transport import Call, CallBatch, Stream, StreamHandler
+from revstore.interfaces.transport import Call, CallBatch, OnRoom, Stream, StreamHandler
 from revstore.replica.request_text import show_name
 from revstore.state.auth.store import AuthStore
 
@@ -312,6 +312,9 @@ class TimedCall(msgspec.Struct, Call, eq=False, metaclass=_ProxyMeta):
         # Services drop such a call without a response. It may be the slowest of all.
         self._record_failure(CANCELED)
         return True
+
+    def claim_room(self, size: int, on_room: OnRoom) -> bool:
+        return self._call.claim_room(size, on_room)
 
     def _record_failure(self, error: str) -> None:
         meter = self._meter

@@ -21,6 +21,7 @@ from revstore.api.messages import (
 )
 from revstore.api.range_stream import RangeStreamer
 from revstore.api.reads import Reader, range_response, txn_response
+from revstore.api.room import propose_with_room
 from revstore.api.writes import LARGE_TXN_BYTES, Writes
 from revstore.common.histogram import Durations
 from revstore.errors import ApiError
@@ -47,7 +48,7 @@ def methods(replica: Replica, range_durations: Durations | None = None) -> list[
     ranges = Ranges(replica, range_durations)
     prefix = "/etcdserverpb.KV/"
     puts = Writes(replica, Tag.PUT, validate.check_put_request)
-    deletes = Writes(replica, Tag.DELETE_RANGE, validate.check_delete_request)
+    deletes = Deletes(replica)
     return [
         Method(prefix + "Range", MethodKind.UNARY, ranges.serve, batch=ranges.batch),
         puts.method(prefix + "Put"),
@@ -102,6 +103,22 @@ class Ranges:
         return self._reader.maybe_submit_all(calls, queries, info, serializable)
 
 
+class Deletes(Writes):
+    """Serves DeleteRange calls. One that returns its range waits for room first."""
+
+    def __init__(self, replica: Replica) -> None:
+        super().__init__(replica, Tag.DELETE_RANGE, validate.check_delete_request)
+
+    def submit(
+        self, call: Call, payload: bytes, plan: Any, info: AuthInfo | None
+    ) -> None:
+        if plan.prev_kv:
+            propose = partial(super().submit, call, payload, plan, info)
+            propose_with_room(self.replica, call, (plan,), propose)
+        else:
+            super().submit(call, payload, plan, info)
+
+
 class Txns(Writes):
     """Serves Txn calls. A transaction that only reads does not go through the log."""
 
@@ -117,7 +134,7 @@ class Txns(Writes):
         self, call: Call, payload: bytes, plan: TxnPlan, info: AuthInfo | None
     ) -> None:
         replica = self.replica
-        propose = super().submit
+        propose = self._propose if plan.has_ranges else super().submit
         if plan.is_read_only:
             self._reader.submit(call, plan, info, is_serializable(plan))
         elif (plan.is_nested or plan.has_ranges) and self._may_prescan(payload, plan):
@@ -128,6 +145,12 @@ class Txns(Writes):
             )
         else:
             propose(call, payload, plan, info)
+
+    def _propose(
+        self, call: Call, payload: bytes, plan: TxnPlan, info: AuthInfo | None
+    ) -> None:
+        propose = partial(super().submit, call, payload, plan, info)
+        propose_with_room(self.replica, call, (*plan.success, *plan.failure), propose)
 
     def _may_prescan(self, payload: bytes, plan: TxnPlan) -> bool:
         # Searching thousands of nested operations for a comparison needs steps, too.

@@ -7,6 +7,8 @@ Invariants:
 2. Calls that arrive together share a barrier, and are answered together while their
    responses are short.
 3. Long reads are spread over several loop iterations (``replica.long_reads``).
+4. A large response that has no room is dropped, and read again once it has (``room``).
+   It needs no new barrier: the later state is also one from within the call.
 """
 
 from __future__ import annotations
@@ -15,15 +17,16 @@ from collections.abc import Callable, Sequence
 from contextlib import closing
 from functools import partial
 from io import BytesIO
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from revstore import errors
 from revstore.api.messages import join_in_steps, on_success, reply_parts
+from revstore.api.room import RowBytes, has_room, while_room
 from revstore.common.histogram import Durations
 from revstore.common.native import perf_counter
 from revstore.common.steps import Steps, finish, within
 from revstore.errors import ApiError, StorageError
-from revstore.interfaces.transport import Call, CallBatch
+from revstore.interfaces.transport import SMALL_RESPONSE_BYTES, Call, CallBatch, OnRoom
 from revstore.replica.busy_wait import BusyWait
 from revstore.replica.replica import Replica
 from revstore.state.apply.kv import key_body
@@ -44,8 +47,16 @@ BATCH_RESPONSE_BYTES_MAX = 64 * 1024
 _KVS_FIELD = 2
 """The number of ``RangeResponse.kvs``."""
 
-Response = bytes | Steps[bytes]
-"""A response, or the steps that produce it, which must be exhausted or closed."""
+
+class LongResponse(NamedTuple):
+    """A response that is still being read."""
+
+    steps: Steps[bytes]
+    """These must be exhausted or closed."""
+    size: RowBytes
+
+
+Response = bytes | LongResponse
 
 
 class Reader:
@@ -99,7 +110,14 @@ class Reader:
     ) -> None:
         started_at = perf_counter()
         response = error or self._try(self.replica.header(), request, info)
-        self._respond(call, response, started_at)
+        self._respond(call, request, info, response, started_at)
+
+    def _serve_again(
+        self, call: Call, request: Any, info: AuthInfo | None, error: ApiError | None
+    ) -> None:
+        """Serve a read that has waited for room."""
+        stopped = errors.STOPPED if self.replica.stopped else None
+        self._serve(call, request, info, error or stopped)
 
     def _serve_all(
         self,
@@ -126,7 +144,8 @@ class Reader:
         each_s = (perf_counter() - started_at) / len(ready)
         for position, call in enumerate(calls.split()):
             if position < len(ready):
-                self._respond(call, ready[position], perf_counter() - each_s)
+                began_at = perf_counter() - each_s
+                self._respond(call, requests[position], info, ready[position], began_at)
             else:
                 self._serve(call, requests[position], info, error)
 
@@ -144,22 +163,43 @@ class Reader:
             return errors.storage_failure(error)
 
     def _respond(
-        self, call: Call, response: Response | ApiError, started_at: float
+        self,
+        call: Call,
+        request: Any,
+        info: AuthInfo | None,
+        response: Response | ApiError,
+        started_at: float,
     ) -> None:
-        if isinstance(response, bytes):
+        if isinstance(response, bytes) and len(response) <= SMALL_RESPONSE_BYTES:
             self._durations.succeeded.observe(perf_counter() - started_at)
-            reply_parts(call, [response])
+            call.reply(response)
         elif isinstance(response, ApiError):
             self._durations.failed.observe(perf_counter() - started_at)
             call.fail(response)
         else:
-            done = partial(self._finish, call, started_at)
-            self.replica.long_reads.run(response, done, call.cancelled)
+            on_room = partial(self._serve_again, call, request, info)
+            done = partial(self._finish, call, on_room, started_at)
+            if isinstance(response, bytes):
+                done(response)
+            else:
+                steps = while_room(call, response.steps, response.size, on_room)
+                self.replica.long_reads.run(steps, done, call.cancelled)
 
-    def _finish(self, call: Call, started_at: float, result: bytes | ApiError) -> None:
+    def _finish(
+        self,
+        call: Call,
+        on_room: OnRoom,
+        started_at: float,
+        result: bytes | ApiError | None,
+    ) -> None:
+        """Respond, unless the read has to wait for room."""
+        if result is None:
+            return
+        if isinstance(result, bytes) and not has_room(call, len(result), on_room):
+            return
         has_succeeded = not isinstance(result, ApiError)
         self._durations.share(perf_counter() - started_at, 1, has_succeeded)
-        on_success(call, call.reply)(result)
+        on_success(call, lambda message: reply_parts(call, [message]))(result)
 
 
 def range_response(replica: Replica, header: bytes, query: RangeQuery) -> Response:
@@ -170,15 +210,16 @@ def range_response(replica: Replica, header: bytes, query: RangeQuery) -> Respon
     scan = replica.store.begin_range(query, response.add)
     if isinstance(scan, Totals):
         return response.finish(scan)[0]
-    return _in_steps(replica, scan, response.finish)
+    return LongResponse(_in_steps(replica, scan, response.finish), response)
 
 
-class _RangeResponse:
+class _RangeResponse(RowBytes):
     """Collects a range's rows. A typical response is written in one piece."""
 
     __slots__ = ("_header", "_rows", "_size", "_written")
 
     def __init__(self, header: bytes) -> None:
+        self.count = 0
         self._header = header
         self._rows: list[bytes] = []
         self._size = 0
@@ -186,7 +227,9 @@ class _RangeResponse:
 
     def add(self, rows: list[bytes]) -> None:
         self._rows += rows
-        self._size += sum(map(len, rows))
+        size = sum(map(len, rows))
+        self._size += size
+        self.count += size
         is_large = self._size > PAGE_BYTES or len(self._rows) > 2 * PAGE_ROWS
         if is_large or self._written is not None:
             self._write(b"")
@@ -211,8 +254,9 @@ def txn_response(replica: Replica, header: bytes, plan: TxnPlan) -> Response:
     store = replica.store
     if not plan.has_ranges:
         return b"".join([header, *finish(read_txn(store.begin_read(), plan))])
-    steps = store.read(lambda txn: read_txn(txn, plan))
-    return _in_steps(replica, steps, lambda body: [header, *body])
+    size = RowBytes()
+    steps = store.read(lambda txn: read_txn(txn, plan, size.add))
+    return LongResponse(_in_steps(replica, steps, lambda body: [header, *body]), size)
 
 
 def _in_steps(

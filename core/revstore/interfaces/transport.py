@@ -39,6 +39,12 @@ from revstore.interfaces.channel import BlockingLink, Channel, ChannelOptions
 BATCH_CALLS_MAX = 64
 """Other requests wait while a ``CallBatch`` is served, so its size is limited."""
 
+SMALL_RESPONSE_BYTES = 64 * 1024
+"""A response up to this size needs no ``Call.claim_room``, and so never waits."""
+
+OnRoom = Callable[[ApiError | None], None]
+"""Called with None once there is room, or with the error to fail the call with."""
+
 
 class Call(ABC):
     """The server side of a client call."""
@@ -71,6 +77,15 @@ class Call(ABC):
 
         Raises: nothing.
         """
+
+    def claim_room(self, size: int, on_room: OnRoom) -> bool:
+        """Claim memory for a response of ``size`` bytes; repeat this as it grows.
+
+        If the result is False, the service drops what it has built. The transport then
+        calls ``on_room`` once, later, unless the call ends first. A claim lasts until
+        the call ends. By default there is always room. Raises: nothing.
+        """
+        return True
 
 
 class CallBatch(ABC):
@@ -218,6 +233,21 @@ class HttpBody(ABC):
 
 HttpAnswer = Callable[[int, Mapping[str, str], bytes | HttpBody], None]
 """Sends the response status, headers and body. Call it once."""
+
+
+class HttpReply(ABC):
+    """An ``HttpAnswer`` that can make a large response wait, as a ``Call`` can."""
+
+    @abstractmethod
+    def __call__(
+        self, status: int, headers: Mapping[str, str], body: bytes | HttpBody
+    ) -> None:
+        """See ``HttpAnswer``. Raises: nothing."""
+
+    @abstractmethod
+    def claim_room(self, size: int, on_room: OnRoom) -> bool:
+        """See ``Call.claim_room``. Raises: nothing."""
+
 
 GiveUp = Callable[[], None]
 """Called if the client disconnects before the response is sent."""

@@ -24,7 +24,7 @@ from revstore.common.alarm_names import alarm_name
 from revstore.common.histogram import Durations, Histogram
 from revstore.errors import ApiError, Code, StorageError
 from revstore.interfaces.peers import PeerStats
-from revstore.interfaces.transport import Call, Method, Traffic, UnaryFunction
+from revstore.interfaces.transport import Call, Method, OnRoom, Traffic, UnaryFunction
 from revstore.replica.replica import Replica
 from revstore.replica.stalls import Part
 from revstore.requests import Tag
@@ -486,3 +486,6 @@ class _TimedCall(Call):
 
     def cancelled(self) -> bool:
         return self._call.cancelled()
+
+    def claim_room(self, size: int, on_room: OnRoom) -> bool:
+        return self._call.claim_room(size, on_room)

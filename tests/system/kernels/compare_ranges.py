@@ -99,7 +99,7 @@ def read(store, request, keys):
     try:
         response = range_response(replica, b"header", make_query(request))
         if type(response) is not bytes:
-            response = finish(response)
+            response = finish(response.steps)
         txn = rpc_pb2.TxnRequest(success=[{"request_range": request}])
         parts = finish(store.read(lambda reader: read_txn(reader, txn)))
     except ApiError as error:

@@ -45,7 +45,7 @@ SMALL = Limits(
     message_bytes_max=400,
     stream_window_bytes=500,
     connection_window_bytes=65_535,
-    unfinished_bytes_max=20_000,
+    credit_pool_bytes=20_000,
     streams_max=20,
     held_messages_max=5,
     stream_high_bytes=1000,
@@ -103,13 +103,13 @@ def check(connection: Connection) -> None:
     assert connection.queued_bytes <= limits.queued_bytes_max or single_sender
     assert not EMPTY
     buffered = sum(len(s.body) + sum(map(len, s.held)) for s in streams)
+    buffered += sum(len(s.message or b"") for s in streams)
     assert connection.buffered_bytes == buffered
     if not connection.closed:
         reserved = sum(stream.reserved for stream in streams)
-        spare = connection._receiver.spare_credit
-        assert reserved + spare == limits.unfinished_bytes_max
+        assert reserved + connection._pool.spare == connection._pool.size
     waiters = {s.stream_id for s in streams if s.wanted}
-    assert set(connection._receiver.waiters) == waiters
+    assert set(connection._pool.waiters) == waiters
     waiting = {s.stream_id for s in streams if s.trailers is not None and s.queue}
     if isinstance(connection, ServerConnection):
         assert set(connection._sender.finishing) == waiting

@@ -50,7 +50,7 @@ from revstore.state.apply.kv import (
 )
 from revstore.state.apply.validate import changes_keys_once
 from revstore.state.mvcc.query import RangeQuery, totals_body
-from revstore.state.mvcc.ranges import read_range
+from revstore.state.mvcc.ranges import RowCallback, read_range
 from revstore.state.mvcc.records import messages_field
 from revstore.state.mvcc.store import Store
 from revstore.state.mvcc.view import ReadTxn, View
@@ -107,8 +107,12 @@ def apply_txn(
     return ApplyResult(txn.commit(), b"".join(body))
 
 
-def read_txn(txn: ReadTxn, request: AnyTxn) -> Steps[list[bytes]]:
+def read_txn(
+    txn: ReadTxn, request: AnyTxn, on_rows: RowCallback | None = None
+) -> Steps[list[bytes]]:
     """Execute a read-only transaction; return the response in parts.
+
+    ``on_rows`` sees the rows of its ranges as they are read.
 
     Raises:
         ApiError: COMPACTED or FUTURE_REV.
@@ -122,7 +126,8 @@ def read_txn(txn: ReadTxn, request: AnyTxn) -> Steps[list[bytes]]:
     for op in ops:
         assert type(op) is RangeQuery
         if op.end:
-            parts += field(TXN_RESPONSES, (yield from _range(txn.view, txn.head, op)))
+            response = yield from _range(txn.view, txn.head, op, on_rows)
+            parts += field(TXN_RESPONSES, response)
         else:
             parts.append(_get(txn.view, txn.head, op))
     return parts
@@ -226,14 +231,20 @@ class _Execution:
         return [*(yield from _range(txn.view, txn.head, query))]
 
 
-def _range(view: View, head: int, query: RangeQuery) -> Steps[list[bytes]]:
+def _range(
+    view: View, head: int, query: RangeQuery, on_rows: RowCallback | None = None
+) -> Steps[list[bytes]]:
     """Execute a range at a validated revision; return its ResponseOp in parts."""
     if query.revision > 0:
         view = view.at_revision(query.revision)
     parts = [_header(head)]
-    totals = yield from read_range(
-        view, query, lambda rows: parts.append(messages_field(2, rows))
-    )
+
+    def emit(rows: list[bytes]) -> None:
+        parts.append(messages_field(2, rows))
+        if on_rows is not None:
+            on_rows(rows)
+
+    totals = yield from read_range(view, query, emit)
     parts.append(totals_body(*totals))
     if totals.keys >= YIELD_AFTER_ROWS:
         yield
