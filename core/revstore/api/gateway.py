@@ -8,7 +8,7 @@ Invariants:
 3. Small messages are converted at once, and so wait for nothing.
 4. Large messages are converted in steps, because each row takes several microseconds.
    They do not use the worker thread, which storage needs and a slow disk can block.
-5. Streamed messages have a queue of their own, so that no list delays a watch event.
+5. They queue by kind and size, so no watch event or short list waits for long lists.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from functools import partial
 
 from google.protobuf.message import Message
 
+from revstore.api.gateway_conversions import Conversions, size_class
 from revstore.api.gateway_requests import (
     INLINE_BYTES_MAX,
     MESSAGES_PER_STEP,
@@ -35,7 +36,6 @@ from revstore.api.json_messages import error_to_json, to_json, write_value
 from revstore.common.steps import Steps, finish
 from revstore.errors import STOPPED, ApiError, Code
 from revstore.interfaces.transport import CallCounts, GiveUp, ServiceTable
-from revstore.replica.long_reads import LongReads
 from revstore.replica.replica import Replica
 
 HTTP_STATUS = {
@@ -72,9 +72,9 @@ def add_gateway(
     txn_ops_max: int,
 ) -> HttpFunction:
     """Mount the gateway at ``/v3/`` and its legacy alias, and return its handler."""
-    conversions = LongReads(replica.scheduler)
+    conversions = Conversions(replica.scheduler)
     reader = RequestReader(conversions, request_bytes_max, txn_ops_max)
-    gateway = Gateway(replica, table, reader, conversions, LongReads(replica.scheduler))
+    gateway = Gateway(replica, table, reader, conversions)
     routes.register("/v3/", gateway.serve)
     routes.register("/v3beta/", gateway.serve)
     routes.on_drain = gateway.drain
@@ -86,9 +86,7 @@ class Gateway:
     replica: Replica
     table: ServiceTable
     reader: RequestReader
-    conversions: LongReads
-    """Converts requests and unary responses."""
-    stream_conversions: LongReads
+    conversions: Conversions
     streaming: set[Exchange] = field(default_factory=set)
     deadlines: dict[Exchange, float] = field(default_factory=dict)
     _is_timer_set: bool = False
@@ -196,7 +194,8 @@ class Exchange:
         if len(requests) <= MESSAGES_PER_STEP:
             finish(steps)
         else:
-            self._gateway.conversions.run(steps, lambda _: None, self.is_closed)
+            queue = size_class("stream requests", len(requests))
+            self._gateway.conversions.run(queue, steps, lambda _: None, self.is_closed)
 
     def _push(self, stream: DirectStream, requests: list[bytes]) -> Steps[None]:
         for number, request in enumerate(requests, 1):
@@ -229,7 +228,7 @@ class Exchange:
             self._unregister()
             self._call.respond(_http_status(error), JSON, error_line(error))
         else:
-            conversions = self._gateway.stream_conversions
+            conversions = self._gateway.conversions
             body = StreamBody(
                 conversions, stream, self._rule.response, self._unregister
             )
@@ -244,7 +243,8 @@ class Exchange:
         if len(outcome) <= INLINE_BYTES_MAX:
             self._send(finish(steps))
         else:
-            self._gateway.conversions.run(steps, self._send, self.is_closed)
+            queue = size_class("response", len(outcome))
+            self._gateway.conversions.run(queue, steps, self._send, self.is_closed)
 
     def _send(self, body: bytes | ApiError) -> None:
         if isinstance(body, ApiError):

@@ -5,18 +5,17 @@ Invariants:
 1. A body is parsed in one step, so the number of its JSON values is limited.
 2. Bodies with many values are converted one at a time. They wait only for each other,
    and only one parsed body is in memory. Their queue is limited in bytes.
-3. Parsing a large body is a long step, even if it has few values. So each size class
-   converts one body at a time, and no request waits for dozens of much larger ones.
+3. Parsing a large body is a long step, even if it has few values. The other bodies
+   therefore queue by size, so that none waits for dozens of much larger ones.
 """
 
 from __future__ import annotations
 
 import re
-from collections import defaultdict, deque
 from collections.abc import Callable
-from dataclasses import dataclass, field
-from functools import partial
+from dataclasses import dataclass
 
+from revstore.api.gateway_conversions import Conversions, size_class
 from revstore.api.gateway_rules import Rule
 from revstore.api.json_messages import (
     VALUES_PER_STEP,
@@ -32,7 +31,6 @@ from revstore.errors import (
     bad_request,
     message_too_large,
 )
-from revstore.replica.long_reads import LongReads
 
 INLINE_BYTES_MAX = 16 * 1024
 """Larger messages are converted in steps."""
@@ -58,66 +56,47 @@ class Body:
     is_cancelled: Callable[[], bool]
 
 
-@dataclass(slots=True)
-class _Queue:
-    bodies: deque[Body] = field(default_factory=deque)
-    """The body that is being converted, followed by the waiting ones."""
-    size_bytes: int = 0
-
-
 @dataclass
 class RequestReader:
     """Converts the bodies of one listener."""
 
-    conversions: LongReads
+    conversions: Conversions
     request_bytes_max: int
     txn_ops_max: int
-    _costly: _Queue = field(default_factory=_Queue)
-    _by_size: defaultdict[int, _Queue] = field(
-        default_factory=lambda: defaultdict(_Queue)
-    )
-    """The queues of all other bodies, by the power of two of their size."""
+    _costly_bytes: int = 0
+    """The total size of the queued bodies with many values."""
 
     def read(self, body: Body) -> None:
         """Call ``body.done`` with the serialized requests, now or later."""
-        costly = self._costly
+        size = len(body.data)
         values = count_values(body.data)
         values_max = VALUES_MAX + VALUES_PER_TXN_OP * self.txn_ops_max
         if values > values_max:
             reason = f"the request has over {values_max} JSON values; split it up"
             body.done(ApiError(Code.RESOURCE_EXHAUSTED, f"revstore: {reason}"))
-        elif values <= VALUES_PER_STEP and len(body.data) <= INLINE_BYTES_MAX:
+        elif values <= VALUES_PER_STEP and size <= INLINE_BYTES_MAX:
             body.done(finish(self._convert(body)))
         elif values <= CHEAP_VALUES_MAX:
-            self._enqueue(self._by_size[len(body.data).bit_length()], body)
-        elif costly.bodies and costly.size_bytes + len(body.data) > QUEUE_BYTES_MAX:
+            queue = size_class("request", size)
+            self.conversions.run(
+                queue, self._convert(body), body.done, body.is_cancelled
+            )
+        elif self._costly_bytes and self._costly_bytes + size > QUEUE_BYTES_MAX:
             body.done(TOO_MANY_REQUESTS)
         else:
-            self._enqueue(costly, body)
+            self._start_costly(body)
 
-    def _enqueue(self, queue: _Queue, body: Body) -> None:
-        queue.bodies.append(body)
-        queue.size_bytes += len(body.data)
-        if len(queue.bodies) == 1:
-            self._start(queue)
-
-    def _start(self, queue: _Queue) -> None:
-        body = queue.bodies[0]
-
+    def _start_costly(self, body: Body) -> None:
         def steps() -> Steps[list[bytes] | ApiError]:
-            yield  # Let the transport finish with its other input first.
             return [] if body.is_cancelled() else (yield from self._convert(body))
 
-        done = partial(self._on_first_done, queue)
-        # The scheduler must not drop the work, because ``done`` advances the queue.
-        self.conversions.run(steps(), done, lambda: False)
+        def done(result: list[bytes] | ApiError) -> None:
+            self._costly_bytes -= len(body.data)
+            body.done(result)
 
-    def _on_first_done(self, queue: _Queue, result: list[bytes] | ApiError) -> None:
-        body = queue.bodies.popleft()
-        queue.size_bytes -= len(body.data)
-        if queue.bodies:
-            self._start(queue)
-        body.done(result)
+        self._costly_bytes += len(body.data)
+        # The work must not be dropped, because ``done`` frees its room in the queue.
+        self.conversions.run("costly request", steps(), done, lambda: False)
 
     def _convert(self, body: Body) -> Steps[list[bytes] | ApiError]:
         rule, requests = body.rule, list[bytes]()

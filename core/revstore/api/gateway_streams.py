@@ -16,6 +16,7 @@ from typing import Any
 
 from google.protobuf.message import Message
 
+from revstore.api.gateway_conversions import Conversions, size_class
 from revstore.api.gateway_requests import INLINE_BYTES_MAX
 from revstore.api.inprocess import DirectStream
 from revstore.api.json_messages import (
@@ -27,7 +28,6 @@ from revstore.api.json_messages import (
 from revstore.common.steps import Steps
 from revstore.errors import ApiError
 from revstore.interfaces.transport import HttpBody
-from revstore.replica.long_reads import LongReads
 
 STREAM_MESSAGES_MAX = 8192
 """The limit on unread messages. It must exceed the revisions of one loop iteration, or
@@ -46,7 +46,7 @@ def error_line(error: ApiError) -> bytes:
 class StreamBody(HttpBody):
     """A streaming response body, with one JSON object per line."""
 
-    _conversions: LongReads
+    _conversions: Conversions
     _stream: DirectStream
     _response_type: type[Message]
     _unregister: Callable[[], None]
@@ -75,6 +75,9 @@ class StreamBody(HttpBody):
         self._wake = None
         self._stream.cancel()
 
+    def _is_abandoned(self) -> bool:
+        return self._wake is None
+
     def _notify(self) -> None:
         if self._wake is not None and not self._in_take:
             self._wake()
@@ -90,7 +93,8 @@ class StreamBody(HttpBody):
         if size > INLINE_BYTES_MAX:
             self._converting = True
             steps = self._convert_in_steps(batch)
-            self._conversions.run(steps, self._on_converted, lambda: self._wake is None)
+            queue = size_class("stream", size)
+            self._conversions.run(queue, steps, self._on_converted, self._is_abandoned)
         elif batch:
             self._lines.extend(map(self._convert_at_once, batch))
         elif stream.closed:

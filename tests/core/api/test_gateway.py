@@ -15,6 +15,7 @@ from hypothesis import strategies as st
 from revstore import errors
 from revstore.api import gateway_requests
 from revstore.api.gateway import add_gateway, extract_metadata
+from revstore.api.gateway_conversions import Conversions
 from revstore.api.gateway_requests import CHEAP_VALUES_MAX, INLINE_BYTES_MAX, VALUES_MAX
 from revstore.api.gateway_rules import RULES
 from revstore.api.gateway_streams import STREAM_MESSAGES_MAX, StreamBody
@@ -250,7 +251,7 @@ def test_costly_requests_wait_only_for_each_other(
 def test_small_calls_pass_large_ones(member: FakeMember, crowd: str) -> None:
     """Renewals, locks, small ranges and watch events need few turns beside large work."""
     for number in range(10 * ROWS_PER_STEP * 4):
-        member.put(b"a%d" % number, bytes(20))
+        member.put(b"a%04d" % number, bytes(100))
     member.run()
     client, others = Client(member), Client(member)
     lease = client.post("/v3/lease/grant", '{"TTL": 60}')[1]["ID"]
@@ -275,7 +276,7 @@ def test_small_calls_pass_large_ones(member: FakeMember, crowd: str) -> None:
             backlog.start(lambda: None)
             backlog.take()
     if crowd != "large bodies":
-        for _ in range(CROWD * 25):  # Let the large work use up its short turns.
+        for _ in range(CROWD * 20):  # Let the reads reach their conversion.
             member.turn()
 
     def wait_for(get_result: Any) -> Any:
@@ -301,12 +302,15 @@ def test_small_calls_pass_large_ones(member: FakeMember, crowd: str) -> None:
     assert call("/v3/lock/lock", name="bA==", lease=lease)["key"]
     small_range = {"request_range": {"key": "bA==", "range_end": "bQ=="}}
     assert call("/v3/kv/txn", success=[small_range])["succeeded"]
+    page = call("/v3/kv/range", **span, limit=4 * ROWS_PER_STEP)
+    assert len(page["kvs"]) == 4 * ROWS_PER_STEP
     assert member.waiting, "the large work must still be running"
 
 
 def open_body(member: FakeMember) -> tuple[DirectStream, StreamBody]:
     stream = DirectStream({}, STREAM_MESSAGES_MAX)
-    body = StreamBody(member.long_reads, stream, rpc_pb2.WatchResponse, lambda: None)
+    conversions = Conversions(member.scheduler)
+    body = StreamBody(conversions, stream, rpc_pb2.WatchResponse, lambda: None)
     body.start(lambda: None)
     return stream, body
 
