@@ -174,6 +174,7 @@ def test_pointers_to_the_wrong_row_or_page(sample, long_run):
                     sample.read_around(view, key)
 
 
+@pytest.mark.sample("0.9")
 @pytest.mark.parametrize("engine", ["0.9", "1.0"])
 def test_scan_that_ends_in_a_misplaced_leaf_of_long_keys(tmp_path, engine, long_run):
     """Such a scan reads ahead, so its result can be in order when the leaves are not."""

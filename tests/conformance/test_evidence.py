@@ -37,6 +37,7 @@ EVIDENCE = {
 
 
 @pytest.mark.slow
+@pytest.mark.sample(every=3)
 @pytest.mark.parametrize("name", EVIDENCE)
 def test_reports_show_the_missing_sync(name, tmp_path):
     """Every format has the one loss that matters, and no usual cause."""

@@ -190,6 +190,7 @@ FAULTY = [(module, name) for module, (_, faults) in FAULTS.items() for name in f
 
 
 @pytest.mark.slow
+@pytest.mark.sample(every=5)
 @pytest.mark.parametrize(("module", "name"), FAULTY)
 def test_faulty_plugin(
     module: str, name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -46,22 +46,17 @@ COSTLY = re.compile(
     "|stay_cheap|than_memory|leak_nothing|incomplete|special_keys_|damage_is_det"
 )
 """Checks that run at full scale only with ``--long``."""
-OPTION_INDEPENDENT = re.compile(
-    "read_errors|works_in|restarts|large_b|reads_of"
-    "|stay_cheap|than_memory|leak_nothing|incomplete"
-)
-"""Costly checks that the variants run only with ``--long``."""
+SAMPLED = pytest.mark.sample(every=7)
+"""For examples and variants. The built-in plugins' defaults always run every check."""
 
 
-def shipped_test(subject: Subject, is_variant: bool = False) -> Any:
+def shipped_test(subject: Subject) -> Any:
     checks = subject.checks()
 
     @pytest.mark.slow
     @pytest.mark.parametrize("name", checks)
     def test(name: str, tmp_path: Path, long_run: bool) -> None:
         """The plugin satisfies its contract."""
-        if is_variant and OPTION_INDEPENDENT.search(name) and not long_run:
-            pytest.skip("needs --long")
         quick = not long_run and bool(subject.quick or COSTLY.search(name))
         conformance_test(replace(subject, quick=quick))(checks[name], tmp_path)
 
@@ -72,13 +67,13 @@ for _name, _kind in EXAMPLES.items():
     _example = Subject(
         kind=_kind, module=f"revstore_{_name}.plugin", name=_name, quick=True
     )
-    globals()[f"test_{_name}"] = shipped_test(_example)
+    globals()[f"test_{_name}"] = SAMPLED(shipped_test(_example))
 # See tests/plugins/postgres for the one that is left out.
 for _name in sorted(BUILTIN.keys() - {"postgres"}):
     globals()[f"test_{_name}"] = shipped_test(find(_name))
 for _name, _options in VARIANTS.items():
     _variant = find(_name.partition("-")[0], options=_options, quick=True)
-    globals()[f"test_{_name}"] = shipped_test(_variant, is_variant=True)
+    globals()[f"test_{_name}"] = SAMPLED(shipped_test(_variant))
 
 
 @pytest.mark.parametrize("name", ["lmdb", "rocksdb"])

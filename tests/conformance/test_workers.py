@@ -159,6 +159,7 @@ def test_ignored_sighup_stays_ignored(tmp_path):
     assert run.returncode == 0, output
 
 
+@pytest.mark.sample("15")
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP])
 def test_signal_leaves_nothing_behind(tmp_path, number):
     """The hung worker ends, and its files are deleted."""

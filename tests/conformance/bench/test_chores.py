@@ -23,6 +23,7 @@ BENCHMARKS = [
 
 @pytest.mark.slow
 @needs_tools
+@pytest.mark.sample("fixed-rate")
 @pytest.mark.parametrize("bench", BENCHMARKS, ids=lambda bench: bench.comparison.name)
 def test_every_target_is_measured(bench, tmp_path, monkeypatch):
     """Both servers go through every step."""

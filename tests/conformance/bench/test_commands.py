@@ -53,6 +53,7 @@ def test_compare_and_report(
 
 
 @pytest.mark.slow
+@pytest.mark.sample("embedded-time-series", "server-kubernetes")
 @pytest.mark.parametrize("name", ["kubernetes", "leases", "time-series"])
 @pytest.mark.parametrize("level", [EMBEDDED, SERVER])
 def test_every_kind_of_operation_works(level: str, name: str, tmp_path: Path) -> None:
@@ -127,6 +128,7 @@ def test_server_errors_and_metrics(tmp_path: Path) -> None:
 @pytest.mark.slow
 @pytest.mark.etcd
 @needs_etcd
+@pytest.mark.sample("tls")
 @pytest.mark.parametrize(
     "bench",
     [

@@ -29,6 +29,7 @@ def no_flush_wait(monkeypatch):
 @pytest.mark.slow
 @pytest.mark.etcd
 @needs_etcd
+@pytest.mark.sample("False")
 @pytest.mark.parametrize("secure", [False, True])
 def test_shapes_run_on_revstore_and_etcd(secure, tmp_path):
     """Both servers take every shape, and report its rate, its CPU time and memory."""
@@ -67,6 +68,7 @@ def test_start_and_baseline(tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.sample("256")
 @pytest.mark.parametrize("value_bytes", [large.VALUE_BYTES, large.SMALL_VALUE_BYTES])
 def test_large_covers_its_targets(tmp_path, value_bytes):
     """A tiny store goes through every step, and its files are removed."""

@@ -135,6 +135,7 @@ def test_a_busy_start_spoils_only_unmonitored_rounds():
 
 
 @pytest.mark.slow
+@pytest.mark.sample("my *")
 @pytest.mark.parametrize("name", ["GUIDE", "my (new) guide.md"])
 def test_plots_are_found_under_any_name(name, tmp_path):
     """Every link is valid Markdown, and leads to a file."""
@@ -161,6 +162,7 @@ def test_another_backend_is_in_every_table_and_plot(tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.sample(every=7)
 @pytest.mark.parametrize("low", [0.9, 2.1, 11, 55, 101, 59_800])
 @pytest.mark.parametrize("spread", [1, 1.3, 2, 3.9, 40])
 def test_every_axis_has_a_scale(low, spread):

@@ -55,6 +55,7 @@ def send(member, operations, rows=1):
         clients.run([remote.make_request(each, rows, 0) for each in operations])
 
 
+@pytest.mark.sample("lmdb")
 def test_workloads_are_recognized(member):
     """The mix, the sizes and the batches are those of the load."""
     earlier = generator(mix={"get": 1})
@@ -85,6 +86,7 @@ def test_ranges_alone_are_not_large_values(member):
     assert 90_000 < found.rows * found.value_bytes < 110_000
 
 
+@pytest.mark.sample("lmdb-*")
 @pytest.mark.parametrize(("key", "notified"), [(b"/", 5), (b"idle", 0)])
 def test_events_are_not_reads(member, key, notified):
     """Watchers count only if they get events, and do not turn gets into ranges."""
@@ -120,6 +122,7 @@ def test_calls_that_change_nothing_are_not_writes(member):
     assert estimate(before, read_metrics(member.url)).mix == {"get": 100}
 
 
+@pytest.mark.sample("lmdb")
 def test_writes_to_another_member_count(subject, tmp_path):
     """A follower that receives only reads still applies the cluster's writes."""
     with closing(BenchCluster(subject, tmp_path, members=2)) as cluster:

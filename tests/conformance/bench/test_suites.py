@@ -37,6 +37,7 @@ def test_released_modules_keep_their_options(module):
 
 
 @pytest.mark.slow
+@pytest.mark.sample("du")
 @pytest.mark.parametrize(
     ("arguments", "metric"),
     [
@@ -97,6 +98,7 @@ def test_archived_puts_report_the_lag(tmp_path, monkeypatch):
 
 
 @pytest.mark.slow
+@pytest.mark.sample("0-*")
 @pytest.mark.parametrize(
     ("number", "names"), [(0, ["tcp", "grpc", "grpcio"]), (1, ["tcp", "grpc"])]
 )

@@ -20,6 +20,7 @@ METRICS = {"rate", "cpu_us", "offered", "p50_us", "p99_us", "memory_mb", "disk_m
 
 
 @pytest.mark.slow
+@pytest.mark.sample("rocksdb-*")
 @pytest.mark.parametrize(
     ("backend", "names"),
     [

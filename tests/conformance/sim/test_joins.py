@@ -25,6 +25,7 @@ CHECKERS = {
 }
 
 
+@pytest.mark.sample(every=2)
 @pytest.mark.parametrize("first", range(0, 300, 75))
 def test_one_cluster(first, long_run):
     """There is never a second cluster, and the first ends with the wanted members."""
@@ -41,6 +42,7 @@ def test_one_cluster(first, long_run):
         assert counters["fault: one survivor, changing"]
 
 
+@pytest.mark.sample(every=3)
 @pytest.mark.parametrize("name", CHECKERS)
 def test_each_rule_is_needed(name):
     """Breaking a rule leads to the harm that the rule prevents."""

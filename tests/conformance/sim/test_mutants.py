@@ -27,6 +27,7 @@ QUICK = (
 
 
 @pytest.mark.slow
+@pytest.mark.sample(every=2)
 @pytest.mark.parametrize("name", QUICK)
 def test_mutant_is_caught(name: str) -> None:
     """A checker reports a violation within a few seeds."""

@@ -49,6 +49,7 @@ def test_overlapping_faults(long_run):
     assert all(counts.values()), counts
 
 
+@pytest.mark.sample("intact-log-given-up")
 @pytest.mark.parametrize("name", CHECKERS)
 def test_mutant_is_caught_by_several_seeds(name, long_run):
     """The rule's own checker catches it; the seeds are simply tried in order."""

@@ -36,6 +36,7 @@ RUNS: dict[str, tuple[range, dict[str, float], str]] = {
 SHORT = {"fault_phase_s": 20.0, "operations_min": 200, "fault_phase_max_s": 30.0}
 
 
+@pytest.mark.sample("*-1", "elections-0", "standard-[02]")
 @pytest.mark.parametrize(
     ("name", "seed"), [(name, seed) for name in RUNS for seed in RUNS[name][0]]
 )

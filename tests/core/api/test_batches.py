@@ -119,6 +119,7 @@ def serve(
 
 
 @pytest.mark.slow
+@pytest.mark.sample(every=3)
 @pytest.mark.parametrize("late", [False, True])
 @pytest.mark.parametrize("event", EVENTS)
 @pytest.mark.parametrize("name", REQUESTS)

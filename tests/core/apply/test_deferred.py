@@ -159,6 +159,7 @@ class MemberPair:
 
 
 @pytest.mark.slow
+@pytest.mark.sample("[0-3]-*")
 @pytest.mark.parametrize("compacts", [False, True])
 @pytest.mark.parametrize("seed", range(12))
 def test_deferred_work(

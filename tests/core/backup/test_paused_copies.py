@@ -96,6 +96,12 @@ def member(request, tmp_path):
         yield cluster["a"]
 
 
+@pytest.mark.sample(
+    "lmdb-backup_stream",
+    "lmdb-peer_snapshot",
+    "rocksdb-archive_base",
+    "rocksdb-external*",
+)
 @pytest.mark.parametrize(
     "copy", [backup_stream, peer_snapshot, archive_base, external_log_snapshot]
 )

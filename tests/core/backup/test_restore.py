@@ -51,6 +51,7 @@ def revision_and_count(target: Path) -> tuple[int, int]:
 
 
 @pytest.mark.slow
+@pytest.mark.sample(every=2)
 @pytest.mark.parametrize("point", KILL_POINTS)
 def test_killed_restore_can_be_retried(
     tmp_path: Path, snapshot: Path, point: str

@@ -64,6 +64,7 @@ def from_etcd(tmp_path_factory: pytest.TempPathFactory) -> EtcdBackup:
         return EtcdBackup(save(etcd.url, directory / "snapshot.db"), dump_state(api))
 
 
+@pytest.mark.sample("lmdb")
 @pytest.mark.parametrize("backend", ["lmdb", "rocksdb", "memory"])
 def test_round_trip_from_etcd(
     tmp_path: Path, from_etcd: EtcdBackup, backend: str

@@ -90,6 +90,7 @@ async def kill_members(members: list[MemberProcess], scheme: str) -> None:
         assert writer.acked.keys() <= keys <= writer.acked.keys() | writer.unknown
 
 
+@pytest.mark.sample("http")
 @pytest.mark.parametrize("scheme", ["http", "tcp"])
 async def test_killed_members(tmp_path: Path, scheme: str) -> None:
     """Puts, a watch and a lease all survive killing the leader and then a follower."""

@@ -104,6 +104,7 @@ def test_calls_can_be_interrupted_at_every_line(
         assert 3 < number < LINES_MAX - 1
 
 
+@pytest.mark.sample("tcp")
 @pytest.mark.parametrize("scheme", ["http", "tcp"])
 def test_interrupted_event_loop(
     urls: dict[str, str], scheme: str, monkeypatch: pytest.MonkeyPatch

@@ -83,6 +83,7 @@ async def put_keys(client: AsyncClient, acknowledged: set[bytes]) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.sample(every=3)
 @pytest.mark.parametrize("seed", range(12))
 async def test_random_faults(cluster: FakeCluster, seed: int) -> None:
     """Puts run at most once, events arrive exactly once, and ``lost`` is accurate."""

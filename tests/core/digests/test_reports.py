@@ -121,6 +121,7 @@ def logged(caplog, message=differences.DIFFERS):
     return [record.fields for record in records]
 
 
+@pytest.mark.sample(every=3)
 @pytest.mark.parametrize(("kind", "odd", "busy"), list(product(KINDS, "ac", (0, 1))))
 def test_difference_is_reported(tmp_path, caplog, kind, odd, busy):
     """All members name the odd one, also if it leads, and raise no alarm."""
@@ -135,6 +136,7 @@ def test_difference_is_reported(tmp_path, caplog, kind, odd, busy):
         assert all(KINDS[kind][0] in line["differs"].split(",") for line in lines)
 
 
+@pytest.mark.sample(every=3)
 @pytest.mark.parametrize(
     ("kind", "odd", "busy"), list(product(HASHED_KINDS, "ac", (0, 1)))
 )

@@ -242,6 +242,7 @@ def test_space_is_checked_first(disk):
 
 
 @pytest.mark.slow
+@pytest.mark.sample("lmdb-rocksdb")
 @pytest.mark.parametrize(
     ("old", "new"), [("lmdb", "rocksdb"), ("rocksdb", "lmdb"), ("lmdb", "memory")]
 )

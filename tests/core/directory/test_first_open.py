@@ -57,6 +57,7 @@ class FullDisk:
 
 
 @pytest.mark.slow
+@pytest.mark.sample("True-lmdb", "False-rocksdb")
 @pytest.mark.parametrize("backend", BACKENDS)
 @pytest.mark.parametrize("once", [True, False])
 def test_disk_full_at_any_system_call(tmp_path: Path, backend: str, once: bool) -> None:
@@ -107,6 +108,7 @@ def test_invalid_options_leave_nothing_behind(
 
 
 @pytest.mark.slow
+@pytest.mark.sample("lmdb")
 @pytest.mark.parametrize("backend", BACKENDS)
 def test_kill_at_any_line_of_the_first_open(
     tmp_path: Path, backend: str, long_run: bool

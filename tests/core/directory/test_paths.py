@@ -127,6 +127,7 @@ def test_sockets(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.sample("rocksdb")
 @pytest.mark.parametrize("backend", ["lmdb", "rocksdb", "memory"])
 def test_chdir_after_open(tmp_path: Path, backend: str) -> None:
     """An open store is unaffected by chdir or by a retargeted symlink."""

@@ -114,6 +114,7 @@ def points(backend: str, long_run: bool) -> Iterator[int]:
 
 
 @pytest.mark.slow
+@pytest.mark.sample(every=4)
 @pytest.mark.parametrize("backend", BACKENDS)
 @pytest.mark.parametrize("name", CALLS)
 def test_interrupted_call(
@@ -142,6 +143,7 @@ def test_interrupted_call(
 
 
 @pytest.mark.slow
+@pytest.mark.sample("rocksdb")
 @pytest.mark.parametrize("backend", BACKENDS)
 def test_interrupted_close(tmp_path: Path, backend: str, long_run: bool) -> None:
     """Closing continues in the background; a second ``close`` waits for it."""
@@ -161,6 +163,7 @@ def test_interrupted_close(tmp_path: Path, backend: str, long_run: bool) -> None
 
 
 @pytest.mark.slow
+@pytest.mark.sample("lmdb")
 @pytest.mark.parametrize("backend", BACKENDS)
 def test_interrupted_open(tmp_path: Path, backend: str, long_run: bool) -> None:
     """The directory is unlocked, and the next ``open`` succeeds."""
@@ -243,6 +246,7 @@ async def check(store: AsyncStore, number: int, location: str) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.sample(every=4)
 @pytest.mark.parametrize("backend", BACKENDS)
 @pytest.mark.parametrize("name", ASYNC_CALLS)
 def test_interrupted_task(tmp_path: Path, backend: str, name: str) -> None:

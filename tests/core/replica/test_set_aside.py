@@ -72,6 +72,7 @@ def relocate(part: Path, how: str, disk: Path, mount: Callable[[Path], None]) ->
 
 
 @pytest.mark.slow
+@pytest.mark.sample(every=3)
 @pytest.mark.parametrize(
     ("part", "how"),
     [

@@ -30,14 +30,13 @@ SHRINK_RUNS = 60
 @pytest.mark.etcd
 @pytest.mark.slow
 @pytest.mark.timeout(3600)
+@pytest.mark.sample("lmdb-1")
 @pytest.mark.parametrize("default_seed", [1, 2])
 @pytest.mark.parametrize("backend", ["memory", "lmdb", "rocksdb"])
 def test_random_operations_match_etcd(
     tmp_path: Path, backend: str, default_seed: int, long_run: bool
 ) -> None:
     """Responses, events and hashes match etcd across restarts, except as documented."""
-    if default_seed > 1 and not long_run:
-        pytest.skip("needs --long")
     seed = get_seed(default_seed + 10 * len(backend))
     run = Run(backend, tmp_path)
     count, restarts = (OPS_LONG, RESTARTS_LONG) if long_run else (OPS, RESTARTS)

@@ -52,6 +52,7 @@ def verify(world):
         assert not any(problems)
 
 
+@pytest.mark.sample("merges-restore", "expiry-verify")
 @pytest.mark.parametrize("read", [restore, verify])
 @pytest.mark.parametrize(
     "flags",

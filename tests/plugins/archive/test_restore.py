@@ -29,6 +29,7 @@ from tests.support.stores.archives import (
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.sample("s3")
 def test_every_moment_by_time_and_revision(any_url, tmp_path):
     """Each moment is restored exactly, also those that change no revision."""
     moments, first_states = [], {}
@@ -124,6 +125,7 @@ def test_long_outage_leaves_a_gap(url, tmp_path, outage, monkeypatch, capsys):
     assert "is intact" in run(capsys, "archive", "verify", url)
 
 
+@pytest.mark.sample("file")
 def test_two_stores_at_one_url(any_url, tmp_path, capsys):
     """Stores with equal flags keep apart, and a restore must name one of them."""
     options = {"archive_retention": "1ms", "archive_base_interval": "1ns"}

@@ -16,6 +16,7 @@ from tests.support.process import REVSTORE, LoggingProcess
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.sample("True")
 @pytest.mark.parametrize("samples", [True, False])
 async def test_demo_serves_a_console(tmp_path, samples, long_run):
     """The printed address leads to a read-only console, with samples unless declined."""

@@ -76,6 +76,7 @@ def test_only_yes_writes(store, ctl, monkeypatch, answer, code):
     assert store.get("a").value == (b"2" if code else b"1")
 
 
+@pytest.mark.sample("revstore-*", "etcd-3.7-put-150")
 @pytest.mark.parametrize("count", [3, 3 * TXN_OPS_MAX])
 @pytest.mark.parametrize("change", ["put", "delete"])
 def test_change_during_the_question(store, ctl, monkeypatch, count, change):

@@ -160,6 +160,7 @@ async def move(stage, client):
     raise AssertionError("an undisturbed run did not complete the move")
 
 
+@pytest.mark.sample("revstore-*")
 @pytest.mark.parametrize("scenario", [revert, move])
 def test_result_or_conflict(store, any_url, scenario, long_run):
     """The wanted state results, or a conflict is reported; nobody's write is replaced."""

@@ -47,6 +47,7 @@ def fingerprint(directory):
     return {file: hashlib.sha256(file.read_bytes()).digest() for file in files}
 
 
+@pytest.mark.sample("lmdb", "etcd-3.7")
 @pytest.mark.parametrize("kind", KINDS)
 def test_files_answer_as_their_server_did(kind, cli, tmp_path):
     """After a kill too, and without a login."""
@@ -118,6 +119,7 @@ def test_killed_command_leaves_no_server(tmp_path, scratch, cli):
     assert "files are only read" in cli.error("ui --data-dir data --allow-writes", 2)
 
 
+@pytest.mark.sample("15")
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP])
 def test_signal_removes_the_copy(tmp_path, cli, number):
     """The ``scratch`` fixture finds nothing, also after the terminal has closed."""
@@ -143,6 +145,7 @@ def test_damaged_directory_is_not_a_source(own_store, revstore_url, cli, tmp_pat
     assert own_store.get("a").value == b"1"
 
 
+@pytest.mark.sample("revstore")
 def test_revert_from_each_kind_of_source(store, any_url, cli, tmp_path):
     """A backup, a directory and an archive give their last state, or an earlier one."""
     url, ctl = f"file://{tmp_path}/archive", cli.ctl(any_url)

@@ -27,6 +27,7 @@ def write_lines(pairs):
 
 
 @pytest.mark.slow
+@pytest.mark.sample("revstore")
 def test_a_round_trip_fits_the_servers_limits(store, any_url, cli):
     """Many keys and the largest values come back; a larger one stops all writes."""
     ctl = cli.ctl(any_url)

@@ -38,6 +38,7 @@ pytestmark = pytest.mark.slow
 WAITING = "FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
 
 
+@pytest.mark.sample("direct", "pgpool")
 @pytest.mark.parametrize("way", ROUTES)
 def test_standby_is_awaited_but_never_asked(way, open_log):
     """Reads ignore a standby that lags, and every kind of write waits for it."""

@@ -176,6 +176,7 @@ def side(request: pytest.FixtureRequest) -> Iterator[Side]:
 
 
 @pytest.mark.slow
+@pytest.mark.sample("revstore-*", every=10)
 @pytest.mark.parametrize("name", TABLE)
 def test_table(side: Side, name: str) -> None:
     """Each side accepts exactly the inputs that the table says it does."""
