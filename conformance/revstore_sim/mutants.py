@@ -428,9 +428,8 @@ def deposed_leader_revokes() -> Sequence[Patch]:
         if replica.lessor.is_primary:
             for lease in replica.lessor.expired():
                 request = rpc_pb2.LeaseRevokeRequest(ID=lease)
-                self._proposer.propose_internal(
-                    Tag.LEASE_REVOKE, request, self._on_revoked(lease)
-                )
+                done = partial(self._on_revoked, lease)
+                self._proposer.propose_internal(Tag.LEASE_REVOKE, request, done)
 
     return [(Lessor, "demote", demote), (Leases, "tick", mutant_tick)]
 

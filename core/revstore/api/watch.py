@@ -41,19 +41,15 @@ def status_text(error: ApiError) -> str:
 class StreamSink:
     """Adds headers to the hub's responses."""
 
-    __slots__ = ("_header", "_header_no_revision", "_send", "writable")
+    __slots__ = ("_header", "_send", "writable")
 
     def __init__(self, replica: Replica, stream: Stream) -> None:
-        self._header = replica.header
-        self._header_no_revision = replica.header_no_revision
+        self._header = replica.watch_header
         self._send = stream.send
         self.writable = stream.writable
 
     def send(self, header_revision: int, body: bytes) -> None:
-        if header_revision:
-            self._send(self._header(header_revision) + body)
-        else:
-            self._send(self._header_no_revision() + body)
+        self._send(self._header(header_revision) + body)
 
 
 class WatchHandler(StreamHandler):

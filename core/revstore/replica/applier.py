@@ -133,11 +133,14 @@ class Applier:
 
     def run(self) -> None:
         """Apply a bounded number of entries, then notify the watchers."""
-        if self._partial is not None or self._waits_for_watchers():
+        if self._partial is not None:
+            return
+        count_max = self._batch_limit()
+        if not count_max:
             return
         replica = self._replica
         replica.apply_sequence += 1
-        count = self._apply_batch()
+        count = self._apply_batch(count_max)
         # After a failure, ``apply_sequence`` stays odd: half a transaction may be
         # applied.
         if replica.stopped:
@@ -150,15 +153,16 @@ class Applier:
         if self.entries and self._partial is None and not replica.store.overloaded():
             self._schedule_next_batch()
 
-    def _waits_for_watchers(self) -> bool:
-        """Return whether lagging watchers go first; see ``watch_budget``."""
+    def _batch_limit(self) -> int:
+        """Return how many entries to apply; lagging watchers may go first."""
+        entries = self.entries
         # A follower cannot slow the writes down, and must not fall behind for good.
-        if not self._incremental or not 0 < len(self.entries) <= BATCH_MAX:
-            return False
-        is_compaction = self.entries[0].data.startswith(_COMPACTION)
-        return self._watches.must_wait(is_compaction=is_compaction)
+        if not self._incremental or not 0 < len(entries) <= BATCH_MAX:
+            return BATCH_MAX
+        is_compaction = entries[0].data.startswith(_COMPACTION)
+        return self._watches.admit(entries, is_compaction=is_compaction)
 
-    def _apply_batch(self) -> int:
+    def _apply_batch(self, count_max: int) -> int:
         """Apply entries until one has to wait; return how many were begun."""
         store = self._replica.store
         entries = self.entries
@@ -166,7 +170,7 @@ class Applier:
         fetched_until = 0
         may_continue = True
         # An overloaded store needs a flush first, or its overlay would grow unbounded.
-        while may_continue and entries and count < BATCH_MAX and not store.overloaded():
+        while may_continue and entries and count < count_max and not store.overloaded():
             if self._incremental and self._must_wait(entries[0]):
                 break
             # Watchers get the earlier events first, with their previous rows.

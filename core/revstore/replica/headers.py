@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import lru_cache
 from typing import TYPE_CHECKING
 
 from revstore.common.kernels import Kernel
@@ -15,6 +16,7 @@ if TYPE_CHECKING:
 
 TAG = b"\x0a"
 REVISION_BYTES_MAX = 10
+WATCH_HEADERS_MAX = 2048
 _KERNEL: Kernel[headers_kernel.Code] = Kernel("revstore.replica", "headers")
 
 
@@ -28,6 +30,8 @@ class Headers:
         if member_id:
             self._ids += b"\x10" + varint(member_id)
         self._cached = b""
+        self.for_watch = lru_cache(WATCH_HEADERS_MAX)(self._for_watch)
+        """Cached, because many watchers in turn get the same revisions."""
         self.set_term(0)
 
     def set_term(self, term: int) -> None:
@@ -40,6 +44,7 @@ class Headers:
             for size in range(REVISION_BYTES_MAX + 1)
         ]
         self._cached_revision = -1
+        self.for_watch.cache_clear()
 
     def with_revision(self, revision: int) -> bytes:
         """Return a header with a revision; cached until the revision changes."""
@@ -48,6 +53,9 @@ class Headers:
             number = varint(revision)
             self._cached = self._prefixes[len(number)] + number + self._term
         return self._cached
+
+    def _for_watch(self, revision: int) -> bytes:
+        return self.with_revision(revision) if revision else self._no_revision
 
     def responses(self, results: Sequence[ApplyResult], current: int) -> list[bytes]:
         """Return whole responses; ``current`` is for results without a revision.

@@ -15,6 +15,8 @@ Invariants:
 
 from __future__ import annotations
 
+from functools import partial
+
 from revstore import errors
 from revstore.common import logs
 from revstore.errors import ApiError
@@ -122,17 +124,18 @@ class Leases:
             proposer.propose_as_leader(Tag.LEASE_CHECKPOINT, checkpoint, lambda _: None)
 
     def _revoke(self, lease: int) -> None:
-        def done(result: ApplyResult | ApiError) -> None:
-            if isinstance(result, ApiError) and result != errors.LEASE_NOT_FOUND:
-                self._replica.lessor.revoke_failed(lease)
-                LOG.warn("lease revoke failed", lease=lease, error=result.message)
-                self._answer_late_renewals(lease, result)
-            else:
-                self._answer_late_renewals(lease, self._encode_renewal(lease, 0))
-                self._replica.shell.schedule(self._revoke_next)
-
         request = rpc_pb2.LeaseRevokeRequest(ID=lease)
+        done = partial(self._on_revoked, lease)
         self._proposer.propose_as_leader(Tag.LEASE_REVOKE, request, done)
+
+    def _on_revoked(self, lease: int, result: ApplyResult | ApiError) -> None:
+        if isinstance(result, ApiError) and result != errors.LEASE_NOT_FOUND:
+            self._replica.lessor.revoke_failed(lease)
+            LOG.warn("lease revoke failed", lease=lease, error=result.message)
+            self._answer_late_renewals(lease, result)
+        else:
+            self._answer_late_renewals(lease, self._encode_renewal(lease, 0))
+            self._replica.shell.schedule(self._revoke_next)
 
     def _answer_late_renewals(self, lease_id: int, answer: bytes | ApiError) -> None:
         for respond in self._late_renewals.pop(lease_id, ()):

@@ -132,6 +132,8 @@ class ReplicaView(ABC):
         """See ``is_changing_leader``."""
         self._headers = Headers(self.cluster_id, self.member_id)
         self._headers.set_term(self.term)
+        self.watch_header: Callable[[int], bytes] = self._headers.for_watch
+        """Returns a serialized response header. A revision of 0 is omitted."""
 
     # ----- methods that components call
 

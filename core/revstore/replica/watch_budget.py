@@ -8,20 +8,26 @@ Invariants:
 
 1. Entries wait only for the server's own work, never for a client: a watcher whose
    stream is full does not count.
-2. They wait for at most one heartbeat interval at a time, even if the disk is slow.
+2. The entries that are committed when a wait begins share one allowance of time. No
+   entry thus waits for much over two allowances, even if the disk is slow.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from revstore.replica.shared_state import ReplicaView
+from revstore.types import Entry
 
 GAIN = 3
 """Revisions that the sweep advances for each one that is applied."""
 SLACK_REVISIONS = 256
 """A smaller budget holds no entry up, so that a light load keeps its latency."""
 BUDGET_REVISIONS_MAX = 10_000
+ALLOWANCE_TIMEOUTS = 0.25
+"""The allowance, in election timeouts."""
+BATCH_BYTES = 256 << 10
+"""While a watcher lags, it gets a turn after this many bytes of entries."""
 
 
 class WatchBudget:
@@ -37,29 +43,36 @@ class WatchBudget:
         """Writes up to here are in the budget; 0 while no watcher lags."""
         self._due_revision = 0
         """The budget is spent once the oldest lagging watcher has reached this."""
+        self._admitted_bytes = 0
+        """The size of the entries since the last wait."""
         self._deadline: float | None = None
-        """The end of the current wait, until entries are applied again."""
+        """The latest end of the current wait, or None if entries do not wait."""
+        self._allowance_s = 0.0
+        self._allowance_index = 0
+        """The last entry that shares ``_allowance_s``."""
 
-    def must_wait(self, *, is_compaction: bool) -> bool:
-        """Return whether the next entries must wait. If so, a pump follows."""
-        if not self._watchers.has_lagging:
-            self._charged_revision = 0
-            self._due_revision = 0
-        elif self._watchers.behind:
-            self._charge(is_compaction)
-        if self._is_waiting():
-            return True
-        self._deadline = None
-        self._task.is_patient = True
-        return False
-
-    def _charge(self, is_compaction: bool) -> None:
-        """Add the latest writes to the budget, and start a wait if that is large."""
-        replica = self._replica
-        oldest = self._watchers.behind.oldest()
-        head = replica.store.revision
+    def admit(self, entries: Sequence[Entry], *, is_compaction: bool) -> int:
+        """Return how many entries may be applied now. If none, a pump follows."""
+        if self._watchers.behind and self._deadline is None:
+            is_large = self._charge(is_compaction) > SLACK_REVISIONS
+            if is_large or self._admitted_bytes >= BATCH_BYTES:
+                self._begin_wait(entries)
         if self._deadline is not None:
-            return
+            if self._must_go_on_waiting(self._deadline):
+                return 0
+            self._allowance_s = self._deadline - self._replica.clock.now()
+            self._deadline = None
+            self._task.is_patient = True
+        if self._watchers.has_lagging:
+            return self._take_small_batch(entries)
+        self._charged_revision = 0
+        self._due_revision = 0
+        return len(entries)
+
+    def _charge(self, is_compaction: bool) -> int:
+        """Add the latest writes to the budget, and return it."""
+        oldest = self._watchers.behind.oldest()
+        head = self._replica.store.revision
         writes = head - (self._charged_revision or head)
         self._charged_revision = head
         unspent = max(self._due_revision - oldest, 0)
@@ -68,23 +81,40 @@ class WatchBudget:
             # It would cancel watchers that are only a burst behind.
             budget = BUDGET_REVISIONS_MAX
         self._due_revision = oldest + budget
-        if budget > SLACK_REVISIONS:
-            wait_s = replica.settings.heartbeat_s
-            self._deadline = replica.clock.now() + wait_s
-            self._task.is_patient = False
-            replica.shell.schedule(replica.shell.request_pump, wait_s)
+        return budget
 
-    def _is_waiting(self) -> bool:
+    def _begin_wait(self, entries: Sequence[Entry]) -> None:
+        replica = self._replica
+        if entries[0].index > self._allowance_index:
+            self._allowance_s = ALLOWANCE_TIMEOUTS * replica.settings.election_timeout_s
+            self._allowance_index = entries[-1].index
+        # If the sweep is stuck in a read, the pump of the next tick ends the wait.
+        self._deadline = replica.clock.now() + self._allowance_s
+        self._task.is_patient = False
+        self._admitted_bytes = 0
+
+    def _must_go_on_waiting(self, deadline: float) -> bool:
         behind = self._watchers.behind
         return (
-            self._deadline is not None
-            and bool(behind)
+            bool(behind)
             and behind.oldest() < self._due_revision
-            and self._replica.clock.now() < self._deadline
+            and self._replica.clock.now() < deadline
         )
+
+    def _take_small_batch(self, entries: Sequence[Entry]) -> int:
+        """A socket is refilled only between batches, so one must be smaller than it."""
+        count = 0
+        size = 0
+        for entry in entries:
+            count += 1
+            size += len(entry.data)
+            if size >= BATCH_BYTES:
+                break
+        self._admitted_bytes += size
+        return count
 
     def _step(self) -> bool:
         has_more = self._replica.hub.step()
-        if self._deadline is not None and not self._is_waiting():
+        if self._deadline is not None and not self._must_go_on_waiting(self._deadline):
             self._replica.shell.request_pump()
         return has_more

@@ -51,6 +51,17 @@ def test_watcher_gains_on_saturating_writes(shell):
     assert shell.replica.store.revision - sink.revisions[-1] <= BATCH
 
 
+def test_large_writes_leave_turns_to_the_socket(shell):
+    """A client cannot read more than its socket holds until the loop refills that."""
+    watch(shell, start_revision=2, capacity=1)
+    shell.settle()
+    results = write(shell, BATCH)
+    shell.sync()
+    assert not results
+    shell.replica.pump()
+    assert results
+
+
 def test_light_writes_do_not_wait(shell):
     watch(shell, start_revision=2)
     for _ in range(20):
@@ -69,16 +80,17 @@ def test_writes_do_not_wait_for_a_client(shell):
         assert results
 
 
-def test_writes_wait_one_heartbeat_for_a_stalled_read(shell):
-    """The sweep does not run at all here."""
+def test_writes_wait_only_briefly_for_a_stalled_read(shell):
+    """The sweep does not run at all here. The writes need several small batches."""
     watch(shell, start_revision=2)
     write(shell, BATCH, b"")
     shell.sync()
-    results = write(shell, 1, b"")
+    results = write(shell, 50)
     shell.sync()
     assert not results
-    shell.clock.time += shell.replica.settings.heartbeat_s
-    shell.sync()
+    shell.clock.time += shell.replica.settings.election_timeout_s / 4
+    for _ in range(4):
+        shell.replica.pump()
     assert results
 
 

@@ -188,6 +188,9 @@ class FakeMember(Closing):
     def responses(self, results: list[ApplyResult]) -> list[bytes]:
         return self.headers.responses(results, self.store.revision)
 
+    def watch_header(self, revision: int) -> bytes:
+        return self.headers.for_watch(revision)
+
     def header_no_revision(self) -> bytes:
         return self.headers.without_revision()
 

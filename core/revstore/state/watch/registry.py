@@ -84,13 +84,13 @@ class Registry:
     def push(self, watcher: Watcher, pieces: Sequence[Piece]) -> bool:
         """Send pieces. Return False if the watcher blocks or is canceled."""
         prefix = watcher.prefix
+        state = watcher.state
         for first, last, body, fragments in pieces:
             if not watcher.writable():
                 self.block(watcher, first)
                 return False
             watcher.idle = False
-            if watcher.state is WatcherState.BEHIND:
-                watcher.singles_left -= 1
+            watcher.singles_left -= 1
             if not fragments:
                 watcher.send(last, prefix + body)
             else:
@@ -98,8 +98,8 @@ class Registry:
                 for fragment in fragments[:-1]:
                     watcher.send(last, prefix + FRAGMENT + fragment)
                 watcher.send(last, prefix + fragments[-1])
-            if watcher.state is WatcherState.DETACHED:
-                return False
+            if watcher.state is not state:
+                return False  # Sending has canceled it.
         return True
 
     def _resume(self, watcher: Watcher, head: int) -> None:
@@ -108,7 +108,6 @@ class Registry:
             self.live.add(watcher)
             watcher.state = WatcherState.LIVE
             watcher.stream.unsynced -= 1
-            self.mark_current(watcher)
         else:
             self.behind.add(watcher)
             watcher.state = WatcherState.BEHIND
@@ -132,6 +131,7 @@ class Registry:
         elif state is WatcherState.LIVE:
             self.live.remove(watcher)
             watcher.stream.unsynced += 1
+            self.mark_current(watcher)
         elif state is WatcherState.BLOCKED:
             del watcher.stream.blocked[watcher]
             self.blocked_count -= 1
