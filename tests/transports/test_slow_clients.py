@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import ssl
 import time
@@ -11,7 +12,8 @@ from contextlib import asynccontextmanager
 import hpack
 import pytest
 
-from revstore_conformance.transport.server import expect_failure, until
+from revstore.interfaces.transport import Call
+from revstore_conformance.transport.server import expect_failure, unary, until
 from revstore_http2.codes import INITIAL_WINDOW, PREFACE, WINDOW_MAX, FrameType, Setting
 from revstore_net.unread_responses import TOO_SLOW, Backlog
 from revstore_tcp import framing
@@ -29,6 +31,7 @@ from tests.support.tls.authority import Authority
 from tests.transports.support import (
     SIZED,
     LocalServer,
+    all_servers,
     assert_echoes,
     grpc_and_tcp,
     open_socket,
@@ -82,6 +85,24 @@ async def test_unread_responses(ca: Authority, kind: str, tls: bool) -> None:
         async with stalled_clients(server, request, context):
             assert RESPONSE_BYTES // 2 < backlog.total <= BYTES_MAX
             await assert_echoes(server.channel(tls=ca.client_tls()))
+
+
+@all_servers
+async def test_claimed_responses_wait_their_turn(kind: str) -> None:
+    """A fast reader gets ten times the limit, with every transport."""
+    size = 500_000
+
+    def serve(call: Call, _: object) -> None:
+        if call.claim_room(size, lambda error: serve(call, error)):
+            call.reply(bytes(size))
+
+    async with LocalServer(kind, unary("/t.S/List", serve)) as server:
+        backlog = server.impl.backlog = Backlog(time.monotonic, 2 * size)
+        client = server.channel()
+        calls = [client.unary("/t.S/List", b"") for _ in range(20)]
+        assert set(map(len, await asyncio.gather(*calls))) == {size}
+        await until(lambda: backlog.total == 0, "an empty backlog")
+        assert backlog.room.claimed == 0
 
 
 async def test_unread_responses_with_grpcio() -> None:

@@ -107,7 +107,9 @@ class VirtualServer(Service):
             self.impl = TcpServer(self.table, options)
             self._make_client = partial(tcp_client.ClientLink, "x", ChannelOptions())
         self.backlog = self.impl.backlog = Backlog(self.impl.loop.time, BACKLOG_BYTES)
-        self.impl.partial_requests = Backlog(self.impl.loop.time, BACKLOG_BYTES)
+        self.impl.partial_requests = Backlog(
+            self.impl.loop.time, BACKLOG_BYTES, is_input=True
+        )
 
     async def connect(self, *, reads: bool = True) -> Any:
         """Return a new client connection."""

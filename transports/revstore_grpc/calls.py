@@ -212,6 +212,8 @@ class GrpcStream(ServerStream):
     def send(self, message: bytes) -> None:
         if self.done:
             return
+        if self._claim is not None:
+            self._end_claim(len(message))
         link, burst = self.link, self._burst
         if burst is None:
             self._burst = []
@@ -229,6 +231,9 @@ class GrpcStream(ServerStream):
         self._queued = link.connection.send(self.id, message)
         if self._queued > 0:
             link.on_backlog(link.connection.queued_bytes)
+
+    def _make_claim(self) -> Claim:
+        return Claim(self.link.server.backlog.room, self.link)
 
     def _send_burst(self) -> None:
         if self._burst:
@@ -306,6 +311,8 @@ class GrpcStream(ServerStream):
         if self.done:
             return
         self._cancelled = self.done = True
+        if self._claim is not None:
+            self._end_claim()
         self.link.streams.pop(self.id, None)
         if error is None:
             self._head.route.counts.fail(Code.CANCELLED)
@@ -317,6 +324,8 @@ class GrpcStream(ServerStream):
     def _end(self, error: ApiError | None) -> None:
         if not self.done:
             self.done = True
+            if self._claim is not None:
+                self._end_claim()
             self.link.streams.pop(self.id, None)
             self.handler = NULL_HANDLER  # Break the reference cycle.
             self._send_status(error)

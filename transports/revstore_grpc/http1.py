@@ -94,7 +94,6 @@ class Http1(Responder):
 
     def on_writable(self) -> None:
         self.paused = False
-        self._link.server.backlog.set(self._link, 0)
         self._flush()
         self._pump()
         if not (self._has_partial_request or self._closed):
@@ -241,11 +240,19 @@ class Http1(Responder):
         transport = self._transport
         while self._output and not self.paused and not transport.is_closing():
             transport.write(self._output.popleft())
-        if self.paused:
-            self._link.server.backlog.set(self._link, self._unsent_bytes())
+        self._update_backlog()
         # Never close twice; see ``BaseLink``.
         if self._closed and not self._output and not transport.is_closing():
             transport.close()
+
+    def _update_backlog(self) -> None:
+        unsent = retained = 0
+        if self.paused and not self._link.closing:
+            unsent = self._unsent_bytes()
+            if self._output:
+                # The pieces are views, which keep their whole response in memory.
+                retained = max(len(memoryview(self._output[0].obj)) - unsent, 0)
+        self._link.server.backlog.set(self._link, unsent, retained)
 
     def _unsent_bytes(self) -> int:
         return sum(map(len, self._output)) + self._transport.get_write_buffer_size()

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from abc import ABC, abstractmethod
+from abc import abstractmethod
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
-from revstore.interfaces.transport import GiveUp, HttpBody
+from revstore.interfaces.transport import GiveUp, HttpBody, HttpReply, OnRoom
+from revstore_net.response_room import Claim
 from revstore_net.unread_responses import STREAM_QUEUE_BYTES_FLOOR
 
 if TYPE_CHECKING:
@@ -19,7 +20,7 @@ PUMP_BYTES = 256 * 1024
 """A streamed body gives up the event loop once it has produced this much."""
 
 
-class Responder(ABC):
+class Responder(HttpReply):
     """Passes requests to the handler and streams response bodies with backpressure."""
 
     def __init__(self, link: ServerLink) -> None:
@@ -27,6 +28,7 @@ class Responder(ABC):
         self._loop = link.loop
         self._body: HttpBody | None = None
         self._cancel_request: GiveUp | None = None
+        self._claim: Claim | None = None
         self._pump_scheduled = False
         self.paused = False
 
@@ -47,8 +49,25 @@ class Responder(ABC):
         method, target, headers, body = request
         headers = {**headers, ":peer": self._link.peer_name}
         self._cancel_request = handler.serve(
-            method, target, headers, body, self._respond, secure=secure
+            method, target, headers, body, self, secure=secure
         )
+
+    def __call__(
+        self, status: int, headers: Mapping[str, str], body: bytes | HttpBody
+    ) -> None:
+        claim, self._claim = self._claim, None
+        if claim is not None:
+            size = 0 if isinstance(body, HttpBody) else len(body)
+            if self._link.server.backlog.maybe_accept(size, claim):
+                self._on_accepted()
+        self._respond(status, headers, body)
+
+    def claim_room(self, size: int, on_room: OnRoom) -> bool:
+        self._claim = self._claim or Claim(self._link.server.backlog.room, self._link)
+        return self._claim.request(size, on_room)
+
+    def _on_accepted(self) -> None:
+        """Called before a response is sent for which the backlog has room."""
 
     def on_writable(self) -> None:
         self.paused = False
@@ -56,6 +75,8 @@ class Responder(ABC):
 
     def cancel(self) -> None:
         """Abandon the current response because the client has gone away."""
+        if self._claim is not None:
+            self._claim.release()
         body, self._body = self._body, None
         if body is not None:
             body.close()
@@ -108,6 +129,9 @@ class Http2Response(Responder):
         if self._link.responses.pop(self._id, None):
             super().cancel()
 
+    def _on_accepted(self) -> None:
+        self._link.connection.exempt(self._id)
+
     def _respond(
         self, status: int, headers: Mapping[str, str], body: bytes | HttpBody
     ) -> None:
@@ -115,6 +139,7 @@ class Http2Response(Responder):
         if not isinstance(body, HttpBody):
             if link.responses.pop(self._id, None):
                 link.connection.respond(self._id, status, headers.items(), body)
+                link.on_backlog(link.connection.queued_bytes)
         elif self._id in link.responses:
             link.connection.respond(self._id, status, headers.items(), None)
             self._stream(body)

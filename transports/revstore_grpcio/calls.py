@@ -136,6 +136,7 @@ class GrpcioStream(_ContextCall, ServerStream):
 
     def send(self, message: bytes) -> None:
         if not self.done:
+            self._end_claim(len(message))
             self._queue.append(message)
             self._add_queued(len(message) + MESSAGE_COST_BYTES)
             wake(self._writer)
@@ -192,6 +193,9 @@ class GrpcioStream(_ContextCall, ServerStream):
                 return
             self.notify("on_message", message)
 
+    def _make_claim(self) -> Claim:
+        return Claim(self._backlog.room, self.peer())
+
     def _add_queued(self, size: int) -> None:
         self._queued_bytes += size
         self._backlog.add(size)
@@ -210,6 +214,7 @@ class GrpcioStream(_ContextCall, ServerStream):
     def _end(self, error: ApiError | None) -> None:
         if not self.done:
             self.done = True
+            self._end_claim()
             self._error = error
             wake(self._writer)
             wake(self._reader)

@@ -87,7 +87,7 @@ class Room:
         self._modest_bytes_max = bytes_max // 64
         self._overdraft_max = bytes_max // 8
         self._overdraft = 0
-        self._backlog = backlog
+        self.backlog = backlog
         self._time = time
         self._admitted: set[Claim] = set()
         self._queues: dict[Hashable, OrderedDict[Claim, None]] = {}
@@ -104,7 +104,7 @@ class Room:
         if extra <= 0:
             return True
         self._admit()  # Waiting calls come first.
-        others = self._backlog.total + self.claimed - claim.size
+        others = self.backlog.total + self.claimed - claim.size
         if others >= self.budget and claim not in self._admitted:
             overdraft = self._overdraft + extra
             if size > self._modest_bytes_max or overdraft > self._overdraft_max:
@@ -153,7 +153,7 @@ class Room:
         self._admit()
 
     def _admit(self) -> None:
-        while self._backlog.total + self.claimed < self.budget:
+        while self.backlog.total + self.claimed < self.budget:
             self._overdraft = 0
             if not self.waiting or len(self._admitted) >= ADMITTED_MAX:
                 return
@@ -188,9 +188,9 @@ class Room:
         self._timer = None
         if not self.waiting:
             return
-        self._backlog.evict_slow_clients()
+        self.backlog.evict_slow_clients()
         self._admit()
-        if self._backlog.total < self.budget:
+        if self.backlog.total < self.budget:
             self._moved_at = self._time()  # The delay is ours, not a client's.
         if self._time() - self._moved_at >= STUCK_S:
             for claim in [claim for queue in self._queues.values() for claim in queue]:

@@ -14,6 +14,7 @@ from revstore.interfaces.plugin_tools import get_logger
 from revstore.interfaces.transport import (
     ClientServer,
     Method,
+    OnRoom,
     ServeOptions,
     ServiceTable,
     Stream,
@@ -25,6 +26,7 @@ from revstore_net.inflight_requests import RequestTotal
 from revstore_net.link import LinkT, close_all
 from revstore_net.listen import Listener, ParseUrl, client_addresses
 from revstore_net.peers.caller_names import AddressCheckedConnection
+from revstore_net.response_room import Claim
 from revstore_net.unread_responses import Backlog
 
 _log = get_logger(__name__)
@@ -46,7 +48,9 @@ class LinkServer(ClientServer, Generic[LinkT]):
         self.services = services_of(table)
         self.links: set[LinkT] = set()
         self.backlog = Backlog(self.loop.time)
-        self.partial_requests = Backlog(self.loop.time, reason="it stalled mid-request")
+        self.partial_requests = Backlog(
+            self.loop.time, reason="it stalled mid-request", is_input=True
+        )
         self.requests = RequestTotal()
         self.draining = False
         self._listener = Listener()
@@ -109,6 +113,7 @@ class ServerStream(Stream):
         self.done = False
         """Once this is set, the only callback that can still run is ``on_cancel``."""
         self._cancelled = False
+        self._claim: Claim | None = None
 
     def reply(self, message: bytes) -> None:
         self.send(message)
@@ -122,6 +127,12 @@ class ServerStream(Stream):
 
     def cancelled(self) -> bool:
         return self._cancelled
+
+    def claim_room(self, size: int, on_room: OnRoom) -> bool:
+        if self.done:
+            return False
+        self._claim = self._claim or self._make_claim()
+        return self._claim.request(size, on_room)
 
     def open(self, method: Method) -> None:
         """Call the service method to create the handler."""
@@ -148,6 +159,17 @@ class ServerStream(Stream):
         """Log the current exception, and fail the call."""
         _log.exception("unhandled exception in a stream handler", callback=callback)
         self._end(INTERNAL_ERROR)
+
+    def _end_claim(self, size: int = 0) -> None:
+        """End the claim, before a message of this size is queued or the call ends."""
+        claim, self._claim = self._claim, None
+        if claim is not None:
+            # A stream's message is queued even if it has outgrown its room.
+            claim.room.backlog.maybe_accept(size, claim)
+
+    @abstractmethod
+    def _make_claim(self) -> Claim:
+        """Return a new claim on the server's room."""
 
     @abstractmethod
     def _end(self, error: ApiError | None) -> None:

@@ -75,6 +75,9 @@ class TcpCall(Call):
     def cancel(self, error: ApiError | None = None) -> None:
         """Cancel the call, and send ``error`` to the client if given."""
 
+    def _make_claim(self) -> Claim:
+        return Claim(self._link.server.backlog.room, self._link)
+
     def _unregister(self) -> None:
         self.done = True
         link = self._link
@@ -94,7 +97,7 @@ class UnaryCall(TcpCall):
     def claim_room(self, size: int, on_room: OnRoom) -> bool:
         if self.done:
             return False
-        self._claim = self._claim or Claim(self._link.server.backlog.room, self._link)
+        self._claim = self._claim or self._make_claim()
         return self._claim.request(size, on_room)
 
     def reply(self, message: bytes) -> None:
@@ -151,6 +154,8 @@ class TcpStream(TcpCall, ServerStream):
 
     def send(self, message: bytes) -> None:
         if not self.done:
+            if self._claim is not None:
+                self._end_claim(len(message))
             self.out.send(message)
             if self.out.queued_bytes:
                 self._link.update_backlog()
@@ -221,6 +226,7 @@ class TcpStream(TcpCall, ServerStream):
     def _end(self, error: ApiError | None) -> None:
         if not self.done:
             self.done = True
+            self._end_claim()
             self._link.queued_bytes -= sum(map(len, self._inbox))
             self._inbox.clear()
             self.out.end(record(_END, self.id, write_end(error)))

@@ -382,6 +382,9 @@ class TimedStream(Stream, StreamHandler):
     def cancelled(self) -> bool:
         return self._stream.cancelled()
 
+    def claim_room(self, size: int, on_room: OnRoom) -> bool:
+        return self._stream.claim_room(size, on_room)
+
     def writable(self) -> bool:
         return self._stream.writable()
 

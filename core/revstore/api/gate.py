@@ -23,6 +23,7 @@ from revstore.interfaces.transport import (
     Call,
     CallBatch,
     Method,
+    OnRoom,
     Stream,
     StreamFunction,
     StreamHandler,
@@ -73,6 +74,9 @@ class LeaderStream(Stream, StreamHandler):
 
     def cancelled(self) -> bool:
         return self._stream.cancelled()
+
+    def claim_room(self, size: int, on_room: OnRoom) -> bool:
+        return self._stream.claim_room(size, on_room)
 
     def send(self, message: bytes) -> None:
         self._stream.send(message)

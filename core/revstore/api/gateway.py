@@ -35,7 +35,7 @@ from revstore.api.inprocess import DirectCall, DirectStream, invoke, open_stream
 from revstore.api.json_messages import error_to_json, to_json, write_value
 from revstore.common.steps import Steps, finish
 from revstore.errors import STOPPED, ApiError, Code
-from revstore.interfaces.transport import CallCounts, GiveUp, ServiceTable
+from revstore.interfaces.transport import CallCounts, GiveUp, OnRoom, ServiceTable
 from revstore.replica.replica import Replica
 
 HTTP_STATUS = {
@@ -185,7 +185,15 @@ class Exchange:
             if method is not None:
                 self._counts = method.counts
             self._counts.started += 1
-            self._rpc = invoke(table, path, requests[0], metadata, self._on_done, peer)
+            self._rpc = invoke(
+                table,
+                path,
+                requests[0],
+                metadata,
+                self._on_done,
+                peer,
+                self._claim_room,
+            )
             return
         stream = open_stream(table, path, metadata, STREAM_MESSAGES_MAX, peer)
         self._rpc = stream
@@ -196,6 +204,11 @@ class Exchange:
         else:
             queue = size_class("stream requests", len(requests))
             self._gateway.conversions.run(queue, steps, lambda _: None, self.is_closed)
+
+    def _claim_room(self, size: int, on_room: OnRoom) -> bool:
+        claim_room = self._call.claim_room
+        # A message and its JSON are in memory together.
+        return claim_room is None or claim_room(2 * size, on_room)
 
     def _push(self, stream: DirectStream, requests: list[bytes]) -> Steps[None]:
         for number, request in enumerate(requests, 1):

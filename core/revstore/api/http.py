@@ -12,7 +12,13 @@ from urllib.parse import parse_qs, urlsplit
 import msgspec
 
 from revstore.common import logs
-from revstore.interfaces.transport import GiveUp, HttpAnswer, HttpBody
+from revstore.interfaces.transport import (
+    GiveUp,
+    HttpAnswer,
+    HttpBody,
+    HttpReply,
+    OnRoom,
+)
 from revstore.interfaces.transport_tools import TEXT
 
 _log = logs.get(__name__)
@@ -43,6 +49,8 @@ class HttpCall(msgspec.Struct, frozen=True):
     """The first value for each header, keyed by lowercase name."""
     body: bytes
     respond: HttpAnswer
+    claim_room: Callable[[int, OnRoom], bool] | None = None
+    """See ``Call.claim_room``; None if the transport has no such limit."""
 
     def require_get(self) -> bool:
         """Return True for GET; otherwise respond with 405 and return False."""
@@ -111,7 +119,8 @@ class HttpRoutes:
 
         path, _, query = target.partition("?")
         params = parse_qs(query, keep_blank_values=True)
-        call = HttpCall(method, path, params, headers, body, respond_once)
+        claim_room = respond.claim_room if isinstance(respond, HttpReply) else None
+        call = HttpCall(method, path, params, headers, body, respond_once, claim_room)
         if method == "OPTIONS" and self._origins:
             call.respond(200, {}, b"")
             return None

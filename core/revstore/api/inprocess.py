@@ -13,7 +13,13 @@ from dataclasses import dataclass, field
 from types import MappingProxyType
 
 from revstore.errors import ApiError
-from revstore.interfaces.transport import Call, ServiceTable, Stream, StreamHandler
+from revstore.interfaces.transport import (
+    Call,
+    OnRoom,
+    ServiceTable,
+    Stream,
+    StreamHandler,
+)
 from revstore.interfaces.transport_tools import (
     INTERNAL_ERROR,
     services_of,
@@ -53,6 +59,13 @@ class DirectCall(_InProcessCall):
 
     on_done: Callable[[DirectCall], None] | None = None
     outcome: bytes | ApiError | None = None
+    claim_remote_room: Callable[[int, OnRoom], bool] | None = None
+    """Set if the response goes on to a remote client."""
+
+    def claim_room(self, size: int, on_room: OnRoom) -> bool:
+        if self._cancelled:
+            return False
+        return self.claim_remote_room is None or self.claim_remote_room(size, on_room)
 
     def reply(self, message: bytes) -> None:
         self._complete(message)
@@ -188,9 +201,10 @@ def invoke(
     metadata: Mapping[str, str] = NO_METADATA,
     on_done: Callable[[DirectCall], None] | None = None,
     address: str = "",
+    claim_room: Callable[[int, OnRoom], bool] | None = None,
 ) -> DirectCall:
     """Start a unary call. Errors are stored in its ``outcome``, never raised."""
-    call = DirectCall(metadata, on_done, address=address)
+    call = DirectCall(metadata, on_done, address=address, claim_remote_room=claim_room)
     method = table.get(path)
     if method is None or method.unary is None:
         call.fail(unimplemented(services_of(table), path))

@@ -4,7 +4,8 @@ Invariants:
 
 1. All messages are read at one revision. If that is compacted before the last row was
    read, the call fails with COMPACTED, as in etcd.
-2. Each message is a long read of its own. Nothing is pinned while we wait for the client.
+2. Each message is a long read of its own. Nothing is pinned while we wait for the client,
+   or for room for a large message.
 3. Permissions are checked before the first chunk. If users or roles change mid-stream,
    the call fails with AUTH_OLD_REVISION.
 4. The rows alone decide where a message ends, however the store divides them into pages.
@@ -18,6 +19,7 @@ from contextlib import contextmanager
 from functools import partial
 
 from revstore import errors
+from revstore.api.room import has_room
 from revstore.common.steps import Steps, advance
 from revstore.errors import ApiError, StorageError
 from revstore.interfaces.transport import Stream, StreamHandler
@@ -80,6 +82,8 @@ class RangeStreamer(StreamHandler):
         self._batch: list[bytes] = []
         self._batch_bytes = 0
         self._batch_rows = INITIAL_BATCH_ROWS
+        self._expected_bytes = 0
+        """The likely size of the next message."""
         self._revision = 0
         self._totals = b""
         self._read_revision = 0
@@ -130,7 +134,15 @@ class RangeStreamer(StreamHandler):
     def _read_next(self) -> None:
         """Start reading the next message, if the client is ready for it."""
         self._waits_for_client = not self._stream.writable()
-        if not self._waits_for_client and not self._closed:
+        if self._waits_for_client or self._closed:
+            return
+        if has_room(self._stream, self._expected_bytes, self._on_room):
+            self._on_room(None)
+
+    def _on_room(self, error: ApiError | None) -> None:
+        if error is not None:
+            self._on_batch(error)
+        else:
             self._replica.long_reads.run(
                 self._fill_batch(), self._on_batch, lambda: self._closed
             )
@@ -149,7 +161,9 @@ class RangeStreamer(StreamHandler):
             self._finish(rows)
             return
         self._stream.send(_wrap(messages_field(KVS, rows)))
+        self._expected_bytes = size
         if size < target // 2:
+            self._expected_bytes *= 2
             self._batch_rows = min(self._batch_rows * 2, BATCH_ROWS_MAX)
         elif size > target * 2:
             self._batch_rows = max(self._batch_rows // 2, 1)

@@ -83,7 +83,9 @@ class Call(ABC):
 
         If the result is False, the service drops what it has built. The transport then
         calls ``on_room`` once, later, unless the call ends first. A claim lasts until
-        the call ends. By default there is always room. Raises: nothing.
+        the call ends or sends a message. By default there is always room.
+
+        Raises: nothing.
         """
         return True
 
