@@ -44,9 +44,6 @@ HTTP_BODY_BYTES_MAX = 1024 * 1024
 JSON_EXPANSION = 2
 """Allowed size ratio of JSON to protobuf. Base64 alone adds a third."""
 
-HTTP_IDLE_S = 30.0
-"""An HTTP/1.1 connection is closed after this long without a complete request."""
-
 INBOX_BYTES_MAX = 1024 * 1024
 """A client stream is paused once this many bytes are unread."""
 
