@@ -254,6 +254,7 @@ def test_small_calls_pass_large_ones(member: FakeMember, crowd: str) -> None:
         member.put(b"a%04d" % number, bytes(100))
     member.run()
     client, others = Client(member), Client(member)
+    others.routes = client.routes  # They share one listener.
     lease = client.post("/v3/lease/grant", '{"TTL": 60}')[1]["ID"]
     _, watch = client.post("/v3/watch", '{"create_request": {"key": "eg=="}}')
     watch.start(lambda: None)
