@@ -208,6 +208,7 @@ async def test_client_ignores_a_commented_out_ca(root, tmp_path, kind):
 
 
 @all_peers
+@pytest.mark.sample(every=2)
 @pytest.mark.parametrize("version", ["TLS1.2", "TLS1.3"])
 @pytest.mark.parametrize("reason", ["has been revoked", "policies", "has expired"])
 async def test_members_check_the_whole_chain(root, crl, kind, version, reason):

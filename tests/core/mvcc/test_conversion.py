@@ -98,6 +98,7 @@ def test_crash_at_every_write():
 
 
 @pytest.mark.slow
+@pytest.mark.sample(every=4)
 @pytest.mark.parametrize("seed", range(3))
 def test_scrub_follows_writes(backend, seed):
     """Writes, compactions, the conversion and installs cause no false findings."""

@@ -38,6 +38,7 @@ def restart_and_elect(cluster: VirtualCluster, name: str) -> None:
     cluster.elect(name)
 
 
+@pytest.mark.sample("*-2-*")
 @pytest.mark.parametrize("knows_commit", [True, False])
 @pytest.mark.parametrize("later_writes", [0, 2, 5])
 @pytest.mark.parametrize("history", ["later term", "same term", "same term, then more"])

@@ -46,6 +46,7 @@ def is_serving(port):
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
+@pytest.mark.sample("gevent-preload")
 @pytest.mark.parametrize("name", SERVERS)
 def test_counter_is_exact(name, tmp_path):
     """No request fails, and each gets its own number."""

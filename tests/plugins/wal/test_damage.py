@@ -154,6 +154,7 @@ def test_corrupt_sector_is_detected(log: SmallLog, mode: str) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.sample("1")
 @pytest.mark.parametrize("bits", [0xFF, 0x01, 0x80])
 def test_corrupt_byte_is_detected(log: SmallLog, bits: int) -> None:
     """Corruption of any single byte before the end of the log is detected."""

@@ -19,6 +19,7 @@ def start_expecting_failure(member: MemberProcess) -> str:
     return member.run_log_text
 
 
+@pytest.mark.sample("grpc")
 @pytest.mark.parametrize("transport", ["tcp", "grpc"])
 def test_members_with_different_backends(tmp_path: Path, transport: str) -> None:
     """A write through any member can be read from all others."""

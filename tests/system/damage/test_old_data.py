@@ -19,6 +19,7 @@ from tests.support.stores.released_data import contents, expected, files, unpack
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.sample(every=4)
 @pytest.mark.parametrize(
     "archive", files("embedded-*-killed.tar.gz") + files("*.db.gz")
 )

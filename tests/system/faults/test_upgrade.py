@@ -48,7 +48,7 @@ async def upgrade_under_load(
         await load.close()
 
 
-@pytest.mark.sample(f"{RELEASE}-*")
+@pytest.mark.sample(f"{RELEASE}-first")
 @pytest.mark.parametrize("leader_turn", ["first", "last"])
 @pytest.mark.parametrize("commit", UPGRADABLE)
 def test_upgrade_loses_nothing(

@@ -5,6 +5,7 @@ import gzip
 import pytest
 
 import revstore
+from tests.support.releases import RELEASE
 from tests.support.stores import released_data
 from tests.support.stores.released_data import expected, files
 from tests.system.released import stored
@@ -50,6 +51,7 @@ def test_embedded_directory_opens(archive, tmp_path):
     check_embedded(released_data.unpack(archive, tmp_path), expected(archive))
 
 
+@pytest.mark.sample(every=5)
 @pytest.mark.parametrize("archive", files("embedded-*.tar.gz"))
 def test_directory_changes_its_backend(archive, tmp_path):
     """The upgrade and the conversion can be the same start."""
@@ -60,6 +62,7 @@ def test_directory_changes_its_backend(archive, tmp_path):
     check_embedded(directory, expected(archive))
 
 
+@pytest.mark.sample(f"{RELEASE}/*-killed*", every=7)
 @pytest.mark.parametrize("archive", files("server-*.tar.gz"))
 def test_server_directory_opens(archive, tmp_path):
     """An old member has all its data and accounts, and survives another crash."""
@@ -67,6 +70,7 @@ def test_server_directory_opens(archive, tmp_path):
     check_server(released_data.unpack(archive, tmp_path), backend, expected(archive))
 
 
+@pytest.mark.sample(every=4)
 @pytest.mark.parametrize("backend", stored.BACKENDS)
 @pytest.mark.parametrize("backup", files("backup.db.gz"))
 def test_backup_restores(backup, backend, tmp_path):

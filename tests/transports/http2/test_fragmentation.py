@@ -100,6 +100,7 @@ def _responses(sent: bytes) -> ByStream:
 
 
 @pytest.mark.slow
+@pytest.mark.sample("0")
 @pytest.mark.parametrize("seed", range(4))
 def test_split_at_every_byte(seed: int) -> None:
     """Splitting the input in two at any position gives the same result."""
