@@ -69,8 +69,10 @@ class LongReads:
         self._scheduler = scheduler
         self._now = scheduler.loop.clock.now
         self._task = Task(scheduler, self._step)
+        self._first, self._second = (_Level(*limits) for limits in SHORT_TURNS)
         self._last = _Level(TURN_S)
-        self._levels = [*(_Level(*limits) for limits in SHORT_TURNS), self._last]
+        self._served_s = 0.0
+        """The virtual time of the level that ran last."""
         self._offloaded = 0
         """The number of reads that wait for a job. They count as in the last level."""
 
@@ -85,7 +87,7 @@ class LongReads:
         ``done`` receives the result or the error. It is not called if ``is_cancelled``
         returns True before the read is complete.
         """
-        self._levels[0].reads.append(_Read(steps, done, is_cancelled))
+        self._first.reads.append(_Read(steps, done, is_cancelled))
         self._task.is_patient = False
         self._task.start_now()
 
@@ -94,29 +96,23 @@ class LongReads:
         if level is None:
             return False
         self._advance(level)
-        waiting = sum([len(level.reads) for level in self._levels])
+        has_short_reads = bool(self._first.reads or self._second.reads)
         # A lone long read lets writes finish first. For shorter or queued reads, an
         # idle loop would cost more than it saves.
-        self._task.is_patient = waiting == len(self._last.reads) == 1
-        return waiting > 0
+        self._task.is_patient = not has_short_reads and len(self._last.reads) == 1
+        return has_short_reads or bool(self._last.reads)
 
     def _choose_level(self) -> _Level | None:
         """Return the least served level that can run; on a tie, the earliest."""
         chosen = None
-        later_reads = self._offloaded
-        for level in reversed(self._levels):
-            if level is self._last:
-                has_room = self._offloaded < STARTED_MAX
-            else:
-                has_room = later_reads < level.passed_max
-            is_next = chosen is None or level.served_s <= chosen.served_s
-            if level.reads and has_room and is_next:
+        if self._last.reads and self._offloaded < STARTED_MAX:
+            chosen = self._last
+        later_reads = self._offloaded + len(self._last.reads)
+        for level in (self._second, self._first):
+            can_run = level.reads and later_reads < level.passed_max
+            if can_run and (chosen is None or level.served_s <= chosen.served_s):
                 chosen = level
             later_reads += len(level.reads)
-        if chosen is not None:
-            # A level must not save up time while it has nothing to run.
-            for level in self._levels:
-                level.served_s = max(level.served_s, chosen.served_s)
         return chosen
 
     def _advance(self, level: _Level) -> None:
@@ -152,16 +148,20 @@ class LongReads:
         """Add a step's duration to the level's time, and return it."""
         # A virtual clock stands still during a step, but the turn must end.
         duration_s = (self._now() - started_at) or SLICE_S
-        level.served_s += duration_s
+        # A level must not save up time while it has nothing to run.
+        if level.served_s > self._served_s:
+            self._served_s = level.served_s
+        level.served_s = self._served_s + duration_s
         return duration_s
 
     def _end_turn(self, level: _Level) -> None:
         read = level.reads.popleft()
         read.used_s = 0.0
-        if level is not self._last:
+        if level is self._first and read.job is None:
+            self._second.reads.append(read)
+        elif level is not self._last:
             # A job may wait for the disk, so only the last level starts them.
-            position = -1 if read.job else self._levels.index(level) + 1
-            self._levels[position].reads.append(read)
+            self._last.reads.append(read)
         elif read.job is not None:
             self._offloaded += 1
             self._scheduler.offload(read.job, partial(self._on_job_done, read))
