@@ -30,6 +30,7 @@ from revstore_net.unread_responses import (
 )
 from revstore_tcp.framing import Flag, RecordType, split
 from revstore_tcp.messages import write_open
+from tests.support.http2.wire import data
 from tests.transports.support import ECHO, PARK, SIZED, STREAM, grpc_and_tcp
 from tests.transports.virtual import BACKLOG_BYTES, VirtualServer
 
@@ -166,6 +167,19 @@ async def test_many_large_requests_on_one_connection(kind: str) -> None:
     assert await client.call(ECHO, b"small") == b"small"
     assert not all(call.done() for call in calls)
     assert all(response == body for response in await asyncio.gather(*calls))
+
+
+async def test_stalled_grants_do_not_hold_up_a_request() -> None:
+    """The server's own timer grows the pool, long before its regular tick."""
+    server = VirtualServer("grpc")
+    client = await server.connect()
+    for _ in range(12):
+        stream_id = client.start(PARK, None, {})
+        client.flush()
+        # A length prefix reserves credit, but the message never follows.
+        client.transport.write(data(stream_id, (2_000_000).to_bytes(5)))
+    async with asyncio.timeout(1):
+        assert len(await client.call(ECHO, bytes(1_000_000))) == 1_000_000
 
 
 async def test_one_connection_cannot_hoard_unfinished_requests() -> None:

@@ -88,9 +88,7 @@ async def test_small_calls_pass_waiting_ones(kind: str) -> None:
 
 async def test_tcp_reads_requests_while_large_responses_are_sent() -> None:
     """Otherwise a lease renewal would wait until all lists were read."""
-    server = VirtualServer("tcp")
-    server.impl.backlog = Backlog(server.impl.loop.time)
-    pipe = await server.call_and_stall("/t.S/Sized", 8_000_000)
+    pipe = await Lists("tcp").server.call_and_stall(LIST, 8_000_000)
     assert pipe._reading
 
 

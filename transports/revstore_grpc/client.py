@@ -325,7 +325,7 @@ class GrpcChannel(LinkChannel[ClientLink]):
         super().__init__(parse_http_url(url), options, ALPN)
         self._limits = Limits(
             message_bytes_max=MESSAGE_BYTES_MAX,
-            credit_pool_bytes=2 * MESSAGE_BYTES_MAX,
+            unfinished_bytes_max=2 * MESSAGE_BYTES_MAX,
             keepalive_interval_s=self._options.keepalive_s,
             keepalive_timeout_s=self._options.keepalive_timeout_s,
         )

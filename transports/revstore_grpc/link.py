@@ -16,7 +16,7 @@ from math import inf
 from revstore.interfaces.plugin_tools import get_logger
 from revstore.interfaces.transport import Traffic
 from revstore_http2.connection import Connection
-from revstore_http2.events import ConnectionFailed, Event, StreamAborted, TickMoved
+from revstore_http2.events import ConnectionFailed, Event, StreamAborted
 from revstore_net.link import INTERRUPTS, BaseLink
 
 _log = get_logger(__name__)
@@ -40,9 +40,7 @@ class Link(BaseLink):
 
     def on_event(self, event: Event) -> None:
         """Handle a protocol event. The base implementation logs errors."""
-        if isinstance(event, TickMoved):
-            self._schedule_tick()
-        elif isinstance(event, ConnectionFailed):
+        if isinstance(event, ConnectionFailed):
             log = _log.warn if event.hostile else _log.debug
             log("connection ended", peer=self.peer_name, reason=event.reason)
         elif isinstance(event, StreamAborted):
@@ -87,6 +85,8 @@ class Link(BaseLink):
                 self.dispatch(connection.take_pending())
             if connection.queued_bytes or self._backlogged:
                 self.on_backlog(connection.queued_bytes)
+            if connection.tick_moved:
+                self._schedule_tick()
             if connection.closed:
                 self.on_http2_closed()
         except INTERRUPTS:

@@ -144,7 +144,7 @@ def connection_limits(options: ServeOptions) -> Limits:
         extra = {"streams_max": streams_max, "advertise_streams_max": True}
     return Limits(
         message_bytes_max=options.request_bytes_max,
-        credit_pool_bytes=max(CREDIT_POOL_BYTES, 2 * options.request_bytes_max),
+        unfinished_bytes_max=max(CREDIT_POOL_BYTES, 2 * options.request_bytes_max),
         plain_http=options.http is not None,
         header_block_bytes_max=HEADER_BLOCK_BYTES_MAX,
         continuations_max=HEADER_BLOCK_BYTES_MAX // DEFAULT_FRAME_BYTES + 1,
@@ -247,7 +247,7 @@ class ServerLink(Link):
         connection = self.connection
         allowed = max(
             self.server.partial_requests.allowance(self),
-            self.server.limits.credit_pool_bytes,
+            self.server.limits.unfinished_bytes_max,
         )
         if connection.buffered_bytes > allowed:
             # Free an extra eighth, so that the next read need not search again.

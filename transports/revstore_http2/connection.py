@@ -74,10 +74,12 @@ class Connection(Role, ABC):
         """Once True, the shell should flush the output and close the socket."""
         self.pending: list[Event] = []
         """Events for the next ``receive``, ``tick`` or ``take_pending`` to return."""
+        self.tick_moved = False
+        """True if ``next_tick`` may be earlier than when it was last called."""
         table: dict[int, Stream | None] = {}
         self._rates = RateLimiter(limits, now)  # Used by unary_kernel.
         self._sender = Sender(limits, self.pending, limits.output_bytes_max)
-        self._pool = CreditPool(limits, self._sender, self.pending, self._rates)
+        self._pool = CreditPool(limits, self._sender, self._rates, self._move_tick)
         # Used by unary_kernel.
         self._receiver = Receiver(limits, table, self.pending, self._sender, self._pool)
         # Used by unary_kernel.
@@ -269,12 +271,16 @@ class Connection(Role, ABC):
     def next_tick(self) -> float:
         """Return when ``tick`` is due, or infinity if nothing is scheduled.
 
-        Call this initially, and after each ``tick``, ``drain`` and ``TickMoved``.
+        Call this initially, after ``tick`` and ``drain``, and if ``tick_moved`` is set.
         Timeouts that start in between can fire late by up to ``tick_interval_s``.
         """
+        self.tick_moved = False
         if self.closed:
             return inf
         return min(self._timeouts.deadlines())
+
+    def _move_tick(self) -> None:
+        self.tick_moved = True
 
     # Role-specific behavior.
 

@@ -15,10 +15,10 @@ Invariants:
 from __future__ import annotations
 
 from collections import OrderedDict
+from collections.abc import Callable
 from math import inf
 
 from revstore_http2 import frames
-from revstore_http2.events import Event, TickMoved
 from revstore_http2.limits import Limits
 from revstore_http2.rate_limits import RateLimiter
 from revstore_http2.sender import Sender
@@ -29,9 +29,14 @@ class CreditPool:
     """One connection's extra credit."""
 
     def __init__(
-        self, limits: Limits, sender: Sender, events: list[Event], rates: RateLimiter
+        self,
+        limits: Limits,
+        sender: Sender,
+        rates: RateLimiter,
+        on_wait: Callable[[], None],
     ) -> None:
-        self.size = limits.credit_pool_bytes
+        """``on_wait`` is called when a stream starts to wait and is the only one."""
+        self.size = limits.unfinished_bytes_max
         self.spare = self.size
         self.waiters: OrderedDict[int, Stream] = OrderedDict()
         """Streams waiting for a grant, oldest first."""
@@ -42,7 +47,7 @@ class CreditPool:
         self._check_at = inf
         self._limits = limits
         self._sender = sender
-        self._events = events
+        self._on_wait = on_wait
         self._rates = rates
 
     def request(self, stream: Stream, count: int) -> None:
@@ -52,7 +57,7 @@ class CreditPool:
             return
         if not self.waiters:
             self._restart_check(self._rates.now)
-            self._events.append(TickMoved())
+            self._on_wait()
         stream.wanted = count
         self.waiters[stream.stream_id] = stream
 

@@ -139,10 +139,6 @@ class PingReceived(Event, frozen=True):
     """Pings are waiting for ``ack_pings`` (``Limits.delay_ping_acks``)."""
 
 
-class TickMoved(Event, frozen=True):
-    """``next_tick`` may be earlier than before."""
-
-
 class OtherProtocol(Event, frozen=True):
     """The first bytes are not HTTP/2; all further input is ignored."""
 

@@ -25,7 +25,7 @@ class Limits(msgspec.Struct, frozen=True):
 
     stream_window_bytes: int = 256 * 1024
     connection_window_bytes: int = 16 * 1024 * 1024
-    credit_pool_bytes: int = 64 * 1024 * 1024
+    unfinished_bytes_max: int = 64 * 1024 * 1024
     """Initial pool of extra credit for messages that exceed their stream's window."""
     credit_stall_s: float = 0.05
     credit_progress_bytes: int = 64 * 1024
@@ -103,7 +103,7 @@ class Limits(msgspec.Struct, frozen=True):
             "streams_max": (1, WINDOW_MAX),
             "message_bytes_max": (1, 2**32 - 1),
             # The largest message must fit in the pool without a stall.
-            "credit_pool_bytes": (
+            "unfinished_bytes_max": (
                 self.message_bytes_max + DEFAULT_FRAME_BYTES,
                 2**40,
             ),

@@ -111,12 +111,9 @@ class UnaryCall(TcpCall):
         payload = REPLY_OK + message
         if len(payload) < RECORD_PAYLOAD_MAX:
             link.add(record(_END, self.id, payload))
-        elif is_large:
-            link.send_parts(split(_END, self.id, payload), len(payload))
         else:
-            # Only the backlog limits ``send_parts``, and it was not asked.
-            for part in split(_END, self.id, payload):
-                link.add(part)
+            parts = split(_END, self.id, payload)
+            link.send_parts(parts, len(payload), is_exempt=self._claim is not None)
         if size > _SMALL_REPLY_BYTES:
             link.check_limits()
         self._unregister()

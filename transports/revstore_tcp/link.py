@@ -67,6 +67,8 @@ class Link(BaseLink):
         """Total size of the payloads that ``send_parts`` is still sending."""
         self._split_sent_bytes = 0
         """The part of them that was sent."""
+        self._exempt_bytes = 0
+        """The size of those that ``output_bytes`` leaves out."""
         self._input_paused = False
         self._deferred: deque[Record] = deque()
         """Records that were decoded while input was paused."""
@@ -97,9 +99,12 @@ class Link(BaseLink):
         if not self._corked:
             self._schedule_flush()
 
-    def send_parts(self, records: Iterator[bytes], size: int) -> None:
+    def send_parts(
+        self, records: Iterator[bytes], size: int, *, is_exempt: bool = False
+    ) -> None:
         """Interleave the parts of a ``size``-byte payload with other output."""
 
+        exempt_bytes = size if is_exempt else 0
         sent = 0
 
         def next_part() -> bytes | None:
@@ -107,6 +112,7 @@ class Link(BaseLink):
             part = next(records, None)
             if part is None:
                 self._split_bytes -= size
+                self._exempt_bytes -= exempt_bytes
                 self._split_sent_bytes -= sent
             else:
                 sent += len(part)
@@ -114,6 +120,7 @@ class Link(BaseLink):
             return part
 
         self._split_bytes += size
+        self._exempt_bytes += exempt_bytes
         self.activate(next_part)
 
     def send_credit(self, stream: int, credit: int) -> None:
@@ -125,8 +132,9 @@ class Link(BaseLink):
         return not self._paused and self._writer.size < WRITE_HIGH_WATER
 
     def output_bytes(self) -> int:
-        """Return the number of unsent bytes, excluding those that take turns."""
-        return self._writer.size + self.transport.get_write_buffer_size()
+        """Return the unsent bytes, excluding stream queues and exempt payloads."""
+        buffered = self.transport.get_write_buffer_size()
+        return self._writer.size + self._split_bytes - self._exempt_bytes + buffered
 
     def flush(self) -> None:
         """Write the queued output if the socket is writable."""

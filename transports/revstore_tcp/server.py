@@ -5,8 +5,9 @@ Invariants:
 1. Methods are called directly from ``data_received``, without creating a task.
 2. Everything a client can make the server buffer is bounded: calls by
    ``concurrent_streams_max`` (if set), partial requests by PARTIAL_REQUESTS_MAX, stream
-   input by credit, and stream output by ``writable``. Large responses are bounded by
-   the backlog. We stop reading from a connection whose other output is over the limit.
+   input by credit, and stream output by ``writable``. We stop reading from a connection
+   whose output is over the limit. Responses that have claimed their room do not count,
+   so that small calls need not wait until they are read.
 3. A misbehaving client can only break its own call or connection.
 """
 
@@ -135,7 +136,7 @@ class ServerLink(Link):
     def check_limits(self) -> None:
         """Update the memory accounting, and pause reading if over a limit."""
         output_bytes = self.output_bytes()
-        if output_bytes + self._split_bytes > OUTPUT_BYTES_MIN or self._backlogged:
+        if output_bytes + self._exempt_bytes > OUTPUT_BYTES_MIN or self._backlogged:
             self.update_backlog()
         if self._has_partial_request or self._assembler.reserved_bytes:
             reserved = 0 if self._input_paused else self._assembler.reserved_bytes
@@ -148,7 +149,7 @@ class ServerLink(Link):
             self.transport.pause_reading()
 
     def update_backlog(self) -> None:
-        held = self.output_bytes() + self._split_bytes + self.queued_bytes
+        held = self.output_bytes() + self._exempt_bytes + self.queued_bytes
         self._backlogged = held > OUTPUT_BYTES_MIN and not self.closing
         if self._backlogged:
             retained = self._split_sent_bytes

@@ -79,6 +79,7 @@ def stream(store, request):
     call = SimpleNamespace(
         metadata=dict,
         writable=lambda: True,
+        claim_room=lambda *_: True,
         send=sent.append,
         fail=lambda error: sent.append(str(error)),
         finish=lambda: sent.append(None),

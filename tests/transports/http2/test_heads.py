@@ -213,7 +213,7 @@ def test_plain_http_with_a_body() -> None:
         {"frame_bytes_max": 16_383},
         {"frame_bytes_max": 1 << 24},
         {"streams_max": 0},
-        {"credit_pool_bytes": 1000},
+        {"unfinished_bytes_max": 1000},
         {"stream_low_bytes": 1 << 21},
     ],
 )

@@ -304,7 +304,7 @@ def test_unfinished_messages_are_bounded() -> None:
     wire = ServerWire(
         message_bytes_max=1_000_000,
         stream_window_bytes=10_000,
-        credit_pool_bytes=3_000_000,
+        unfinished_bytes_max=3_000_000,
     )
     stream_ids = [wire.start(UNARY) for _ in range(6)]
     body = message(bytes(1_000_000))

@@ -13,7 +13,6 @@ from revstore_http2.events import (
     HttpRequest,
     MessageReceived,
     Request,
-    TickMoved,
 )
 from tests.support.http2.wire import (
     END,
@@ -32,7 +31,7 @@ STALL_S = 0.05
 LIMITS = {
     "stream_window_bytes": WINDOW,
     "message_bytes_max": MESSAGE_BYTES_MAX,
-    "credit_pool_bytes": POOL,
+    "unfinished_bytes_max": POOL,
     "credit_stall_s": STALL_S,
     "credit_progress_bytes": 500,
     "plain_http": True,
@@ -108,13 +107,13 @@ class Proxy:
     def _feed(self, frame: bytes) -> None:
         connection = self.wire.connection
         for event in self.wire.feed(frame):
-            if isinstance(event, TickMoved):
-                self.tick_at = connection.next_tick()
-            elif isinstance(event, Request | MessageReceived):
+            if isinstance(event, Request | MessageReceived):
                 self.received.setdefault(event.stream_id, []).append(event.message)
             elif isinstance(event, HttpRequest):
                 self.received[event.stream_id] = [event.body]
                 connection.respond(event.stream_id, 200)
+        if connection.tick_moved:
+            self.tick_at = connection.next_tick()
         if self.shed_above is not None:
             connection.shed_requests(self.shed_above)
         self.peak_bytes = max(self.peak_bytes, connection.buffered_bytes)
