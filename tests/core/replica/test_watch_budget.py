@@ -63,6 +63,7 @@ def test_large_writes_leave_turns_to_the_socket(shell):
 
 
 def test_light_writes_do_not_wait(shell):
+    """The scheduler's share of the loop is enough for the sweep then."""
     watch(shell, start_revision=2)
     for _ in range(20):
         results = write(shell, 1, b"")

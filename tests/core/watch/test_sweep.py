@@ -81,6 +81,7 @@ def test_new_old_watchers_starve_nobody():
 
 
 def test_nothing_is_read_for_a_full_stream(member):
+    """The rows would only be dropped."""
     member.put(b"a", times=3)
     stream, sink = member.open(create(b"a", start=2), capacity=1)
     member.run()
@@ -92,6 +93,7 @@ def test_nothing_is_read_for_a_full_stream(member):
 
 
 def test_steps_serve_a_bounded_number_of_watchers():
+    """All steps share one read."""
     member = Member(step_responses=20)
     member.put(b"a", times=20)
     _, sink = member.open(*[create(b"a", start=5)] * 50)
