@@ -92,16 +92,19 @@ def run(path: Path, seed: int, *, grouped: bool) -> list[object]:
 
 
 @pytest.mark.slow
-def test_groups_match_single_proposals(tmp_path: Path) -> None:
+def test_groups_match_single_proposals(tmp_path: Path, long_run: bool) -> None:
     """Responses, errors, counters and data are identical for each schedule."""
+    failures = errors.LEADER_CHANGED, errors.NO_SPACE, errors.STOPPED, errors.TIMEOUT
+    failures += errors.LEASE_NOT_FOUND, errors.LEASE_EXIST
+    expected = {bytes, *(error.message for error in failures)}
     seen: Counter[object] = Counter()
     for seed in range(25):
+        if not long_run and seed >= 5 and expected <= set(seen):
+            break
         outcomes = run(tmp_path / f"grouped-{seed}", seed, grouped=True)
         assert outcomes == run(tmp_path / f"single-{seed}", seed, grouped=False), seed
         seen.update(o.message if isinstance(o, ApiError) else type(o) for o in outcomes)
-    expected = errors.LEADER_CHANGED, errors.NO_SPACE, errors.STOPPED, errors.TIMEOUT
-    expected += errors.LEASE_NOT_FOUND, errors.LEASE_EXIST
-    assert {bytes, *(error.message for error in expected)} <= set(seen), seen
+    assert expected <= set(seen), seen
 
 
 def test_queued_group_follows_a_new_leader(cluster: VirtualCluster) -> None:

@@ -49,6 +49,7 @@ def check_run(traffic, long_run):
             assert not any(fault in line for fault in FAULTS), line
 
 
+@pytest.mark.sample("simple")
 @pytest.mark.parametrize("tokens", ["simple", "signed"])
 def test_members_agree_with_etcd(tmp_path, tokens, long_run):
     """The states stay equal, whichever side leads or receives a request.

@@ -24,8 +24,7 @@ from tests.support.differential.ops import (
 from tests.support.etcd import needs_etcd
 
 KEYS = 3_000
-RANGES, RANGES_LONG = 30, 150
-"""The reads after each step."""
+RANGES = 150
 
 
 def key(number: int) -> bytes:
@@ -66,33 +65,33 @@ def wide_range(random: Random, revision: int) -> rpc.RangeRequest:
     return request
 
 
-def ranges(random: Random, revision: int, count: int) -> Iterator[Op]:
+def ranges(random: Random, revision: int) -> Iterator[Op]:
     """Yield wide range requests, both unary and streamed."""
-    for number in range(count):
+    for number in range(RANGES):
         request = wide_range(random, revision)
         yield RangeStream(request) if number % 5 == 0 else Unary("Range", request)
 
 
-def session(random: Random, reads: int) -> Iterator[Op]:
+def session(random: Random) -> Iterator[Op]:
     """Load, delete half, compact, restart and delete the rest, reading in between."""
     loaded_revision = 1 + KEYS // TXN_OPS_MAX
     yield from load(random)
-    yield from ranges(random, loaded_revision, reads)
+    yield from ranges(random, loaded_revision)
     span = rpc.DeleteRangeRequest(key=key(1000), range_end=key(2500), prev_kv=True)
     yield Unary("DeleteRange", span)
     history = create_watch(key=b"n", range_end=b"o", start_revision=2, prev_kv=True)
     yield Watch(0, history)
     yield Watch(0, PROGRESS)
-    yield from ranges(random, loaded_revision + 1, reads)
+    yield from ranges(random, loaded_revision + 1)
     yield CompareHistory()
     compact = rpc.CompactionRequest(revision=loaded_revision - 20, physical=True)
     yield Unary("Compact", compact)
-    yield from ranges(random, loaded_revision + 1, reads)
+    yield from ranges(random, loaded_revision + 1)
     yield Restart(kill=True)
-    yield from ranges(random, loaded_revision + 1, reads)
+    yield from ranges(random, loaded_revision + 1)
     rest = rpc.DeleteRangeRequest(key=b"\0", range_end=b"\0")
     yield Unary("DeleteRange", rest)
-    yield from ranges(random, loaded_revision + 2, reads)
+    yield from ranges(random, loaded_revision + 2)
 
 
 @pytest.mark.etcd
@@ -100,9 +99,9 @@ def session(random: Random, reads: int) -> Iterator[Op]:
 @needs_etcd
 @pytest.mark.sample("rocksdb")
 @pytest.mark.parametrize("backend", ["memory", "lmdb", "rocksdb"])
-def test_many_keys_match_etcd(tmp_path: Path, backend: str, long_run: bool) -> None:
+def test_many_keys_match_etcd(tmp_path: Path, backend: str) -> None:
     """Ranges, events and hashes over thousands of keys match etcd."""
     seed = get_seed(7)
     run = Run(backend, tmp_path)
-    run.replay(list(session(Random(seed), RANGES_LONG if long_run else RANGES)))
+    run.replay(list(session(Random(seed))))
     assert run.final_revision == KEYS // TXN_OPS_MAX + 3, f"seed {seed}"

@@ -18,7 +18,10 @@ pytestmark = [
 QUOTA = 2 << 20
 
 
-@pytest.mark.parametrize("backends", [("lmdb",), ("rocksdb", "lmdb", "memory")])
+@pytest.mark.sample("three")
+@pytest.mark.parametrize(
+    "backends", [("lmdb",), ("rocksdb", "lmdb", "memory")], ids=["one", "three"]
+)
 def test_full_store_recovers(tmp_path: Path, backends: tuple[str, ...]) -> None:
     """etcd's procedure works: delete, compact, defragment, then disarm the alarm."""
     flags = (f"--quota-backend-bytes={QUOTA}",)

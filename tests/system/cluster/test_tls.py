@@ -25,6 +25,7 @@ def check_replication(cluster: Cluster) -> None:
         assert cluster.ctl("get", "a", on=member) == "a\n1\n"
 
 
+@pytest.mark.sample("grpc")
 @pytest.mark.parametrize("transport", ["tcp", "grpc"])
 def test_allowed_common_name(tmp_path: Path, transport: str) -> None:
     """Members authenticate each other by common name."""

@@ -19,19 +19,17 @@ from tests.system.crash.kills import KillLoop, Zygote
 KILLS = 50
 """Each check reads the whole history, so many short runs are cheaper than few long."""
 SEEDS = range(1, 7)
-SHORT_SEEDS = SEEDS[:2]
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(1800)
+@pytest.mark.sample("*-1")
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("backend", ["lmdb", "rocksdb"])
 def test_nothing_acknowledged_is_lost(
     tmp_path: Path, tmpfs_path: Path, backend: str, seed: int, long_run: bool
 ) -> None:
-    """Acknowledged writes survive each of 50 kills (100 per backend; 3,000 if long)."""
-    if seed not in SHORT_SEEDS and not long_run:
-        pytest.skip("needs --long")
+    """Acknowledged writes survive each of 50 kills (3,000 per backend if long)."""
     # A kill has the same effect on any file system, so only one seed uses a real disk.
     workdir = tmp_path if seed == SEEDS[0] else tmpfs_path
     with Zygote() as zygote:

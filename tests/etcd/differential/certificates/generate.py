@@ -428,9 +428,9 @@ _UNPARSABLE = {
 """Changes after which only the root may go into the CA file."""
 
 
-def generate(rng: random.Random, count: int, *, from_local: bool) -> Iterator[Case]:
+def generate(rng: random.Random, numbers: range, *, from_local: bool) -> Iterator[Case]:
     """Yield signed cases. ``from_local`` keeps the peer port from asking DNS."""
-    for number in range(count):
+    for number in numbers:
         chain = [_draft(rng, rng.choice(USERS), is_ca=False)]
         issuers = [f"ca {rng.getrandbits(48)}" for _ in range(rng.choice((1, 2, 2, 3)))]
         chain += [_draft(rng, name, is_ca=True) for name in issuers]

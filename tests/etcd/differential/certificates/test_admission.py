@@ -33,8 +33,9 @@ from tests.support.tls.doors import (
     security_section,
 )
 
-CASES, SEEDS_LONG = 110, 10
+CASES, CASES_LONG = 20, 110
 """The cases for each configuration."""
+SEEDS_LONG = 10
 CONFIGURATIONS: dict[str, tuple[str, dict[str, Any]]] = {
     "revocation list": ("tcp", {}),
     "common names": (
@@ -92,12 +93,12 @@ class Tally:
 
 
 async def outcomes(
-    path: Path, rng: random.Random, configuration: str
+    path: Path, rng: random.Random, configuration: str, numbers: range
 ) -> AsyncIterator[tuple[Case, Outcomes, Outcomes]]:
     """Yield each case with etcd's outcomes by port, and revstore's by listener."""
     peer_transport, settings = CONFIGURATIONS[configuration]
     checks_address = "skip-client-san-verification" not in settings
-    cases = list(generate(rng, CASES, from_local=checks_address))
+    cases = list(generate(rng, numbers, from_local=checks_address))
     root = make_identity(path, ca=True)
     own = root.issue(LOCAL, HOSTS[0], common_name="bob")
     ca, crl, file = path / "ca", path / "crl", path / "client"
@@ -141,15 +142,19 @@ async def outcomes(
 async def test_never_looser_than_etcd(tmp_path: Path, long_run: bool) -> None:
     """Every listener refuses what etcd refuses, and agrees on the user otherwise."""
     first = get_seed(1)
+    tried_min = 300 if long_run else 55
     for seed in range(first, first + (SEEDS_LONG if long_run else 1)):
         rng, tally = random.Random(seed), Tally()
-        for configuration in CONFIGURATIONS:
+        for turn, configuration in enumerate(CONFIGURATIONS):
+            # In a short run, the configurations divide the changes among them.
+            share = range(turn * CASES, (turn + 1) * CASES)
+            numbers = range(CASES_LONG) if long_run else share
             (path := tmp_path / f"{seed} {configuration}").mkdir()
-            async for result in outcomes(path, rng, configuration):
+            async for result in outcomes(path, rng, configuration, numbers):
                 tally.add(*result)
         sys.stdout.write(f"seed {seed}: {tally}\n")
         assert not tally.faults, f"rerun with {SEED_VARIABLE}={seed}"
-        assert tally.tried["client grpc"] == tally.tried["peer etcd"] >= 300
+        assert tally.tried["client grpc"] == tally.tried["peer etcd"] >= tried_min
         assert tally.tried["client grpc"] / 4 < tally.admitted["client grpc"]
         assert all(n / 8 < tally.admitted[door] < n for door, n in tally.tried.items())
         assert set(tally.users) == set(USERS)
