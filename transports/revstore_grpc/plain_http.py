@@ -3,10 +3,17 @@
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING
 
-from revstore.interfaces.transport import GiveUp, HttpBody, HttpReply, OnRoom
+from revstore.interfaces.transport import (
+    GiveUp,
+    HttpBody,
+    HttpReply,
+    HttpUpload,
+    OnRoom,
+)
+from revstore_http2.events import UploadStarted
 from revstore_net.response_room import Claim
 from revstore_net.unread_responses import STREAM_QUEUE_BYTES_FLOOR
 
@@ -117,13 +124,46 @@ class Responder(HttpReply):
             self._write_chunks(chunks, is_end)
 
 
+class Http2Upload(HttpUpload):
+    """A body that stays in its HTTP/2 stream, where it counts as a partial request."""
+
+    def __init__(self, link: ServerLink, event: UploadStarted) -> None:
+        self._link = link
+        self._id = event.stream_id
+        self.buffer = event.buffer
+        self.is_complete = False
+        self.wake: Callable[[], None] = lambda: None
+
+    def start(self, wake: Callable[[], None]) -> None:
+        self.wake = wake
+
+    def take(self, count: int) -> bytes:
+        link = self._link
+        taken = link.connection.take_body(self._id, self.buffer, count)
+        if not link.closing:
+            link.track_partial(link.connection.buffered_bytes)
+        return taken
+
+
 class Http2Response(Responder):
     """An HTTP/2 response. It stays in ``ServerLink.responses`` until it completes."""
+
+    upload: Http2Upload | None = None
 
     def __init__(self, link: ServerLink, stream_id: int) -> None:
         super().__init__(link)
         self._id = stream_id
         link.responses[stream_id] = self
+
+    def serve_upload(self, event: UploadStarted) -> None:
+        self.upload = Http2Upload(self._link, event)
+        request = event.request
+        self.serve((request.method, request.path, request.headers, b""))
+
+    def on_upload(self, is_complete: bool) -> None:
+        assert self.upload is not None
+        self.upload.is_complete = is_complete
+        self.upload.wake()
 
     def cancel(self) -> None:
         if self._link.responses.pop(self._id, None):

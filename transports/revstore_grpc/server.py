@@ -57,6 +57,8 @@ from revstore_http2.events import (
     RequestHead,
     Route,
     StreamStarted,
+    UploadContinued,
+    UploadStarted,
     Writable,
 )
 from revstore_http2.limits import Limits
@@ -146,6 +148,7 @@ def connection_limits(options: ServeOptions) -> Limits:
         message_bytes_max=options.request_bytes_max,
         unfinished_bytes_max=max(CREDIT_POOL_BYTES, 2 * options.request_bytes_max),
         plain_http=options.http is not None,
+        upload_paths=options.upload_paths,
         header_block_bytes_max=HEADER_BLOCK_BYTES_MAX,
         continuations_max=HEADER_BLOCK_BYTES_MAX // DEFAULT_FRAME_BYTES + 1,
         body_bytes_max=max(
@@ -434,6 +437,10 @@ class ServerLink(Link):
             case HttpRequest():
                 request = event.method, event.path, event.headers, event.body
                 Http2Response(self, event.stream_id).serve(request)
+            case UploadStarted():
+                Http2Response(self, event.stream_id).serve_upload(event)
+            case UploadContinued() if response := self.responses.get(event.stream_id):
+                response.on_upload(event.is_complete)
             case OtherProtocol() if self.server.http is not None:
                 self._http1 = self._make_http1()
                 self._receive_http1(self._http1, event.data)

@@ -104,6 +104,20 @@ class HttpRequest(StreamEvent, frozen=True):
     body: bytes
 
 
+class UploadStarted(StreamEvent, frozen=True):
+    """A non-gRPC request whose body is still arriving (``Limits.upload_paths``)."""
+
+    request: HttpRequest
+    buffer: bytearray
+    """The connection appends the body to this; ``take_body`` removes from it."""
+
+
+class UploadContinued(StreamEvent, frozen=True):
+    """More of an upload has arrived."""
+
+    is_complete: bool
+
+
 class ResponseStarted(StreamEvent, frozen=True):
     """The response headers have arrived."""
 

@@ -44,6 +44,9 @@ class Limits(msgspec.Struct, frozen=True):
     """Pass non-gRPC requests to the shell; otherwise they get status 415."""
     body_bytes_max: int = 1024 * 1024
     """Maximum body size of a non-gRPC request."""
+    upload_paths: frozenset[str] = frozenset()
+    """A non-gRPC request for one of these is reported with its first data, unless it
+    has a content-length. ``body_bytes_max`` then limits the part that is not taken."""
 
     stream_high_bytes: int = 1024 * 1024
     stream_low_bytes: int = 512 * 1024

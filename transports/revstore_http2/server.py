@@ -39,10 +39,13 @@ from revstore_http2.events import (
     Drained,
     Event,
     HalfClosed,
+    HttpRequest,
     OtherProtocol,
     Request,
     Route,
     StreamStarted,
+    UploadContinued,
+    UploadStarted,
 )
 from revstore_http2.heads import ParsedHead, Rejection, parse_head
 from revstore_http2.hpack import Headers
@@ -132,6 +135,14 @@ class ServerConnection(Connection):
         if stream is not None and not stream.head_sent:
             stream.is_exempt = True
 
+    def take_body(self, stream_id: int, buffer: bytearray, count: int) -> bytes:
+        """Remove and return the first bytes of an upload's buffer."""
+        taken = bytes(buffer[:count])
+        del buffer[:count]
+        if (stream := self._streams.open.get(stream_id)) is not None:
+            self._receiver.update_buffered(stream)
+        return taken
+
     def shed_requests(self, bytes_max: int) -> list[Event]:
         """Fail unfinished requests, newest first, until ``buffered_bytes`` fits.
 
@@ -151,7 +162,7 @@ class ServerConnection(Connection):
             if stream.head.plain is None:
                 self._fail_call(stream, CallError(_SHED, Status.RESOURCE_EXHAUSTED))
             else:
-                self.respond(stream.stream_id, 429, body=f"{_SHED}\n".encode())
+                self._refuse_body(stream, 429, f"{_SHED}\n".encode())
             # The response may have to wait for credit.
             self._receiver.discard(stream)
         return self.take_pending()
@@ -394,20 +405,40 @@ class ServerConnection(Connection):
         parsed: ParsedHead = stream.head
         if parsed.plain is None:
             super()._handle_data(stream, data, end)
-            return
+        else:
+            self._handle_body(stream, parsed.plain, data, end)
+
+    def _handle_body(
+        self, stream: Stream, template: HttpRequest, data: bytes, end: bool
+    ) -> None:
+        """Handle a part of a non-gRPC request's body."""
         stream.body += data
         self._receiver.update_buffered(stream)
         if len(stream.body) > self.limits.body_bytes_max:
-            self.respond(stream.stream_id, 413)
+            self._refuse_body(stream, 413, b"")
             return
-        if not end:
-            self._receiver.replenish(stream)
-            return
-        stream.remote_closed = True
-        stream.active = True
+        stream.remote_closed = end
+        self._receiver.replenish(stream)
         stream_id = stream.stream_id
-        body = bytes(stream.body)
-        self.pending.append(replace(parsed.plain, stream_id=stream_id, body=body))
+        if stream.active:
+            self.pending.append(UploadContinued(stream_id, end))
+        elif end:
+            stream.active = True
+            body = bytes(stream.body)
+            self.pending.append(replace(template, stream_id=stream_id, body=body))
+        elif stream.content_remaining is None and self._takes_upload(template):
+            stream.active = True
+            self.pending.append(UploadStarted(stream_id, template, stream.body))
+
+    def _takes_upload(self, request: HttpRequest) -> bool:
+        return request.path.partition("?")[0] in self.limits.upload_paths
+
+    def _refuse_body(self, stream: Stream, status: int, text: bytes) -> None:
+        if stream.active:
+            # The shell may have begun its response to this upload.
+            self._streams.abort(stream, "too much of the request is unread")
+        else:
+            self.respond(stream.stream_id, status, body=text)
 
     def _on_end_stream(self, stream: Stream) -> None:
         if not stream.single:

@@ -30,12 +30,19 @@ from revstore.api.gateway_requests import (
 )
 from revstore.api.gateway_rules import RULES, Rule
 from revstore.api.gateway_streams import STREAM_MESSAGES_MAX, StreamBody, error_line
+from revstore.api.gateway_uploads import UploadReader
 from revstore.api.http import JSON, HttpCall, HttpFunction, HttpRoutes
 from revstore.api.inprocess import DirectCall, DirectStream, invoke, open_stream
 from revstore.api.json_messages import error_to_json, to_json, write_value
 from revstore.common.steps import Steps, finish
 from revstore.errors import STOPPED, ApiError, Code
-from revstore.interfaces.transport import CallCounts, GiveUp, OnRoom, ServiceTable
+from revstore.interfaces.transport import (
+    CallCounts,
+    GiveUp,
+    HttpUpload,
+    OnRoom,
+    ServiceTable,
+)
 from revstore.replica.replica import Replica
 
 HTTP_STATUS = {
@@ -110,7 +117,10 @@ class Gateway:
                 return None
             if timeout_s:  # As in etcd, 0 means no timeout.
                 self.deadlines[exchange] = self.replica.clock.now() + timeout_s
-        self.reader.read(Body(rule, call.body, exchange.begin, exchange.is_closed))
+        if call.upload is None:
+            self.reader.read(Body(rule, call.body, exchange.begin, exchange.is_closed))
+        else:
+            exchange.begin_upload(call.upload)
         self._set_timer()
         return exchange.cancel
 
@@ -163,9 +173,8 @@ class Exchange:
         if not isinstance(self._rpc, DirectStream):
             self.cancel(error.code)
             _send_error(self._call, error)
-        elif not self._rpc.closed:
-            self._rpc.fail(error)
-            self._rpc.handler.on_cancel()
+        else:
+            self._rpc.abort(error)
 
     def _unregister(self) -> None:
         self._gateway.streaming.discard(self)
@@ -179,8 +188,6 @@ class Exchange:
             return
         table, path = self._gateway.table, self._rule.method
         method = table.get(path)
-        metadata = extract_metadata(self._call.headers)
-        peer = self._call.headers.get(":peer", "gateway")
         if method is None or method.unary is not None:
             if method is not None:
                 self._counts = method.counts
@@ -189,21 +196,38 @@ class Exchange:
                 table,
                 path,
                 requests[0],
-                metadata,
+                extract_metadata(self._call.headers),
                 self._on_done,
-                peer,
+                self._peer(),
                 self._claim_room,
             )
             return
-        stream = open_stream(table, path, metadata, STREAM_MESSAGES_MAX, peer)
-        self._rpc = stream
-        self._gateway.streaming.add(self)
-        steps = self._push(stream, requests)
+        steps = self._push(self._open_stream(), requests)
         if len(requests) <= MESSAGES_PER_STEP:
             finish(steps)
         else:
             queue = size_class("stream requests", len(requests))
             self._gateway.conversions.run(queue, steps, lambda _: None, self.is_closed)
+
+    def begin_upload(self, upload: HttpUpload) -> None:
+        """Start a streaming call whose requests are still arriving."""
+        stream = self._open_stream()
+        reader = UploadReader(upload, stream, self._rule, self._gateway.reader)
+        upload.start(reader.wake)
+        reader.wake()
+        self._await_response(stream)
+
+    def _peer(self) -> str:
+        return self._call.headers.get(":peer", "gateway")
+
+    def _open_stream(self) -> DirectStream:
+        table = self._gateway.table
+        metadata = extract_metadata(self._call.headers)
+        path = self._rule.method
+        stream = open_stream(table, path, metadata, STREAM_MESSAGES_MAX, self._peer())
+        self._rpc = stream
+        self._gateway.streaming.add(self)
+        return stream
 
     def _claim_room(self, size: int, on_room: OnRoom) -> bool:
         claim_room = self._call.claim_room
@@ -216,6 +240,9 @@ class Exchange:
             if number % MESSAGES_PER_STEP == 0:
                 yield
         stream.half_close()
+        self._await_response(stream)
+
+    def _await_response(self, stream: DirectStream) -> None:
         stream.on_event = partial(self._on_stream_event, stream)
         self._on_stream_event(stream)
 

@@ -10,6 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from urllib.parse import parse_qs, urlsplit
 
 import msgspec
+from msgspec.structs import replace
 
 from revstore.common import logs
 from revstore.interfaces.transport import (
@@ -17,6 +18,7 @@ from revstore.interfaces.transport import (
     HttpAnswer,
     HttpBody,
     HttpReply,
+    HttpUpload,
     OnRoom,
 )
 from revstore.interfaces.transport_tools import TEXT
@@ -26,6 +28,13 @@ _log = logs.get(__name__)
 JSON = {"content-type": "application/json"}
 
 ANY_HOST = ("*",)
+
+UPLOAD_PATHS = frozenset(
+    f"/{version}/{call}"
+    for version in ("v3", "v3beta")
+    for call in ("watch", "lease/keepalive")
+)
+"""The gateway's calls that take a stream of requests."""
 
 CORS = {
     "access-control-allow-methods": "POST, GET, OPTIONS, PUT, DELETE",
@@ -51,6 +60,8 @@ class HttpCall(msgspec.Struct, frozen=True):
     respond: HttpAnswer
     claim_room: Callable[[int, OnRoom], bool] | None = None
     """See ``Call.claim_room``; None if the transport has no such limit."""
+    upload: HttpUpload | None = None
+    """Replaces ``body`` if that is still arriving; only for ``UPLOAD_PATHS``."""
 
     def require_get(self) -> bool:
         """Return True for GET; otherwise respond with 405 and return False."""
@@ -119,8 +130,9 @@ class HttpRoutes:
 
         path, _, query = target.partition("?")
         params = parse_qs(query, keep_blank_values=True)
-        claim_room = respond.claim_room if isinstance(respond, HttpReply) else None
-        call = HttpCall(method, path, params, headers, body, respond_once, claim_room)
+        call = HttpCall(method, path, params, headers, body, respond_once)
+        if isinstance(respond, HttpReply):
+            call = replace(call, claim_room=respond.claim_room, upload=respond.upload)
         if method == "OPTIONS" and self._origins:
             call.respond(200, {}, b"")
             return None

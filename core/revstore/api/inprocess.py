@@ -153,6 +153,12 @@ class DirectStream(_InProcessCall, Stream):
         self._guard(self.handler.on_cancel)
         self._notify()
 
+    def abort(self, error: ApiError) -> None:
+        """Like ``cancel``, but the stream ends with an error."""
+        if not self.closed:
+            self.fail(error)
+            self._guard(self.handler.on_cancel)
+
     def take(self) -> bytes | None:
         """Return the next response, if any, and unblock the service if possible."""
         if not self.queue:

@@ -237,8 +237,28 @@ HttpAnswer = Callable[[int, Mapping[str, str], bytes | HttpBody], None]
 """Sends the response status, headers and body. Call it once."""
 
 
+class HttpUpload(ABC):
+    """A request body that the handler reads while it arrives."""
+
+    buffer: bytearray
+    """The bytes that have arrived, and have not been taken. Do not modify it."""
+    is_complete: bool
+    """True once the client has sent the whole body."""
+
+    @abstractmethod
+    def start(self, wake: Callable[[], None]) -> None:
+        """Register a callback for more data, and for the end. Raises: nothing."""
+
+    @abstractmethod
+    def take(self, count: int) -> bytes:
+        """Remove and return the first bytes of ``buffer``. Raises: nothing."""
+
+
 class HttpReply(ABC):
     """An ``HttpAnswer`` that can make a large response wait, as a ``Call`` can."""
+
+    upload: HttpUpload | None = None
+    """Set instead of the request's body; see ``ServeOptions.upload_paths``."""
 
     @abstractmethod
     def __call__(
@@ -354,6 +374,8 @@ class ServeOptions(msgspec.Struct, frozen=True):
     """Handles plain HTTP on the same addresses, if the transport supports it."""
     http1_only: bool = False
     """Refuse HTTP/2, so that gRPC clients cannot connect. Only "grpc" is given this."""
+    upload_paths: frozenset[str] = frozenset()
+    """A plain request for one of these may be served before its body is complete."""
 
 
 class ClientServer(ABC):

@@ -7,7 +7,7 @@ from contextlib import suppress
 
 import msgspec
 
-from revstore.api.http import ANY_HOST, HttpCall, HttpFunction, HttpRoutes
+from revstore.api.http import ANY_HOST, UPLOAD_PATHS, HttpCall, HttpFunction, HttpRoutes
 from revstore.api.http_health import add_probes, add_version
 from revstore.common import logs
 from revstore.config.flags import MAX_UINT32, ServerConfig
@@ -146,7 +146,9 @@ async def listen(
                 _add_gateway_on_first_use(routes, replica, table, *limits)
         add_probes(routes, replica)
         routes.register("/metrics", metrics)
-        options = msgspec.structs.replace(options, http=routes)
+        options = msgspec.structs.replace(
+            options, http=routes, upload_paths=UPLOAD_PATHS
+        )
     return await listener.transport.serve_clients(
         table if listener.serves_rpc else {}, options
     )

@@ -145,7 +145,7 @@ def test_gateway_list_waits(filled: FakeMember) -> None:
     """It claims its room from the HTTP transport."""
     routes, room = HttpRoutes(), LimitedRoom()
     add_gateway(routes, filled.replica, filled.services, 1 << 20, 128)
-    reply = Mock(spec=HttpReply, claim_room=room.claim)
+    reply = Mock(spec=HttpReply, upload=None, claim_room=room.claim)
     routes.serve(
         "POST", "/v3/kv/range", {}, b'{"key":"aw==","range_end":"bA=="}', reply
     )

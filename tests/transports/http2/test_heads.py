@@ -9,7 +9,13 @@ from hypothesis import strategies as st
 from revstore.errors import ConfigError
 from revstore_http2 import Limits
 from revstore_http2.codes import FrameType
-from revstore_http2.events import HttpRequest, Request
+from revstore_http2.events import (
+    Cancelled,
+    HttpRequest,
+    Request,
+    UploadContinued,
+    UploadStarted,
+)
 from revstore_http2.metadata import (
     decode_binary,
     decode_timeout,
@@ -203,6 +209,41 @@ def test_plain_http_with_a_body() -> None:
         status = dict(wire.response(stream_id)[0])[":status"]
         assert status == ("204" if accepted else "413")
         assert wire.connection.open_streams == 0
+
+
+def start_upload(**limits):
+    fields = _fields(content_type="application/json")
+    paths = frozenset({dict(fields)[":path"]})
+    wire = ServerWire(plain_http=True, upload_paths=paths, **limits)
+    stream_id = wire.next_id()
+    pieces = wire.head(stream_id, fields), data(stream_id, b"ab")
+    return wire, wire.expect(UploadStarted, *pieces)
+
+
+def test_upload_has_no_total_limit() -> None:
+    """Only the bytes that the shell has not taken count."""
+    wire, upload = start_upload(body_bytes_max=1000)
+    stream_id = upload.stream_id
+    for _ in range(1000):
+        wire.expect(UploadContinued, data(stream_id, bytes(998)))
+        assert wire.connection.buffered_bytes == 1000
+        wire.connection.take_body(stream_id, upload.buffer, 998)
+    assert wire.connection.buffered_bytes == 2
+    assert wire.expect(UploadContinued, data(stream_id, b"", END)).is_complete
+
+
+@pytest.mark.parametrize("is_shed", [False, True])
+def test_unread_upload_is_reset(is_shed: bool) -> None:
+    """Its response may have begun, so it cannot get another status."""
+    wire, upload = start_upload(body_bytes_max=1000)
+    wire.connection.respond(upload.stream_id, 200, body=None)
+    if is_shed:
+        events = wire.connection.shed_requests(0)
+    else:
+        events = wire.feed(data(upload.stream_id, bytes(999)))
+    assert Cancelled in map(type, events)
+    assert upload.stream_id in wire.resets()
+    assert wire.connection.buffered_bytes == 0
 
 
 @pytest.mark.parametrize(
