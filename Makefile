@@ -87,6 +87,7 @@ fix: $(STAMP) ## format the code, fix lint errors and regenerate the synchronous
 	$(BIN)/ruff check --fix .
 	$(BIN)/python -m tests.tools.make_sync
 	$(BIN)/python -m tests.tools.reference
+	cp docs/prometheus-alerts.yaml examples/deploy/chart/files/alerts.yaml
 	$(BIN)/python -m revstore_conformance.reference docs/plugins/interfaces.md
 
 docs: $(STAMP) ## build the site into site/; a broken link fails the build

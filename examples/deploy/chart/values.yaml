@@ -71,7 +71,7 @@ postgres:
 disruptionBudget: true
 spread:
   topologyKeys: [kubernetes.io/hostname, topology.kubernetes.io/zone]
-  # Leave a pod pending rather than spread unevenly.
+  # Leave a pod pending rather than spread unevenly. Nodes then need all these labels.
   required: false
 nodeSelector: {}
 tolerations: []

@@ -104,8 +104,22 @@ def test_upgrade_hooks_need_no_cluster(tmp_path, is_installed):
     assert "Nothing to do" in (tmp_path / "revstore-scale-down.log").read_text()
 
 
+def test_chart_has_no_links():
+    """Users copy its folder, and Helm refuses a link whose target is missing."""
+    assert not [path for path in CHART.rglob("*") if path.is_symlink()]
+
+
+def test_default_spreading_needs_no_zone_labels():
+    """Each key is a preference of its own, so a missing label disables only that one."""
+    pod = spec_of("StatefulSet", {})["template"]["spec"]
+    assert "topologySpreadConstraints" not in pod
+    (terms,) = pod["affinity"]["podAntiAffinity"].values()
+    keys = [term["podAffinityTerm"]["topologyKey"] for term in terms]
+    assert keys == ["kubernetes.io/hostname", "topology.kubernetes.io/zone"]
+
+
 def test_chart_follows_the_release():
-    """The chart has this release's version and alerts."""
+    """The chart has this release's version and alerts; ``make fix`` copies those."""
     assert (
         yaml.safe_load((CHART / "Chart.yaml").read_text())["appVersion"] == __version__
     )

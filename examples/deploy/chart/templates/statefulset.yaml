@@ -28,14 +28,28 @@ spec:
       {{- include "revstore.pod" . | nindent 6 }}
       serviceAccountName: {{ quote .Values.serviceAccountName }}
       terminationGracePeriodSeconds: 60
+      {{- if .Values.spread.required }}
       topologySpreadConstraints:
         {{- range .Values.spread.topologyKeys }}
         - topologyKey: {{ quote . }}
           maxSkew: 1
-          whenUnsatisfiable: {{ ternary "DoNotSchedule" "ScheduleAnyway" $.Values.spread.required }}
+          whenUnsatisfiable: DoNotSchedule
           labelSelector:
             matchLabels: {{ include "revstore.labels" $ }}
         {{- end }}
+      {{- else if .Values.spread.topologyKeys }}
+      # Spread constraints would skip every node that lacks one of the labels.
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            {{- range .Values.spread.topologyKeys }}
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: {{ quote . }}
+                labelSelector:
+                  matchLabels: {{ include "revstore.labels" $ }}
+            {{- end }}
+      {{- end }}
       containers:
         - name: revstore
           {{- include "revstore.container" . | nindent 10 }}
