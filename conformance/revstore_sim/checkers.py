@@ -20,7 +20,7 @@ from revstore.interfaces.consensus import (
     Snapshot,
     Status,
 )
-from revstore.replica.agreement.differences import Matches
+from revstore.replica.agreement.differences import Matches, Values
 from revstore.replica.replica import Replica
 from revstore.types import ConfState, Entry, Event
 from revstore_sim.disk import SimulatedWal
@@ -290,8 +290,10 @@ class MemberChecker:
         differences = self._replica.digest_check.differences
         record = differences.record
 
-        def checked_record(index: int, results: Mapping[int, Matches]) -> None:
-            record(index, results)
+        def checked_record(
+            index: int, results: Mapping[int, Matches], values: Mapping[int, Values]
+        ) -> None:
+            record(index, results, values)
             self._world.counters["checked: digests compared"] += len(results)
             if differences.odd_members:
                 self._fail(DIGESTS, f"reports a difference at entry {index}: {results}")

@@ -34,10 +34,10 @@ from revstore.interfaces.consensus import (
     Snapshot,
 )
 from revstore.replica.agreement.check import DigestCheck
+from revstore.replica.agreement.corruption import Corruption
 from revstore.replica.agreement.digests import Digests
 from revstore.replica.applier import Applier
 from revstore.replica.compaction import Compaction
-from revstore.replica.damage.corruption import Corruption
 from revstore.replica.damage.rebuild import (
     VOTE_TYPES,
     Rebuild,

@@ -200,6 +200,10 @@ class ReplicaView(ABC):
         """Return all members, ordered by ID."""
         return self.cluster.api_members()
 
+    def voter_ids(self) -> set[int]:
+        """Return the IDs of the members that are no learners."""
+        return {member.ID for member in self.members() if not member.isLearner}
+
     def header(self, revision: int = 0) -> bytes:
         """Return a serialized response header, by default for the current revision."""
         return self._headers.with_revision(revision or self.store.revision)

@@ -13,7 +13,7 @@ from revstore import errors
 from revstore.proto import rpc_pb2 as r
 from revstore.proto.auth_pb2 import Permission, Role, User
 from revstore.replica.agreement import differences, digests, hashes
-from revstore.replica.damage.corruption import WHOLE_CLUSTER
+from revstore.replica.agreement.blame import WHOLE_CLUSTER
 from revstore.requests import Tag
 from revstore.state.lease.apply import apply_checkpoint, apply_grant
 from tests.support.members.virtual_cluster import VirtualCluster
@@ -22,6 +22,8 @@ pytestmark = pytest.mark.slow
 
 SLOW_TICKS = {"heartbeat_s": 1.0, "election_timeout_s": 10.0, "scrub_interval_s": 0}
 READ, WRITE = Permission(key=b"a"), Permission(key=b"a", permType="WRITE")
+
+NARROW, WIDE = (Permission(key=b"a", range_end=end) for end in (b"b", b"c"))
 
 
 def put(replica, *values):
@@ -59,6 +61,7 @@ KINDS = {
     "password": ("passwords", lambda m, odd: user(m, password=b"%d" % odd)),
     "missing role": ("roles", lambda m, odd: odd or role(m)),
     "permission": ("roles", lambda m, odd: role(m, WRITE if odd else READ)),
+    "range end": ("roles", lambda m, odd: role(m, WIDE if odd else NARROW)),
     "auth revision": ("auth-revision", lambda m, odd: odd and m.auth.state.bump()),
     "auth enabled": ("auth-enabled", lambda m, odd: m.auth.state.set_enabled(odd)),
 }
@@ -178,6 +181,31 @@ def test_two_members(tmp_path, caplog):
         trial.clock.time += differences.REPEAT_S
         trial.run(1)
         assert len(logged(caplog, differences.UNDECIDED)) == 8
+
+
+def test_three_different_members(tmp_path, caplog):
+    """None has a majority against it. Another aspect still shows its odd member."""
+    with Trial(tmp_path, corrupt_check_s=3600) as trial:
+        for member in trial.up:
+            user(member.replica, password=member.name.encode())
+        trial.run(12)
+        assert trial.reports() == ["abc"] * 3
+        assert not logged(caplog)
+        trial.plant("range end", "b")
+        trial.run(12)
+        assert {line["name"] for line in logged(caplog)} == {"b"}
+        assert trial.alarms() == [trial["b"].id]
+
+
+def test_odd_member_keeps_its_blame_while_a_peer_is_down(tmp_path, caplog):
+    """The peers' values change with every write, and can no longer be compared."""
+    with Trial(tmp_path) as trial:
+        trial.plant("value", "c")
+        trial.run(12)
+        trial["b"].close()
+        trial.run(25, busy=True)
+        assert trial.reports() == ["c"] * 2
+        assert not logged(caplog, differences.UNDECIDED)
 
 
 @pytest.mark.parametrize("kind", ["value", "old value", "lease ID", "permission"])

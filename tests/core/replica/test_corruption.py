@@ -9,9 +9,9 @@ import pytest
 
 from revstore import errors
 from revstore.proto import rpc_pb2 as r
-from revstore.replica.damage import corruption
-from revstore.replica.damage.corruption import (
-    WHOLE_CLUSTER,
+from revstore.replica.agreement import corruption
+from revstore.replica.agreement.blame import WHOLE_CLUSTER
+from revstore.replica.agreement.corruption import (
     ComparisonResult,
     HashReport,
 )
@@ -325,11 +325,13 @@ def test_majority_wins(peers: list[HashReport], size: int, corrupt: set[int]) ->
 
     Members with a different compact revision are left out of the comparison.
     """
-    result = ComparisonResult(9, 1, SAME, dict(enumerate(peers, start=2)), size)
+    reports = dict(enumerate(peers, start=2))
+    result = ComparisonResult(9, 1, SAME, reports, size, range(1, size + 1))
     assert result.corrupt_members() == corrupt
 
 
 def test_members_ahead() -> None:
     """A member is ahead if its revision or compact revision exceeds the leader's."""
     reports = {2: HashReport(7, 4, 11), 3: HashReport(7, 6, 9), 4: HashReport(7, 4, 10)}
-    assert ComparisonResult(9, 1, SAME, reports, 4).members_ahead(10, 5) == {2, 3}
+    result = ComparisonResult(9, 1, SAME, reports, 4, range(1, 5))
+    assert result.members_ahead(10, 5) == {2, 3}

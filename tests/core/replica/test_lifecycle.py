@@ -9,7 +9,7 @@ from unittest.mock import patch
 import pytest
 
 from revstore.errors import ApiError, Code, ConfigError, CorruptionError
-from revstore.replica.damage.corruption import Corruption
+from revstore.replica.agreement.corruption import Corruption
 from revstore.replica.settings import MemberSettings, PluginChoice
 from revstore.requests import MemberChange, MemberChangeKind
 from revstore.server.asyncio_shell import AsyncNode

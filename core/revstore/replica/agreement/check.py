@@ -16,7 +16,8 @@ import msgspec
 
 from revstore.common import logs
 from revstore.errors import ApiError, Code
-from revstore.replica.agreement.differences import Differences, Matches
+from revstore.replica.agreement.corruption import Corruption
+from revstore.replica.agreement.differences import Differences, Matches, Values
 from revstore.replica.agreement.digests import (
     DIGEST,
     DIGEST_TIMEOUT_S,
@@ -28,7 +29,6 @@ from revstore.replica.agreement.digests import (
     encode_index,
 )
 from revstore.replica.agreement.hashes import HashCheck
-from revstore.replica.damage.corruption import WHOLE_CLUSTER, Corruption
 from revstore.replica.peers.calls import PeerCalls
 from revstore.replica.proposals import Proposer
 from revstore.replica.reads import Reads
@@ -143,7 +143,7 @@ class DigestCheck:
             peer: {name: local[name] == other[name] for name in local if name in other}
             for peer, other in current.digests.items()
         }
-        self._record(current.index, results)
+        self._record(current.index, results, current.digests)
         has_marker = current.is_marked or self._digests.marker_index > current.index
         if not all(results.values()) and not has_marker and self._replica.leader:
             payload = MARKER.SerializeToString()
@@ -153,20 +153,23 @@ class DigestCheck:
         if not isinstance(outcome, ApiError):
             self._due_at = self._replica.clock.now()
 
-    def _record(self, index: int, results: Mapping[int, Matches]) -> None:
-        settings, differences = self._replica.settings, self.differences
+    def _record(
+        self, index: int, results: Mapping[int, Matches], values: Mapping[int, Values]
+    ) -> None:
+        settings = self._replica.settings
         results = {peer: results[peer] for peer in self._peers() if results.get(peer)}
-        differences.record(index, results)
+        self.differences.record(index, results, values)
         if self.on_results is not None:
             self.on_results(results)
         may_alarm = settings.corrupt_check_s or settings.compact_hash_check_s
-        is_corrupt = any(map(_is_corrupt, results.values()))
-        if may_alarm and is_corrupt and self._replica.is_leader:
-            odd = differences.odd_members
-            corrupt = odd if differences.has_majority else {WHOLE_CLUSTER}
+        if may_alarm and self._replica.is_leader:
+            corrupt: set[int] = set()
+            for aspect in _corrupt_aspects(results):
+                corrupt |= self.differences.blames[aspect].alarm_members()
             self._corruption.raise_alarms(corrupt, {"index": index})
 
 
-def _is_corrupt(matches: Matches) -> bool:
+def _corrupt_aspects(results: Mapping[int, Matches]) -> set[str]:
+    different = {name for each in results.values() for name in each if not each[name]}
     # Before 3.5, each etcd member hashed a password with its own salt.
-    return not all(matches[name] for name in matches if name != Aspect.PASSWORDS)
+    return different - {Aspect.PASSWORDS}

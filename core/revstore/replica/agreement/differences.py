@@ -4,16 +4,18 @@ Invariants:
 
 1. A difference stands until that aspect has been compared again, or the peer has been
    removed. A peer that is down does not clear it.
-2. The odd members are those that differ from a majority of the voters. Learners do not
-   count, because each starts as a copy of the leader. Without a majority, both sides of
-   a difference are odd.
+2. Each aspect is judged by itself (``blame``), so that a difference between all members
+   in one does not hide the odd member in another.
+3. Values change with the index, so only a comparison's sides are kept. Peers are on one
+   side if they had the same value when they were last compared together.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Hashable, Mapping
 
 from revstore.common import logs
+from revstore.replica.agreement.blame import Blame, blame
 from revstore.replica.shared_state import ReplicaView
 
 LOG = logs.get(__name__)
@@ -34,6 +36,11 @@ CLEARED = "a member is no longer reported as different"
 
 Matches = Mapping[str, bool]
 """For each aspect that could be compared with a peer, whether it was equal."""
+Values = Mapping[str, Hashable]
+"""A peer's value for each aspect. Only those of one comparison can be compared."""
+Side = frozenset[int]
+"""The peers that had one value."""
+OUR_SIDE: Side = frozenset()
 
 
 class Differences:
@@ -41,66 +48,88 @@ class Differences:
 
     def __init__(self, replica: ReplicaView) -> None:
         self._replica = replica
-        self._aspects: dict[int, set[str]] = {}
-        """The aspects that differ, for each peer that has been compared."""
+        self._sides: dict[str, dict[int, Side]] = {}
+        """For each aspect, the side of each peer that has been compared."""
         self._repeat_at = 0.0
+        self._reported: dict[int, str] = {}
+        """The message for each odd member."""
         self.compared_at: dict[int, float] = {}
         """The Unix time of each peer's last comparison."""
-        self.odd_members: set[int] = set()
-        """See invariant 2; this member may be one of them."""
-        self.has_majority = True
+        self.blames: dict[str, Blame] = {}
+        """By aspect. This member may be among the blamed."""
 
-    def record(self, index: int, results: Mapping[int, Matches]) -> None:
+    @property
+    def odd_members(self) -> set[int]:
+        return set(self._reported)
+
+    def record(
+        self, index: int, results: Mapping[int, Matches], values: Mapping[int, Values]
+    ) -> None:
         """Add the results of one comparison, by peer."""
-        replica = self._replica
-        for peer, matches in results.items():
-            aspects = self._aspects.setdefault(peer, set())
-            resolved = {name for name in aspects if matches.get(name)}
-            aspects -= resolved
-            aspects |= {name for name, is_equal in matches.items() if not is_equal}
-            self.compared_at[peer] = replica.wall_now()
-            if self.odd_members == {replica.member_id}:
-                # It is this member that has changed, so older results no longer apply.
-                for absent in self._aspects.keys() - results.keys():
-                    self._aspects[absent] -= resolved
+        for aspect in {aspect for matches in results.values() for aspect in matches}:
+            compared = {peer for peer in results if aspect in results[peer]}
+            equal = {peer for peer in compared if results[peer][aspect]}
+            others = {peer: values[peer][aspect] for peer in compared - equal}
+            self._record_aspect(aspect, equal, others)
+        for peer in results:
+            self.compared_at[peer] = self._replica.wall_now()
         self._report(index)
+
+    def _record_aspect(
+        self, aspect: str, equal: set[int], others: Mapping[int, Hashable]
+    ) -> None:
+        sides = self._sides.setdefault(aspect, {})
+        was_odd = self.blames.get(aspect) == Blame(frozenset({self._replica.member_id}))
+        if was_odd and any(sides.get(peer) for peer in equal):
+            # It is this member that has changed, so older results no longer apply.
+            sides.update(dict.fromkeys(sides, OUR_SIDE))
+        sides.update(dict.fromkeys(equal, OUR_SIDE))
+        compared = equal | others.keys()
+        for peer, value in others.items():
+            side = frozenset(other for other in others if others[other] == value)
+            # A side keeps the peers that are absent, unless it has split or grown.
+            if sides.get(peer, OUR_SIDE) & compared != side:
+                sides[peer] = side
 
     def retain(self, peers: Collection[int]) -> None:
         """Forget all peers but these."""
-        if others := self._aspects.keys() - peers:
+        if others := self.compared_at.keys() - peers:
             for peer in others:
-                del self._aspects[peer], self.compared_at[peer]
+                del self.compared_at[peer]
+                for sides in self._sides.values():
+                    sides.pop(peer, None)
             self._report(self._replica.applied)
 
     def _report(self, index: int) -> None:
-        now = self._replica.clock.now()
-        previous, had_majority = self.odd_members, self.has_majority
-        self.odd_members, self.has_majority = self._judge()
-        for member in sorted(previous - self.odd_members):
+        replica = self._replica
+        voters = replica.voter_ids()
+        self.blames = {
+            aspect: blame({replica.member_id: OUR_SIDE, **sides}, voters)
+            for aspect, sides in self._sides.items()
+        }
+        previous = self._reported
+        self._reported = self._messages()
+        for member in sorted(previous.keys() - self._reported):
             LOG.info(CLEARED, member=f"{member:x}")
-        is_news = previous != self.odd_members or had_majority != self.has_majority
-        if is_news or now >= self._repeat_at:
+        now = replica.clock.now()
+        if previous != self._reported or now >= self._repeat_at:
             self._repeat_at = now + REPEAT_S
-            for member in sorted(self.odd_members):
+            for member in sorted(self._reported):
                 self._log(member, index)
 
-    def _judge(self) -> tuple[set[int], bool]:
-        """Return the odd members, and whether a majority says so (invariant 2)."""
-        replica = self._replica
-        voters = {member.ID for member in replica.members() if not member.isLearner}
-        different = {peer for peer, aspects in self._aspects.items() if aspects}
-        equal = {replica.member_id, *self._aspects} - different
-        if not different or 2 * len(equal & voters) > len(voters):
-            return different, True
-        if 2 * len(different & voters) > len(voters):
-            return {replica.member_id}, True
-        return {replica.member_id, *different}, False
+    def _messages(self) -> dict[int, str]:
+        messages: dict[int, str] = {}
+        for members, has_majority in self.blames.values():
+            for member in members:
+                if has_majority or member not in messages:
+                    messages[member] = DIFFERS if has_majority else UNDECIDED
+        return messages
 
     def _log(self, member: int, index: int) -> None:
         names = {each.ID: each.name for each in self._replica.members()}
-        aspects = self._aspects.get(member) or set().union(*self._aspects.values())
+        aspects = [name for name, each in self.blames.items() if member in each.members]
         LOG.error(
-            DIFFERS if self.has_majority else UNDECIDED,
+            self._reported[member],
             member=f"{member:x}",
             name=names.get(member, ""),
             differs=",".join(sorted(aspects)),

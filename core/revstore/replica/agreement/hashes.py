@@ -18,14 +18,14 @@ from functools import partial
 from typing import NamedTuple
 
 from revstore.errors import ApiError
-from revstore.replica.agreement.differences import Matches
-from revstore.replica.agreement.digests import Aspect
-from revstore.replica.damage.corruption import (
+from revstore.replica.agreement.corruption import (
     ComparisonResult,
     Corruption,
     HashReport,
     HashRequest,
 )
+from revstore.replica.agreement.differences import Matches, Values
+from revstore.replica.agreement.digests import Aspect
 from revstore.replica.reads import Reads
 from revstore.replica.shared_state import ReplicaView
 
@@ -50,7 +50,7 @@ class HashCheck:
         replica: ReplicaView,
         corruption: Corruption,
         reads: Reads,
-        record: Callable[[int, Mapping[int, Matches]], None],
+        record: Callable[[int, Mapping[int, Matches], Mapping[int, Values]], None],
     ) -> None:
         self._replica = replica
         self._corruption = corruption
@@ -100,7 +100,9 @@ class HashCheck:
                 peer: self._confirmed(peer, self._match(start, result, report))
                 for peer, report in result.other_reports.items()
             }
-            self._record(start.applied, results)
+            reports = result.other_reports
+            values = {peer: _values(start, reports[peer]) for peer in reports}
+            self._record(start.applied, results, values)
 
     def _match(
         self, start: _Start, result: ComparisonResult, peer: HashReport
@@ -130,3 +132,12 @@ class HashCheck:
             self._due_at = 0.0
             return {}
         return matches
+
+
+def _values(start: _Start, report: HashReport) -> Values:
+    return {
+        # Equal peers respond at different revisions under load, so only the side counts.
+        Aspect.REVISION: report.missing or report.revision < start.revision,
+        Aspect.COMPACTION: report.compact_revision,
+        Aspect.KEYS: report.hash,
+    }

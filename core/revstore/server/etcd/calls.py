@@ -25,8 +25,7 @@ from revstore.errors import ApiError, TransportError
 from revstore.interfaces.etcd_peers import EtcdPeers, HttpReply
 from revstore.proto import lease_pb2, rpc_pb2
 from revstore.replica import forwarding
-from revstore.replica.agreement import digests
-from revstore.replica.damage import corruption
+from revstore.replica.agreement import corruption, digests
 from revstore.replica.peers.calls import NOT_SENT
 from revstore.replica.replica import Replica
 from revstore.requests import MemberChange, MemberChangeKind, OnResponse

@@ -18,8 +18,8 @@ from revstore.errors import ApiError
 from revstore.interfaces.transport_tools import TEXT
 from revstore.proto import lease_pb2, rpc_pb2
 from revstore.replica import forwarding
+from revstore.replica.agreement import corruption
 from revstore.replica.agreement.digests import DIGEST
-from revstore.replica.damage import corruption
 from revstore.replica.replica import Replica
 from revstore.requests import MemberChange, MemberChangeKind, OnResponse
 from revstore.server.apply_rules import Program

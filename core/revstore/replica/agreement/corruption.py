@@ -5,8 +5,8 @@ Invariants:
 1. Members are compared at the same revision, once each has caught up with the
    requester's applied index. Compaction changes the hash, so hashes with different
    compact revisions are never compared.
-2. If a majority agrees, the CORRUPT alarm is raised for the other members. Otherwise it
-   is raised for the whole cluster.
+2. If a majority agrees (``blame``), the CORRUPT alarm is raised for the other members.
+   Otherwise it is raised for the whole cluster.
 3. The leader does a linearizable read first, to make sure that its own data is current.
 4. Unresponsive members are skipped. Hashing never blocks the loop.
 5. A member that cannot hash its data stops. If it reports the failure instead, as older
@@ -28,6 +28,7 @@ from revstore.common import logs
 from revstore.common.steps import Steps
 from revstore.errors import ApiError, CorruptionError, StorageError
 from revstore.proto import rpc_pb2
+from revstore.replica.agreement.blame import Blame, blame
 from revstore.replica.peers.calls import PeerCalls
 from revstore.replica.proposals import Proposer
 from revstore.replica.reads import Reads
@@ -43,8 +44,6 @@ HASH_REQUESTS_MAX = 4
 """Limit on concurrent hash requests from peers."""
 HASH_TIMEOUT_S = 3600.0
 """Hard limit on the wait for a peer's hash; ``collect_hashes`` usually ends sooner."""
-WHOLE_CLUSTER = 0
-"""The member ID in a cluster-wide alarm."""
 NO_COMPACTION_HASH = ApiError(
     errors.Code.NOT_FOUND, "revstore: no compaction hash for that revision"
 )
@@ -87,42 +86,35 @@ class ComparisonResult(msgspec.Struct, frozen=True):
     other_reports: Mapping[int, HashReport]
     """Reports from the peers that responded, by member ID."""
     cluster_size: int
+    voters: Collection[int]
     unreadable: frozenset[int] = frozenset()
     """Peers that failed to read their data (invariant 5)."""
 
-    def groups(self) -> list[set[int]]:
-        """Group the members by hash, with this member's group first."""
-        groups: dict[object, set[int]] = {self.local_report.hash: {self.local_id}}
+    def hashes(self) -> dict[int, int | None]:
+        """Return the comparable hashes by member; None if it lacks the revision."""
+        hashes: dict[int, int | None] = {self.local_id: self.local_report.hash}
         for member, report in self.other_reports.items():
             if report.missing:
-                groups.setdefault("missing", set()).add(member)
+                hashes[member] = None
             elif report.compact_revision == self.local_report.compact_revision:
-                groups.setdefault(report.hash, set()).add(member)
-        return list(groups.values())
+                hashes[member] = report.hash
+        return hashes
 
-    def is_majority(self, group: set[int]) -> bool:
-        """Return whether the group is a majority (invariant 2)."""
-        return len(group) >= self.cluster_size // 2 + 1
+    def blame(self) -> Blame:
+        return blame(self.hashes(), self.voters)
 
     def corrupt_members(self) -> set[int]:
-        """Return the members to raise the alarm for."""
-        return self._outside_majority(self.groups()) | self.unreadable
+        """Return the members to raise the alarm for (invariants 2 and 5)."""
+        return self.blame().alarm_members() | self.unreadable
 
     def blame_for(self, ahead: set[int]) -> set[int]:
         """Return the members to raise the alarm for if some are ahead of this one.
 
         This member may be the one that has lost revisions.
         """
-        others = {self.local_id, *self.other_reports} - ahead
-        return self._outside_majority([others, ahead]) if ahead else set()
-
-    def _outside_majority(self, groups: list[set[int]]) -> set[int]:
-        if len(groups) == 1:
-            return set()
-        majority = next((group for group in groups if self.is_majority(group)), None)
-        if majority is None:
-            return {WHOLE_CLUSTER}
-        return set().union(*groups) - majority
+        members = (self.local_id, *self.other_reports)
+        is_ahead = {member: member in ahead for member in members}
+        return blame(is_ahead, self.voters).alarm_members()
 
     def members_ahead(self, revision: int, compact_revision: int) -> set[int]:
         """Return the members whose revision or compact revision exceeds ours."""
@@ -134,7 +126,7 @@ class ComparisonResult(msgspec.Struct, frozen=True):
 
     def compared(self) -> int:
         """Return the number of members whose hashes were comparable."""
-        return sum(len(group) for group in self.groups())
+        return len(self.hashes())
 
     def log_fields(self) -> dict[str, object]:
         """Summarize the result for logging."""
@@ -142,7 +134,7 @@ class ComparisonResult(msgspec.Struct, frozen=True):
             "revision": self.revision,
             "compared": self.compared(),
             "members": self.cluster_size,
-            "hashes": len(self.groups()),
+            "hashes": len(set(self.hashes().values())),
         }
 
 
@@ -257,12 +249,15 @@ class Corruption:
             if result is None:
                 done("")
                 return
-            local_group, *others = result.groups()
-            if not others or result.is_majority(local_group):
+            if result.local_id not in result.blame().members:
                 LOG.info("initial corruption checking passed", **result.log_fields())
                 done("")
                 return
-            peers = ", ".join(sorted(f"{peer:x}" for peer in set().union(*others)))
+            hashes = result.hashes()
+            others = [
+                peer for peer in hashes if hashes[peer] != result.local_report.hash
+            ]
+            peers = ", ".join(sorted(f"{peer:x}" for peer in others))
             done(
                 f"this member's data differs at revision {result.revision} from "
                 f"members {peers}; remove this member from the cluster, remove its "
@@ -285,6 +280,7 @@ class Corruption:
         replica = self._replica
         started_at, local_id = replica.clock.now(), replica.member_id
         cluster_size = len(replica.members())
+        voters = replica.voter_ids()
         waiting = {local_id, *members}
         reports: dict[int, HashReport] = {}
         unreadable: set[int] = set()
@@ -298,6 +294,7 @@ class Corruption:
                     reports.pop(local_id),
                     reports,
                     cluster_size,
+                    voters,
                     frozenset(unreadable),
                 )
                 done(result)
