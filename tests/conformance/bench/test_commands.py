@@ -150,6 +150,7 @@ def test_benchmarks_run_on_revstore_and_etcd(bench: Benchmark, tmp_path: Path) -
 
 
 @pytest.mark.slow
+@pytest.mark.long
 def test_growth_covers_its_targets(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

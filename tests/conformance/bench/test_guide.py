@@ -145,6 +145,7 @@ def test_plots_are_found_under_any_name(name, tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.long
 def test_another_backend_is_in_every_table_and_plot(tmp_path):
     """The page shows three plots, which are the same each time."""
     save(sweep(mykv=10), tmp_path / "run.parquet")

@@ -66,6 +66,7 @@ def test_a_failed_suite_exits_with_1(tmp_path, capsys):
 
 
 @pytest.mark.slow
+@pytest.mark.long
 def test_budget_tells_the_stages_apart(tmp_path):
     """Puts spend time in the log, and both calls in the API."""
     ((bench, subjects),) = budget.suite((), False, 5000)

@@ -89,6 +89,7 @@ def run_example(folder: Path, *arguments: str, **env: str) -> str:
 
 
 @pytest.mark.slow
+@pytest.mark.sample("library", "../README")
 @pytest.mark.parametrize(
     "page", ["library", "embedding", "locks", "sharing", "../README"]
 )
@@ -144,6 +145,7 @@ def test_locks_page() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.long
 def test_examples_type_check(tmp_path: Path) -> None:
     """The examples pass strict type checking."""
     for name in ("library", "embedding", "client", "locks"):

@@ -56,6 +56,7 @@ def test_put(pair: ServerPair) -> None:
     pair.ok("get", "put/big")
 
 
+@pytest.mark.sample("grpc")
 def test_get(pair: ServerPair) -> None:
     """``get`` has the same output and errors with all flags and formats."""
     for key, value in (("b", "3"), ("a", "1"), ("c", "2"), ("a", "9"), ("d", "0")):
@@ -158,6 +159,7 @@ def test_txn(pair: ServerPair) -> None:
     assert current_revision(pair) == start_revision + 2 * len(FORMATS) + 2
 
 
+@pytest.mark.sample("grpc")
 def test_compaction(fresh_pair: ServerPair) -> None:
     """``compaction`` discards older revisions, and the hashes stay equal."""
     pair = fresh_pair
@@ -215,6 +217,7 @@ def test_watch(pair: ServerPair) -> None:
         check_equal([session.stop() for session in sessions])
 
 
+@pytest.mark.sample("grpc")
 def test_lease(fresh_pair: ServerPair) -> None:
     """All ``lease`` commands have the same output, from grant to expiry."""
     pair = fresh_pair  # Other tests leave leases behind.
@@ -281,6 +284,7 @@ def test_maintenance(pair: ServerPair, tmp_path: Path) -> None:
     assert len(status.split(", ")) == 4
 
 
+@pytest.mark.sample("grpc")
 def test_auth(fresh_pair: ServerPair) -> None:
     """Authentication can be set up, enabled, used and disabled with the same output."""
     pair = fresh_pair

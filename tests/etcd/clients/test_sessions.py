@@ -103,6 +103,7 @@ def test_grpc_clients(
     assert compare_sessions(prepare_session(client, cache), addresses) >= results_min
 
 
+@pytest.mark.sample("patroni")
 @pytest.mark.parametrize("client", ["etcd3gw", "patroni"])
 def test_json_clients(client: str, tmp_path: Path, cache: pytest.Cache) -> None:
     """Every call through the JSON gateway gives the same result as on etcd 3.7."""

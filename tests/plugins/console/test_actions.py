@@ -140,6 +140,7 @@ async def test_changes_after_the_preview(target):
             assert await contents(store, "/c/") == {b"/c/key": b"theirs"}
 
 
+@pytest.mark.sample(every=4)
 @pytest.mark.parametrize("ending", ["conflict", "stopped", "closed"])
 async def test_large_action_that_ends_early(target, monkeypatch, capsys, ending):
     """The count that is reported is the count that was written, and the undo works."""

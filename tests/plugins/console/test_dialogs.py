@@ -156,6 +156,7 @@ def test_copy_rename_and_delete_a_folder(page, store):
     assert list(contents(store, "/d/")) == ["/d/ab", "/d/b/1", "/d/b/sub/2"]
 
 
+@pytest.mark.long
 def test_large_action_is_stopped_and_interrupted(page, store, monkeypatch):
     """Progress, a stop and a closed page each give the number of keys written."""
     for start in range(0, 500, 100):

@@ -47,7 +47,7 @@ def fingerprint(directory):
     return {file: hashlib.sha256(file.read_bytes()).digest() for file in files}
 
 
-@pytest.mark.sample("lmdb", "etcd-3.7")
+@pytest.mark.sample("lmdb")
 @pytest.mark.parametrize("kind", KINDS)
 def test_files_answer_as_their_server_did(kind, cli, tmp_path):
     """After a kill too, and without a login."""

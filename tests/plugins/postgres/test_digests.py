@@ -14,6 +14,7 @@ from tests.support.servers.postgres import connect
 
 
 @pytest.mark.slow
+@pytest.mark.long
 def test_leader_names_the_odd_member(cluster):
     """A value that was planted in a stopped follower is reported."""
     leader, odd, _ = (cluster.run(each, FREQUENT) for each in cluster.members.values())

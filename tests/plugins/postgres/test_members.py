@@ -168,6 +168,7 @@ def test_duplicate_peer_url(cluster: PostgresCluster) -> None:
     assert listed(twin) == {"b"}
 
 
+@pytest.mark.long
 def test_cache_converts_its_backend(cluster: PostgresCluster) -> None:
     """The member keeps its ID and its data, also by way of a backend without files."""
     member = cluster.members["a"]

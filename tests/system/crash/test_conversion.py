@@ -43,7 +43,7 @@ def crashed_disks(root, trace, random):
             yield replay.files.crashed(random, in_order=True)
 
 
-@pytest.mark.sample("lmdb-rocksdb", "rocksdb-lmdb")
+@pytest.mark.sample("lmdb-rocksdb")
 @pytest.mark.parametrize(
     ("old", "new"),
     [("lmdb", "rocksdb"), ("rocksdb", "lmdb"), ("lmdb", "memory"), ("memory", "lmdb")],

@@ -122,6 +122,7 @@ class FailingRun:
 
 
 @pytest.mark.slow
+@pytest.mark.sample("pwrite-28", "fdatasync-5", "rename-5")
 @pytest.mark.parametrize(("kind", "code"), LOG_FAULTS)
 def test_wal_failure(tmpfs_path: Path, kind: str, code: int) -> None:
     """No WAL write or sync is attempted after one has failed."""

@@ -102,6 +102,7 @@ def kill_under_load(
 
 
 @pytest.mark.slow
+@pytest.mark.sample("lmdb")
 @pytest.mark.parametrize("backend", ["lmdb", "rocksdb"])
 def test_killed_server_keeps_acknowledged_writes(tmp_path: Path, backend: str) -> None:
     """Clients get UNAVAILABLE, and find their last write intact after the restart."""

@@ -145,6 +145,7 @@ def _states(frames: list[Frame]) -> list[Summary]:
     return states
 
 
+@pytest.mark.sample("lmdb-False", "rocksdb-True")
 @pytest.mark.parametrize(
     ("backend", "ingests"), [("lmdb", False), ("rocksdb", False), ("rocksdb", True)]
 )
@@ -163,8 +164,8 @@ def test_nothing_acknowledged_is_lost(
         if replay.files.operation_count() == before:
             continue
         points += 1
-        # Opening RocksDB is slow, so a short run cuts at a third of its points.
-        if backend == "rocksdb" and not long_run and random.randrange(3):
+        # Each cut opens the store, so a short run cuts at a third of the points.
+        if not long_run and random.randrange(3):
             continue
         try:
             recording.check_cut(replay, random, tmpfs_path / "cut")

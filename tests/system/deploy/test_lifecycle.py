@@ -88,6 +88,7 @@ def release(tmp_path):
         yield release
 
 
+@pytest.mark.long
 def test_lost_volume_and_scale_down(release):
     """The first pod replaces itself; only a member's certificate can remove members."""
     release.apply()

@@ -119,6 +119,7 @@ def leader_first(cluster: Cluster) -> list[MemberProcess]:
 
 
 @needs_strace
+@pytest.mark.sample("lmdb")
 @pytest.mark.parametrize("backend", ["lmdb", "rocksdb"])
 def test_leader_with_stalled_syncs(
     tmp_path: Path, backend: str, long_run: bool, record_property: Any
