@@ -128,6 +128,7 @@ soak-fuzz:
 	nice -n 19 $(MAKE) fuzz ARGS=
 
 soak-tests: $(STAMP)
+	$(MAKE) test-python ARGS=
 	$(PYTEST) -m soak --ignore=tests/plugins/postgres --long --timeout=3600 $(ARGS)
 	for programs in $(or $(PGBINS),''); do PGBIN=$$programs $(PYTEST) tests/plugins/postgres --long --timeout=3600 $(ARGS) || exit; done
 	$(BIN)/python -m revstore_conformance.table docs/plugins/conformance.md
