@@ -13,6 +13,7 @@ from revstore.plugin.manager import PluginManager
 from revstore.replica.startup import conversion
 from revstore.state.mvcc.batches import RowBatch
 from revstore.state.mvcc.refill import Refill
+from revstore.state.mvcc.tables import CURRENT
 from tests.support.faults.tmpfs import mount_tmpfs
 from tests.support.stores.converting import backends_of, convert, fill, open_store
 from tests.support.stores.released_data import contents
@@ -96,6 +97,32 @@ def test_copy_that_lacks_rows_is_discarded(tmp_path, monkeypatch):
     with pytest.raises(StorageError, match="differs from the original"):
         convert(tmp_path, "rocksdb")
     check_store(tmp_path, "lmdb", expected)
+
+
+@pytest.mark.slow
+def test_copy_with_an_altered_value_is_discarded(tmp_path, monkeypatch):
+    """The value keeps its length, and is in the first of several batches."""
+    expected = create(tmp_path, value_bytes=100_000)
+    add = Refill.add
+    keyspaces = []
+
+    def alter_first_value(refill, keyspace, rows):
+        if keyspace == CURRENT and keyspace not in keyspaces:
+            (key, row), *others = rows.pairs()
+            rows = RowBatch.of([(key, flip_a_bit(row)), *others])
+        keyspaces.append(keyspace)
+        return add(refill, keyspace, rows)
+
+    monkeypatch.setattr(Refill, "add", alter_first_value)
+    with pytest.raises(StorageError, match="differs from the original"):
+        convert(tmp_path, "rocksdb")
+    assert keyspaces.count(CURRENT) > 1
+    check_store(tmp_path, "lmdb", expected)
+
+
+def flip_a_bit(row):
+    middle = len(row) // 2
+    return row[:middle] + bytes([row[middle] ^ 1]) + row[middle + 1 :]
 
 
 def test_damage_is_not_copied(tmp_path):
