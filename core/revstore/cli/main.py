@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import os
+import signal
 import sys
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
@@ -73,10 +74,17 @@ def cli(debug: bool) -> None:
     """
 
 
+def _exit_on_sigterm() -> None:
+    """Linux drops signals to a container's first process unless it has a handler."""
+    signal.signal(signal.SIGTERM, lambda number, _: os._exit(128 + number))
+
+
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the command line and return the exit code."""
     if arguments is None:  # The process is ours.
         gc.set_threshold(GC_THRESHOLD)
+        if os.getpid() == 1:
+            _exit_on_sigterm()
     arguments = list(sys.argv[1:] if arguments is None else arguments)
     add_argument_secrets(arguments)
     try:

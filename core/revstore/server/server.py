@@ -232,7 +232,8 @@ async def _serve_until(
             await _serve(node, listeners, config, stop)
         finally:
             await node.close()
-        if node.replica.failure is None:
+        # A removed member needs no repair; its directory may just have been deleted.
+        if node.replica.failure is None or node.replica.removed:
             LOG.info("stopped")
             return 0
         if (damage := node.replica.damage) is None or stop.is_set():
