@@ -129,6 +129,7 @@ soak-fuzz:
 
 soak-tests: $(STAMP)
 	$(MAKE) test-python ARGS=
+	$(MAKE) test-install ARGS=
 	$(PYTEST) -m soak --ignore=tests/plugins/postgres --long --timeout=3600 $(ARGS)
 	for programs in $(or $(PGBINS),''); do PGBIN=$$programs $(PYTEST) tests/plugins/postgres --long --timeout=3600 $(ARGS) || exit; done
 	$(BIN)/python -m revstore_conformance.table docs/plugins/conformance.md

@@ -30,6 +30,7 @@ def current_revision(pair: ServerPair) -> int:
     return int(pair.protobuf(rpc_pb2.RangeResponse, "get", "none").header.revision)
 
 
+@pytest.mark.sample("grpc")
 def test_put(pair: ServerPair) -> None:
     """``put`` has the same output and errors with all flags and formats."""
     for fmt in FORMATS:

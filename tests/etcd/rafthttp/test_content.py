@@ -24,6 +24,7 @@ def assert_converged(writer: Api, reader: Api) -> None:
     assert dump_state(writer) == dump_state(reader)
 
 
+@pytest.mark.sample(every=2)
 @pytest.mark.parametrize(
     ("first", "second", "flags"),
     [(ETCD, "lmdb", ()), (ETCD, "memory", SHORT_LOG), ("rocksdb", ETCD, SHORT_LOG)],

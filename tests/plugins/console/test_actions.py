@@ -232,6 +232,7 @@ async def test_search_in_rendered_values(target):
             assert [match["key"] for match in report["matches"]] == ["/r/json"]
 
 
+@pytest.mark.sample("revstore")
 async def test_secrets_stay_hidden(target):
     """No form of a Secret is in a value, diff, preview or search, until it is asked for."""
     prefix = "/registry/secrets/"

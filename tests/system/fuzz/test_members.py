@@ -191,6 +191,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 
 
 @pytest.mark.soak
+@pytest.mark.sample("0")
 def test_members_stay_consistent(tmp_path: Path, seed: int) -> None:
     """Whatever requests they receive, members stay consistent and can restart."""
     sys.stdout.write(f"replay with {SEED_VARIABLE}={seed}\n")
