@@ -151,7 +151,9 @@ def test_lagging_watchers(member):
     assert (lagging.state, lagging.revisions_behind) == ("not reading", 8)
     stuck.take_all()
     assert member.poll().watchers[0].state == "catching up"
-    member.settle()
+    for _ in range(3):
+        member.settle()
+        stuck.take_all()
     assert member.poll().watchers == []
     stuck.cancel()
     assert len(member.activity.watch_streams) == 1

@@ -188,8 +188,8 @@ def test_watch(pair: ServerPair) -> None:
         pair.ok("put", f"w/{key}", value)
     pair.ok("del", "w/b")
     pair.ok("txn", stdin="\nput w/c 1\ndel w/a\nput w/d 2\n\n\n")
-    pair.ok("put", "w/a", "END")
-    pair.ok("put", "w/zz", "END")
+    # A backlog's header is the same as etcd's only if it ends with the newest revision.
+    pair.ok("txn", stdin="\nput w/a END\nput w/zz END\n\n\n")
     since = f"--rev={first}"
     pair.run_until("END", "watch", "w/a", since)
     pair.run_until("END", "watch", "w/", "--prefix", since)
