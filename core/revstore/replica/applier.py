@@ -156,11 +156,10 @@ class Applier:
     def _batch_limit(self) -> int:
         """Return how many entries to apply; lagging watchers may go first."""
         entries = self.entries
-        # A follower cannot slow the writes down, and must not fall behind for good.
-        if not self._incremental or not 0 < len(entries) <= BATCH_MAX:
+        if not self._incremental or not entries:
             return BATCH_MAX
         is_compaction = entries[0].data.startswith(_COMPACTION)
-        return self._watches.admit(entries, is_compaction=is_compaction)
+        return min(self._watches.admit(entries, is_compaction=is_compaction), BATCH_MAX)
 
     def _apply_batch(self, count_max: int) -> int:
         """Apply entries until one has to wait; return how many were begun."""

@@ -8,8 +8,9 @@ Invariants:
 
 1. Entries wait only for the server's own work, never for a client: a watcher whose
    stream is full does not count.
-2. The entries that are committed when a wait begins share one allowance of time. No
-   entry thus waits for much over two allowances, even if the disk is slow.
+2. The entries that are committed when a wait begins share one allowance of time, which
+   depends on their number and size. A light load thus waits for a millisecond or so,
+   and no entry for more than two allowances, even if the disk is slow.
 """
 
 from __future__ import annotations
@@ -24,8 +25,13 @@ GAIN = 3
 SLACK_REVISIONS = 256
 """A smaller budget holds no entry up, so that a light load keeps its latency."""
 BUDGET_REVISIONS_MAX = 10_000
-ALLOWANCE_TIMEOUTS = 0.25
-"""The allowance, in election timeouts."""
+ALLOWANCE_PER_ENTRY_S = 0.001
+ALLOWANCE_PER_BYTE_S = 0.25e-6
+ALLOWANCE_TIMEOUTS_MAX = 0.25
+"""The largest allowance, in election timeouts."""
+BACKLOG_ENTRIES_MAX = 2000
+"""More entries do not wait. A follower cannot slow the writes down, and must not fall
+behind for good."""
 BATCH_BYTES = 256 << 10
 """While a watcher lags, it gets a turn after this many bytes of entries."""
 
@@ -43,6 +49,8 @@ class WatchBudget:
         """Writes up to here are in the budget; 0 while no watcher lags."""
         self._due_revision = 0
         """The budget is spent once the oldest lagging watcher has reached this."""
+        self._budget = 0
+        """The revisions that were due at the last charge."""
         self._admitted_bytes = 0
         """The size of the entries since the last wait."""
         self._deadline: float | None = None
@@ -54,11 +62,12 @@ class WatchBudget:
     def admit(self, entries: Sequence[Entry], *, is_compaction: bool) -> int:
         """Return how many entries may be applied now. If none, a pump follows."""
         if self._watchers.behind and self._deadline is None:
-            is_large = self._charge(is_compaction) > SLACK_REVISIONS
-            if is_large or self._admitted_bytes >= BATCH_BYTES:
-                self._begin_wait(entries)
+            self._charge(is_compaction)
+            if self._budget > SLACK_REVISIONS or self._admitted_bytes >= BATCH_BYTES:
+                self._begin_wait(entries, is_compaction)
         if self._deadline is not None:
-            if self._must_go_on_waiting(self._deadline):
+            may_wait = len(entries) <= BACKLOG_ENTRIES_MAX
+            if may_wait and self._must_go_on_waiting(self._deadline):
                 return 0
             self._allowance_s = self._deadline - self._replica.clock.now()
             self._deadline = None
@@ -66,32 +75,37 @@ class WatchBudget:
         if self._watchers.has_lagging:
             return self._take_small_batch(entries)
         self._charged_revision = 0
-        self._due_revision = 0
+        self._budget = 0
         return len(entries)
 
-    def _charge(self, is_compaction: bool) -> int:
-        """Add the latest writes to the budget, and return it."""
+    def _charge(self, is_compaction: bool) -> None:
+        """Add the latest writes to the budget."""
         oldest = self._watchers.behind.oldest()
         head = self._replica.store.revision
         writes = head - (self._charged_revision or head)
         self._charged_revision = head
-        unspent = max(self._due_revision - oldest, 0)
-        budget = min(unspent + GAIN * writes, BUDGET_REVISIONS_MAX)
+        # An older watcher may have arrived, whose history is not owed to these writes.
+        unspent = min(max(self._due_revision - oldest, 0), self._budget)
+        self._budget = min(unspent + GAIN * writes, BUDGET_REVISIONS_MAX)
         if is_compaction:
             # It would cancel watchers that are only a burst behind.
-            budget = BUDGET_REVISIONS_MAX
-        self._due_revision = oldest + budget
-        return budget
+            self._budget = BUDGET_REVISIONS_MAX
+        self._due_revision = oldest + self._budget
 
-    def _begin_wait(self, entries: Sequence[Entry]) -> None:
+    def _begin_wait(self, entries: Sequence[Entry], is_compaction: bool) -> None:
         replica = self._replica
+        limit_s = ALLOWANCE_TIMEOUTS_MAX * replica.settings.election_timeout_s
         if entries[0].index > self._allowance_index:
-            self._allowance_s = ALLOWANCE_TIMEOUTS * replica.settings.election_timeout_s
+            self._allowance_s = min(_allowance_s(entries), limit_s)
             self._allowance_index = entries[-1].index
-        # If the sweep is stuck in a read, the pump of the next tick ends the wait.
-        self._deadline = replica.clock.now() + self._allowance_s
-        self._task.is_patient = False
+        if is_compaction:
+            self._allowance_s = limit_s
         self._admitted_bytes = 0
+        if self._allowance_s > 0:
+            self._deadline = replica.clock.now() + self._allowance_s
+            self._task.is_patient = False
+            # The sweep may be in a slow read by then.
+            replica.shell.schedule(replica.shell.request_pump, self._allowance_s)
 
     def _must_go_on_waiting(self, deadline: float) -> bool:
         behind = self._watchers.behind
@@ -108,7 +122,7 @@ class WatchBudget:
         for entry in entries:
             count += 1
             size += len(entry.data)
-            if size >= BATCH_BYTES:
+            if size >= BATCH_BYTES or count == BACKLOG_ENTRIES_MAX:
                 break
         self._admitted_bytes += size
         return count
@@ -118,3 +132,8 @@ class WatchBudget:
         if self._deadline is not None and not self._must_go_on_waiting(self._deadline):
             self._replica.shell.request_pump()
         return has_more
+
+
+def _allowance_s(entries: Sequence[Entry]) -> float:
+    size = sum(len(entry.data) for entry in entries)
+    return len(entries) * ALLOWANCE_PER_ENTRY_S + size * ALLOWANCE_PER_BYTE_S

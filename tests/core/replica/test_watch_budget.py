@@ -71,6 +71,30 @@ def test_light_writes_do_not_wait(shell):
         assert results
 
 
+def test_older_watcher_adds_nothing_to_the_budget(shell):
+    """The distance between two watchers is not due."""
+    watch(shell, start_revision=3 * BATCH)
+    write(shell, 1, b"")
+    shell.sync()
+    watch(shell, start_revision=2)
+    results = write(shell, 1, b"")
+    shell.sync()
+    assert results
+
+
+def test_lone_write_waits_only_for_a_moment(shell):
+    """Its allowance is small, however large the budget has become."""
+    watch(shell, start_revision=2)
+    write(shell, BATCH, b"")
+    shell.sync()
+    results = write(shell, 1, b"")
+    shell.sync()
+    assert not results
+    shell.clock.time += 0.002
+    shell.sync()
+    assert results
+
+
 def test_writes_do_not_wait_for_a_client(shell):
     """A client that does not read gains no hold over the writes."""
     watch(shell, start_revision=2, capacity=1)

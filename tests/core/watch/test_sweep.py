@@ -1,9 +1,11 @@
 """Lagging watchers share one sweep over the history, and none of them starves."""
 
 from random import Random
+from unittest.mock import create_autospec
 
 import pytest
 
+from revstore.state.watch.encode import Batch
 from tests.core.watch.support import Member, create
 
 
@@ -40,17 +42,17 @@ def test_keys_between_the_watched_ones_are_not_read():
     assert member.store.reads == 1
 
 
-@pytest.mark.parametrize("steps_before", range(3))
+@pytest.mark.parametrize("steps_before", range(4))
 def test_watcher_near_the_head_does_not_wait(steps_before):
-    """It waits for one chunk at most (etcd #22264)."""
+    """It waits for three chunks at most (etcd #22264)."""
     member = Member(chunk_revisions=10, near_revisions=5)
     member.put(b"a", times=100)
     _, old = member.open(create(b"a", start=2))
     for _ in range(steps_before):
         member.hub.step()
     _, new = member.open(create(b"a", start=95))
-    member.hub.step()
-    member.hub.step()
+    for _ in range(4):
+        member.hub.step()
     assert revisions(new) == list(range(95, 102))
     assert member.run() <= 10
     assert revisions(old) == list(range(2, 102))
@@ -69,15 +71,30 @@ def test_neighbor_on_a_full_stream_does_not_wait():
     assert revisions(sink, 1) == [102]
 
 
-def test_new_old_watchers_starve_nobody():
-    """Clients that keep starting over do not hold up one that is ahead of them."""
+@pytest.mark.parametrize("starts", [[2], [200], [2, 200]])
+def test_new_watchers_starve_nobody(starts):
+    """Clients keep starting over, behind a lagging watcher or ahead of it."""
     member = Member(chunk_revisions=10, near_revisions=5)
-    member.put(b"a", times=100)
-    _, sink = member.open(create(b"a", start=52))
-    for _ in range(10):
-        member.open(create(b"a", start=2))
+    member.put(b"a", times=200)
+    member.open(create(b"a", start=2))
+    _, sink = member.open(create(b"a", start=152))
+    for _ in range(100):
+        for start in starts:
+            stream, _ = member.open(create(b"a", start=start))
         member.hub.step()
-    assert revisions(sink) == list(range(52, 102))
+        stream.close()
+    assert revisions(sink) == list(range(152, 202))
+
+
+def test_nothing_is_encoded_for_a_stream_that_fills_up(member, monkeypatch):
+    """Each start revision has other responses, which would all be copies of the chunk."""
+    member.put(b"a", times=50)
+    requests = [create(b"a", start=start) for start in range(2, 52)]
+    member.open(*requests, capacity=len(requests) + 1)
+    pieces = create_autospec(Batch.pieces, side_effect=Batch.pieces)
+    monkeypatch.setattr(Batch, "pieces", pieces)
+    member.run()
+    assert pieces.call_count == 1
 
 
 def test_nothing_is_read_for_a_full_stream(member):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left, insort
+from collections import OrderedDict
 from collections.abc import Iterable
 from itertools import islice
 
@@ -13,7 +14,8 @@ class CatchUpQueue:
     """Watchers, grouped by the next revision they need."""
 
     def __init__(self) -> None:
-        self._by_revision: dict[int, dict[Watcher, None]] = {}
+        self._by_revision: OrderedDict[int, dict[Watcher, None]] = OrderedDict()
+        """In the order in which the groups began to wait."""
         self._revisions: list[int] = []
         """The keys of ``_by_revision``, ascending."""
 
@@ -46,6 +48,10 @@ class CatchUpQueue:
     def newest(self) -> int:
         """Return the highest revision. The queue must not be empty."""
         return self._revisions[-1]
+
+    def longest_waiting(self) -> int:
+        """Return the revision of the group that has waited longest. There must be one."""
+        return next(iter(self._by_revision))
 
     def pick(self, first: int, end: int, count_max: int) -> list[Watcher]:
         """Return the watchers waiting in [first, end), lowest revision first."""

@@ -5,10 +5,11 @@ continue after the chunk, so the sweep collects watchers on its way to the head.
 
 Invariants:
 
-1. Turns alternate between the oldest and the newest lagging watchers. A watcher near
-   the head thus waits for one chunk at most, and new watchers of old revisions cannot
-   starve those that are ahead of them.
-2. A chunk has only the keys that its watchers want, and none is read for a full stream.
+1. Every other turn is for the oldest watchers. The rest go alternately to the newest,
+   so that one near the head waits for three chunks at most, and to those that have
+   waited longest, so that new watchers starve nobody.
+2. A chunk has only the keys that its watchers want, and nothing is read or encoded for
+   a full stream.
 3. With ``offload``, another thread reads the flushed history.
 """
 
@@ -31,6 +32,9 @@ from revstore.state.watch.watcher import Spec, Watcher, WatcherState
 
 Offload = Callable[[Job[Any], Callable[[], None]], None]
 
+_Request = tuple[Spec, int, bool]
+"""A watcher's spec, its next revision, and whether revisions may share a response."""
+
 
 class Sweep:
     """Serves the watchers that are BEHIND, a bounded step at a time."""
@@ -51,7 +55,8 @@ class Sweep:
         self._turn: Steps[None] | None = None
         self._is_reading = False
         """True while another thread runs a job of ``_turn``."""
-        self._serves_newest = False
+        self._turns = 0
+        """The number of chunks that have been read."""
         self._hints = JoinHints()
         self.offload: Offload | None = None
         """Runs a job on another thread, then calls back. If None, ``step`` reads."""
@@ -95,7 +100,7 @@ class Sweep:
         watchers = self._pick_writable(self._next_start())
         if not watchers:
             return
-        self._serves_newest = not self._serves_newest
+        self._turns += 1
         head = store.history_revision
         chunk = yield from self._read(watchers)
         yield from self._send(chunk, watchers, reaches_head=chunk.next_revision > head)
@@ -112,23 +117,29 @@ class Sweep:
     def _next_start(self) -> int:
         """Return the revision at which this turn reads (invariant 1)."""
         behind = self._watchers.behind
-        if self._serves_newest:
+        start = behind.oldest()
+        if self._turns % 4 == 1:
             start = behind.oldest(behind.newest() - self._options.near_revisions)
-            if start <= self._store.history_revision:
-                return start
-        return behind.oldest()
+        elif self._turns % 4 == 3:
+            start = behind.longest_waiting()
+        return start if start <= self._store.history_revision else behind.oldest()
 
     def _pick_writable(self, first: int) -> list[Watcher]:
         """Return the watchers that a chunk from ``first`` may reach, oldest first."""
         options = self._options
         end = min(first + options.chunk_revisions, self._store.history_revision + 1)
-        picked = []
-        for watcher in self._watchers.behind.pick(first, end, options.chunk_watchers):
-            if watcher.writable():
-                picked.append(watcher)
-            else:
-                self._watchers.block(watcher, watcher.next_revision)
-        return picked
+        picked = self._watchers.behind.pick(first, end, options.chunk_watchers)
+        return list(filter(self._is_ready, picked))
+
+    def _is_ready(self, watcher: Watcher) -> bool:
+        """Return whether a watcher can be sent events; block it if its stream is full."""
+        # It may have been canceled during a yield or another watcher's send.
+        if watcher.state is not WatcherState.BEHIND:
+            return False
+        if watcher.writable():
+            return True
+        self._watchers.block(watcher, watcher.next_revision)
+        return False
 
     def _read(self, watchers: Sequence[Watcher]) -> Steps[Chunk]:
         store = self._store
@@ -157,31 +168,26 @@ class Sweep:
     ) -> Steps[None]:
         """Send each watcher its part of a chunk. Watchers that are alike share pieces."""
         registry = self._watchers
-        shared: dict[tuple[Spec, int, bool], list[Piece]] = {}
         work = 0
-        for watcher in watchers:
-            if watcher.next_revision >= chunk.next_revision:
-                break
-            request = (watcher.spec, watcher.next_revision, watcher.singles_left <= 0)
-            pieces = shared.get(request)
-            if pieces is None:
-                pieces = shared[request] = yield from self._encode(chunk, *request)
-            # It may have been canceled during a yield or another watcher's send.
-            if watcher.state is not WatcherState.BEHIND:
-                continue
-            if not pieces or registry.push(watcher, pieces):
-                registry.move(watcher, chunk.next_revision, self._store.revision)
-                # Under constant writes, it may keep up without ever becoming live.
-                if reaches_head:
-                    registry.mark_current(watcher)
-            work += 1 + len(pieces)
-            if work >= self._options.step_responses:
-                work = 0
-                yield
+        for request, alike in _group(watchers, chunk.next_revision).items():
+            pieces: list[Piece] | None = None
+            for watcher in alike:
+                if pieces is None and self._is_ready(watcher):
+                    pieces = yield from self._encode(chunk, request)
+                if pieces is None or watcher.state is not WatcherState.BEHIND:
+                    continue
+                if not pieces or registry.push(watcher, pieces):
+                    registry.move(watcher, chunk.next_revision, self._store.revision)
+                    # Under constant writes, it may keep up without becoming live.
+                    if reaches_head:
+                        registry.mark_current(watcher)
+                work += 1 + len(pieces)
+                if work >= self._options.step_responses:
+                    work = 0
+                    yield
 
-    def _encode(
-        self, chunk: Chunk, spec: Spec, next_revision: int, may_merge: bool
-    ) -> Steps[list[Piece]]:
+    def _encode(self, chunk: Chunk, request: _Request) -> Steps[list[Piece]]:
+        spec, next_revision, may_merge = request
         options = self._options
         positions = chunk.positions(spec, next_revision)
         if not positions:
@@ -193,3 +199,13 @@ class Sweep:
             merged_bytes_max=options.merged_bytes_max if may_merge else 0,
             fragment_bytes=options.fragment_bytes,
         )
+
+
+def _group(watchers: Sequence[Watcher], end: int) -> dict[_Request, list[Watcher]]:
+    """Group the watchers that need a revision before ``end``, by their responses."""
+    groups: dict[_Request, list[Watcher]] = {}
+    for watcher in watchers:
+        if watcher.next_revision < end:
+            request = watcher.spec, watcher.next_revision, watcher.singles_left <= 0
+            groups.setdefault(request, []).append(watcher)
+    return groups
