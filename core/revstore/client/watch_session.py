@@ -44,6 +44,7 @@ class ClientWatch:
     """Set while the watch is active on the current stream."""
     created: bool = False
     suspended: bool = False
+    awaits_progress: bool = False
     error: RevstoreError | None = None
     fragments: list[kv_pb2.Event] = field(default_factory=list)
     items: deque[WatchItem] = field(default_factory=deque)
@@ -109,6 +110,8 @@ class WatchSession:
             self._cancel(watch)
 
     def request_progress(self) -> None:
+        for watch in self.watches:
+            watch.awaits_progress = True
         self._send(progress_request=rpc_pb2.WatchProgressRequest())
 
     def handle_connect(self, sink: Callable[[rpc_pb2.WatchRequest], None]) -> None:
@@ -164,6 +167,9 @@ class WatchSession:
             # Pin the start revision, so that a reconnect does not skip any events.
             watch.next_revision = watch.next_revision or response.header.revision + 1
             self._deliver(watch, watch.next_revision - 1)
+        elif watch.awaits_progress:
+            # The request has ended with the watch's previous stream or watcher.
+            self._send(progress_request=rpc_pb2.WatchProgressRequest())
         return True
 
     def _handle_canceled(
@@ -178,6 +184,7 @@ class WatchSession:
     def _handle_progress(self, watch: ClientWatch, revision: int) -> bool:
         if watch.fragments:
             return False
+        watch.awaits_progress = False
         watch.next_revision = max(watch.next_revision, revision + 1)
         self._deliver(watch, WatchBatch(revision, ()))
         return True

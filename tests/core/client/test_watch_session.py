@@ -139,6 +139,21 @@ def test_suspend() -> None:
     assert session.sent.pop().create_request.start_revision == 6
 
 
+@pytest.mark.parametrize("is_answered", [False, True])
+def test_progress_request_survives_a_suspension(is_answered: bool) -> None:
+    """The server drops the request with the watcher, so it is sent again."""
+    session, watch = open_session(5)
+    session.request_progress()
+    if is_answered:
+        session.receive(10, watch_id=-1)
+    session.suspend(watch)
+    session.acknowledge(watch, len(watch.items))
+    session.sent.clear()
+    session.receive(10, created=True)
+    repeated = [request.HasField("progress_request") for request in session.sent]
+    assert repeated == ([] if is_answered else [True])
+
+
 def test_rejected_token() -> None:
     """The watch resumes if the client has credentials, and fails otherwise."""
     text = "rpc error: code = Unauthenticated desc = etcdserver: invalid auth token"
