@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 from random import Random
 from typing import Any
 from unittest.mock import Mock
@@ -13,14 +12,14 @@ import msgspec
 import pytest
 
 from revstore.api.http import HttpCall, HttpRoutes
-from revstore.errors import ApiError
+from revstore.errors import STOPPED, ApiError
 from revstore.interfaces.transport import Call, Method, MethodKind
 from revstore_http2.codes import PREFACE, FrameType
-from revstore_net import deadlines, response_room
-from revstore_net.response_room import NO_ROOM, STUCK_S, Claim
+from revstore_net import deadlines, inflight_requests
+from revstore_net.response_room import NO_ROOM, Claim
 from revstore_net.unread_responses import STALL_S, Backlog
 from tests.support.http2.wire import END_BOTH, frame, settings
-from tests.transports.support import ECHO, STREAM, grpc_and_tcp
+from tests.transports.support import ECHO, PARK, STREAM, grpc_and_tcp
 from tests.transports.virtual import BACKLOG_BYTES, VirtualServer, attach
 
 pytestmark = pytest.mark.usefixtures("virtual_time")
@@ -33,7 +32,7 @@ class Lists:
     """Responds with the requested number of bytes, as soon as there is room."""
 
     def __init__(self, kind: str) -> None:
-        self.server = VirtualServer(kind, Method(LIST, MethodKind.UNARY, self._serve))
+        self.server = VirtualServer(kind, Method(LIST, MethodKind.UNARY, self.serve))
         self.backlog = self.server.backlog
         self.peak_bytes = 0
         self.built = 0
@@ -43,13 +42,21 @@ class Lists:
                 impl.limits, queued_bytes_max=BACKLOG_BYTES
             )
 
-    def _serve(self, call: Call, message: bytes, error: ApiError | None = None) -> None:
+    def serve(self, call: Call, message: bytes, error: ApiError | None = None) -> None:
         if error is not None:
             call.fail(error)
-        elif call.claim_room(int(message), lambda e: self._serve(call, message, e)):
+        elif call.claim_room(int(message), lambda e: self.serve(call, message, e)):
             self.built += 1
             call.reply(bytes(int(message)))
             self.peak_bytes = max(self.peak_bytes, self.backlog.total)
+
+    def block(self) -> Claim:
+        """Take all the room. Releasing the result lets calls proceed in turn."""
+        room = self.backlog.room
+        self.backlog.add(room.capacity)
+        claim = Claim(room, "blocker")
+        assert claim.request(LIST_BYTES, Mock())
+        return claim
 
     async def fill(self, clients: int) -> list[Any]:
         return [
@@ -111,7 +118,7 @@ async def test_newcomer_does_not_wait_for_a_crowd(kind: str) -> None:
 async def test_ended_call_leaves_the_queue(kind: str, ending: str) -> None:
     """Its response is never built."""
     lists = Lists(kind)
-    lists.backlog.add(BACKLOG_BYTES)
+    blocker = lists.block()
     client = await lists.server.connect()
     stream_id = client.start(LIST, b"%d" % LIST_BYTES, {}, 1.0)
     await asyncio.sleep(0.001)
@@ -123,7 +130,7 @@ async def test_ended_call_leaves_the_queue(kind: str, ending: str) -> None:
         client.abort()
     await asyncio.sleep(deadlines.lifetime_s(1.0) + 1 if ending == "deadline" else 0.1)
     assert lists.backlog.room.waiting == 0
-    lists.backlog.add(-BACKLOG_BYTES)
+    blocker.release()
     await asyncio.sleep(1)
     assert lists.built == 0
 
@@ -177,68 +184,159 @@ async def test_plain_http_responses_wait(version: str) -> None:
         pipes.append(attach(server.impl.make_link(), HTTP_REQUESTS[version]))
         await asyncio.sleep(0.001)
     room = server.backlog.room
-    assert room.waiting >= 6
-    assert room.budget <= server.backlog.total <= room.budget + LIST_BYTES
+    assert room.waiting == 5
+    assert BACKLOG_BYTES <= server.backlog.total <= room.capacity + LIST_BYTES
     for pipe in pipes:
         pipe.close()
     await asyncio.sleep(0.001)
     assert (room.waiting, room.claimed, server.backlog.total) == (0, 0, 0)
 
 
-def make_backlog() -> Backlog:
-    return Backlog(asyncio.get_running_loop().time, 64_000_000)
+def padded(size: int) -> bytes:
+    """Return a request of a megabyte for a response of ``size`` bytes."""
+    return (b"%d" % size).ljust(1_000_000)
 
 
-def wait_for_room(backlog: Backlog, client: object = "c") -> list[ApiError | None]:
-    """Queue a large claim; return the list that receives its outcome."""
-    outcomes: list[ApiError | None] = []
-    assert not Claim(backlog.room, client).request(10_000_000, outcomes.append)
-    return outcomes
+@grpc_and_tcp
+@pytest.mark.parametrize("claims_at_once", [True, False])
+async def test_waiting_requests_do_not_stop_reading(
+    kind: str, claims_at_once: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Small calls and flow-control credit get through, so every call is answered."""
+    monkeypatch.setattr(inflight_requests, "CONNECTION_BYTES_MAX", 4_500_000)
+    lists = Lists(kind)
+    blocker = lists.block()
+    client, calls = await lists.server.connect(), []
+    for _ in range(8):
+        path = LIST if claims_at_once else PARK
+        calls.append(asyncio.ensure_future(client.call(path, padded(LIST_BYTES))))
+        await asyncio.sleep(0.001)
+    for _ in range(2):  # The first five calls have stopped the reading.
+        while lists.server.parked:
+            lists.serve(lists.server.parked.pop(), padded(LIST_BYTES))
+        await asyncio.sleep(0.001)
+    async with asyncio.timeout(1):
+        assert await client.call(ECHO, b"renewal") == b"renewal"
+        assert lists.backlog.room.waiting == len(calls)
+        blocker.release()
+        assert set(map(len, await asyncio.gather(*calls))) == {LIST_BYTES}
+    (link,) = lists.server.impl.links
+    assert (link.requests.count, link.requests.waiting) == (0, 0)
 
 
-@pytest.mark.parametrize(("bytes_per_s", "is_evicted"), [(1, True), (300_000, False)])
-async def test_a_trickle_is_not_progress(bytes_per_s: int, is_evicted: bool) -> None:
-    """A client on a slow link keeps its room, but not one that reads single bytes."""
-    backlog, client = make_backlog(), Mock()
-    backlog.set(client, 60_000_000)
-    outcomes = wait_for_room(backlog)
-    for second in range(20):
-        if not client.abort.called:
-            backlog.set(client, 60_000_000 - second * bytes_per_s)
-        await asyncio.sleep(1)
-    assert client.abort.called == is_evicted
-    assert outcomes == [None] * is_evicted
+@grpc_and_tcp
+async def test_waiting_requests_are_bounded(
+    kind: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The calls beyond the server's limit are rejected, and the others answered."""
+    monkeypatch.setattr(inflight_requests, "REQUESTS_BYTES_MAX", 5_500_000)
+    lists = Lists(kind)
+    blocker = lists.block()
+    client, calls = await lists.server.connect(), []
+    for _ in range(8):
+        calls.append(asyncio.ensure_future(client.call(LIST, padded(70_000))))
+        await asyncio.sleep(2 * inflight_requests.PACING_S)
+        assert lists.server.impl.requests.count <= 5_500_000
+    blocker.release()
+    outcomes = await asyncio.gather(*calls, return_exceptions=True)
+    assert outcomes == [bytes(70_000)] * 5 + [NO_ROOM] * 3
 
 
-async def test_stuck_queue_fails_its_calls() -> None:
-    """Calls do not wait forever for clients that cannot be disconnected."""
-    backlog = make_backlog()
-    backlog.add(60_000_000)
-    outcomes = wait_for_room(backlog)
-    await asyncio.sleep(STUCK_S - 1)
-    assert outcomes == []
+@grpc_and_tcp
+@pytest.mark.slow
+async def test_client_is_paced_while_its_calls_complete(
+    kind: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """None is rejected, although they come faster and add up to over the limit."""
+    monkeypatch.setattr(inflight_requests, "REQUESTS_BYTES_MAX", 16_000_000)
+    loop = asyncio.get_running_loop()
+
+    def write(call: Call, _: object) -> None:
+        def commit(error: ApiError | None = None) -> None:
+            if error is None:
+                loop.call_later(0.1, call.reply, b"")
+            else:
+                call.fail(error)
+
+        if call.claim_room(BACKLOG_BYTES, commit):
+            commit()
+
+    server = VirtualServer(kind, Method(LIST, MethodKind.UNARY, write))
+    server.impl.partial_requests = Backlog(loop.time)
+    if kind == "grpc":
+        impl: Any = server.impl
+        impl.limits = msgspec.structs.replace(impl.limits, unfinished_bytes_max=3 << 20)
+    client, calls = await server.connect(), []
+    for _ in range(50):
+        calls.append(asyncio.ensure_future(client.call(LIST, padded(0))))
+        await asyncio.sleep(0.02)
+    if kind == "grpc":
+        async with asyncio.timeout(0.01):
+            assert await client.call(ECHO, b"renewal") == b"renewal"
+    assert await asyncio.gather(*calls) == [b""] * 50
+
+
+@grpc_and_tcp
+async def test_pacing_ends_when_calls_stop_completing(
+    kind: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The credit that they wait for may be queued behind a large request."""
+    monkeypatch.setattr(inflight_requests, "REQUESTS_BYTES_MAX", 9_000_000)
+    lists = Lists(kind)
+    lists.block()
+    client = await lists.server.connect()
+    for path in [PARK] + [LIST] * 5:
+        client.start(path, padded(LIST_BYTES), {})
+        await asyncio.sleep(0.001)
+    lists.server.parked.pop().reply(b"")
+    client.start(PARK, padded(0), {})
+    await asyncio.sleep(inflight_requests.PACING_S / 2)
+    assert not lists.server.parked
+    await asyncio.sleep(inflight_requests.PACING_S)
+    assert lists.server.parked
+
+
+@pytest.mark.parametrize("ending", ["resume", "disconnect"])
+async def test_our_pause_is_not_the_clients_stall(
+    ending: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A client whose credit we do not read has its full time once we read again."""
+    monkeypatch.setattr(inflight_requests, "CONNECTION_BYTES_MAX", 500_000)
+    monkeypatch.setattr(inflight_requests, "CONNECTION_BYTES_FLOOR", 100_000)
+    lists = Lists("grpc")
+    client = await lists.server.connect()
+    client.start(PARK, padded(0), {})
+    await asyncio.sleep(0.001)
+    (link,) = lists.server.impl.links
+    lists.backlog.set(link, BACKLOG_BYTES)
+    await asyncio.sleep(10 * STALL_S)
+    lists.backlog.evict_slow_clients()
+    assert not link.closing
+    if ending == "disconnect":
+        client.abort()
+        await asyncio.sleep(0.001)
+        assert not lists.backlog._paused_at
+        return
+    lists.server.parked.pop().reply(b"")
+    await asyncio.sleep(STALL_S - 1)
+    lists.backlog.evict_slow_clients()
+    assert not link.closing
     await asyncio.sleep(2)
-    assert (outcomes, backlog.room.waiting) == ([NO_ROOM], 0)
+    lists.backlog.evict_slow_clients()
+    assert link.closing
 
 
-async def test_waiting_calls_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The connection that fills the queue is refused, and others still get in."""
-    monkeypatch.setattr(response_room, "WAITING_MAX", 5)
-    backlog = make_backlog()
-    backlog.add(60_000_000)
-    outcomes = [wait_for_room(backlog, client) for client in "aaaaaab"]
-    await asyncio.sleep(0)
-    assert outcomes == [[]] * 5 + [[NO_ROOM], []]
-
-
-async def test_modest_responses_pass_within_a_limit() -> None:
-    """Responses that pass the queue and are not read cannot add up without end."""
-    backlog, passed = make_backlog(), 0
-    backlog.add(60_000_000)
-    ignore: Callable[[object], None] = Mock()
-    for _ in range(100):
-        claim = Claim(backlog.room, "c")
-        if claim.request(500_000, ignore) and backlog.maybe_accept(500_000, claim):
-            backlog.add(500_000)
-            passed += 500_000
-    assert passed == 64_000_000 // 8
+@grpc_and_tcp
+async def test_drain_fails_waiting_calls(kind: str) -> None:
+    """They do not use up the grace period, even if they begin to wait during it."""
+    lists = Lists(kind)
+    lists.block()
+    client = await lists.server.connect()
+    calls = [asyncio.ensure_future(client.call(p, b"70000")) for p in (LIST, PARK)]
+    await asyncio.sleep(0.001)
+    async with asyncio.timeout(3):
+        drain = asyncio.ensure_future(lists.server.impl.drain(60))
+        await asyncio.sleep(0.001)
+        lists.serve(lists.server.parked.pop(), b"70000")
+        assert await asyncio.gather(*calls, return_exceptions=True) == [STOPPED] * 2
+        await drain

@@ -92,8 +92,22 @@ class UnaryCall(msgspec.Struct, Call, eq=False, metaclass=_AbstractStructMeta):
     def claim_room(self, size: int, on_room: OnRoom) -> bool:
         if self.done:
             return False
-        self._claim = self._claim or Claim(self.link.server.backlog.room, self.link)
-        return self._claim.request(size, on_room)
+        link = self.link
+        if self._claim is None:
+            room = link.server.backlog.room
+            self._claim = Claim(room, link, link.requests, self.size)
+        if self._claim.request(size, on_room):
+            return True
+        link.update_intake()
+        return False
+
+    def count_request(self, size: int) -> None:
+        """Count the request toward the memory limit, until the call is done."""
+        self.size = size
+        self.link.requests.add(size)
+        if self._claim is not None:
+            self._claim.count_request(size)
+            self.link.update_intake()
 
     def _make_room(self, size: int) -> bool:
         connection = self.link.connection

@@ -351,8 +351,7 @@ class ServerLink(Link):
             return
         self.calls[call.id] = call
         if len(request.message) > UNTRACKED_BYTES_MAX:
-            call.size = len(request.message)
-            self.requests.add(call.size)
+            call.count_request(len(request.message))
         if request.timeout_s is not None:
             call.expires = now + deadlines.lifetime_s(request.timeout_s)
             self._expire_by(call.expires)
@@ -372,7 +371,13 @@ class ServerLink(Link):
 
     def release_request(self, size: int) -> None:
         """Stop counting a completed request toward the memory limit."""
-        self.requests.add(-size)
+        self.requests.complete(size, self.update_intake)
+        self.update_intake()
+
+    def update_intake(self) -> None:
+        """Pace large requests, and resume reading, as the requests' limits allow."""
+        if self.connection.maybe_set_withholding(self.requests.is_paced):
+            self.schedule_flush()
         if self._requests_full and self.requests.can_resume():
             self._requests_full = False
             self._update_reading()
@@ -398,6 +403,7 @@ class ServerLink(Link):
         self.server.links.discard(self)
         self.server.last_replied = None
         self.server.backlog.set(self, 0)
+        self.server.backlog.set_paused(self, False)
         self.server.partial_requests.set(self, 0)
 
     def drain(self) -> bool:
@@ -483,8 +489,13 @@ class ServerLink(Link):
         self.track_partial(http1.buffered_bytes)
 
     def _update_reading(self) -> None:
+        if self.closing:
+            return
+        # With full output, it is the client that does not read.
+        is_our_delay = self._requests_full and not self._output_full
+        self.server.backlog.set_paused(self, is_our_delay)
         reading = not (self._output_full or self._requests_full)
-        if reading == self._reading or self.closing:
+        if reading == self._reading:
             return
         self._reading = reading
         self.connection.set_reading(reading)

@@ -177,6 +177,13 @@ class Connection(Role, ABC):
         """Signal that the shell has stopped or resumed reading from the socket."""
         self._pool.is_input_paused = not is_reading
 
+    def maybe_set_withholding(self, is_withheld: bool) -> bool:
+        """Stop or resume credit for large messages; return True if that is a change."""
+        if self._pool.is_withheld == is_withheld:
+            return False
+        self._pool.set_withheld(is_withheld)
+        return True
+
     @property
     def queued_bytes(self) -> int:
         """Total bytes queued in streams, blocked on flow control or the socket."""

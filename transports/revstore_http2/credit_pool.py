@@ -44,6 +44,8 @@ class CreditPool:
         """Bytes received on streams with a grant since the last check."""
         self.is_input_paused = False
         """A stall is not the sender's fault while the shell does not read."""
+        self.is_withheld = False
+        """Set by the shell, for a limited time, to stop all grants."""
         self._check_at = inf
         self._limits = limits
         self._sender = sender
@@ -52,7 +54,7 @@ class CreditPool:
 
     def request(self, stream: Stream, count: int) -> None:
         """Add to a stream's window, now or when it is the stream's turn."""
-        if not self.waiters and count <= self.spare:
+        if not self.waiters and count <= self.spare and not self.is_withheld:
             self._grant(stream, count)
             return
         if not self.waiters:
@@ -70,6 +72,12 @@ class CreditPool:
             del self.waiters[stream.stream_id]
         self._serve_waiters()
 
+    def set_withheld(self, is_withheld: bool) -> None:
+        self.is_withheld = is_withheld
+        # The sender has not had a whole period, so the next check must find no stall.
+        self.used_bytes = self._limits.credit_progress_bytes
+        self._serve_waiters()
+
     def next_check(self) -> float:
         return self._check_at if self.waiters else inf
 
@@ -78,7 +86,7 @@ class CreditPool:
         if now < self.next_check():
             return
         is_stalled = self.used_bytes < self._limits.credit_progress_bytes
-        if is_stalled and not self.is_input_paused:
+        if is_stalled and not self.is_input_paused and not self.is_withheld:
             self.spare += self.size
             self.size *= 2
             self._serve_waiters()
@@ -89,7 +97,7 @@ class CreditPool:
         self._check_at = now + self._limits.credit_stall_s
 
     def _serve_waiters(self) -> None:
-        while self.waiters:
+        while self.waiters and not self.is_withheld:
             first = next(iter(self.waiters.values()))
             if first.wanted > self.spare:
                 return

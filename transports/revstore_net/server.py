@@ -92,6 +92,7 @@ class LinkServer(ClientServer, Generic[LinkT]):
 
     async def drain(self, grace_s: float) -> None:
         self.draining = True
+        self.backlog.room.drain()
         self._listener.close()
         await self._listener.wait_closed()
         if checks := [held.check for held in self._held if held.check is not None]:

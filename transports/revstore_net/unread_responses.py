@@ -6,22 +6,22 @@ Invariants:
 
 1. All clients share ``bytes_max``. Once it is exceeded, slow clients are disconnected,
    longest-stalled first. A client is slow if it has not read ``PROGRESS_BYTES``, or an
-   eighth of its backlog, for ``STALL_S``.
+   eighth of its backlog, for ``STALL_S``. Time during which we do not read its
+   flow-control credit is not counted.
 2. Large responses normally wait for their room (``response_room``). Those that cannot
    fail with ``TOO_SLOW`` at the limit. Small responses and stream messages are always
    queued.
 3. Above twice the limit, even clients that have only just stalled are disconnected.
    Their watches pick up where they left off when they reconnect.
-4. A response that was granted room may be of any size. The limits rise by as much as
-   it exceeds that room, so that no other client pays for it.
+4. Responses that were granted room leave a quarter of ``bytes_max`` for those that
+   cannot wait. The limits rise by as much as that takes, so no other client pays.
 """
 
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from dataclasses import dataclass
-from itertools import takewhile
 
 from revstore.errors import ApiError, Code
 from revstore.interfaces.plugin_tools import get_logger
@@ -80,10 +80,13 @@ class Backlog:
         self._time = time
         self._bytes_max = bytes_max
         self._is_input = is_input
+        self._granted_bytes_max = bytes_max * 3 // 4
         self._excess = 0
         """The amount by which the limits have risen (invariant 4)."""
         self._clients: OrderedDict[BaseLink, _Share] = OrderedDict()
         """The longest-stalled client is first."""
+        self._paused_at: dict[BaseLink, float] = {}
+        """The clients that we do not read from."""
 
     def set(self, client: BaseLink, unsent: int, retained: int = 0) -> None:
         """Record how many bytes are queued for a client.
@@ -107,17 +110,27 @@ class Backlog:
             share.moved = 0
             share.progressed_at = self._time()
             self._clients.move_to_end(client)
-        self.add(growth)
+        self.add(growth, client)
         if growth > 0 and self.total > self._bytes_max:
             self._evict(0)
 
-    def add(self, count: int) -> None:
+    def set_paused(self, client: BaseLink, is_paused: bool) -> None:
+        """Stop or restart a client's stall clock, as we stop or restart reading."""
+        now = self._time()
+        if is_paused:
+            self._paused_at.setdefault(client, now)
+            return
+        paused_at = self._paused_at.pop(client, None)
+        if paused_at is not None and (share := self._clients.get(client)):
+            share.progressed_at += now - max(paused_at, share.progressed_at)
+            self._clients.move_to_end(client)
+
+    def add(self, count: int, client: Hashable = None) -> None:
         """Adjust the total for a client that cannot be disconnected."""
         self.total += count
-        if count < 0:
-            if self._excess:
-                self._excess = min(self._excess, max(self.total - self.room.budget, 0))
-            self.room.on_freed()
+        self.room.on_backlog(client, count)
+        if count < 0 and self._excess:
+            self._excess = min(self._excess, self._beyond_granted(0))
 
     def allowance(self, client: BaseLink) -> int:
         """Return the most that a client can hold without triggering invariant 3."""
@@ -140,12 +153,14 @@ class Backlog:
         if size <= SMALL_MESSAGE_BYTES:  # The data has changed while the call waited.
             claim.release()
             return True
-        is_granted = self.room.maybe_grant(claim, size)
-        if is_granted:
-            self._excess += min(size, max(self.total + size - self.room.budget, 0))
-            claim.overdraft = 0  # It is in use now, so it must not be given back.
-        claim.release()
-        return is_granted or self.has_room(size)
+        had_room = claim.size > 0
+        if self.room.maybe_use(claim, size):
+            excess = self._excess + min(size, self._beyond_granted(size))
+            self._excess = min(excess, self.room.capacity - self._granted_bytes_max)
+            return True
+        # A write has taken effect by now, and its claim was only an estimate.
+        is_bearable = had_room and self.total + size <= 2 * self._bytes_max
+        return is_bearable or self.has_room(size)
 
     def has_room(self, size: int = 0) -> bool:
         """Return True if ``size`` more bytes fit; may disconnect slow clients."""
@@ -155,27 +170,43 @@ class Backlog:
         # A lone response may be of any size; otherwise it could never be sent.
         return self.total <= 0 or self._fits(size)
 
-    def evict_slow_clients(self) -> None:
-        """Make room for calls that wait, if slow clients hold over half of the limit."""
-        cutoff = self._time() - STALL_S
-        shares = self._clients.items()
-        slow = dict(takewhile(lambda item: item[1].progressed_at <= cutoff, shares))
-        if sum(share.held for share in slow.values()) > self._bytes_max // 2:
-            for client in slow:
+    def can_disconnect(self, client: Hashable) -> bool:
+        return client in self._clients
+
+    def evict_slow_clients(self, blocker: Hashable = None) -> None:
+        """Make room for calls that wait, if slow clients hold over half of the limit.
+
+        The ``blocker`` is disconnected if it is slow, however little it holds.
+        """
+        slow = [client for client in self._clients if self._is_slow(client)]
+        held = sum(self._clients[client].held for client in slow)
+        for client in slow:
+            if held > self._bytes_max // 2 or client is blocker:
                 self._disconnect(client)
 
+    def _is_slow(self, client: BaseLink) -> bool:
+        until = self._paused_at.get(client, self._time())
+        return self._clients[client].progressed_at <= until - STALL_S
+
+    def _counted(self, size: int) -> int:
+        """Return the total that the limits apply to, with ``size`` more bytes."""
+        return self.total + size - self.room.overflow_bytes
+
+    def _beyond_granted(self, size: int) -> int:
+        return max(self._counted(size) - self._granted_bytes_max, 0)
+
     def _fits(self, size: int) -> bool:
-        return self.total + size <= self._bytes_max + self._excess
+        return self._counted(size) <= self._bytes_max + self._excess
 
     def _evict(self, size: int) -> None:
         """Disconnect clients according to invariants 1 and 3."""
-        cutoff = self._time() - STALL_S
         # A single client may have a response of any size.
         keep = 0 if size else 1
         while len(self._clients) > keep and not self._fits(size):
-            client, share = next(iter(self._clients.items()))
-            is_over_twice = self.total > 2 * self._bytes_max + self._excess
-            if share.progressed_at > cutoff and not is_over_twice:
+            is_over_twice = self._counted(0) > 2 * self._bytes_max + self._excess
+            being_read = (c for c in self._clients if c not in self._paused_at)
+            client = next(being_read, None) or next(iter(self._clients))
+            if not is_over_twice and not self._is_slow(client):
                 return
             self._disconnect(client)
 

@@ -76,13 +76,14 @@ class TcpCall(Call):
         """Cancel the call, and send ``error`` to the client if given."""
 
     def _make_claim(self) -> Claim:
-        return Claim(self._link.server.backlog.room, self._link)
+        link = self._link
+        return Claim(link.server.backlog.room, link, link.requests, self.size)
 
     def _unregister(self) -> None:
         self.done = True
         link = self._link
         if self.size:
-            link.requests.add(-self.size)
+            link.requests.complete(self.size, link.maybe_resume_reading)
         if link.calls.pop(self.id, None) and not link.calls:
             wake(link.idle)
         if self._timer is not None:
@@ -98,7 +99,17 @@ class UnaryCall(TcpCall):
         if self.done:
             return False
         self._claim = self._claim or self._make_claim()
-        return self._claim.request(size, on_room)
+        if self._claim.request(size, on_room):
+            return True
+        self._link.maybe_resume_reading()
+        return False
+
+    def count_request(self, size: int) -> None:
+        """Count the request toward the memory limit, until the call is done."""
+        self.size = size
+        self._link.requests.add(size)
+        if self._claim is not None:
+            self._claim.count_request(size)
 
     def reply(self, message: bytes) -> None:
         if self.done:

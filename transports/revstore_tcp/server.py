@@ -122,6 +122,7 @@ class ServerLink(Link):
     def on_disconnect(self, reason: str) -> None:
         self.server.links.discard(self)
         self.server.backlog.set(self, 0)
+        self.server.backlog.set_paused(self, False)
         self.server.partial_requests.set(self, 0)
         for call in tuple(self.calls.values()):
             call.cancel()
@@ -144,9 +145,22 @@ class ServerLink(Link):
             self.server.partial_requests.set(self, reserved)
         if self._input_paused or self.closing:
             return
-        if output_bytes > OUTPUT_BYTES_MAX or self.requests.should_pause():
+        requests = self.requests
+        # Requests need no credit, so the only way to pace them is not to read.
+        is_full = requests.count and (requests.should_pause() or requests.is_paced)
+        if output_bytes > OUTPUT_BYTES_MAX or is_full:
             self._input_paused = True
             self.transport.pause_reading()
+            # If the socket is full, it is the client that does not read.
+            self.server.backlog.set_paused(self, not self._paused)
+
+    def pause_writing(self) -> None:
+        super().pause_writing()
+        self.server.backlog.set_paused(self, False)
+
+    def resume_writing(self) -> None:
+        self.server.backlog.set_paused(self, self._input_paused and not self.closing)
+        super().resume_writing()
 
     def update_backlog(self) -> None:
         held = self.output_bytes() + self._exempt_bytes + self.queued_bytes
@@ -162,7 +176,10 @@ class ServerLink(Link):
             self.update_backlog()
         if self.flushed is not None and not self.sources:
             wake(self.flushed)
-        if not self._input_paused or self._resume_scheduled:
+        self.maybe_resume_reading()
+
+    def maybe_resume_reading(self) -> None:
+        if not self._input_paused or self._resume_scheduled or self.requests.is_paced:
             return
         if self.output_bytes() <= OUTPUT_BYTES_MAX // 2 and self.requests.can_resume():
             self._resume_scheduled = True
@@ -173,6 +190,7 @@ class ServerLink(Link):
         if self.closing:
             return
         self._input_paused = False
+        self.server.backlog.set_paused(self, False)
         self._process(())
         self.check_limits()
         if not self._input_paused and not self.closing:
@@ -267,8 +285,7 @@ class ServerLink(Link):
                 return None
             self.calls[stream] = call
             if len(message) > UNTRACKED_BYTES_MAX:
-                call.size = len(message)
-                self.requests.add(call.size)
+                call.count_request(len(message))
         else:
             call = self.calls[stream] = TcpStream(self, stream, metadata)
             call.open(method)
