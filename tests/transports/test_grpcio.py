@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import sys
 import time
+from functools import partial
+from itertools import permutations
 from unittest.mock import Mock, patch
 
 import grpc
@@ -12,13 +14,14 @@ import pytest
 
 from revstore.errors import ApiError, Code, PluginError
 from revstore.hookspecs import NoOptions
-from revstore.interfaces.transport import ServeOptions
-from revstore_grpcio.calls import GrpcioStream
+from revstore.interfaces.transport import ServeOptions, Stream
+from revstore_grpcio.calls import GrpcioStream, UnaryCall
 from revstore_grpcio.client import GrpcioClient, _api_error
 from revstore_grpcio.plugin import make
 from revstore_grpcio.transport import _bind_target, _channel_options
 from revstore_net.addresses import parse_listen_url
 from revstore_net.unread_responses import (
+    SMALL_MESSAGE_BYTES,
     STREAM_QUEUE_BYTES_FLOOR,
     STREAM_QUEUE_BYTES_MAX,
     STREAMS_BYTES_MAX,
@@ -96,6 +99,12 @@ class SlowContext:
     def __init__(self) -> None:
         self.permits = asyncio.Semaphore(0)
 
+    def peer(self) -> str:
+        return "ipv4:127.0.0.1:1"
+
+    def invocation_metadata(self) -> None:
+        return None
+
     async def write(self, _message: bytes) -> None:
         await self.permits.acquire()
 
@@ -156,3 +165,46 @@ async def test_closed_stream_releases_backlog() -> None:
         await writer
     stream.send(MESSAGE)
     assert backlog.total == 0
+
+
+@pytest.mark.parametrize("is_stream", [False, True])
+@pytest.mark.parametrize("is_cancelled", [False, True])
+async def test_ended_call_leaves_its_context_alone(is_stream, is_cancelled):
+    """A service may use a call in any way after grpcio has freed its context.
+
+    Regression: reporting a cancelled list asked for its peer, and crashed the server.
+    """
+    large = bytes(SMALL_MESSAGE_BYTES + 1)
+    uses = {
+        "peer": (),
+        "metadata": (),
+        "cancelled": (),
+        "reply": (large,),
+        "fail": (ApiError(Code.UNKNOWN, "late"),),
+        "claim_room": (len(large), Mock()),
+    }
+    if is_stream:
+        uses |= {"send": (large,), "writable": (), "finish": ()}
+        assert set(uses) == {name for name in dir(Stream) if name[0] != "_"}
+    for order in permutations(uses, 2):
+        context = Mock(write=SlowContext().write)
+        context.peer.return_value = "client"
+        context.invocation_metadata.return_value = [("token", "t")]
+        backlog = Backlog(time.monotonic)
+        if is_stream:
+            call = GrpcioStream(context, backlog)
+            task, complete = asyncio.create_task(call.write_loop()), call.finish
+        else:
+            call = UnaryCall(context, "", backlog)
+            task, complete = (
+                asyncio.create_task(call.result()),
+                partial(call.reply, b""),
+            )
+        await asyncio.sleep(0)
+        (task.cancel if is_cancelled else complete)()
+        await asyncio.wait([task])
+        context.reset_mock()
+        for name in order:
+            getattr(call, name)(*uses[name])
+        assert (call.peer(), call.metadata()) == ("client", {"token": "t"})
+        assert not context.mock_calls, order

@@ -9,6 +9,8 @@ Invariants:
    reading the responses cannot exhaust memory.
 4. That limit drops when the server's total backlog is high, so many stalled streams can
    neither exhaust memory nor starve the rest.
+5. A context is used only while grpcio's coroutine for its call runs. Afterward, grpcio
+   has freed the call, and using the context can crash the process.
 """
 
 from __future__ import annotations
@@ -51,29 +53,30 @@ async def abort(context: Context, error: ApiError) -> NoReturn:
 
 
 class _ContextCall(Call):
-    _context: Context
-    _client_name: str
-    _metadata: dict[str, str] | None = None
+    def __init__(self, context: Context, client_name: str) -> None:
+        super().__init__()
+        self._context = context
+        # Services may ask for these after the call has ended (invariant 5).
+        self._peer = str(context.peer())
+        self._metadata: dict[str, str] = {}
+        for key, value in context.invocation_metadata() or ():
+            if isinstance(value, str):
+                self._metadata.setdefault(key, value)
+        if client_name:
+            self._metadata[CLIENT_NAME_KEY] = client_name
 
     def metadata(self) -> Mapping[str, str]:
-        if self._metadata is None:
-            self._metadata = {}
-            for key, value in self._context.invocation_metadata() or ():
-                if isinstance(value, str):
-                    self._metadata.setdefault(key, value)
-            if self._client_name:
-                self._metadata[CLIENT_NAME_KEY] = self._client_name
         return self._metadata
 
     def peer(self) -> str:
-        return str(self._context.peer())
+        return self._peer
 
 
 class UnaryCall(_ContextCall):
     """A call with a single response."""
 
     def __init__(self, context: Context, client_name: str, backlog: Backlog) -> None:
-        self._context, self._client_name = context, client_name
+        super().__init__(context, client_name)
         self._backlog = backlog
         self._claim: Claim | None = None
         self._waiter: asyncio.Future[None] | None = None
@@ -124,8 +127,7 @@ class GrpcioStream(_ContextCall, ServerStream):
     def __init__(
         self, context: Context, backlog: Backlog, client_name: str = ""
     ) -> None:
-        super().__init__()
-        self._context, self._client_name = context, client_name
+        super().__init__(context, client_name)
         self._backlog = backlog
         self._queue: deque[bytes] = deque()
         self._queued_bytes = 0
