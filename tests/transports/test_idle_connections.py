@@ -23,7 +23,7 @@ from revstore_http2.limits import Limits
 from revstore_net.idle_connections import SilentConnection, idle_connections
 from tests.support.tls.authority import Authority
 from tests.transports.support import LocalServer, exchange, open_socket
-from tests.transports.virtual import Pipe
+from tests.transports.virtual import ReadPipe
 
 REQUEST = b"POST / HTTP/1.1\r\nhost: t\r\ncontent-length: 2\r\n\r\nhi"
 LARGE_BYTES = 40_000_000
@@ -40,19 +40,6 @@ def make_routes(parked: list[HttpCall]) -> HttpRoutes:
     http.register("/large", lambda call: call.respond(200, {}, bytes(LARGE_BYTES)))
     http.register("/park", parked.append)
     return http
-
-
-class ReadPipe(Pipe):
-    """A connection whose client reads everything at once."""
-
-    def get_write_buffer_size(self) -> int:
-        return 0
-
-    def set_protocol(self, protocol: Any) -> None:
-        self._protocol = protocol
-
-    def receive(self, data: bytes) -> None:
-        self._protocol.data_received(data)
 
 
 def connect() -> ReadPipe:

@@ -82,6 +82,19 @@ class Pipe(asyncio.Transport):
     abort = close
 
 
+class ReadPipe(Pipe):
+    """A connection whose client reads everything at once."""
+
+    def get_write_buffer_size(self) -> int:
+        return 0
+
+    def set_protocol(self, protocol: Any) -> None:
+        self._protocol = protocol
+
+    def receive(self, data: bytes) -> None:
+        self._protocol.data_received(data)
+
+
 def attach(link: asyncio.Protocol, data: bytes) -> Pipe:
     """Connect ``link`` to a remote side that sends ``data`` and then goes silent."""
     pipe = Pipe(link)

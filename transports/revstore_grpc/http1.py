@@ -114,7 +114,6 @@ class Http1(Responder):
         self._cancel_timer()
         if self._busy:
             super().cancel()
-        self._cancel_request = None
 
     def _serve_soon(self) -> None:
         if not self._is_scheduled:
@@ -169,6 +168,9 @@ class Http1(Responder):
         try:
             return self._parser.next_event()
         except h11.RemoteProtocolError as error:
+            # h11 raises it from a frame that refers to it. That cycle would keep this
+            # connection, and its input, in memory.
+            error.__traceback__ = None
             status = error.error_status_hint
             if self._head is not None:
                 raise HttpStatusError(400, _BAD_CHUNK) from error

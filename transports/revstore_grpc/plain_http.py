@@ -35,6 +35,8 @@ class Responder(HttpReply):
         self._loop = link.loop
         self._body: HttpBody | None = None
         self._cancel_request: GiveUp | None = None
+        """Set only while a response is awaited, as it keeps the request in memory."""
+        self._is_awaiting = False
         self._claim: Claim | None = None
         self._pump_scheduled = False
         self.paused = False
@@ -55,13 +57,16 @@ class Responder(HttpReply):
         secure = self._link.transport.get_extra_info("sslcontext") is not None
         method, target, headers, body = request
         headers = {**headers, ":peer": self._link.peer_name}
-        self._cancel_request = handler.serve(
-            method, target, headers, body, self, secure=secure
-        )
+        self._is_awaiting = True
+        give_up = handler.serve(method, target, headers, body, self, secure=secure)
+        if self._is_awaiting:
+            self._cancel_request = give_up
 
     def __call__(
         self, status: int, headers: Mapping[str, str], body: bytes | HttpBody
     ) -> None:
+        self._is_awaiting = False
+        self._cancel_request = None
         claim, self._claim = self._claim, None
         if claim is not None:
             size = 0 if isinstance(body, HttpBody) else len(body)
@@ -85,10 +90,11 @@ class Responder(HttpReply):
         if self._claim is not None:
             self._claim.release()
         body, self._body = self._body, None
+        give_up, self._cancel_request = self._cancel_request, None
         if body is not None:
             body.close()
-        elif self._cancel_request is not None:
-            self._cancel_request()
+        elif give_up is not None:
+            give_up()
 
     def _stream(self, body: HttpBody) -> None:
         self._body = body
@@ -132,7 +138,7 @@ class Http2Upload(HttpUpload):
         self._id = event.stream_id
         self.buffer = event.buffer
         self.is_complete = False
-        self.wake: Callable[[], None] = lambda: None
+        self.wake: Callable[[], None] | None = None
 
     def start(self, wake: Callable[[], None]) -> None:
         self.wake = wake
@@ -163,11 +169,18 @@ class Http2Response(Responder):
     def on_upload(self, is_complete: bool) -> None:
         assert self.upload is not None
         self.upload.is_complete = is_complete
-        self.upload.wake()
+        if self.upload.wake is not None:
+            self.upload.wake()
 
     def cancel(self) -> None:
-        if self._link.responses.pop(self._id, None):
+        if self._maybe_end():
             super().cancel()
+
+    def _maybe_end(self) -> bool:
+        """Stop receiving events. Return False if the response had already ended."""
+        if self.upload is not None:
+            self.upload.wake = None  # Break the reference cycle with its reader.
+        return self._link.responses.pop(self._id, None) is not None
 
     def _on_accepted(self) -> None:
         self._link.connection.exempt(self._id)
@@ -177,7 +190,7 @@ class Http2Response(Responder):
     ) -> None:
         link = self._link
         if not isinstance(body, HttpBody):
-            if link.responses.pop(self._id, None):
+            if self._maybe_end():
                 link.connection.respond(self._id, status, headers.items(), body)
                 link.on_backlog(link.connection.queued_bytes)
         elif self._id in link.responses:
@@ -195,7 +208,6 @@ class Http2Response(Responder):
             if queued < 0:
                 self.cancel()
                 break
-        if is_end and self._id in link.responses:
-            del link.responses[self._id]
+        if is_end and self._maybe_end():
             link.connection.end_body(self._id)
         link.schedule_flush()

@@ -65,11 +65,11 @@ class LeaderStream(Stream, StreamHandler):
         return self._stream.peer()
 
     def reply(self, message: bytes) -> None:
-        self._registry.discard(self)
+        self.release()
         self._stream.reply(message)
 
     def fail(self, error: ApiError) -> None:
-        self._registry.discard(self)
+        self.release()
         self._stream.fail(error)
 
     def cancelled(self) -> bool:
@@ -85,13 +85,20 @@ class LeaderStream(Stream, StreamHandler):
         return self._stream.writable()
 
     def finish(self) -> None:
-        self._registry.discard(self)
+        self.release()
         self._stream.finish()
+
+    def release(self) -> StreamHandler:
+        """Leave the registry. Return the handler, whose reference cycle this breaks."""
+        self._registry.discard(self)
+        handler, self.handler = self.handler, StreamHandler()
+        return handler
 
     def leader_lost(self) -> None:
         if self in self._registry:
-            self.fail(errors.NO_LEADER)
-            self.handler.on_cancel()
+            handler = self.release()
+            self._stream.fail(errors.NO_LEADER)
+            handler.on_cancel()
 
     def on_message(self, message: bytes) -> None:
         if self in self._registry:
@@ -103,8 +110,7 @@ class LeaderStream(Stream, StreamHandler):
 
     def on_cancel(self) -> None:
         if self in self._registry:
-            self._registry.discard(self)
-            self.handler.on_cancel()
+            self.release().on_cancel()
 
     def on_writable(self) -> None:
         if self in self._registry:
@@ -263,10 +269,12 @@ def _guard_stream(
             return open_stream(stream)
         proxy = LeaderStream(stream, registry)
         try:
-            proxy.handler = open_stream(proxy)
+            handler = open_stream(proxy)
         except BaseException:
-            registry.discard(proxy)
+            proxy.release()
             raise
+        if proxy in registry:
+            proxy.handler = handler
         return proxy
 
     return guarded

@@ -19,6 +19,7 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from google.protobuf.message import Message
+from msgspec.structs import replace
 
 from revstore.api.gateway_conversions import Conversions, size_class
 from revstore.api.gateway_requests import (
@@ -149,7 +150,8 @@ class Exchange:
     def __init__(self, gateway: Gateway, rule: Rule, call: HttpCall) -> None:
         self._gateway = gateway
         self._rule = rule
-        self._call = call
+        # A watch can stay open for days, and does not need its body for that long.
+        self._call = replace(call, body=b"")
         self._rpc: DirectCall | DirectStream | None = None
         self._counts = CallCounts()
         """The method's counters; used for unary calls only."""

@@ -59,7 +59,8 @@ class StreamBody(HttpBody):
 
     def start(self, wake: Callable[[], None]) -> None:
         self._wake = wake
-        self._stream.on_event = self._notify
+        if not self._stream.closed:  # Only closing would break this reference cycle.
+            self._stream.on_event = self._notify
 
     def take(self) -> bytes | None:
         if not (self._lines or self._converting or self._closed):

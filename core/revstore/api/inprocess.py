@@ -2,6 +2,9 @@
 
 Everything runs on the caller's thread, so an immediate response is available as soon as
 ``invoke`` returns. Transport contract clauses T-01 to T-05 apply.
+
+A call drops its callbacks when it ends. They usually refer back to it, and the cycle
+would keep its messages in memory until the garbage collector runs, which is rare.
 """
 
 from __future__ import annotations
@@ -29,6 +32,8 @@ from revstore.interfaces.transport_tools import (
 _log = logging.getLogger(__name__)
 
 NO_METADATA: Mapping[str, str] = MappingProxyType({})
+
+NO_HANDLER = StreamHandler()
 
 QUEUE_MESSAGES_MAX = 64
 """By default, a stream stops being writable once this many messages are unread."""
@@ -63,7 +68,7 @@ class DirectCall(_InProcessCall):
     """Set if the response goes on to a remote client."""
 
     def claim_room(self, size: int, on_room: OnRoom) -> bool:
-        if self._cancelled:
+        if self.outcome is not None or self._cancelled:
             return False
         return self.claim_remote_room is None or self.claim_remote_room(size, on_room)
 
@@ -76,6 +81,7 @@ class DirectCall(_InProcessCall):
     def cancel(self) -> None:
         """Cancel the call; any later response is dropped."""
         self._cancelled = True
+        self.on_done = self.claim_remote_room = None
 
     def result(self) -> bytes:
         """Return the response, or raise the call's ``ApiError``."""
@@ -89,8 +95,10 @@ class DirectCall(_InProcessCall):
         if self.outcome is not None or self._cancelled:
             return
         self.outcome = outcome
-        if self.on_done is not None:
-            self.on_done(self)
+        on_done = self.on_done
+        self.on_done = self.claim_remote_room = None
+        if on_done is not None:
+            on_done(self)
 
 
 @dataclass(eq=False, slots=True)
@@ -98,7 +106,7 @@ class DirectStream(_InProcessCall, Stream):
     """Both ends of a streaming call."""
 
     queue_messages_max: int = QUEUE_MESSAGES_MAX
-    handler: StreamHandler = field(default_factory=StreamHandler)
+    handler: StreamHandler = NO_HANDLER
     queue: deque[bytes] = field(default_factory=deque)
     closed: bool = False
     """True once either side has closed the stream. Queued messages remain readable."""
@@ -151,13 +159,14 @@ class DirectStream(_InProcessCall, Stream):
         self._cancelled = True
         self.closed = True
         self._guard(self.handler.on_cancel)
-        self._notify()
+        self._notify_closed()
 
     def abort(self, error: ApiError) -> None:
         """Like ``cancel``, but the stream ends with an error."""
         if not self.closed:
+            handler = self.handler
             self.fail(error)
-            self._guard(self.handler.on_cancel)
+            self._guard(handler.on_cancel)
 
     def take(self) -> bytes | None:
         """Return the next response, if any, and unblock the service if possible."""
@@ -186,7 +195,12 @@ class DirectStream(_InProcessCall, Stream):
             return
         self.closed = True
         self.error = error
+        self._notify_closed()
+
+    def _notify_closed(self) -> None:
+        self.handler = NO_HANDLER
         self._notify()
+        self.on_event = None
 
     def _notify(self) -> None:
         if self.on_event is not None:
@@ -236,8 +250,11 @@ def open_stream(
         stream.fail(unimplemented(services_of(table), path))
         return stream
     try:
-        stream.handler = method.stream(stream)
+        handler = method.stream(stream)
     except Exception:
         _log.exception("unhandled exception while opening a stream for %s", path)
         stream.fail(INTERNAL_ERROR)
+    else:
+        if not stream.closed:
+            stream.handler = handler
     return stream
