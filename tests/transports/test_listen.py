@@ -111,6 +111,7 @@ def test_connections_cannot_use_reserved_descriptors(
 
 def test_reserve_with_low_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     """At most half of the descriptors are reserved, and peers get a higher limit."""
+    monkeypatch.setattr(open_file_limit, "_shares", 1)
     monkeypatch.setattr(open_file_limit, "_limit", lambda: 256)
     assert open_file_limit.ceiling() == 128
     monkeypatch.setattr(open_file_limit, "_limit", lambda: 1024)

@@ -14,6 +14,7 @@ CAPABILITIES = TransportCapabilities(
     http=True,
     channel_schemes=("http", "https", "unix", "unixs"),
     groups_calls=True,
+    checks_descriptors=True,
 )
 
 

@@ -220,10 +220,13 @@ def _status_code(context: Context) -> int:
 
 def _channel_options(options: ServeOptions) -> list[tuple[str, int]]:
     receive_max = options.request_bytes_max * RECEIVE_LIMIT_FACTOR
+    # grpcio applies this limit to each address separately.
+    addresses = max(len(options.urls), 1)
+    connections_max = max(open_file_limit.available() // addresses, 1)
     arguments = [
         ("grpc.max_receive_message_length", receive_max),
         ("grpc.max_send_message_length", -1),
-        ("grpc.max_allowed_incoming_connections", open_file_limit.available()),
+        ("grpc.max_allowed_incoming_connections", connections_max),
         # Otherwise two members could listen on the same port and share its clients.
         ("grpc.so_reuseport", 0),
         ("grpc.keepalive_time_ms", int(options.keepalive_interval_s * 1000)),

@@ -13,6 +13,7 @@ CAPABILITIES = TransportCapabilities(
     tls=True,
     channel_schemes=("tcp", "tcps"),
     groups_calls=True,
+    checks_descriptors=True,
 )
 
 

@@ -3,6 +3,9 @@
 The server stops if the WAL cannot open its next segment, so connections must not use up
 every descriptor. A new socket always gets the lowest free number; if that is at or
 above ``ceiling``, all lower ones are taken and the connection is rejected.
+
+A library with its own accept loop only counts its own connections, and cannot make
+others close theirs. It therefore needs a share of the descriptors; see ``divide``.
 """
 
 from __future__ import annotations
@@ -20,6 +23,8 @@ _LIMIT_MAX = 1 << 20
 """The highest limit we set. Some systems allow a billion, far more than we need."""
 _DARWIN_LIMIT_MAX = 10_240
 """Maximum on macOS if the hard limit is "unlimited"."""
+
+_shares = 1
 
 
 def raise_limit() -> int:
@@ -39,13 +44,26 @@ def raise_limit() -> int:
     return _limit()
 
 
+def divide(shares: int) -> None:
+    """Limit each listener for clients that starts later to one of several equal shares.
+
+    Listeners that compare descriptors with ``ceiling`` need only one between them.
+    """
+    global _shares
+    _shares = shares
+
+
 def ceiling(reserved: int = RESERVED) -> int:
     """Return the first descriptor number that connections may not use.
 
     If the limit is low, at most half of it is reserved.
     """
     limit = _limit()
-    return limit - min(reserved, limit // 2) if limit else sys.maxsize
+    if not limit:
+        return sys.maxsize
+    unreserved = limit - min(reserved, limit // 2)
+    # The ceiling for peers must stay above all the clients' shares together.
+    return unreserved if reserved < RESERVED else unreserved // _shares
 
 
 def available(reserved: int = RESERVED) -> int:

@@ -321,6 +321,12 @@ class TransportCapabilities(msgspec.Struct, frozen=True):
     on the loop, which is cheaper than switching threads. Otherwise, under load, the
     member waits briefly for a batch to build up.
     """
+    checks_descriptors: bool = False
+    """True if a new client's descriptor must be below ``open_file_limit.ceiling()``.
+
+    Otherwise the transport gets a share of the descriptors, and should accept at most
+    ``open_file_limit.available()`` connections.
+    """
 
 
 class TlsLimits(msgspec.Struct, frozen=True):

@@ -9,7 +9,7 @@ import msgspec
 
 from revstore.api.http import ANY_HOST, UPLOAD_PATHS, HttpCall, HttpFunction, HttpRoutes
 from revstore.api.http_health import add_probes, add_version
-from revstore.common import logs
+from revstore.common import logs, open_file_limit
 from revstore.config.flags import MAX_UINT32, ServerConfig
 from revstore.config.load import LoadedConfig
 from revstore.errors import ConfigError, PluginError
@@ -95,7 +95,14 @@ def make_listeners(loaded: LoadedConfig, plugins: PluginManager) -> list[Listene
             "/health and other probes are not served; set listen-metrics-urls",
             transport=config.transport,
         )
+    open_file_limit.divide(_descriptor_shares(listeners))
     return listeners
+
+
+def _descriptor_shares(listeners: Sequence[Listener]) -> int:
+    """Count one share for all listeners that check descriptors, and one per other."""
+    checks = [each.transport.capabilities.checks_descriptors for each in listeners]
+    return max(any(checks) + checks.count(False), 1)
 
 
 def _transport_for(scheme: str, chosen: str, plugins: PluginManager) -> str:
