@@ -12,9 +12,11 @@ from contextlib import asynccontextmanager
 import hpack
 import pytest
 
+from revstore.errors import STOPPED
 from revstore.interfaces.transport import Call
 from revstore_conformance.transport.server import expect_failure, unary, until
 from revstore_http2.codes import INITIAL_WINDOW, PREFACE, WINDOW_MAX, FrameType, Setting
+from revstore_net.response_room import Claim
 from revstore_net.unread_responses import TOO_SLOW, Backlog
 from revstore_tcp import framing
 from tests.support.http2.wire import (
@@ -91,10 +93,12 @@ async def test_unread_responses(ca: Authority, kind: str, tls: bool) -> None:
 async def test_claimed_responses_wait_their_turn(kind: str) -> None:
     """A fast reader gets ten times the limit, with every transport."""
     size = 500_000
+    totals = []
 
     def serve(call: Call, _: object) -> None:
         if call.claim_room(size, lambda error: serve(call, error)):
             call.reply(bytes(size))
+            totals.append(backlog.total)
 
     async with LocalServer(kind, unary("/t.S/List", serve)) as server:
         backlog = server.impl.backlog = Backlog(time.monotonic, 2 * size)
@@ -103,6 +107,24 @@ async def test_claimed_responses_wait_their_turn(kind: str) -> None:
         assert set(map(len, await asyncio.gather(*calls))) == {size}
         await until(lambda: backlog.total == 0, "an empty backlog")
         assert backlog.room.claimed == 0
+        assert max(totals) <= backlog.room.capacity + size
+
+
+@all_servers
+async def test_waiting_calls_end_with_the_server(kind: str) -> None:
+    """They fail at once, instead of using up the grace period."""
+
+    def serve(call: Call, _: object) -> None:
+        assert not call.claim_room(100_000, call.fail)
+
+    async with LocalServer(kind, unary("/t.S/List", serve)) as server:
+        room = server.impl.backlog.room
+        server.impl.backlog.add(room.capacity)
+        assert Claim(room, "other").request(100_000, print)
+        call = asyncio.ensure_future(server.channel().unary("/t.S/List", b""))
+        await until(lambda: room.waiting == 1, "a waiting call")
+        await server.impl.drain(5)
+        assert await asyncio.gather(call, return_exceptions=True) == [STOPPED]
 
 
 async def test_unread_responses_with_grpcio() -> None:

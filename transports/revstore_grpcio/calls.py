@@ -90,8 +90,9 @@ class UnaryCall(_ContextCall):
             if not backlog.maybe_accept(size, self._claim):
                 self.fail(TOO_SLOW)
                 return
-            backlog.add(size)
-            self._context.add_done_callback(lambda _: backlog.add(-size))
+            peer = self.peer()
+            backlog.add(size, peer)
+            self._context.add_done_callback(lambda _: backlog.add(-size, peer))
         self._result = message
         wake(self._waiter)
 
@@ -200,7 +201,7 @@ class GrpcioStream(_ContextCall, ServerStream):
 
     def _add_queued(self, size: int) -> None:
         self._queued_bytes += size
-        self._backlog.add(size)
+        self._backlog.add(size, self.peer())
 
     def _on_sent(self, size: int) -> None:
         self._add_queued(-size)

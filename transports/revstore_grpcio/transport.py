@@ -90,6 +90,7 @@ class GrpcioServer(ClientServer, grpc.GenericRpcHandler):
         return self._urls
 
     async def drain(self, grace_s: float) -> None:
+        self.backlog.room.drain()
         stop = asyncio.create_task(self._server.stop(grace_s))
         # Streams could run forever, so only unary calls get the grace period. Yield
         # first so that the server is already rejecting new streams.
