@@ -1,6 +1,8 @@
-"""Entry points for the "tcp" transport. Client and peer code is imported lazily."""
+"""Entry points for the "tcp" transport. Each role's code is imported lazily."""
 
 from __future__ import annotations
+
+from typing import TYPE_CHECKING
 
 from revstore.interfaces.channel import BlockingLink, Channel, ChannelOptions
 from revstore.interfaces.peers import (
@@ -13,7 +15,9 @@ from revstore.interfaces.peers import (
 from revstore.interfaces.transport import ServeOptions, ServiceTable
 from revstore_tcp.link import parse_tcp_url
 from revstore_tcp.plugin import CAPABILITIES
-from revstore_tcp.server import TcpServer
+
+if TYPE_CHECKING:
+    from revstore_tcp.server import TcpServer
 
 
 class TcpTransport(PeerTransport):
@@ -24,6 +28,8 @@ class TcpTransport(PeerTransport):
     async def serve_clients(
         self, table: ServiceTable, options: ServeOptions
     ) -> TcpServer:
+        from revstore_tcp.server import TcpServer
+
         return await TcpServer(table, options).listen(options, parse_tcp_url)
 
     def open_channel(self, url: str, options: ChannelOptions) -> Channel:
