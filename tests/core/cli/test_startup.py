@@ -11,7 +11,7 @@ from tests.support.server import start_server
 ON_FIRST_USE = {
     "/version": ("h11", "revstore_grpc.http1"),
     "/metrics": ("prometheus_client", "revstore.server.metrics"),
-    "/v3/maintenance/status": ("revstore.api.gateway", "google.protobuf.json_format"),
+    "/v3/maintenance/status": ("revstore.api.gateway", "revstore.api.json_messages"),
 }
 PACKAGES = {
     *("bcrypt", "click", "google", "google_crc32c", "lmdb", "msgspec", "pluggy"),
