@@ -84,7 +84,7 @@ class UnaryCall(msgspec.Struct, Call, eq=False, metaclass=_AbstractStructMeta):
         if self.size:
             link.release_request(self.size)
         link.connection.reply_all((self.id,), (message,))
-        if is_large:
+        if is_large and link.connection.queued_bytes:
             link.on_backlog(link.connection.queued_bytes)
         if not link.flush_scheduled:
             link.server.schedule_replies(link)
@@ -113,9 +113,8 @@ class UnaryCall(msgspec.Struct, Call, eq=False, metaclass=_AbstractStructMeta):
         connection = self.link.connection
         if not self.link.server.backlog.maybe_accept(size, self._claim):
             return False
-        # An exempt response needs a ``Stream``, and so cannot take the fast path.
         if size > COPIED_BYTES_MAX or connection.queued_bytes:
-            connection.exempt(self.id)
+            connection.exempt_reply(self.id, size)
         return True
 
     def fail(self, error: ApiError) -> None:

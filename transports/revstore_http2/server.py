@@ -135,6 +135,20 @@ class ServerConnection(Connection):
         if stream is not None and not stream.head_sent:
             stream.is_exempt = True
 
+    def exempt_reply(self, stream_id: int, length: int) -> None:
+        """Like ``exempt``, before ``reply`` with a message of this length.
+
+        An exempt response needs a ``Stream``, and so cannot take the fast path. One
+        that can leave at once is never queued, so it only uses up the output's budget.
+        """
+        sender = self._sender
+        size = length + MESSAGE_PREFIX_BYTES
+        size_max = min(sender.fast_bytes_max, sender.window, sender.budget)
+        if size <= size_max and self._streams.open.get(stream_id) is None:
+            sender.budget -= size
+        else:
+            self.exempt(stream_id)
+
     def take_body(self, stream_id: int, buffer: bytearray, count: int) -> bytes:
         """Remove and return the first bytes of an upload's buffer."""
         taken = bytes(buffer[:count])

@@ -170,20 +170,20 @@ class Reader:
         response: Response | ApiError,
         started_at: float,
     ) -> None:
-        if isinstance(response, bytes) and len(response) <= SMALL_RESPONSE_BYTES:
-            self._durations.succeeded.observe(perf_counter() - started_at)
-            call.reply(response)
+        if isinstance(response, bytes):
+            if len(response) <= SMALL_RESPONSE_BYTES or call.claim_room(
+                len(response), partial(self._serve_again, call, request, info)
+            ):
+                self._durations.succeeded.observe(perf_counter() - started_at)
+                reply_parts(call, [response])
         elif isinstance(response, ApiError):
             self._durations.failed.observe(perf_counter() - started_at)
             call.fail(response)
         else:
             on_room = partial(self._serve_again, call, request, info)
             done = partial(self._finish, call, on_room, started_at)
-            if isinstance(response, bytes):
-                done(response)
-            else:
-                steps = while_room(call, response.steps, response.size, on_room)
-                self.replica.long_reads.run(steps, done, call.cancelled)
+            steps = while_room(call, response.steps, response.size, on_room)
+            self.replica.long_reads.run(steps, done, call.cancelled)
 
     def _finish(
         self,
