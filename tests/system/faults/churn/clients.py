@@ -209,7 +209,8 @@ class Client:
         assert response.created, response
         cancel = rpc.WatchCancelRequest(watch_id=response.watch_id)
         await stream.send(rpc.WatchRequest(cancel_request=cancel).SerializeToString())
-        while not response.canceled:  # A compaction may cancel it first.
+        # A compaction may cancel it first. The request is answered all the same.
+        while not response.canceled or response.compact_revision:
             response = await receive_watch(stream)
 
     async def _renew(self, lease_id: int) -> None:
