@@ -37,7 +37,7 @@ def test_released_modules_keep_their_options(module):
 
 
 @pytest.mark.slow
-@pytest.mark.sample("du")
+@pytest.mark.sample("archive")
 @pytest.mark.parametrize(
     ("arguments", "metric"),
     [

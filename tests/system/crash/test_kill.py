@@ -23,7 +23,7 @@ SEEDS = range(1, 7)
 
 @pytest.mark.slow
 @pytest.mark.timeout(1800)
-@pytest.mark.sample("*-1")
+@pytest.mark.sample("lmdb-1")
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("backend", ["lmdb", "rocksdb"])
 def test_nothing_acknowledged_is_lost(

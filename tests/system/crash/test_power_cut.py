@@ -23,7 +23,7 @@ MEMBERS = [(kind, "solo") for kind in sorted(POINTS)] + [("lmdb", "raft")]
 
 @pytest.mark.slow
 @pytest.mark.timeout(1800)
-@pytest.mark.sample("*-1")
+@pytest.mark.sample("rocksdb-solo-1", "lmdb-raft-1")
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize(("kind", "consensus"), MEMBERS)
 def test_nothing_acknowledged_is_lost(

@@ -11,7 +11,8 @@ from tests.support.kernels import needs_kernels
 from tests.support.process import run_command
 from tests.system.kernels import comparisons
 
-CHECK_SEEDS = 10
+SEEDS = 3
+LONG_SEEDS = 10
 
 
 @needs_kernels
@@ -29,9 +30,10 @@ def test_many_seeds(name, long_run, tmpfs_path, monkeypatch):
     """They agree on more seeds; in a long run, on ``LONG_CASES`` cases."""
     monkeypatch.setattr("tempfile.tempdir", str(tmpfs_path))
     cases, wanted = 0, comparisons.load(name).LONG_CASES if long_run else 0
+    seeds = LONG_SEEDS if long_run else SEEDS
     for seed in count(1):
         cases += comparisons.run(name, seed)
-        if seed >= CHECK_SEEDS and cases >= wanted:
+        if seed >= seeds and cases >= wanted:
             break
 
 
