@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shutil
 import sys
 import time
 from abc import ABC, abstractmethod
@@ -113,6 +114,25 @@ class LoadsBenchmark(Benchmark):
         if subject.name in self._errors:
             raise self._errors[subject.name]
         return self._samples[subject.name]
+
+
+class FreshStoreBenchmark(LoadsBenchmark):
+    """For loads that change the store, so that each round needs a new one."""
+
+    def __init__(self, comparison: Comparison) -> None:
+        super().__init__(comparison)
+        self._directories: dict[str, Path] = {}
+
+    def set_up(self, subject: Subject, directory: Path) -> None:
+        self._directories[subject.name] = directory
+
+    def replace_cluster(self, subject: Subject) -> BenchCluster:
+        """Replace the subject's cluster, if it has one, with one empty member."""
+        self.tear_down(subject)
+        directory = self._directories[subject.name]
+        shutil.rmtree(directory, ignore_errors=True)
+        self.clusters[subject.name] = self.start_cluster(subject, directory, 1)
+        return self.clusters[subject.name]
 
 
 def run_comparison(

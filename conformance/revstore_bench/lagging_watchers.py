@@ -4,16 +4,14 @@ from __future__ import annotations
 
 import multiprocessing
 import selectors
-import shutil
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
-from pathlib import Path
 from random import Random
 
 from revstore.proto import rpc_pb2
 from revstore_bench import chores, remote
-from revstore_bench.comparisons import LoadsBenchmark, wait_for_flush
+from revstore_bench.comparisons import FreshStoreBenchmark, wait_for_flush
 from revstore_bench.connection import Connection, LoadError
 from revstore_bench.measure import Sample
 from revstore_bench.processes import MeasurementError, cpu_s
@@ -32,7 +30,7 @@ RESUMING_QUIET = "1,000 quiet watchers' resumption"
 SATURATED = "saturating writes"
 
 
-class LaggingWatchersBenchmark(LoadsBenchmark):
+class LaggingWatchersBenchmark(FreshStoreBenchmark):
     """Gives a new store a history in every round, and lets watchers catch up on it."""
 
     rounds_max = 3
@@ -45,11 +43,7 @@ class LaggingWatchersBenchmark(LoadsBenchmark):
         super().__init__(Comparison("lagging-watchers", title, SERVER, metric))
         self.loads = LOADS
         self._revisions = revisions
-        self._directories: dict[str, Path] = {}
         self._histories: dict[str, _History] = {}
-
-    def set_up(self, subject: Subject, directory: Path) -> None:
-        self._directories[subject.name] = directory
 
     def run_load(self, subject: Subject, load: str, /) -> Sample:
         if load == next(iter(LOADS)):
@@ -57,11 +51,7 @@ class LaggingWatchersBenchmark(LoadsBenchmark):
         return LOADS[load](self._histories[subject.name])
 
     def _renew_store(self, subject: Subject) -> None:
-        self.tear_down(subject)
-        directory = self._directories[subject.name]
-        shutil.rmtree(directory, ignore_errors=True)
-        cluster = self.start_cluster(subject, directory, 1)
-        self.clusters[subject.name] = cluster
+        cluster = self.replace_cluster(subject)
         self._histories[subject.name] = _History(cluster.leader(), self._revisions)
         wait_for_flush(subject)
 

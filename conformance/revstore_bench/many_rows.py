@@ -2,18 +2,16 @@
 
 from __future__ import annotations
 
-import shutil
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from functools import partial
-from pathlib import Path
 from random import Random
 from threading import Event
 
 from revstore.proto import rpc_pb2
 from revstore_bench import chores, remote
-from revstore_bench.comparisons import LoadsBenchmark, wait_for_flush
+from revstore_bench.comparisons import FreshStoreBenchmark, wait_for_flush
 from revstore_bench.connection import Connection
 from revstore_bench.measure import Sample
 from revstore_bench.processes import timed_step
@@ -31,7 +29,7 @@ CLIENTS = 100
 PUT_INTERVAL_S = 0.5
 
 
-class ManyRowsBenchmark(LoadsBenchmark):
+class ManyRowsBenchmark(FreshStoreBenchmark):
     """Takes a new store through each step in every round."""
 
     rounds_max = 3
@@ -47,11 +45,7 @@ class ManyRowsBenchmark(LoadsBenchmark):
         super().__init__(Comparison("many-rows", title, SERVER, metric))
         self.loads = STEPS
         self._keys = keys
-        self._directories: dict[str, Path] = {}
         self._stores: dict[str, _Store] = {}
-
-    def set_up(self, subject: Subject, directory: Path) -> None:
-        self._directories[subject.name] = directory
 
     def run_load(self, subject: Subject, step: str, /) -> Sample:
         if step == next(iter(STEPS)):
@@ -59,11 +53,7 @@ class ManyRowsBenchmark(LoadsBenchmark):
         return STEPS[step](self._stores[subject.name])
 
     def _renew_store(self, subject: Subject) -> None:
-        self.tear_down(subject)
-        directory = self._directories[subject.name]
-        shutil.rmtree(directory, ignore_errors=True)
-        cluster = self.start_cluster(subject, directory, 1)
-        self.clusters[subject.name] = cluster
+        cluster = self.replace_cluster(subject)
         self._stores[subject.name] = _Store(subject, cluster, self._keys)
 
 
