@@ -62,8 +62,10 @@ _RST_STREAM, _WINDOW_UPDATE = int(FrameType.RST_STREAM), int(FrameType.WINDOW_UP
 _END_STREAM, _END_HEADERS = int(Flag.END_STREAM), int(Flag.END_HEADERS)
 _CANCELLED = int(Status.CANCELLED)
 _HEAD_TOO_LARGE = Rejection(431, Status.RESOURCE_EXHAUSTED, "header list is too large")
-_SMALL = 64 * 1024
-_SHED = "revstore: too many large requests at once; send fewer, or retry later"
+_SMALL_REQUEST_BYTES = 64 * 1024
+_TOO_MANY_LARGE = (
+    "revstore: too many large requests at once; send fewer, or retry later"
+)
 
 
 class ServerConnection(Connection):
@@ -169,14 +171,18 @@ class ServerConnection(Connection):
             if stream is not None and stream.buffered_bytes and not stream.remote_closed
         ]
         # A small request may just have been split by a read, so these go last.
-        unfinished.sort(key=lambda s: max(s.message_bytes, s.buffered_bytes) < _SMALL)
+        unfinished.sort(
+            key=lambda s: max(s.message_bytes, s.buffered_bytes) < _SMALL_REQUEST_BYTES
+        )
         for stream in unfinished:
             if self.buffered_bytes <= bytes_max:
                 break
             if stream.head.plain is None:
-                self._fail_call(stream, CallError(_SHED, Status.RESOURCE_EXHAUSTED))
+                self._fail_call(
+                    stream, CallError(_TOO_MANY_LARGE, Status.RESOURCE_EXHAUSTED)
+                )
             else:
-                self._refuse_body(stream, 429, f"{_SHED}\n".encode())
+                self._refuse_body(stream, 429, f"{_TOO_MANY_LARGE}\n".encode())
             # The response may have to wait for credit.
             self._receiver.discard(stream)
         return self.take_pending()
