@@ -21,6 +21,7 @@ T = TypeVar("T")
 
 MAX_UINT32 = 4_294_967_295
 PLUGIN_GROUP = "Plugins and profile"
+RESTORE_GROUP = "Restoring at startup"
 SECURITY_GROUP = "Security"
 SECRETS = ("discovery-user", "discovery-password")
 """Settings that may contain a password, and must never be printed or logged."""
@@ -146,6 +147,7 @@ class _Group:
 _plugins = _Group(PLUGIN_GROUP)
 _member = _Group("Member and data")
 _cluster = _Group("Cluster")
+_restore = _Group(RESTORE_GROUP)
 _clients = _Group("Clients and requests")
 _store = _Group("Store, compaction and checks")
 _security = _Group(SECURITY_GROUP)
@@ -281,6 +283,29 @@ class ServerConfig:
         True, "Reject membership changes that would cause quorum loss."
     )
     max_learners: int = _cluster(1, "Maximum number of learners.", low=1, zero=True)
+
+    restore_from: str = _restore(
+        "",
+        "Archive URL or snapshot file that a new store starts from; it is only read, "
+        "and only while all members and the store's own archive are empty.",
+    )
+    restore_to_time: str = _restore(
+        "", "Time to restore from that archive, such as '2026-12-24 09:30Z'."
+    )
+    restore_to_revision: int = _restore(
+        0, "Revision to restore from that archive; 0 means the newest.", low=0
+    )
+    restore_timeline: str = _restore(
+        "", "Timeline to restore from that archive; see 'revstore archive list'."
+    )
+    restore_key_file: str = _restore.path(
+        "age identity file that decrypts that archive."
+    )
+    restore_bump_revision: int = _restore(
+        0,
+        "Add this to the revision of restore-from, and mark its history as compacted.",
+        low=0,
+    )
 
     listen_client_urls: tuple[str, ...] = _clients(
         ("http://localhost:2379",), "URLs to listen on for clients.", Format.BIND_URLS

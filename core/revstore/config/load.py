@@ -17,7 +17,13 @@ import msgspec
 
 from revstore.config import checks, unsupported
 from revstore.config.builder import ConfigBuilder, PluginOption
-from revstore.config.flags import PLUGIN_GROUP, SECURITY_GROUP, SETTINGS, ServerConfig
+from revstore.config.flags import (
+    PLUGIN_GROUP,
+    RESTORE_GROUP,
+    SECURITY_GROUP,
+    SETTINGS,
+    ServerConfig,
+)
 from revstore.config.parser import COMMAND_FLAGS, KNOWN_FLAGS
 from revstore.errors import ConfigError, StorageError
 from revstore.plugin.kinds import KINDS, Kind
@@ -149,7 +155,8 @@ def _add_overrides(
             return False
         # etcd ignores flags and environment variables when it is given a configuration
         # file, and existing manifests may rely on that.
-        revstore_only = name in SETTINGS and SETTINGS[name].group == PLUGIN_GROUP
+        group = SETTINGS[name].group if name in SETTINGS else ""
+        revstore_only = group in (PLUGIN_GROUP, RESTORE_GROUP)
         if has_etcd_file and not revstore_only and not is_listener_flag(name):
             ignored.append(spelling)
             return False
