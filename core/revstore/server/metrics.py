@@ -23,6 +23,7 @@ from revstore.common import kernels, logs
 from revstore.common.alarm_names import alarm_name
 from revstore.common.histogram import Durations, Histogram
 from revstore.errors import ApiError, Code, StorageError
+from revstore.interfaces import tls_files
 from revstore.interfaces.peers import PeerStats
 from revstore.interfaces.transport import Call, Method, OnRoom, Traffic, UnaryFunction
 from revstore.replica.replica import Replica
@@ -102,6 +103,7 @@ class MetricsPage:
             *_listeners(replica),
             *_stalls(replica),
             *_kernels(),
+            *_tls_files(),
         ]
         families += self._rpcs()
         if node.peering is not None:
@@ -414,6 +416,28 @@ def _identity(replica: Replica) -> Iterator[Metric]:
         kind = alarm_name(alarm.alarm)
         alarms.append(({"server_id": f"{alarm.memberID:x}", "alarm_type": kind}, 1))
     yield gauge("etcd_debugging_server_alarms", "Active alarms.", alarms)
+
+
+def _tls_files() -> Iterator[Metric]:
+    failing: dict[str, bool] = {}
+    expiries: dict[str, float] = {}
+    # Several listeners can use one file, so report the worst of their states.
+    for report in tuple(tls_files.reporters):
+        for status in report():
+            file = status.file
+            failing[file] = status.is_failing or failing.get(file, False)
+            if (expiry := status.expires_at) is not None:
+                expiries[file] = min(expiry, expiries.get(file, expiry))
+    yield gauge(
+        "revstore_tls_reload_failed",
+        "1 while a TLS file cannot be reloaded.",
+        [({"file": file}, is_failing) for file, is_failing in failing.items()],
+    )
+    yield gauge(
+        "revstore_tls_certificate_expiry_timestamp_seconds",
+        "Earliest expiry of the certificates that were loaded from a file.",
+        [({"file": file}, expiry) for file, expiry in expiries.items()],
+    )
 
 
 def _kernels() -> Iterator[Metric]:
