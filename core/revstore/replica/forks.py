@@ -32,12 +32,17 @@ class Forks:
         """The last forced removal, until ``_forced_out`` is known."""
         self._forced_out: frozenset[int] = frozenset()
 
+    @property
+    def is_forcing(self) -> bool:
+        """True until this member has applied the removals that it was forced to make."""
+        return self._replica.applied < self._forced_index
+
     def admits(self, message: Message) -> bool:
         """Return whether consensus may see a message. Raises: StorageError."""
         sender = message.sender
         if self._forced_index:
             # The links reject removed members too, but only after a grace period.
-            if self._replica.applied < self._forced_index:
+            if self.is_forcing:
                 return False
             self._forced_out = frozenset(self._replica.cluster.removed())
             self._forced_index = 0

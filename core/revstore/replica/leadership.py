@@ -13,6 +13,8 @@ LEADER_LOST_TIMEOUTS = 3
 """Election timeouts without a leader before ``on_leader_lost`` fires."""
 FAILURE_TIMEOUTS = 2
 """Longest expected gap between two leaders, in election timeouts."""
+MAJORITY_LOST_TIMEOUTS = 5
+"""Election timeouts without a leader, after which the majority counts as lost."""
 
 
 class Leadership:
@@ -23,6 +25,8 @@ class Leadership:
         self._elected_at = -inf
         self._leaderless_since: float | None = None
         """None while there is a leader; infinite once its loss has been reported."""
+        self._led_since = self._led_until = -inf
+        """The latest period without a loss of the majority."""
         self._leader = 0
         self._term = replica.term
         self.changes = 0
@@ -75,9 +79,21 @@ class Leadership:
         """Campaign if this is the only voter, and report leader loss."""
         if self._replica.leader:
             self._leaderless_since = None
+            if self._is_majority_lost(now):
+                self._led_since = now
+            self._led_until = now
             return
         self._campaign_if_only_voter()
         self._report_lost_leader(now)
+
+    def majority_s(self) -> float:
+        """Return for how long this process has been part of a working majority."""
+        now = self._replica.clock.now()
+        return 0.0 if self._is_majority_lost(now) else now - self._led_since
+
+    def _is_majority_lost(self, now: float) -> bool:
+        timeout = self._replica.settings.election_timeout_s
+        return now > self._led_until + MAJORITY_LOST_TIMEOUTS * timeout
 
     def _campaign_if_only_voter(self) -> None:
         """Skip the election timeout, since there is no other leader to wait for."""

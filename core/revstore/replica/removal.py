@@ -7,6 +7,9 @@ removed member for a quorum. (etcd simply stops it after one second.)
 A member rejects a removed peer only once the removal is durable locally, so the peer
 can stop when a majority of the new voters have rejected it. After a timeout, a single
 rejection is enough, because that voter can inform the others.
+
+A peer that was forced into a new cluster rejects its former peers too;
+``identity.forced_recovery`` decides whether that counts.
 """
 
 from __future__ import annotations
@@ -30,7 +33,9 @@ class Removal:
         self._replica = replica
         self.last_change_index = 0
         self._removed_at: float | None = None
+        self._has_applied = False
         self._rejections: set[int] = set()
+        self._disregarded: set[int] = set()
         self.on_complete: Callable[[], None] = lambda: None
         """Called before this member stops because the others no longer need it."""
 
@@ -38,6 +43,11 @@ class Removal:
     def durable(self) -> bool:
         """True if the applied membership would survive a power failure."""
         return self._replica.store.durable_index >= self.last_change_index
+
+    @property
+    def is_hearsay(self) -> bool:
+        """True if only its peers' rejections say that this member was removed."""
+        return bool(self._rejections) and not self._has_applied
 
     def rejects(self, member: int) -> bool:
         """Return whether a peer is durably removed, and its vote no longer needed."""
@@ -47,7 +57,11 @@ class Removal:
         return all(member != voter.ID for voter in cluster.leaving())
 
     def on_removed(self) -> None:
-        """Record that this member was removed."""
+        """Record that this member has applied its removal."""
+        self._has_applied = True
+        self._begin()
+
+    def _begin(self) -> None:
         replica = self._replica
         if not replica.removed:
             replica.removed = True
@@ -56,8 +70,17 @@ class Removal:
 
     def on_rejected(self, member: int) -> None:
         """Record that a peer has rejected this member as removed."""
-        self._rejections.add(member)
-        self.on_removed()
+        if member not in self._disregarded:
+            self._rejections.add(member)
+            self._begin()
+
+    def disregard(self, members: set[int]) -> None:
+        """Let the past and future rejections of exactly these members have no effect."""
+        self._disregarded = members
+        self._rejections -= members
+        if not (self._rejections or self._has_applied):
+            self._replica.removed = False
+            self._removed_at = None
 
     def tick(self, now: float) -> None:
         """Stop if this member is no longer needed."""
@@ -75,5 +98,10 @@ class Removal:
         if len(rejections) > len(voters) // 2 or (
             timed_out and (rejections or not voters)
         ):
-            self.on_complete()
-            replica.stop()
+            self.complete()
+
+    def complete(self) -> None:
+        """Stop as a removed member that the others no longer need."""
+        self._replica.removed = True
+        self.on_complete()
+        self._replica.stop()

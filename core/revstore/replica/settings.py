@@ -13,11 +13,12 @@ from typing import Annotated, Any
 
 import msgspec
 
+from revstore.interfaces.listener import DEFAULT_TOKEN as DEFAULT_TOKEN
+from revstore.interfaces.listener import Deployment
 from revstore.state.mvcc.options import StoreOptions
 
 DEFAULT_PEER_URL = "http://localhost:2380"
 DEFAULT_CLIENT_URL = "http://localhost:2379"
-DEFAULT_TOKEN = "etcd-cluster"
 
 FLUSH_INTERVAL_S = StoreOptions().flush_interval_s
 
@@ -110,6 +111,17 @@ class MemberSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Take the user name from the client certificate if there is no token."""
     listener_flags: Mapping[str, Any] = {}
     """The values of the flags that listener plugins add, by flag name."""
+    deployment: Deployment | None = None
+    """Set where the token and the roster are rewritten, as a founder's are."""
+
+    def own_deployment(self) -> Deployment:
+        """Return the deployment that the flags describe."""
+        if self.deployment is not None:
+            return self.deployment
+        peer_urls = set(self.peer_urls).union(*self.initial_cluster.values())
+        return Deployment(
+            self.cluster_token, tuple(sorted(peer_urls)), self.client_urls
+        )
 
     @property
     def request_timeout_s(self) -> float:

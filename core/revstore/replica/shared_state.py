@@ -125,7 +125,9 @@ class ReplicaView(ABC):
         self.installing = False
         """True if a snapshot is being installed."""
         self.removed = False
-        """True if this member was removed from its cluster."""
+        """True if this member was removed from its cluster, or a peer says so."""
+        self.may_be_copy = False
+        """True while this member must not call its peers; see ``identity.copies``."""
         self.stall = ""
         """Describes the storage work that makes no progress, if any; see ``stalls``."""
         self.leader_changes_until = 0.0

@@ -53,11 +53,18 @@ def choose_rules(
     return Announcement.ETCD_SORTED
 
 
+def has_started(member: Member) -> bool:
+    """Return whether a member has ever announced itself."""
+    return bool(member.member_attributes.client_urls)
+
+
 class RulesMonitor:
     """A member's part in choosing the rules. Create it before peers can call."""
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
+        self.has_fence = False
+        """True if a ``LegacyFence`` keeps out the members that go back."""
         self._legacy_members: list[str] = []
         replica.calls.serve(
             PROGRAM, lambda sender, body, respond: respond(Program.CURRENT.value)
@@ -102,11 +109,13 @@ class RulesMonitor:
         if isinstance(response, bytes):
             return next((p for p in Program if p.value == response), Program.UNKNOWN)
         if response.code == Code.UNIMPLEMENTED:
-            return Program.LEGACY
+            # It has missed entries that the legacy rules would apply differently.
+            is_switched = not self._replica.auth.is_legacy
+            is_fenced = self.has_fence and is_switched and has_started(member)
+            return Program.UNKNOWN if is_fenced else Program.LEGACY
         # A member that has never started holds nothing back. If it turns out to run a
         # legacy release, its own announcement restores the legacy rules.
-        has_started = bool(member.member_attributes.client_urls)
-        return Program.UNKNOWN if has_started else Program.CURRENT
+        return Program.UNKNOWN if has_started(member) else Program.CURRENT
 
     def _report(self, legacy_members: list[str]) -> None:
         if legacy_members and legacy_members != self._legacy_members:

@@ -34,6 +34,7 @@ from revstore.proto.membership_pb2 import ClusterMemberAttrSetRequest as Announc
 from revstore.replica.batching import Pump
 from revstore.replica.damage import repair
 from revstore.replica.damage.repair_files import RepairFiles
+from revstore.replica.identity.monitor import IdentityMonitor
 from revstore.replica.mode import Mode, server_mode
 from revstore.replica.peers.peering import Peering, PeerSettings
 from revstore.replica.replica import Replica
@@ -50,6 +51,8 @@ from revstore.replica.startup.datadir import has_data
 from revstore.server.apply_rules import RulesMonitor
 from revstore.server.etcd import peering_class
 from revstore.server.join import request_membership
+from revstore.server.legacy_fence import LegacyFence
+from revstore.server.messenger import PeerMessenger
 
 if TYPE_CHECKING:
     from revstore.server.external.session import ExternalSession
@@ -105,6 +108,9 @@ class AsyncNode:
         self._tasks: list[asyncio.Task[None]] = []
         self.may_serve: Callable[[], bool] = lambda: True
         """A further condition for ``open`` to return; set it in ``on_opened``."""
+        self.can_rejoin = False
+        """True if a removed member joins again by itself; set it in ``on_opened``."""
+        self._identity: IdentityMonitor | None = None
 
     @classmethod
     async def open(
@@ -185,8 +191,7 @@ class AsyncNode:
             await self._verify()
         monitor = RulesMonitor(replica)
         if peers is not None:
-            joiner = self._external or peering_class(peers.transport)
-            self.peering = await joiner.join(replica, peers, random)
+            self.peering = await self._join(peers, random, monitor)
             repair.connect_to_contacts(self._files, replica, self.peering)
         migration_check = None
         is_migrated = self._files.read_note(repair.MIGRATED) is not None
@@ -207,6 +212,26 @@ class AsyncNode:
         replica.on_members = self._save_contacts
         self._save_contacts()
         self._has_started = True
+
+    async def _join(
+        self, peers: PeerSettings, random: Random, monitor: RulesMonitor
+    ) -> Peering:
+        """Listen for peers, and begin to check this member's identity and theirs."""
+        replica = self.replica
+        if self._external is not None:  # There, the log decides who is a member.
+            return await self._external.join(replica, peers, random)
+        messenger = PeerMessenger(peers, replica.settings.election_timeout_s)
+        process = SystemRandom().getrandbits(63)
+        self._identity = IdentityMonitor(
+            replica, self._files, messenger, process, can_rejoin=self.can_rejoin
+        )
+        peering = await peering_class(peers.transport).join(replica, peers, random)
+        self.run_until_closed(self._identity.run(peering))
+        # etcd's protocol has no connections that would show a member's restart.
+        if not peers.transport.capabilities.etcd_peers:
+            LegacyFence(replica, peering)
+            monitor.has_fence = True
+        return peering
 
     def run_until_closed(self, work: Coroutine[None, None, None]) -> None:
         """Start a task, which ``close`` cancels."""
@@ -239,9 +264,12 @@ class AsyncNode:
             error = INSTALLING if is_rebuilding else await self._try_read()
             if self.peering is not None and self.peering.obstacle:
                 raise ConfigError(self.peering.obstacle)
-            if error is None and self.may_serve():
+            is_accepted = self._identity is None or self._identity.may_serve()
+            if error is None and is_accepted and self.may_serve():
                 return
             if self.replica.stopped:
+                if isinstance(self.replica.failure, ConfigError):
+                    raise self.replica.failure
                 if is_rebuilding and self.replica.removed and not self.replica.failure:
                     raise RemovedError("the member was removed during its repair")
                 raise Unavailable(f"the member stopped while starting: {error}")

@@ -31,7 +31,7 @@ from revstore.replica.damage.peer_status import (
 )
 from revstore.replica.damage.rebuild import COPY
 from revstore.replica.damage.repair import Damage, Repair
-from revstore.replica.damage.repair_files import RepairFiles
+from revstore.replica.damage.repair_files import RepairFiles, read_contacts
 from revstore.replica.mode import server_mode
 from revstore.replica.peers.calls import PeerCalls
 from revstore.replica.peers.peering import CALL, PeerSettings
@@ -78,9 +78,12 @@ class Repairs:
         self._opens_unchecked: Callable[[], bool] = lambda: False
         if config.auto_membership:
             from revstore.server.auto_membership import AutoOpener
+            from revstore.server.initial_restore import Source
 
             force_number = config.force_new_cluster_once
-            opener = AutoOpener(settings, plugins, peers, mode, restore, force_number)
+            opener = AutoOpener(
+                settings, plugins, peers, mode, restore, force_number, Source.of(config)
+            )
             self._open = opener.open
             self._opens_unchecked = opener.opens_unchecked
         self._report = partial(report_damage, listeners, config)
@@ -144,7 +147,9 @@ class Repairs:
         settings, repair = self._settings, self.repair
         consensus = self._plugins.find("consensus", settings.consensus.name)
         if not consensus.capabilities.external_log:
-            return await repair.run(damage, self._refusal)
+            return await repair.run(
+                damage, self._refusal or await self._find_original()
+            )
         from revstore.server.external.session import find_rebuild_obstacle
 
         repair.check_allowed(damage, self._refusal)
@@ -154,6 +159,17 @@ class Repairs:
             raise repair.give_up(damage, obstacle)
         repair.replace_all(size)
         return None
+
+    async def _find_original(self) -> str:
+        """Return a reason against a repair if this member is a copy with the same flags."""
+        contacts = read_contacts(self._settings.data_dir)
+        if contacts is None:
+            return ""
+        # Nothing of this process listens yet.
+        statuses = await self.ask(self._settings.peer_urls)
+        if any(status.member_id == contacts.member_id for status in statuses):
+            return "another process serves its peer URL, so it runs on a copy"
+        return ""
 
     # ----- Host
 

@@ -10,8 +10,9 @@ from __future__ import annotations
 from revstore.common import logs
 from revstore.replica.auto_membership import decision
 from revstore.replica.auto_membership.messages import Query, own_urls
-from revstore.replica.auto_membership.surveyor import Messenger, Surveyor
+from revstore.replica.auto_membership.surveyor import Surveyor
 from revstore.replica.damage import repair
+from revstore.replica.peers.messenger import Messenger
 from revstore.replica.settings import MemberSettings
 
 LOG = logs.get(__name__)

@@ -15,9 +15,10 @@ from revstore.replica.auto_membership.messages import (
     encode,
     own_urls,
 )
-from revstore.replica.auto_membership.surveyor import Messenger, Surveyor
+from revstore.replica.auto_membership.surveyor import Surveyor
 from revstore.replica.damage import repair
 from revstore.replica.damage.repair import Contacts, Files
+from revstore.replica.peers.messenger import Messenger
 from revstore.replica.settings import MemberSettings
 from revstore.replica.startup.bootstrap import JoinInfo
 

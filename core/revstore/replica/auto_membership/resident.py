@@ -20,8 +20,9 @@ from revstore.replica.auto_membership.messages import (
     encode,
     own_urls,
 )
-from revstore.replica.auto_membership.surveyor import Messenger, Surveyor
+from revstore.replica.auto_membership.surveyor import Surveyor
 from revstore.replica.damage import repair
+from revstore.replica.peers.messenger import Messenger
 from revstore.replica.replica import Replica
 from revstore.replica.settings import MemberSettings
 from revstore.requests import MemberChangeKind
@@ -89,6 +90,8 @@ class Resident:
 
     async def _next_step(self) -> Wait | Propose | None:
         replica = self._replica
+        if replica.may_be_copy:
+            return None  # Its requests would change the original's member list.
         roster = self._settings.initial_cluster
         own = self.describe()
         is_listed = self._settings.name in roster

@@ -1,4 +1,4 @@
-"""The question that a damaged member asks its peers before it gives up its files."""
+"""The question that a member asks its peers before a repair, and before it serves."""
 
 from __future__ import annotations
 
@@ -6,6 +6,8 @@ from collections.abc import Collection
 
 import msgspec
 
+from revstore.replica.identity.standing import Standing
+from revstore.replica.peers.messenger import Messenger
 from revstore.replica.replica import Replica
 
 STATUS_REQUEST = b"health"
@@ -32,6 +34,8 @@ class PeerStatus(msgspec.Struct, frozen=True):
     backend: str = ""
     backend_bytes: int = 0
     """The engine, and the space that its live data takes; unknown in older releases."""
+    standing: Standing | None = None
+    """None from older releases."""
 
     def find(self, peer_urls: Collection[str]) -> KnownMember | None:
         """Return the member that has one of these URLs."""
@@ -59,7 +63,9 @@ def known_members(replica: Replica) -> tuple[KnownMember, ...]:
     )
 
 
-def describe_status(replica: Replica) -> PeerStatus | None:
+def describe_status(
+    replica: Replica, standing: Standing | None = None
+) -> PeerStatus | None:
     """Return this member's response, or None if it cannot help with a repair."""
     if replica.stopped or not replica.consensus.capabilities.rebuild:
         return None
@@ -74,7 +80,17 @@ def describe_status(replica: Replica) -> PeerStatus | None:
         frozenset({replica.member_id, *active} if replica.is_leader else ()),
         replica.settings.backend.name,
         replica.space.flushed_bytes,
+        standing,
     )
+
+
+async def ask_for_status(
+    messenger: Messenger, replica: Replica, urls: Collection[str]
+) -> list[PeerStatus]:
+    """Return the responses of the processes that are in the replica's cluster."""
+    responses = await messenger.ask(sorted(urls), STATUS_REQUEST)
+    statuses = filter(None, map(decode_peer_status, responses.values()))
+    return [status for status in statuses if status.cluster_id == replica.cluster_id]
 
 
 def encode_peer_status(status: PeerStatus | None) -> bytes:

@@ -53,7 +53,12 @@ REMOVED = "removed.json"
 """The ``Contacts`` of a member that has left its cluster; see ``auto_membership``."""
 FORCED = "forced"
 """The highest number that ``--force-new-cluster-once`` has had."""
-NOTES = (CONTACTS, HISTORY, SUSPECT, OUTDATED, DIVERGED, MIGRATED, REMOVED, FORCED)
+DEPLOYMENT, FORCINGS, OUTLIVED = "deployment.json", "forcings.json", "outlived.json"
+"""See ``identity``."""
+NOTES = (
+    *(CONTACTS, HISTORY, SUSPECT, OUTDATED, DIVERGED, MIGRATED, REMOVED, FORCED),
+    *(DEPLOYMENT, FORCINGS, OUTLIVED),
+)
 
 WAIT_TIMEOUTS, WAIT_MIN_S = 15, 10.0
 """How long to wait for peers: this many election timeouts, but at least this time."""

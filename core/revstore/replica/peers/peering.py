@@ -8,6 +8,7 @@ Invariants:
    removal is durable locally. See ``removal`` for when it shuts down.
 3. A new or lagging member may not know the leader's address and would be unable to
    reply. Members therefore announce their peer URLs periodically (etcd: X-PeerURLs).
+4. A member that may be a copy (``identity.copies``) listens, but has no links.
 """
 
 from __future__ import annotations
@@ -38,6 +39,7 @@ from revstore.interfaces.peers import (
 )
 from revstore.proto import membership_pb2, rpc_pb2
 from revstore.replica.damage import peer_status
+from revstore.replica.identity.standing import Standing
 from revstore.replica.peers.calls import FIRST_BYTE
 from revstore.replica.peers.codec import MessageEncoder, decode_message, message_lane
 from revstore.replica.peers.snapshot_streams import SnapshotStreams
@@ -106,6 +108,14 @@ class Peering(PeerHandler):
         self._advise_at = -inf
         self.obstacle = ""
         """A reason not to finish the startup, found in a peer's response."""
+        self.is_called = False
+        """True once a peer has connected to this member."""
+        self.standing: Callable[[], Standing | None] = lambda: None
+        self.on_connected: Callable[[int], None] = lambda member: None
+        self.cleared: set[int] = set()
+        """The members whose messages go straight to the replica."""
+        self.on_uncleared: Callable[[Message], None] = self._receive
+        """Gets the messages of all other members."""
 
     @classmethod
     async def join(
@@ -177,7 +187,8 @@ class Peering(PeerHandler):
             self._replica.shell.schedule(self._disconnect_removed, delay)
         for member, urls in peer_urls.items():
             try:
-                self.peers.set_peer(member, urls)
+                if not self._replica.may_be_copy:  # Invariant 4.
+                    self.peers.set_peer(member, urls)
                 self._known_members.add(member)
             except ConfigError as exc:
                 # The address is committed, so raising here would stop every member.
@@ -282,7 +293,12 @@ class Peering(PeerHandler):
             return
         if message.to != self._replica.member_id:
             LOG.warn("misrouted message", member=f"{sender:x}", to=f"{message.to:x}")
-            return
+        elif sender in self.cleared:
+            self._replica.receive((message,))
+        else:
+            self.on_uncleared(message)
+
+    def _receive(self, message: Message) -> None:
         self._replica.receive((message,))
 
     def _on_announcement(self, sender: int, payload: bytes) -> None:
@@ -343,13 +359,16 @@ class Peering(PeerHandler):
 
     def admit(self, member: int) -> str:
         """See ``PeerHandler`` and invariant 2."""
+        self.is_called = True
+        self.on_connected(member)
         return REMOVED if self._replica.membership.removal.rejects(member) else ""
 
     def on_question(self, question: bytes) -> bytes:
         """Return the member list to a member that wants to join, or our status."""
         replica = self._replica
         if question == peer_status.STATUS_REQUEST:
-            return peer_status.encode_peer_status(peer_status.describe_status(replica))
+            status = peer_status.describe_status(replica, self.standing())
+            return peer_status.encode_peer_status(status)
         if question != MEMBER_LIST_REQUEST:
             return replica.on_question(question) if replica.on_question else b""
         response = rpc_pb2.MemberListResponse(members=replica.members())

@@ -45,6 +45,8 @@ from revstore.replica.damage.rebuild import (
 )
 from revstore.replica.damage.repair_files import RepairFiles
 from revstore.replica.external import cache
+from revstore.replica.identity.forced_recovery import record_forcing
+from revstore.replica.identity.standing import Forcing, log_end
 from revstore.replica.mode import MANUAL, Mode
 from revstore.replica.replica import Replica
 from revstore.replica.settings import MemberSettings
@@ -107,6 +109,7 @@ class MemberStorage(NamedTuple):
     backend: Path
     wal: Path
     inbox: Inbox
+    notes: repair.Files | None = None
 
 
 class _LostLogError(CorruptionError):
@@ -172,7 +175,12 @@ def open_member(
         if restriction and not (directory.is_new or settings.force_new_cluster):
             raise restriction  # Invariant 4.
         inbox = files.make_inbox()
-        storage = MemberStorage(directory.backend_path, directory.wal_path, inbox)
+        if directory.is_new:  # The notes on an earlier log's identity may be left.
+            for name in (repair.DEPLOYMENT, repair.FORCINGS):
+                repair.try_note(files, name, None)
+        storage = MemberStorage(
+            directory.backend_path, directory.wal_path, inbox, files
+        )
         replica = open_replica(
             settings,
             plugins,
@@ -245,7 +253,9 @@ def open_replica(
         )
         store = Store(backend, store_options)
         if external is None:
-            start, cluster_id = _recover(settings, wal, store, initial, random)
+            start, cluster_id = _recover(
+                settings, wal, store, initial, random, storage.notes, unix_time
+            )
         else:
             start, cluster_id = cache.recover(settings, wal, store, random, external)
         # After the checks, so that a refused start converts nothing.
@@ -315,7 +325,13 @@ def _initial_identity(
 
 
 def _recover(
-    settings: MemberSettings, wal: Wal, store: Store, initial: Members, random: Random
+    settings: MemberSettings,
+    wal: Wal,
+    store: Store,
+    initial: Members,
+    random: Random,
+    notes: repair.Files | None,
+    unix_time: float,
 ) -> tuple[ConsensusStart, int]:
     """Validate or bootstrap the log; return the consensus state and the cluster ID."""
     recovery = wal.recovery()
@@ -347,7 +363,12 @@ def _recover(
     if not is_partial:
         _check_owner(settings, local_id, initial, store)
     if settings.force_new_cluster and wal.last_index():
-        hard_state = force_new_cluster(wal, store, local_id, settings.peer_urls)
+        end = log_end(wal)
+        hard_state, removed = force_new_cluster(
+            wal, store, local_id, settings.peer_urls
+        )
+        if notes is not None and removed:
+            record_forcing(notes, Forcing(unix_time, frozenset(removed), end))
         # No peers are left to rely on entries that we acknowledged and then lost.
         ClusterState(store).set_outdated(False)
     if recovery.truncated_bytes:

@@ -50,8 +50,8 @@ def append_changes(
 
 def force_new_cluster(
     wal: Wal, store: Store, local_id: int, peer_urls: Sequence[str]
-) -> HardState:
-    """Remove all other members, for disaster recovery (``--force-new-cluster``).
+) -> tuple[HardState, list[int]]:
+    """Remove all other members and return their IDs (``--force-new-cluster``).
 
     Unlike etcd, this keeps entries that are not known to be committed, since they may
     have been acknowledged. If they were not, keeping them is as safe as dropping them.
@@ -94,7 +94,7 @@ def force_new_cluster(
         removed=len(peers),
         in_doubt_entries=wal.last_index() - max(state.commit, store.applied_index),
     )
-    return append_changes(wal, changes, state.term, state.vote)
+    return append_changes(wal, changes, state.term, state.vote), peers
 
 
 def draft_store(rows: Iterable[Pair]) -> Store:

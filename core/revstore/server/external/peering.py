@@ -58,7 +58,6 @@ class OpenPeering(Peering):
         self._roster = Roster(replica)
         self._met: set[int] = set()
         """The members that have been peers or applicants."""
-        self._is_reached = False
         self._applicants: dict[int, tuple[Sequence[str], float]] = {}
         """The URLs of unlisted members, and when their links expire."""
 
@@ -136,15 +135,14 @@ class OpenPeering(Peering):
         listed, is_peer = super()._peer_urls(), self._replica.consensus.is_peer
         self._met.update(filter(is_peer, listed))
         applicants = {member: urls for member, (urls, _) in self._applicants.items()}
-        if not self._is_reached:
+        if not self.is_called:
             listed = {m: urls for m, urls in listed.items() if m in self._met}
         return applicants | listed
 
     def admit(self, member: int) -> str:
         """See ``PeerHandler``."""
-        if not self._is_reached:
+        if not self.is_called:
             # This also ends the others' back-off, before this member can be elected.
-            self._is_reached = True
             self._replica.shell.schedule(self.update_links)
         return super().admit(member)
 

@@ -1,0 +1,172 @@
+"""Decides what a member does on learning that a peer was forced on without it.
+
+A member asks its peers before it serves, and again whenever one rejects it as removed.
+The survivor of a forced recovery responds with its time. The first rule that fits holds:
+
+1. If the removed members had a majority at that time, the recovery was a mistake or a
+   partition. They go on, and remember that across restarts.
+2. If the member can rejoin by itself, and its log has nothing that the survivor lacks,
+   it is removed like any other member.
+3. Otherwise it stops for good, and keeps its data. Only an operator may give up writes
+   that may have been acknowledged.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from math import inf
+
+import msgspec
+
+from revstore.common import logs
+from revstore.errors import ApiError, DivergedError
+from revstore.replica.damage import repair
+from revstore.replica.damage.peer_status import PeerStatus, ask_for_status
+from revstore.replica.identity.standing import Forcing, Standing, log_end
+from revstore.replica.peers.messenger import Messenger
+from revstore.replica.replica import Replica
+
+LOG = logs.get(__name__)
+
+ASK_TIMEOUTS = 2
+"""Election timeouts between the questions to a survivor that is already known."""
+REMINDER_S = 60.0
+
+
+def read_forcings(files: repair.Files) -> tuple[Forcing, ...]:
+    """Return the recoveries that the directory's member was the survivor of."""
+    return repair.read_note(files, repair.FORCINGS, tuple[Forcing, ...]) or ()
+
+
+def record_forcing(files: repair.Files, forcing: Forcing) -> None:
+    """Call this once the removals are in the log, or the note could stop a real peer."""
+    note = msgspec.json.encode((*read_forcings(files), forcing), order="deterministic")
+    repair.try_note(files, repair.FORCINGS, note)
+
+
+def had_majority(
+    forcing: Forcing, survivor: Standing, removed: Sequence[Standing]
+) -> bool:
+    """Rule 1. It compares two durations, so the machines' clocks need not agree."""
+    age_s = survivor.unix_time - forcing.unix_time
+    return any(
+        forcing.unix_time in member.outlived or member.majority_s > max(age_s, 0)
+        for member in removed
+    )
+
+
+class RecoveryCheck:
+    """The side of a member that may have been forced out."""
+
+    def __init__(
+        self,
+        replica: Replica,
+        files: repair.Files,
+        messenger: Messenger,
+        *,
+        can_rejoin: bool,
+    ) -> None:
+        """A member that ``can_rejoin`` starts over by itself after a removal."""
+        self._replica = replica
+        self._files = files
+        self._messenger = messenger
+        self._can_rejoin = can_rejoin
+        self._removal = replica.membership.removal
+        outlived = repair.read_note(files, repair.OUTLIVED, frozenset[float])
+        self.outlived = outlived or frozenset()
+        # The operator has chosen this member's data, whatever its former peers say.
+        self.has_asked = replica.settings.force_new_cluster
+        self._other_sides: dict[int, set[int]] = {}
+        """The members of each survivor's cluster, whose rejections do not count."""
+        self._ask_at = self._remind_at = -inf
+
+    async def run_once(self, own: Standing) -> None:
+        """Ask the peers if there is a reason to. Raises: StorageError."""
+        replica = self._replica
+        is_due = bool(self._other_sides) and replica.clock.now() >= self._ask_at
+        if self.has_asked and not (is_due or self._removal.is_hearsay):
+            return
+        urls = {
+            url
+            for member in replica.cluster.members()
+            if replica.member_id != member.ID
+            for url in member.raft_attributes.peer_urls
+        }
+        statuses = await ask_for_status(self._messenger, replica, urls)
+        pause_s = ASK_TIMEOUTS * replica.settings.election_timeout_s
+        self._ask_at = replica.clock.now() + pause_s
+        for status in statuses:
+            if not replica.stopped:
+                self._examine(status, own, statuses)
+        self.has_asked = True
+
+    def _examine(
+        self, peer: PeerStatus, own: Standing, statuses: Sequence[PeerStatus]
+    ) -> None:
+        member_id = self._replica.member_id
+        forcings = peer.standing.forcings if peer.standing else ()
+        forcing = next((each for each in forcings if member_id in each.removed), None)
+        if forcing is None or peer.standing is None:
+            self._set_other_side(peer.member_id, set())
+            return
+        others = {member.id for member in peer.members} - forcing.removed
+        self._set_other_side(peer.member_id, others)
+        removed = [
+            status.standing
+            for status in statuses
+            if status.standing is not None and status.member_id in forcing.removed
+        ]
+        if had_majority(forcing, peer.standing, [own, *removed]):
+            self._go_on(peer.member_id, forcing)
+        else:
+            self._give_way(peer.member_id, forcing)
+
+    def _set_other_side(self, survivor: int, members: set[int]) -> None:
+        self._other_sides.pop(survivor, None)
+        if members:
+            self._other_sides[survivor] = members
+        self._removal.disregard(set().union(*self._other_sides.values()))
+
+    def _go_on(self, survivor: int, forcing: Forcing) -> None:
+        """Rule 1. The majority may have just been lost, so a read must confirm it."""
+        replica = self._replica
+
+        def on_read(error: ApiError | None) -> None:
+            if error is not None:
+                return
+            self.outlived |= {forcing.unix_time}
+            note = msgspec.json.encode(sorted(self.outlived))
+            repair.try_note(self._files, repair.OUTLIVED, note)
+            self._report_split(survivor)
+
+        replica.read(on_read)
+        replica.shell.request_pump()
+
+    def _report_split(self, survivor: int) -> None:
+        now = self._replica.clock.now()
+        if now >= self._remind_at:
+            self._remind_at = now + REMINDER_S
+            LOG.error(
+                "a member was forced into a cluster of its own while this one had a "
+                "majority, so both take writes. To keep this cluster, stop that member, "
+                "and replace it with an empty one; to keep the other, stop all of these",
+                member=f"{survivor:x}",
+            )
+
+    def _give_way(self, survivor: int, forcing: Forcing) -> None:
+        """Rules 2 and 3."""
+        replica = self._replica
+        is_ahead = log_end(replica.wal) > forcing.log_end
+        text = f"member {survivor:x} was forced into a new cluster without this member"
+        if self._can_rejoin and not is_ahead:
+            LOG.warn(f"{text}, which has nothing that it lacks, and starts over")
+            self._removal.complete()
+            return
+        if is_ahead:
+            text += (
+                ", which may have acknowledged writes that it lacks. To save them, run "
+                f"'revstore check {replica.settings.data_dir} --salvage NEW_DIR'"
+            )
+        how = "" if self._can_rejoin else ", and add it with 'member add'"
+        advice = f"To join that cluster, empty this member's data directory{how}"
+        replica.fail(DivergedError(f"{text}. {advice}"))

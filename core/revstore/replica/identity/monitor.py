@@ -1,0 +1,67 @@
+"""Runs a member's checks of its identity, for the server and the simulator alike."""
+
+from __future__ import annotations
+
+from revstore.errors import StorageError
+from revstore.replica.damage import repair
+from revstore.replica.identity.copies import CopyCheck
+from revstore.replica.identity.forced_recovery import RecoveryCheck, read_forcings
+from revstore.replica.identity.standing import Standing
+from revstore.replica.peers.messenger import Messenger
+from revstore.replica.peers.peering import Peering
+from revstore.replica.replica import Replica
+
+PAUSE_TIMEOUTS = 0.5
+"""Election timeouts between the checks."""
+
+
+class IdentityMonitor:
+    """Create it before the links. The shell runs ``run`` and obeys ``may_serve``."""
+
+    def __init__(
+        self,
+        replica: Replica,
+        files: repair.Files,
+        messenger: Messenger,
+        process: int,
+        *,
+        can_rejoin: bool,
+    ) -> None:
+        """``process`` is a random number. See ``RecoveryCheck`` for ``can_rejoin``."""
+        self._replica = replica
+        self._messenger = messenger
+        self._process = process
+        self._forcings = read_forcings(files)
+        self._copies = CopyCheck(replica, files, messenger, process)
+        self._recovery = RecoveryCheck(replica, files, messenger, can_rejoin=can_rejoin)
+
+    def may_serve(self) -> bool:
+        """Return whether a member that has caught up may accept clients."""
+        is_rejected = self._replica.membership.removal.is_hearsay
+        return self._recovery.has_asked and not is_rejected
+
+    async def run(self, peering: Peering) -> None:
+        """Run until the replica stops."""
+        replica = self._replica
+        peering.standing = self._standing
+        pause_s = PAUSE_TIMEOUTS * replica.settings.election_timeout_s
+        try:
+            while not replica.stopped:
+                if not replica.installing:
+                    await self._copies.run_once(is_called=peering.is_called)
+                if not (replica.may_be_copy or replica.installing or replica.stopped):
+                    await self._recovery.run_once(self._standing())
+                await self._messenger.sleep(pause_s)
+        except StorageError as exc:
+            replica.fail(exc)
+
+    def _standing(self) -> Standing:
+        replica = self._replica
+        return Standing(
+            process=self._process,
+            may_be_copy=replica.may_be_copy,
+            unix_time=replica.wall_now(),
+            forcings=self._forcings,
+            majority_s=replica.leadership.majority_s(),
+            outlived=self._recovery.outlived,
+        )

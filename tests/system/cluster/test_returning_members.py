@@ -1,0 +1,119 @@
+"""Servers that come back after a forced recovery, or with an old release."""
+
+from __future__ import annotations
+
+import shutil
+
+import pytest
+
+from tests.support.cluster import Cluster
+from tests.support.process import wait_for
+from tests.support.releases import LEGACY_RELEASE, release
+
+pytestmark = [pytest.mark.etcd, pytest.mark.slow]
+
+READY = "ready to serve"
+FORCED_OUT = "was forced into a new cluster without this member"
+
+
+def wait_for_text(member, text):
+    member.wait_for_log(lambda log: text in log or None)
+
+
+def force(member, flag="--force-new-cluster"):
+    member.command.append(flag)
+    member.start()
+    member.command.pop()
+
+
+def test_returning_members_never_serve(tmp_path):
+    """They say what to do, and stay stopped even once the survivor is out of reach."""
+    with Cluster(tmp_path, ("lmdb",) * 3) as cluster:
+        cluster.start()
+        cluster.kill()
+        survivor, *returning = cluster.members.values()
+        force(survivor)
+        for _ in range(2):
+            for member in returning:
+                member.spawn()
+            for member in returning:
+                assert member.wait() == 1
+                assert FORCED_OUT in member.run_log_text
+                assert "empty this member's data directory" in member.run_log_text
+                assert READY not in member.run_log_text
+            survivor.kill()
+
+
+def test_only_a_member_without_own_writes_starts_over(tmp_path):
+    """With automatic membership, the other one keeps what the survivor has missed."""
+    with Cluster(tmp_path, ("lmdb",) * 5, ["--auto-membership"]) as cluster:
+        cluster.start()
+        behind, survivor, ahead, *_ = cluster.members.values()
+        behind.stop()
+        cluster.ctl("put", "kept", "1", on=survivor)
+        survivor.stop()
+        cluster.ctl("put", "missed", "1", on=ahead)
+        cluster.kill()
+        force(survivor, "--force-new-cluster-once=1")
+
+        ahead.spawn()
+        assert ahead.wait() == 1
+        assert "--salvage" in ahead.run_log_text
+        assert not (ahead.data_dir / "damaged").exists()
+        behind.spawn()
+        assert behind.wait() == 0
+        behind.spawn()
+        wait_for_text(behind, "joining the cluster")
+
+
+def test_running_majority_outlives_a_forced_member(tmp_path):
+    """It goes on, also after all its members have restarted together."""
+    with Cluster(tmp_path, ("lmdb",) * 3) as cluster:
+        cluster.start()
+        mistaken, *majority = cluster.members.values()
+        mistaken.stop()
+        force(mistaken)
+        for member in majority:
+            wait_for_text(member, "while this one had a majority")
+        cluster.ctl("put", "kept", "1", on=majority)
+        for member in majority:
+            member.kill()
+        for member in majority:
+            member.spawn()
+        for member in majority:
+            cluster.await_ready(member)
+            assert cluster.ctl("get", "kept", on=member) == "kept\n1\n"
+
+
+def test_member_that_went_back_is_fenced(tmp_path):
+    """It never serves, the rules stay, and a second upgrade brings it back."""
+    old_program = release(LEGACY_RELEASE, tmp_path / "release")
+    with Cluster(tmp_path, ("lmdb",) * 3) as cluster:
+        last = cluster.members["c"]
+        new_command, old_command = last.command, [*old_program, *last.command[1:]]
+        last.command = old_command
+        cluster.start()
+        last.stop()
+        shutil.copytree(last.data_dir, tmp_path / "before")
+        last.command = new_command
+        last.start()
+        cluster.ctl("put", "kept", "1", on=last)
+        last.stop()
+        peers = cluster.running()
+        switches = [peer.log_text.count("switched the apply rules") for peer in peers]
+        assert all(switches)
+
+        shutil.rmtree(last.data_dir)
+        (tmp_path / "before").rename(last.data_dir)
+        last.command = old_command
+        last.spawn()
+        report = "gone back to revstore 0.4"
+        wait_for(lambda: any(report in p.log_text for p in peers) or None, "the fence")
+        cluster.ctl("put", "kept", "2", on=peers)
+        last.kill()
+        assert READY not in last.run_log_text
+        assert switches == [p.log_text.count("switched the apply rules") for p in peers]
+
+        last.command = new_command
+        last.start()
+        assert cluster.ctl("get", "kept", "--consistency=s", on=last) == "kept\n2\n"
