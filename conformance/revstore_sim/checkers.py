@@ -106,7 +106,14 @@ class Observations:
         return wal.term(entry.index) in (None, entry.term)
 
 
-class MemberChecker:
+class MessageChecker:
+    """Checks nothing. It is for members whose history is not the cluster's."""
+
+    def check_message(self, message: Message) -> None:
+        """Check a message that is about to be sent."""
+
+
+class MemberChecker(MessageChecker):
     """Hooks into a newly opened replica and checks everything it does."""
 
     def __init__(self, seen: Observations, name: str, replica: Replica) -> None:

@@ -45,7 +45,11 @@ from revstore_raft.config import NO_LIMIT
 from revstore_raft.log import RaftLog
 from revstore_raft.state import Raft
 from revstore_raft.tracker import VoteResult
-from revstore_sim import damage_mutants, join_mutants  # noqa: F401 - registers them
+from revstore_sim import (  # noqa: F401 - registers them
+    damage_mutants,
+    identity_mutants,
+    join_mutants,
+)
 from revstore_sim.mutant_registry import MUTANTS, Mutant, Patch, mutant
 from revstore_tcp import framing
 from revstore_wal.writer import SegmentWriter

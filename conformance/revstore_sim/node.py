@@ -26,6 +26,7 @@ from revstore.errors import (
 from revstore.replica.batching import Pump
 from revstore.replica.damage import repair
 from revstore.replica.damage.peer_status import PeerStatus
+from revstore.replica.identity.monitor import IdentityMonitor
 from revstore.replica.ids import member_id
 from revstore.replica.mode import Mode, server_mode
 from revstore.replica.replica import Replica
@@ -41,13 +42,15 @@ from revstore.types import ConfState
 from revstore_conformance.simulated_disk import PowerCut
 from revstore_net import deadlines
 from revstore_sim.batches import DirectBatch
-from revstore_sim.checkers import MemberChecker, Observations
+from revstore_sim.checkers import MemberChecker, MessageChecker, Observations
+from revstore_sim.coroutines import drive
 from revstore_sim.disk import (
     WAL_DIRECTORY,
     Disk,
     SimulatedPlugins,
     SimulatedWal,
 )
+from revstore_sim.messenger import SimulatedMessenger
 from revstore_sim.network import Network
 from revstore_sim.peers import SimulatedPeers
 from revstore_sim.repairs import NodeFiles, RepairProcess
@@ -103,6 +106,10 @@ class Node:
     on_repaired: Callable[[Node, JoinInfo | None], None]
     machines: Sequence[Node] = ()
     """All nodes of the cluster."""
+    is_copy = False
+    """True if the peers' calls for its member ID go to another node."""
+    can_rejoin = False
+    identity: IdentityMonitor | None = None
 
     def __init__(
         self,
@@ -206,7 +213,21 @@ class Node:
 
     def may_serve(self) -> bool:
         """See ``AsyncNode.may_serve``."""
-        return True
+        return self.identity is None or self.identity.may_serve()
+
+    def respond(self, query: bytes) -> bytes:
+        """Respond to a question at this node's URL."""
+        assert self.peers is not None
+        return self.peers.peering.on_question(query) if self.up else b""
+
+    def on_query(self, payload: bytes) -> None:
+        """Called with each question that this node asks."""
+
+    def on_responses(self, responses: Mapping[str, bytes]) -> None:
+        """Called with the responses to a question, by URL."""
+
+    def make_checker(self) -> MessageChecker:
+        return MemberChecker(self.observations, self.name, self.replica)
 
     def unix_time(self) -> float:
         return EPOCH_S + self.world.loop.now
@@ -229,7 +250,9 @@ class Node:
             self.settings,
             SimulatedPlugins(self.disk, self._request_drain),
             self,
-            MemberStorage(Path("/backend"), WAL_DIRECTORY, self.process.inbox),
+            MemberStorage(
+                Path("/backend"), WAL_DIRECTORY, self.process.inbox, self.files
+            ),
             threaded=False,
             mode=self._mode,
             random=world.random(f"member {self.number} start {self.starts}"),
@@ -248,14 +271,25 @@ class Node:
             self._batching.attach(self.replica)
         assert isinstance(self.replica.wal, SimulatedWal)
         self.wal = self.replica.wal
+        if world.profile.checks_identity:
+            self.identity = self._make_identity_monitor()
         self.peers = SimulatedPeers(self)
         repair.connect_to_contacts(self.files, self.replica, self.peers.peering)
         self.table = build_table(self.replica)
-        self.checker = MemberChecker(self.observations, self.name, self.replica)
+        self.checker = self.make_checker()
         self.up = True
+        if self.identity is not None:
+            drive(self.identity.run(self.peers.peering), lambda result: None)
         world.trace(self.name, f"{START_PREFIX} {self.summary()}")
         self.schedule(self._tick, self.random.random() * self.settings.heartbeat_s)
         self._start_serving()
+
+    def _make_identity_monitor(self) -> IdentityMonitor:
+        messenger = SimulatedMessenger(self.network, self.machines, self.clock, self)
+        process = self.random.getrandbits(63)
+        return IdentityMonitor(
+            self.replica, self.files, messenger, process, can_rejoin=self.can_rejoin
+        )
 
     def _start_serving(self) -> None:
         """Replay the log, start serving and announce the member, as a server does."""

@@ -49,13 +49,19 @@ class SimulatedPeers(Peers):
         self.peering.use(self)
         self.peering.snapshot_sender = SnapshotSource(node, replica, node.generation)
         self.snapshots = SnapshotTarget(node, replica.snapshots)
-        network.receivers[self._member] = self
+        if not node.is_copy:
+            network.receivers[self._member] = self
         replica.send = self._send_messages
         self._reconnect()
 
     def stop(self) -> None:
         self._stopped = True
-        self._network.receivers.pop(self._member, None)
+        if not self._node.is_copy:
+            self._network.receivers.pop(self._member, None)
+
+    @property
+    def has_links(self) -> bool:
+        return bool(self._links)
 
     # ----- Peers
 

@@ -8,7 +8,9 @@ from revstore.interfaces.consensus import ConfChange, ConfChangeType
 from revstore.replica.auto_membership.surveyor import remove_surplus
 from revstore_sim.cluster import Actor
 from revstore_sim.coroutines import drive
-from revstore_sim.pods import Pod, PodCluster, SimulatedMessenger, roster_of
+from revstore_sim.messenger import SimulatedMessenger
+from revstore_sim.node import NodeClock
+from revstore_sim.pods import Pod, PodCluster, roster_of
 
 OUTAGE_S = 14.0
 """Long enough for a founder to confirm that its peers are empty."""
@@ -23,7 +25,8 @@ class PodEvents(Actor):
 
     def __init__(self, cluster: PodCluster) -> None:
         super().__init__(cluster, "pod events")
-        self._messenger = SimulatedMessenger(cluster)
+        clock = NodeClock(self.loop, 1.0, 0.0)
+        self._messenger = SimulatedMessenger(self.network, cluster.pods, clock)
         self._sleep = self._messenger.sleep
 
     def start(self) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
 from functools import partial
 
 from msgspec.structs import replace
@@ -20,15 +19,12 @@ from revstore.replica.startup.bootstrap import JoinInfo
 from revstore.requests import MemberChangeKind
 from revstore_conformance.simulated_disk import SimulatedFiles
 from revstore_sim.cluster import SimCluster
-from revstore_sim.coroutines import Resume, Suspension, drive
+from revstore_sim.coroutines import drive
 from revstore_sim.disk import Disk
-from revstore_sim.node import Node, NodeClock
+from revstore_sim.messenger import SimulatedMessenger
+from revstore_sim.node import Node
 from revstore_sim.repairs import NodeFiles, RepairProcess
 from revstore_sim.world import World
-
-ASK_TIMEOUT_S = 1.0
-SLOW_QUERIES = 0.15
-"""The share of queries that arrive at any time before the timeout."""
 
 
 def roster_of(size: int) -> Roster:
@@ -122,7 +118,9 @@ class Pod(Node):
         self.stale_size = 0
         """If set, the process starts with the roster of this size."""
         self.files = _PodFiles(self)
-        self.messenger = SimulatedMessenger(cluster, self)
+        self.messenger = SimulatedMessenger(
+            self.network, cluster.pods, self.clock, self
+        )
         self.newcomer: Newcomer | None = None
         self.resident: Resident
 
@@ -148,8 +146,15 @@ class Pod(Node):
     def respond(self, query: bytes) -> bytes:
         if self.newcomer is not None:
             return self.newcomer.on_question(query)
-        assert self.peers is not None
-        return self.peers.peering.on_question(query)
+        return super().respond(query)
+
+    def on_query(self, payload: bytes) -> None:
+        query = decode(payload, Query)
+        if query is None or query.proposal is None:
+            return
+        is_promotion = query.proposal.change.kind == MemberChangeKind.PROMOTE
+        if is_promotion and self.replica.rebuild.active:
+            self.world.fail("promotions", f"{self.name} asks for a vote it cannot cast")
 
     def swap_disk(self, disk: Disk | None = None) -> Disk:
         """Cut the power and insert a disk, by default a new one; return the old one."""
@@ -188,59 +193,3 @@ class _PodFiles(NodeFiles):
             self._world.counters["joins: reused volumes"] += 1
         pod.disk.remove_log()
         pod.disk.remove_backend()
-
-
-class SimulatedMessenger:
-    """The ``Messenger`` of a pod, or of ``scale-down`` if there is none."""
-
-    def __init__(self, cluster: PodCluster, pod: Pod | None = None) -> None:
-        self._cluster = cluster
-        self._pod = pod
-        self._world = cluster.world
-        self.clock = pod.clock if pod else NodeClock(cluster.world.loop, 1.0, 0.0)
-
-    async def sleep(self, time_s: float) -> None:
-        def begin(resume: Resume) -> None:
-            if self._pod is None:
-                self._world.loop.after(time_s, resume, None)
-            else:
-                self._pod.schedule(partial(resume, None), time_s)
-
-        await Suspension(begin)
-
-    async def ask(self, urls: Collection[str], query: bytes) -> dict[str, bytes]:
-        self._check_promotion(query)
-        network = self._cluster.network
-        responses: dict[str, bytes] = {}
-        for peer in self._cluster.pods:
-            if peer.url in urls and not network.chance(self._world.profile.loss):
-                delay_s = network.client_delay()
-                if network.chance(SLOW_QUERIES):
-                    delay_s = ASK_TIMEOUT_S * network.random.random()
-                record = partial(responses.__setitem__, peer.url)
-                self._world.loop.after(delay_s, self._deliver, peer, query, record)
-        deadline = self.clock.now() + ASK_TIMEOUT_S
-        while len(responses) < len(urls) and self.clock.now() < deadline:
-            await self.sleep(ASK_TIMEOUT_S / 10)
-        return dict(responses)
-
-    def _deliver(self, peer: Pod, query: bytes, done: Callable[[bytes], None]) -> None:
-        is_cut = self._cluster.network.is_cut
-        sender = self._pod.member_id if self._pod else 0
-
-        def respond() -> None:
-            response = peer.respond(query)
-            if not is_cut((peer.member_id, sender)):
-                done(response)
-
-        if peer.is_running and not is_cut((sender, peer.member_id)):
-            peer.schedule(respond)
-
-    def _check_promotion(self, payload: bytes) -> None:
-        pod = self._pod
-        query = decode(payload, Query)
-        if pod is None or query is None or query.proposal is None:
-            return
-        is_promotion = query.proposal.change.kind == MemberChangeKind.PROMOTE
-        if is_promotion and pod.replica.rebuild.active:
-            self._world.fail("promotions", f"{pod.name} asks for a vote it cannot cast")

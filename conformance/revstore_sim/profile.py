@@ -109,6 +109,10 @@ class Profile(msgspec.Struct, frozen=True, kw_only=True):
     """The share of seeds in which the membership changes."""
     pod_every_s: float = 0.0
     """Mean time between ``pod_events``; enables ``--auto-membership``."""
+    copy_every_s: float = 0.0
+    """Mean time between starts of a member on a copy of a disk; see ``copies.py``."""
+    forces: bool = False
+    """Run a forced recovery (``forcing.py``) instead of the usual phases."""
     compaction_every_s: float = 6.0
 
     # Member settings; small values make rare events frequent.
@@ -122,6 +126,11 @@ class Profile(msgspec.Struct, frozen=True, kw_only=True):
     """The time within which a member repairs itself at most three times."""
     segment_bytes: int = 8 * 1024
     compaction_batch_limit: int = 50
+
+    @property
+    def checks_identity(self) -> bool:
+        """True if the members run ``replica.identity``, as a server does."""
+        return self.forces or self.copy_every_s > 0
 
     def for_seed(self, seed: int) -> Profile:
         """Return the profile with the mode that this seed runs in."""
@@ -288,10 +297,17 @@ JOINS = Profile(
 )
 """Members that found, join and leave their cluster by themselves, and lose disks."""
 
+COPIES = Profile(name="copies", copy_every_s=2.0, membership_seeds=0.5)
+"""The standard faults, while copies of the members' disks start beside them."""
+
+FORCING = msgspec.structs.replace(CALM, name="forcing", forces=True, clock_skew=0.05)
+"""A forced recovery, after which the other members return, or have never been gone."""
+
 PROFILES = {
     p.name: p
     for p in (
         *(STANDARD, HARSH, CALM, SOLO, FRAMED),
         *(LOSSES, DAMAGE, REPAIRS, BATCHED, STALLS, ELECTIONS, JOINS),
+        *(COPIES, FORCING),
     )
 }

@@ -12,8 +12,10 @@ import msgspec
 from revstore_sim import final_checks
 from revstore_sim.clients import KvClient
 from revstore_sim.cluster import SimCluster
+from revstore_sim.copies import Copies
 from revstore_sim.damage import Damages, has_damage
 from revstore_sim.faults import DiskLosses, Faults
+from revstore_sim.forcing import ForcedRecovery
 from revstore_sim.lease_client import LeaseClient
 from revstore_sim.operators import Operators
 from revstore_sim.pod_events import PodEvents
@@ -65,10 +67,13 @@ class Run:
         world = self.world
         with redirect_logs(world), suppress(Violation):
             try:
-                self._fault_phase()
-                self._recovery_phase()
-                self._final_checks()
-                self._wait_for_digests()
+                if world.profile.forces:
+                    ForcedRecovery(world).run()
+                else:
+                    self._fault_phase()
+                    self._recovery_phase()
+                    self._final_checks()
+                    self._wait_for_digests()
             except Exception as exc:
                 if world.violation is None:
                     for line in "".join(format_exception(exc)).splitlines():
@@ -94,6 +99,7 @@ class Run:
         DiskLosses(self.cluster, "losses").start()
         if isinstance(self.cluster, PodCluster):
             PodEvents(self.cluster).start()
+        Copies(self.cluster).start()
         self.damages.start()
         Stalls(self.cluster).start()
         world.run_for(profile.fault_phase_s - WARM_UP_S)

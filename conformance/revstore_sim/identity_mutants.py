@@ -1,0 +1,50 @@
+"""A mutant for each rule of ``replica.identity``; see ``mutants``."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from revstore.replica.identity import forced_recovery
+from revstore.replica.identity.copies import CopyCheck
+from revstore_sim.mutant_registry import Patch, mutant
+
+
+@mutant("copies", seeds=(0,))
+def original_not_recognized() -> Sequence[Patch]:
+    """A copy ignores that another process responds with its ID."""
+    return [(CopyCheck, "_is_original", lambda self, status: False)]
+
+
+@mutant("copies", seeds=(3,))
+def copy_trusts_silence() -> Sequence[Patch]:
+    """A member with another token and other URLs goes on if the original is down."""
+    original = CopyCheck._find_evidence
+
+    def find_evidence(self: CopyCheck, urls: frozenset[str]) -> str:
+        return original(self, urls) if self._recorded.is_copy else ""
+
+    return [(CopyCheck, "_find_evidence", find_evidence)]
+
+
+@mutant("copies", seeds=(0,))
+def forced_copy_keeps_its_urls() -> Sequence[Patch]:
+    """A forced copy goes on listing the original's URLs as its own."""
+    return [(CopyCheck, "_take_own_urls", CopyCheck._settle)]
+
+
+@mutant("forcing", seeds=(0,))
+def returning_member_serves() -> Sequence[Patch]:
+    """A member goes on whenever it has a majority, however recent."""
+    return [(forced_recovery, "had_majority", lambda forcing, survivor, removed: True)]
+
+
+@mutant("forcing", seeds=(6,))
+def running_majority_gives_way() -> Sequence[Patch]:
+    """A forced member stops the others, even if they never lost their majority."""
+    return [(forced_recovery, "had_majority", lambda forcing, survivor, removed: False)]
+
+
+@mutant("forcing", seeds=(0,))
+def returning_member_drops_writes() -> Sequence[Patch]:
+    """A member starts over by itself, although its log is ahead of the survivor's."""
+    return [(forced_recovery, "log_end", lambda log: (0, 0))]
