@@ -40,7 +40,7 @@ ADVICE = (
 )
 
 
-class Deployment(msgspec.Struct, frozen=True):
+class Record(msgspec.Struct, frozen=True):
     """The flags that a directory's member last had as the original."""
 
     token: str
@@ -60,10 +60,9 @@ class CopyCheck:
         self._messenger = messenger
         self._process = process
         settings = replica.settings
-        self._flags = Deployment(
-            settings.own_deployment(), frozenset(settings.peer_urls)
-        )
-        recorded = repair.read_note(files, repair.DEPLOYMENT, Deployment)
+        token = settings.own_deployment().token
+        self._flags = Record(token, frozenset(settings.peer_urls))
+        recorded = repair.read_note(files, repair.DEPLOYMENT, Record)
         self._recorded = recorded or self._flags
         self._is_settled = False
         self._ask_at = self._remind_at = -inf
@@ -149,9 +148,9 @@ class CopyCheck:
             replica.may_be_copy = False
             replica.update_membership()
 
-    def _record(self, deployment: Deployment) -> None:
-        self._recorded = deployment
-        note = msgspec.json.encode(deployment, order="deterministic")
+    def _record(self, record: Record) -> None:
+        self._recorded = record
+        note = msgspec.json.encode(record, order="deterministic")
         repair.try_note(self._files, repair.DEPLOYMENT, note)
 
     def _take_own_urls(self) -> None:
