@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import socket
 import ssl
 import time
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from types import SimpleNamespace
 from urllib.parse import urlsplit
 
-import h2.connection
-import h2.events
 import pytest
 from cryptography import x509
 
@@ -25,9 +22,9 @@ from revstore_grpcio import callers
 from revstore_net import tls as net_tls
 from tests.support.tls.certificates import PEM, make_identity
 from tests.transports.peers import REJECTED, all_peers
+from tests.transports.resumer import Resumer
 from tests.transports.support import (
     ECHO,
-    TIMEOUT_S,
     LocalServer,
     all_servers,
     assert_echoes,
@@ -65,43 +62,6 @@ def skip_days(monkeypatch):
     return skip
 
 
-class Resumer:
-    """A client that offers the session of its last admitted connection."""
-
-    def __init__(self, identity, version):
-        self.context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        self.context.check_hostname, self.context.verify_mode = False, ssl.CERT_NONE
-        self.context.maximum_version = version
-        self.context.set_alpn_protocols(["h2"])
-        self.context.load_cert_chain(*identity.pair)
-        self.session, self.resumed, self.sockets = None, False, []
-
-    async def is_admitted(self, url):
-        return await asyncio.to_thread(self._call, urlsplit(url).port)
-
-    def _call(self, port):
-        client = h2.connection.H2Connection()
-        client.initiate_connection()
-        head = {":method": "POST", ":scheme": "https", ":authority": "x", ":path": ECHO}
-        head |= {"content-type": "application/grpc", "te": "trailers"}
-        client.send_headers(1, list(head.items()))
-        client.send_data(1, bytes(5), end_stream=True)
-        with suppress(ConnectionError, ssl.SSLError):
-            plain = socket.create_connection((LOCAL, port), TIMEOUT_S)
-            # It stays open, because OpenSSL forgets the session of a cut connection.
-            link = self.context.wrap_socket(plain, session=self.session)
-            self.sockets.append(link)
-            link.sendall(client.data_to_send())
-            while data := link.recv(65536):
-                for event in client.receive_data(data):
-                    if isinstance(event, h2.events.DataReceived):
-                        self.session, self.resumed = link.session, link.session_reused
-                        return True
-                    if isinstance(event, h2.events.StreamEnded):
-                        return False
-        return False
-
-
 @asynccontextmanager
 async def resuming(kind, root, identity, version, **rules):
     tls = TlsOptions(*root.issue(LOCAL).pair, root.crt, **rules)
@@ -110,8 +70,7 @@ async def resuming(kind, root, identity, version, **rules):
         try:
             yield client, server.url
         finally:
-            for link in client.sockets:
-                link.close()
+            client.close()
 
 
 @pytest.mark.parametrize("kind", ["grpc", "grpcio"])

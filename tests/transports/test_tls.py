@@ -192,11 +192,11 @@ async def test_peers_reload_certificates(
         peer_contexts(PeerTls(*files))
     for _ in range(3):
         await connect()
-    assert caplog.text.count("cannot reload the certificate") == 2
+    assert caplog.text.count("cannot reload the certificate") == 1
     for path in files:
         rotate(ca, path)
     await connect()
-    assert caplog.text.count("reloaded the certificate") == 2
+    assert caplog.text.count("reloaded the certificate") == 1
 
 
 @pytest.mark.parametrize("excess", [-100, 0, 1, 3 * TLS_WRITE_BYTES + 7])

@@ -10,9 +10,18 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from revstore.errors import ConfigError
-from revstore_net.trust_files import read_revoked, read_trusted, trusted_pem
+from revstore_net.trust_files import parse_revoked, parse_trusted, trusted_pem
 from tests.support.tls import drafts
 from tests.support.tls.certificates import PEM, make_identity
+
+
+def read_trusted(path, **options):
+    return parse_trusted(path, Path(path).read_bytes(), **options)
+
+
+def read_revoked(x509, path):
+    return parse_revoked(x509, path, Path(path).read_bytes())
+
 
 SAME = {
     "plain": lambda text: text,

@@ -2,6 +2,9 @@
 
 grpcio's UNAVAILABLE does not say whether a call was sent. We therefore wait for the
 connection before starting a call, so that any earlier failure is known to be NotSent.
+
+A grpcio channel keeps its credentials for life, so we replace the channel when it must
+connect and the TLS files have changed.
 """
 
 from __future__ import annotations
@@ -16,7 +19,7 @@ from weakref import WeakSet
 import grpc
 import grpc.aio
 
-from revstore.errors import ApiError, Code, ConfigError, UsageError
+from revstore.errors import ApiError, Code, UsageError
 from revstore.interfaces.channel import (
     NO_METADATA,
     Channel,
@@ -26,11 +29,12 @@ from revstore.interfaces.channel import (
     NotSent,
 )
 from revstore.interfaces.plugin_tools import native, socket_path
+from revstore_grpcio.tls import client_credentials
 from revstore_net import deadlines
 from revstore_net.addresses import parse_http_url
 from revstore_net.channels import CHANNEL_CLOSED
-from revstore_net.trust_files import read_pem, read_trusted, trusted_pem
 from revstore_net.unix_paths import short_path
+from revstore_net.watched_files import WatchedFiles
 
 CONNECT_TIMEOUT_S = 5.0
 RECONNECT_MIN_MS = 100
@@ -123,7 +127,7 @@ class GrpcioClient(Channel):
     def __init__(
         self,
         url: str,
-        credentials: grpc.ChannelCredentials | None = None,
+        credentials: WatchedFiles[grpc.ChannelCredentials] | None = None,
         options: Sequence[tuple[str, Any]] = (),
         connect_timeout_s: float = CONNECT_TIMEOUT_S,
     ) -> None:
@@ -131,34 +135,67 @@ class GrpcioClient(Channel):
         self._siblings = _channels_by_pid.setdefault(os.getpid(), WeakSet())
         self._siblings.add(self)
         path = socket_path(url)
-        target = url.partition("://")[2] if path is None else f"unix:{short_path(path)}"
-        settings = (*_UNBOUNDED, *options)
+        self._target = url.partition("://")[2]
+        if path is not None:
+            self._target = f"unix:{short_path(path)}"
+        self._settings = (*_UNBOUNDED, *options)
         self._url = url
         self._connect_timeout_s = connect_timeout_s
         self._closed = False
-        if credentials is None:
-            self._channel = grpc.aio.insecure_channel(target, options=settings)
-        else:
-            self._channel = grpc.aio.secure_channel(
-                target, credentials, options=settings
-            )
+        self._credentials = credentials
+        self._in_use = credentials.value if credentials else None
+        self._channel = self._make_channel()
+        self._has_connected = False
+        """False after a failed attempt, which grpcio retries with the same files."""
+        self._calls: WeakSet[Any] = WeakSet()
+        self._replaced: dict[grpc.aio.Channel, WeakSet[Any]] = {}
+        """Earlier channels, and their calls, which a draining server may still answer."""
+
+    def _make_channel(self) -> grpc.aio.Channel:
+        if self._in_use is None:
+            return grpc.aio.insecure_channel(self._target, options=self._settings)
+        return grpc.aio.secure_channel(
+            self._target, self._in_use, options=self._settings
+        )
+
+    def _is_ready(self) -> bool:
+        if self._closed or (self._credentials and not self._has_connected):
+            return False
+        return self._channel.get_state() is _READY
 
     async def connect(self) -> None:
         if self._closed:
             raise NotSent(CHANNEL_CLOSED)
-        if self._channel.get_state(try_to_connect=True) is _READY:
+        if self._is_ready():
             return
+        self._has_connected = False
         try:
             async with asyncio.timeout(self._connect_timeout_s):
+                await self._reload_credentials()
                 await self._wait_ready()
         except TimeoutError:
             raise NotSent(f"cannot connect to {self._url}: timed out") from None
+        self._has_connected = True
+
+    async def _reload_credentials(self) -> None:
+        if self._credentials is None:
+            return
+        await self._credentials.refresh()
+        if self._credentials.value is not self._in_use and not self._closed:
+            self._in_use = self._credentials.value
+            self._replaced[self._channel] = self._calls
+            self._channel = self._make_channel()
+            self._calls = WeakSet()
+        for channel, calls in tuple(self._replaced.items()):
+            if all(call.done() for call in calls):
+                self._replaced.pop(channel, None)
+                await channel.close()
 
     async def _wait_ready(self) -> None:
-        channel = self._channel
         unreachable = f"cannot connect to {self._url}: the server is unreachable"
         attempted = False
         while True:
+            channel = self._channel  # Another call may have replaced it.
             try:
                 state = channel.get_state(try_to_connect=True)
                 if state is _READY:
@@ -181,7 +218,8 @@ class GrpcioClient(Channel):
     async def close(self) -> None:
         self._closed = True
         self._siblings.discard(self)
-        await self._channel.close()
+        for channel in (self._channel, *self._replaced):
+            await channel.close()
 
     async def unary(
         self,
@@ -191,7 +229,7 @@ class GrpcioClient(Channel):
         timeout_s: float | None = None,
     ) -> bytes:
         deadline = inf if timeout_s is None else native.monotonic() + timeout_s
-        if self._closed or self._channel.get_state() is not _READY:
+        if not self._is_ready():
             try:
                 async with asyncio.timeout(timeout_s):
                     await self.connect()
@@ -202,6 +240,7 @@ class GrpcioClient(Channel):
         method: Any = self._channel.unary_unary(path)
         try:
             call = method(message, metadata=tuple(metadata.items()), timeout=timeout_s)
+            self._calls.add(call)
             return bytes(await call)
         except grpc.aio.AioRpcError as error:
             raise _api_error(error, deadline) from error
@@ -211,14 +250,18 @@ class GrpcioClient(Channel):
     ) -> GrpcioClientStream:
         await self.connect()
         method: Any = self._channel.unary_stream(path)
-        return GrpcioClientStream(method(message, metadata=tuple(metadata.items())))
+        return self._stream(method(message, metadata=tuple(metadata.items())))
 
     async def bidi_stream(
         self, path: str, metadata: Mapping[str, str] = NO_METADATA
     ) -> GrpcioClientStream:
         await self.connect()
         method: Any = self._channel.stream_stream(path)
-        return GrpcioClientStream(method(metadata=tuple(metadata.items())))
+        return self._stream(method(metadata=tuple(metadata.items())))
+
+    def _stream(self, call: Any) -> GrpcioClientStream:
+        self._calls.add(call)
+        return GrpcioClientStream(call)
 
 
 def open_channel(url: str, options: ChannelOptions) -> GrpcioClient:
@@ -238,30 +281,10 @@ def open_channel(url: str, options: ChannelOptions) -> GrpcioClient:
     credentials = None
     if url.startswith(("https://", "unixs:")):
         tls = options.tls or ChannelTls()
-        credentials = _credentials(tls)
+        credentials = client_credentials(tls)
         name = tls.server_name
         if not name and socket_path(url):
             name = parse_http_url(url).server_name
         if name:
             settings.append(("grpc.ssl_target_name_override", name))
     return GrpcioClient(url, credentials, settings, options.connect_timeout_s)
-
-
-def _credentials(tls: ChannelTls) -> grpc.ChannelCredentials:
-    if tls.insecure_skip_verify:
-        raise ConfigError(
-            "grpcio always verifies the server's certificate; specify a CA file "
-            "instead of skipping verification"
-        )
-    if bool(tls.cert_file) != bool(tls.key_file):
-        raise ConfigError("a client certificate and its key must be set together")
-    trusted = read_trusted(tls.trusted_ca_file, for_client=True)
-    return grpc.ssl_channel_credentials(
-        root_certificates=trusted_pem(trusted) or None,
-        private_key=_read("key file", tls.key_file),
-        certificate_chain=_read("certificate file", tls.cert_file),
-    )
-
-
-def _read(what: str, path: str) -> bytes | None:
-    return read_pem(what, path) if path else None

@@ -1,31 +1,92 @@
-"""TLS credentials for the grpcio server.
+"""TLS credentials for grpcio's server and client.
 
-Certificates can be rotated without a restart: each handshake uses the current files.
-If they are invalid, the server keeps using the old certificate.
+Certificates and trusted CAs can be rotated without a restart: each new connection uses
+the current files, or the last valid content of those that are invalid.
 """
 
 from __future__ import annotations
 
-import ssl
+from typing import Any
 
 import grpc
 
 from revstore.errors import ConfigError
-from revstore.interfaces.transport import TlsOptions
+from revstore.interfaces.channel import ChannelTls
+from revstore.interfaces.transport import TlsLimits, TlsOptions
 from revstore_grpcio.callers import Callers
-from revstore_net.tls import load_pair, server_context
-from revstore_net.trust_files import read_pem, trusted_pem
+from revstore_net.key_pairs import watch_pair
+from revstore_net.tls import server_files
+from revstore_net.trust_files import trusted_now, trusted_pem, watch_trusted
 from revstore_net.watched_files import WatchedFiles
 
 
-def server_credentials(
-    options: TlsOptions,
-) -> tuple[grpc.ServerCredentials, Callers | None]:
-    """Return the credentials and the checks for clients. Raises: ConfigError.
+class ServerTls:
+    """A server's credentials, and its checks for clients.
 
     As in etcd, a trusted CA makes client certificates mandatory.
     """
-    limits = options.limits
+
+    def __init__(self, options: TlsOptions) -> None:
+        """Raises: ConfigError."""
+        _check_limits(options.limits)
+        self._trusted, self._pair, rules = server_files(options)
+        self.callers = Callers(rules) if self._trusted else None
+        self._files = WatchedFiles([self._pair, self._trusted], self._configure)
+        self.watched: list[WatchedFiles[Any]] = [self._files]
+        if rules is not None and rules.crl is not None:
+            self.watched.append(rules.crl)
+
+    def make_credentials(self) -> grpc.ServerCredentials:
+        """Return credentials for one port; each port must be told of each change."""
+        in_use = self._files.value
+
+        def fetch() -> grpc.ServerCertificateConfiguration | None:
+            # grpcio calls this before each handshake, serially, on its own threads. A
+            # new configuration has new ticket keys, so earlier sessions do not resume.
+            nonlocal in_use
+            for files in self.watched:
+                files.refresh_blocking()
+            previous, in_use = in_use, self._files.value
+            return None if in_use is previous else in_use
+
+        return grpc.dynamic_ssl_server_credentials(
+            in_use,
+            fetch,  # type: ignore[arg-type] # None means no change
+            require_client_authentication=self._trusted is not None,
+        )
+
+    def _configure(self) -> grpc.ServerCertificateConfiguration:
+        trusted, pair = trusted_now(self._trusted), self._pair.value
+        if self.callers is not None:
+            self.callers.trust(trusted)
+        return grpc.ssl_server_certificate_configuration(
+            [(pair.key, pair.certificate)], trusted_pem(trusted) or None
+        )
+
+
+def client_credentials(tls: ChannelTls) -> WatchedFiles[grpc.ChannelCredentials]:
+    """Load a client's files. Raises: ConfigError."""
+    if tls.insecure_skip_verify:
+        raise ConfigError(
+            "grpcio always verifies the server's certificate; specify a CA file "
+            "instead of skipping verification"
+        )
+    if bool(tls.cert_file) != bool(tls.key_file):
+        raise ConfigError("a client certificate and its key must be set together")
+    trusted = watch_trusted(tls, tls.trusted_ca_file, for_client=True)
+    pair = watch_pair(tls, tls.cert_file, tls.key_file) if tls.cert_file else None
+
+    def build() -> grpc.ChannelCredentials:
+        roots = trusted_pem(trusted_now(trusted)) or None
+        if pair is None:
+            return grpc.ssl_channel_credentials(roots)
+        current = pair.value
+        return grpc.ssl_channel_credentials(roots, current.key, current.certificate)
+
+    return WatchedFiles([pair, trusted], build)
+
+
+def _check_limits(limits: TlsLimits) -> None:
     if (
         limits.min_version == "TLS1.3"
         or limits.max_version == "TLS1.2"
@@ -36,33 +97,3 @@ def server_credentials(
             "tls-min-version, tls-max-version and cipher-suites, or use another "
             "transport"
         )
-    # Validate the files first, because grpcio's own error messages are unhelpful.
-    context = server_context(options)
-    ca = trusted_pem(context.trusted) or None
-    callers = Callers(context.trusted, context.rules) if ca else None
-
-    def load() -> grpc.ServerCertificateConfiguration:
-        certificate = read_pem("certificate file", options.cert_file)
-        key = read_pem("key file", options.key_file)
-        scratch = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        load_pair(scratch, options.cert_file, options.key_file)
-        return grpc.ssl_server_certificate_configuration([(key, certificate)], ca)
-
-    files = WatchedFiles("certificate", (options.cert_file, options.key_file), load)
-    current = files.value
-
-    def reload() -> grpc.ServerCertificateConfiguration | None:
-        # grpcio calls this before each handshake, serially, on its own threads.
-        nonlocal current
-        files.refresh_blocking()
-        if context.rules is not None and context.rules.crl is not None:
-            context.rules.crl.refresh_blocking()
-        previous, current = current, files.value
-        return None if current is previous else current
-
-    credentials = grpc.dynamic_ssl_server_credentials(
-        current,
-        reload,  # type: ignore[arg-type] # None means no change
-        require_client_authentication=ca is not None,
-    )
-    return credentials, callers

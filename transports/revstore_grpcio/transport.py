@@ -33,12 +33,13 @@ from revstore.interfaces.transport_tools import (
 )
 from revstore_grpcio.calls import Context, GrpcioStream, UnaryCall, abort
 from revstore_grpcio.plugin import CAPABILITIES
-from revstore_grpcio.tls import server_credentials
+from revstore_grpcio.tls import ServerTls
 from revstore_net import deadlines
 from revstore_net.addresses import Address, host_port, numeric_host, parse_listen_url
 from revstore_net.listen import check_unix_socket_unused, client_addresses
 from revstore_net.unix_paths import short_path
 from revstore_net.unread_responses import Backlog
+from revstore_net.watched_files import Poller
 
 _log = get_logger(__name__)
 
@@ -62,9 +63,9 @@ class GrpcioServer(ClientServer, grpc.GenericRpcHandler):
     def __init__(self, table: ServiceTable, options: ServeOptions) -> None:
         self.backlog = Backlog(time.monotonic)
         self._addresses, tls = client_addresses(options, parse_listen_url)
-        self._credentials, self._callers = None, None
-        if tls is not None:
-            self._credentials, self._callers = server_credentials(tls)
+        self._tls = ServerTls(tls) if tls else None
+        self._callers = self._tls.callers if self._tls else None
+        self._poller: Poller | None = None
         self._urls: Sequence[str] = ()
         self._streams: set[GrpcioStream] = set()
         self._services = services_of(table)
@@ -84,12 +85,16 @@ class GrpcioServer(ClientServer, grpc.GenericRpcHandler):
             await self._server.stop(None)
             raise
         await self._server.start()
+        if self._tls is not None:
+            self._poller = Poller(self._tls.watched)
         return self
 
     def addresses(self) -> Sequence[str]:
         return self._urls
 
     async def drain(self, grace_s: float) -> None:
+        if self._poller is not None:
+            self._poller.close()
         self.backlog.room.drain()
         stop = asyncio.create_task(self._server.stop(grace_s))
         # Streams could run forever, so only unary calls get the grace period. Yield
@@ -115,7 +120,9 @@ class GrpcioServer(ClientServer, grpc.GenericRpcHandler):
         target = _bind_target(address)
         try:
             if address.tls:
-                port = self._server.add_secure_port(target, self._credentials)
+                assert self._tls is not None
+                credentials = self._tls.make_credentials()
+                port = self._server.add_secure_port(target, credentials)
             else:
                 port = self._server.add_insecure_port(target)
         except RuntimeError as error:

@@ -28,6 +28,7 @@ from revstore_net.unix_paths import socket_name
 
 if TYPE_CHECKING:
     from revstore_net.tls import FileContext
+    from revstore_net.watched_files import Poller
 
 _log = get_logger(__name__)
 
@@ -113,6 +114,7 @@ class Listener:
         self._idle = idle_connections()
         self._replacing: set[asyncio.Task[None]] = set()
         self._factory: Callable[[], asyncio.Protocol] = asyncio.Protocol
+        self._poller: Poller | None = None
 
     def open(
         self,
@@ -134,9 +136,15 @@ class Listener:
         except BaseException:
             self.close()
             raise
+        if context is not None:
+            from revstore_net.watched_files import Poller
+
+            self._poller = Poller(context.watched)
 
     def close(self) -> None:
         """Stop listening; connections stay open. Call ``wait_closed`` next."""
+        if self._poller is not None:
+            self._poller.close()
         for timer in self._timers:
             timer.cancel()
         self._timers.clear()

@@ -11,13 +11,16 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping, Sequence
-from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from revstore.interfaces.peers import PeerTls
-from revstore.interfaces.plugin_tools import import_x509, normalize_ip
+from revstore.interfaces.plugin_tools import normalize_ip
 from revstore.interfaces.transport import TlsOptions
-from revstore_net.watched_files import WatchedFiles
+
+if TYPE_CHECKING:
+    from revstore_net.sources import Source
+    from revstore_net.trust_files import Revoked
+    from revstore_net.watched_files import WatchedFiles
 
 Certificate = Mapping[str, Any]
 
@@ -34,12 +37,15 @@ class CertificateRules:
             (allowed,) if allowed and isinstance(allowed, str) else allowed
             for allowed in (options.allowed_cns, options.allowed_hostnames)
         )
-        self.crl: WatchedFiles[frozenset[int]] | None = None
-        if path := options.crl_file:
-            from revstore_net.trust_files import read_revoked
+        self.crl: WatchedFiles[Source[Revoked]] | None = None
+        if options.crl_file:
+            from revstore_net.trust_files import watch_revoked
+            from revstore_net.watched_files import WatchedFiles
 
-            load = partial(read_revoked, import_x509("a revocation list"), path)
-            self.crl = WatchedFiles("revocation list", [path], load)
+            # It has its own check, so that a certificate on a hung mount cannot
+            # delay a revocation.
+            revoked = watch_revoked(options, options.crl_file)
+            self.crl = WatchedFiles([revoked], lambda: revoked)
 
     def error(self, certificate: Certificate) -> str:
         """Check a certificate, without touching any file."""
@@ -47,10 +53,11 @@ class CertificateRules:
         if error or crl is None:
             return error
         crl.refresh_soon()
-        if crl.error:
-            return crl.error  # Fail closed while the file is unreadable.
+        source = crl.value
+        if reason := source.error:
+            return reason  # Fail closed while the file is unreadable.
         for serial in certificate["serialNumbers"]:
-            if serial in crl.value:
+            if serial in source.value.serials:
                 return f"the serial number {serial:x} has been revoked"
         return ""
 

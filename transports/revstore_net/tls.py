@@ -4,9 +4,8 @@ Invariants:
 
 1. All files are validated before listening or connecting. A missing or invalid file
    raises a ConfigError that includes its path.
-2. As in etcd, certificates can be rotated without a restart: each new connection uses
-   the current files, or the old certificate if they are invalid. Trusted CAs are only
-   read at startup.
+2. Certificates and trusted CAs can be rotated without a restart: each new connection
+   uses the current files, or the last valid content of those that are invalid.
 3. A client with a rejected certificate fails the handshake. A peer's names and
    revocation are checked after the handshake instead, so that we can send the reason.
 4. A certificate must pass OpenSSL's rules and Go's (``revstore_net.x509``). As in Go,
@@ -19,20 +18,21 @@ from __future__ import annotations
 import _ssl
 import ssl
 from collections.abc import Callable, Sequence
-from functools import partial
-from typing import Any, NoReturn
+from typing import Any
 
 from revstore.errors import ConfigError
 from revstore.interfaces.channel import ChannelTls
 from revstore.interfaces.peers import PeerTls
 from revstore.interfaces.plugin_tools import DEFAULT_CIPHERS, native, openssl_ciphers
 from revstore.interfaces.transport import TlsLimits, TlsOptions
+from revstore_net.key_pairs import KeyPair, watch_pair
 from revstore_net.name_and_crl_checks import (
     Certificate,
     CertificateRules,
     host_error,
 )
-from revstore_net.trust_files import read_trusted
+from revstore_net.sources import Source
+from revstore_net.trust_files import Trusted, trusted_now, watch_trusted
 from revstore_net.watched_files import WatchedFiles
 from revstore_net.x509.certificate import Parsed, parse_certificate, parse_sent
 from revstore_net.x509.chain import CLIENT_AUTH, SERVER_AUTH, path_error
@@ -159,16 +159,18 @@ class _VerifyingSSLObject(ssl.SSLObject):
 
 
 class FileContext(ssl.SSLContext):
-    """Creates each connection from the latest certificate (invariant 2).
+    """Creates each connection from the latest certificate and CAs (invariant 2).
 
-    A new certificate needs a new OpenSSL context. Loading it into the old one would add
-    it next to the old certificate if their key types differ, and keep serving that.
+    Every change needs a new OpenSSL context. The old one cannot forget a CA, or the
+    sessions that it admitted. It would also keep serving its old certificate next to
+    one with another key type.
     """
 
     rules: CertificateRules | None = None
     verifier: Verifier | None = None
     contexts: WatchedFiles[_Context]
-    trusted: list[bytes]
+    watched: list[WatchedFiles[Any]]
+    """The files that a listener with this context must poll."""
 
     async def refresh(self) -> None:
         """Pick up changed files. Call this before each handshake."""
@@ -189,7 +191,7 @@ class FileContext(ssl.SSLContext):
 
 def server_context(options: TlsOptions, alpn: Sequence[str] = ()) -> FileContext:
     """Create the context for serving clients."""
-    context = _server_context(options, alpn, options.client_cert_auth)
+    context = _server_context(options, alpn)
     if context.rules is not None:
         context.verifier = context.rules.error
     return context
@@ -199,23 +201,10 @@ def client_context(
     tls: ChannelTls, alpn: Sequence[str] = (), limits: TlsLimits | None = None
 ) -> FileContext:
     """Create a client context, which trusts the system CAs by default."""
-    trusted = read_trusted(tls.trusted_ca_file, for_client=True)
-    return _client_context(tls, alpn, limits or TlsLimits(), trusted)
-
-
-def _client_context(
-    tls: ChannelTls, alpn: Sequence[str], limits: TlsLimits, trusted: Sequence[bytes]
-) -> FileContext:
-    def make() -> _Context:
-        context = _context(ssl.PROTOCOL_TLS_CLIENT, alpn, limits, trusted)
-        context.check_hostname = False  # See _VerifyingSSLObject.
-        if tls.insecure_skip_verify:
-            context.verify_mode = ssl.CERT_NONE
-        elif not trusted:
-            context.load_default_certs()
-        return context
-
-    return _watch(ssl.PROTOCOL_TLS_CLIENT, make, tls.cert_file, tls.key_file)
+    trusted = watch_trusted(tls, tls.trusted_ca_file, for_client=True)
+    pair = watch_pair(tls, tls.cert_file, tls.key_file) if tls.cert_file else None
+    limits = limits or TlsLimits()
+    return _client_context(trusted, pair, alpn, limits, tls.insecure_skip_verify)
 
 
 def peer_contexts(
@@ -223,52 +212,80 @@ def peer_contexts(
 ) -> tuple[FileContext, FileContext]:
     """Create the server and client contexts for peer connections."""
     server = _server_context(options, alpn)
-    client_tls = ChannelTls(
-        options.trusted_ca_file,
+    trusted = watch_trusted(options, options.trusted_ca_file)
+    pair = watch_pair(
+        options,
         options.client_cert_file or options.cert_file,
         options.client_key_file or options.key_file,
-        insecure_skip_verify=options.self_signed,
     )
-    client = _client_context(client_tls, alpn, options.limits, server.trusted)
+    client = _client_context(trusted, pair, alpn, options.limits, options.self_signed)
     client.rules = server.rules
+    server.watched += client.watched
     return server, client
 
 
-def _server_context(
-    options: TlsOptions | PeerTls, alpn: Sequence[str], cert_auth: bool = False
-) -> FileContext:
-    """Create a server context. A trusted CA makes client certificates mandatory."""
+def server_files(
+    options: TlsOptions | PeerTls,
+) -> tuple[Source[Trusted] | None, Source[KeyPair], CertificateRules | None]:
+    """Load a listener's CAs, key pair and rules. Raises: ConfigError."""
     has_rules = options.allowed_cns or options.allowed_hostnames or options.crl_file
+    cert_auth = isinstance(options, TlsOptions) and options.client_cert_auth
     if (cert_auth or has_rules) and not options.trusted_ca_file:
         raise ConfigError(
             "certificates cannot be verified without a trusted CA file; specify the CA "
             "that issued them"
         )
-    trusted = read_trusted(options.trusted_ca_file)
-    make = partial(_context, ssl.PROTOCOL_TLS_SERVER, alpn, options.limits, trusted)
-    context = _watch(ssl.PROTOCOL_TLS_SERVER, make, options.cert_file, options.key_file)
-    context.trusted = trusted
-    context.rules = CertificateRules(options) if has_rules else None
+    return (
+        watch_trusted(options, options.trusted_ca_file),
+        watch_pair(options, options.cert_file, options.key_file),
+        CertificateRules(options) if has_rules else None,
+    )
+
+
+def _server_context(options: TlsOptions | PeerTls, alpn: Sequence[str]) -> FileContext:
+    """Create a server context. A trusted CA makes client certificates mandatory."""
+    protocol = ssl.PROTOCOL_TLS_SERVER
+    trusted, pair, rules = server_files(options)
+
+    def build() -> _Context:
+        context = _context(protocol, alpn, options.limits, trusted_now(trusted))
+        pair.value.load_into(context)
+        return context
+
+    context = _file_context(protocol, WatchedFiles([pair, trusted], build))
+    context.rules = rules
+    if rules is not None and rules.crl is not None:
+        context.watched.append(rules.crl)
     return context
 
 
-def _watch(
-    protocol: int, make: Callable[[], _Context], cert_file: str, key_file: str
+def _client_context(
+    trusted: Source[Trusted] | None,
+    pair: Source[KeyPair] | None,
+    alpn: Sequence[str],
+    limits: TlsLimits,
+    skips_verification: bool,
 ) -> FileContext:
-    paths = (
-        (cert_file, key_file)
-        if cert_file or protocol == ssl.PROTOCOL_TLS_SERVER
-        else ()
-    )
+    protocol = ssl.PROTOCOL_TLS_CLIENT
 
-    def load() -> _Context:
-        context = make()
-        if paths:
-            load_pair(context, cert_file, key_file)
+    def build() -> _Context:
+        context = _context(protocol, alpn, limits, trusted_now(trusted))
+        context.check_hostname = False  # See _VerifyingSSLObject.
+        if skips_verification:
+            context.verify_mode = ssl.CERT_NONE
+        elif trusted is None:
+            context.load_default_certs()
+        if pair is not None:
+            pair.value.load_into(context)
         return context
 
+    return _file_context(protocol, WatchedFiles([pair, trusted], build))
+
+
+def _file_context(protocol: int, contexts: WatchedFiles[_Context]) -> FileContext:
     context = FileContext(protocol)
-    context.contexts = WatchedFiles("certificate", paths, load)
+    context.contexts = contexts
+    context.watched = [contexts]
     return context
 
 
@@ -304,26 +321,3 @@ def _context(
         enabled = (suite["name"] for suite in context.get_ciphers())
         context.set_ciphers(":".join(filter(DEFAULT_CIPHERS.fullmatch, enabled)))
     return context
-
-
-def load_pair(context: ssl.SSLContext, cert_file: str, key_file: str) -> None:
-    """Load a certificate and its key, without a timeout. Raises: ConfigError."""
-
-    def reject_password() -> NoReturn:
-        # OpenSSL would prompt for the password on the terminal.
-        raise ConfigError(
-            f"the key file {key_file!r} is encrypted; decrypt it with 'openssl pkey'"
-        )
-
-    try:
-        for what, path in (("certificate file", cert_file), ("key file", key_file)):
-            failure = f"cannot read the {what} {path!r}"
-            open(path, "rb").close()  # OpenSSL's error does not name the file.
-        context.load_cert_chain(cert_file, key_file, reject_password)
-    except ssl.SSLError as error:
-        raise ConfigError(
-            f"certificate {cert_file!r} and key {key_file!r} cannot be "
-            f"used together: {error.reason or error}"
-        ) from error
-    except OSError as error:
-        raise ConfigError(f"{failure}: {error.strerror or error}") from error

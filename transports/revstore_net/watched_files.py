@@ -1,58 +1,64 @@
-"""Values that are reloaded when their files change.
+"""Values that are rebuilt when their files change.
 
 Invariants:
 
 1. Files are only touched on a separate thread, so a hung mount never blocks the loop.
 2. At most one check is in progress. Callers wait until it is ``CHECK_TIMEOUT_S`` old,
    and then use the previous value.
+3. An unusable source does not hold back the others: the value is built from the last
+   valid content of each.
 """
 
 from __future__ import annotations
 
 import asyncio
-import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future, wait
-from typing import Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
 from revstore.errors import ConfigError
+from revstore.interfaces import tls_files
 from revstore.interfaces.plugin_tools import (
     get_logger,
     native,
     run_detached,
     wait_for_files,
 )
+from revstore_net.sources import Source
 
 _log = get_logger(__name__)
 
 T = TypeVar("T")
 
 CHECK_TIMEOUT_S = 1.0
+POLL_INTERVAL_S = 2.0
+"""How often a listener checks its files, apart from the check before each handshake."""
 
 
 class WatchedFiles(Generic[T]):
-    """The result of ``load``, which reads ``paths`` and raises ConfigError."""
+    """The result of ``build``, which uses the sources' values and raises ConfigError."""
 
-    def __init__(self, what: str, paths: Sequence[str], load: Callable[[], T]) -> None:
-        """Load the files, with a timeout. Raises: ConfigError."""
-        self._what = what
-        self._paths = paths
-        self._load = load
+    def __init__(
+        self, sources: Sequence[Source[Any] | None], build: Callable[[], T]
+    ) -> None:
+        """Build the first value, with a timeout. Raises: ConfigError."""
+        self._sources = [source for source in sources if source is not None]
+        self._build = build
         self._check: Future[None] | None = None
+        self._starting = native.Lock()
+        """Guards the start of a check, which grpcio's threads request too."""
         self._started_at = 0.0
         self._is_overdue = False
-        self.error = ""
-        """The reason the current files are unusable; ``value`` is then outdated."""
+        self._build_error = ""
+        self._built_from: object = self._inputs()
         try:
-            self._stamp, self.value = wait_for_files(lambda: (self._stat(), load()))
+            self.value = wait_for_files(build)
         except OSError as error:
-            names = " and ".join(map(repr, paths))
-            reason = error.strerror or error
-            raise ConfigError(f"cannot read the {what} {names}: {reason}") from error
+            raise ConfigError(f"cannot set up TLS: {error}") from error
 
     async def refresh(self) -> None:
         """Reload the files if they have changed (invariant 2)."""
-        if not self._paths:
+        if not self._sources:
             return
         check, timeout_s = self._start_check()
         if timeout_s > 0:
@@ -65,48 +71,88 @@ class WatchedFiles(Generic[T]):
         wait([check], max(timeout_s, 0))
         self._report_overdue(check)
 
-    def invalidate(self) -> None:
-        """Make the next check load the files, even if they have not changed."""
-        self._stamp = object()
-
     def refresh_soon(self) -> None:
         """Start a check without waiting for it, unless there was one just now."""
         if native.monotonic() - self._started_at > CHECK_TIMEOUT_S:
-            self._start_check()
+            check, timeout_s = self._start_check()
+            if timeout_s <= 0:
+                self._report_overdue(check)
+
+    def invalidate(self) -> None:
+        """Make the next check build a new value, even if the files have not changed."""
+        self._built_from = None
+
+    def statuses(self) -> Iterator[tls_files.TlsFileStatus]:
+        """Yield the state of each source, without touching any file."""
+        is_stuck = self._is_overdue or bool(self._build_error)
+        for source in self._sources:
+            yield tls_files.TlsFileStatus(
+                str(source.paths[0]),
+                is_failing=is_stuck or bool(source.error),
+                expires_at=source.value.expires_at,
+            )
 
     def _start_check(self) -> tuple[Future[None], float]:
         """Return the current check, and the time that is left to wait for it."""
-        if self._check is None or self._check.done():
-            self._started_at, self._is_overdue = native.monotonic(), False
-            self._check = run_detached(self._reload, "files")
-        return self._check, self._started_at + CHECK_TIMEOUT_S - native.monotonic()
+        with self._starting:
+            if self._check is None or self._check.done():
+                self._started_at, self._is_overdue = native.monotonic(), False
+                self._check = run_detached(self._reload, "files")
+            return self._check, self._started_at + CHECK_TIMEOUT_S - native.monotonic()
 
     def _report_overdue(self, check: Future[None]) -> None:
         if not check.done() and not self._is_overdue:
             self._is_overdue = True
             _log.warn(
-                f"timed out checking the {self._what}; keeping the current one",
-                file=self._paths[0],
+                "timed out checking the TLS files; keeping the current ones",
+                files=[source.paths[0] for source in self._sources],
             )
 
     def _reload(self) -> None:
-        stamp = self._stat()
-        is_changed, self._stamp = stamp != self._stamp, stamp
-        # Try again after a failure, which may have been temporary.
-        if not is_changed and not self.error:
-            return
-        try:
-            self.value, self.error = self._load(), ""
-        except ConfigError as error:
-            self.error = str(error)
-            if is_changed:
-                _log.error(f"cannot reload the {self._what}", error=self.error)
-        else:
-            _log.info(f"reloaded the {self._what}", file=self._paths[0])
+        # Loading takes a while. A caller that joins the check meanwhile must see what
+        # was written before it arrived, so look again after a change.
+        if self._maybe_rebuild():
+            self._maybe_rebuild()
 
-    def _stat(self) -> object:
+    def _maybe_rebuild(self) -> bool:
+        for source in self._sources:
+            source.reload()
+        inputs = self._inputs()
+        if inputs == self._built_from:
+            return False
         try:
-            stats = [os.stat(path) for path in self._paths]
-        except OSError:
-            return None
-        return [(s.st_mtime_ns, s.st_ctime_ns, s.st_size, s.st_ino) for s in stats]
+            self.value = self._build()
+        except ConfigError as error:
+            if str(error) != self._build_error:
+                _log.error("cannot apply the reloaded TLS files", error=str(error))
+            self._built_from, self._build_error = None, str(error)
+            return False
+        self._built_from, self._build_error = inputs, ""
+        return True
+
+    def _inputs(self) -> list[object]:
+        return [source.value for source in self._sources]
+
+
+class Poller:
+    """Checks a listener's files and reports their state, even if no one connects."""
+
+    def __init__(self, watched: Sequence[WatchedFiles[Any]]) -> None:
+        self._watched = watched
+        self._loop = asyncio.get_running_loop()
+        self._timer = self._loop.call_later(POLL_INTERVAL_S, self._poll)
+        tls_files.reporters.add(self._statuses)
+
+    def close(self) -> None:
+        """Stop checking and reporting."""
+        self._timer.cancel()
+        tls_files.reporters.discard(self._statuses)
+
+    def _poll(self) -> None:
+        self._timer = self._loop.call_later(POLL_INTERVAL_S, self._poll)
+        for files in self._watched:
+            files.refresh_soon()
+
+    def _statuses(self) -> Iterator[tls_files.TlsFileStatus]:
+        for files in self._watched:
+            yield from files.statuses()
