@@ -55,6 +55,9 @@ API_VERSION = 2
 API_VERSION_OLDEST = 1
 """Oldest version that this release supports."""
 
+DEPLOYMENT = "deployment"
+"""The key of the new member's ``Deployment`` in a ``Restorer``'s values, if it is known."""
+
 hookspec = pluggy.HookspecMarker(GROUP)
 hookimpl = pluggy.HookimplMarker(GROUP)
 
@@ -153,6 +156,9 @@ class Restorer(msgspec.Struct, frozen=True, kw_only=True):
     """``wants_initial(values)`` is true if a server should restore an empty directory."""
     initial: Callable[[Mapping[str, Any]], History | None] = lambda values: None
     """``initial(values)`` returns the state for that directory, if there is one."""
+    has_history: Callable[[Mapping[str, Any]], bool] = lambda values: False
+    """``has_history(values)`` is true if the listener has recorded anything, which
+    ``--restore-from`` must then not replace. It raises an error if it cannot tell."""
 
 
 class ListenerPlugin(msgspec.Struct, frozen=True, kw_only=True):

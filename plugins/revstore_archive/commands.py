@@ -18,10 +18,18 @@ from revstore_archive.inspection import Range, list_ranges, verify_span
 from revstore_archive.keys import new_key
 from revstore_archive.options import open_archive
 from revstore_archive.retry import status_logger
-from revstore_archive.selection import ambiguities, read_spans
+from revstore_archive.selection import ambiguities, owners, read_spans
 from revstore_archive.times import format_time, now_us
 
-_COLUMNS = ("TIMELINE", "FROM REVISION", "FROM TIME", "TO REVISION", "TO TIME", "BASES")
+_COLUMNS = (
+    "TIMELINE",
+    "FROM REVISION",
+    "FROM TIME",
+    "TO REVISION",
+    "TO TIME",
+    "BASES",
+    "DEPLOYMENT",
+)
 _NOTHING = "no moment can be restored"
 _url = click.argument("url", envvar="REVSTORE_ARCHIVE")
 _timeline = click.option("--timeline", metavar="ID", default="", help="Only this one.")
@@ -56,7 +64,17 @@ def list_command(tools: CommandTools, url: str, timeline: str, as_json: bool) ->
     for span in spans:
         problems += span.problems
         ranges += list_ranges(source, span, problems)
-    rows = [(r.timeline, *_cells(r.first), *_cells(r.last), r.bases) for r in ranges]
+    tokens = {name: owner.token for name, owner in owners(spans).items() if owner}
+    rows = [
+        (
+            r.timeline,
+            *_cells(r.first),
+            *_cells(r.last),
+            r.bases,
+            tokens.get(r.timeline, ""),
+        )
+        for r in ranges
+    ]
     keys = [column.lower().replace(" ", "_") for column in _COLUMNS]
     document = [dict(zip(keys, row, strict=True)) for row in rows]
     lines = [*tools.table(_COLUMNS, rows), *_gaps(ranges), _newest(ranges)]

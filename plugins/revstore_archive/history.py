@@ -6,9 +6,11 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from revstore.errors import ConfigError, CorruptionError, StorageError
-from revstore.interfaces.listener import History, LogPosition, Replayer
+from revstore.hookspecs import DEPLOYMENT
+from revstore.interfaces.listener import Deployment, History, LogPosition, Replayer
 from revstore_archive.catalog import Span, has_expired
 from revstore_archive.clocks import resolve_time
+from revstore_archive.deployments import other_deployments, spans_for
 from revstore_archive.downloads import Downloads
 from revstore_archive.objects import BaseHeader, DamagedObjectError, Origin, Parent
 from revstore_archive.options import Values, check_is_past, open_archive, parse_target
@@ -41,6 +43,7 @@ class ArchivedHistory(History):
         self._target = parse_target(values)
         self._log_status = status_logger()
         self._archive = open_archive(url, values, self._report)
+        self._deployment: Deployment | None = values.get(DEPLOYMENT)
         self._restored: Parent | None = None
         self._plan()
 
@@ -53,7 +56,12 @@ class ArchivedHistory(History):
         if target.time_us is not None:
             check_is_past(target.time_us, newest_time_us(self._spans))
             self._spans = resolve_time(self._spans, target.time_us)
-        self._span = span = choose_span(self._spans, target)
+        self._eligible = self._spans
+        if self._deployment is not None and not target.timeline:
+            self._eligible = spans_for(
+                self._archive, self._spans, self._deployment, target
+            )
+        self._span = span = choose_span(self._eligible, target)
         self.had_peers = span.last is not None and span.last.is_from_cluster
         self._bases = usable_bases(span, target)
         if self._bases:
@@ -135,6 +143,7 @@ class ArchivedHistory(History):
         self._restored = Parent(span.name, position.index, position.revision, is_newest)
         warnings = [f"{problem}; the restore did not need it" for problem in problems]
         warnings += [span.warning, self._later_writes()]
+        warnings.append(other_deployments(self._spans, span.timeline))
         if base.position.revision == revision and base.position.index:
             warnings.append(
                 f"revision {revision} comes from a base backup, so its leases, users and "
@@ -195,7 +204,7 @@ class ArchivedHistory(History):
         advice = "no earlier moment can be restored"
         families = {name: o.family for name, o in origins(self._spans).items()}
         family = families.get(self._span.timeline)
-        for span in reversed(self._spans[: self._spans.index(self._span) + 1]):
+        for span in reversed(self._eligible[: self._eligible.index(self._span) + 1]):
             is_related = family is None or families.get(span.timeline) == family
             if is_related and (found := self._advice(span)):
                 advice = found

@@ -30,7 +30,7 @@ import msgspec
 from google.protobuf.message import DecodeError
 
 from revstore.errors import ConfigError, CorruptionError, FormatError, StorageError
-from revstore.interfaces.listener import LogPosition, StateHashes
+from revstore.interfaces.listener import Deployment, LogPosition, StateHashes
 from revstore.proto.raft_internal_pb2 import InternalRaftRequest
 from revstore.types import Entry, EntryType
 from revstore_archive.buckets import Bucket, TransientError
@@ -109,6 +109,8 @@ class SegmentHeader(msgspec.Struct, frozen=True):
     """``Feed.has_peers``; releases before 0.5 do not record it."""
     has_etcd_rules: bool = False
     """``Feed.has_etcd_rules``."""
+    deployment: Deployment | None = None
+    """The timeline's owner; releases before 0.6 neither record nor keep it."""
 
     @property
     def lowest_format(self) -> int:

@@ -80,7 +80,7 @@ def wants_initial(values: Mapping[str, Any]) -> bool:
     return parse_switch(values, "restore-if-empty")
 
 
-def initial_history(values: Mapping[str, Any]) -> History | None:
+def has_history(values: Mapping[str, Any]) -> bool:
     from revstore_archive.catalog import is_empty
     from revstore_archive.options import open_archive
     from revstore_archive.retry import status_logger
@@ -88,22 +88,30 @@ def initial_history(values: Mapping[str, Any]) -> History | None:
 
     archive = open_archive(values["archive"], values, status_logger())
     if not is_empty(archive):
-        return open_history(values["archive"], values)
+        return True
     if archive.bucket.is_absent():
         raise ConfigError(
-            f"restore-if-empty: {archive.url} does not exist, so the member does not "
+            f"archive: {archive.url} does not exist, so the member does not "
             "start empty; check the URL, and that its file system is mounted, or create "
             "the directory if this is a new store"
         )
     if hint := archives_below(archive):
         raise ConfigError(
-            f"restore-if-empty: there is no archive at {archive.url}; {hint} Give a new "
+            f"archive: there is no archive at {archive.url}; {hint} Give a new "
             "store a folder of its own"
         )
+    return False
+
+
+def initial_history(values: Mapping[str, Any]) -> History | None:
+    from revstore_archive.options import open_archive
+
+    if has_history(values):
+        return open_history(values["archive"], values)
     LOG.warn(
         "nothing to restore, so this is a new store; if that is unexpected, check the "
         "URL, and that its file system is mounted",
-        url=archive.url,
+        url=open_archive(values["archive"], values).url,
     )
     return None
 
@@ -116,6 +124,7 @@ def revstore_register_listener(register: Callable[[ListenerPlugin], None]) -> No
         flags=RESTORE_FLAGS,
         wants_initial=wants_initial,
         initial=initial_history,
+        has_history=has_history,
     )
     register(
         ListenerPlugin(

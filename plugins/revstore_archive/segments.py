@@ -25,6 +25,7 @@ from revstore_archive.backlog import Backlog, Changes, is_request
 from revstore_archive.buckets import ConflictError, TransientError
 from revstore_archive.catalog import Tail
 from revstore_archive.clocks import Stopwatch, order_times
+from revstore_archive.deployments import owner_after
 from revstore_archive.objects import Head, SegmentBody, SegmentHeader, requests
 from revstore_archive.options import Options
 from revstore_archive.pieces import single
@@ -157,7 +158,9 @@ class Segments:
         is_forced = is_last_chance and not self._feed.has_local_log
         # --restore-if-empty must learn of a second member, even in an idle store.
         is_resized = self._feed.has_peers() != state.tail.header.is_from_cluster
-        is_waiting = backlog.waiting_since_us is not None or is_forced or is_resized
+        is_adopting = state.tail.header.deployment is None
+        has_news = is_resized or is_adopting
+        is_waiting = backlog.waiting_since_us is not None or is_forced or has_news
         is_due = intervals >= 1 or is_last_chance or backlog.size_bytes >= SEGMENT_BYTES
         has_uploaded = is_waiting and is_due and self._upload(state)
         is_idle = not has_uploaded and (is_last_chance or intervals >= IDLE_INTERVALS)
@@ -242,6 +245,7 @@ class Segments:
             steps,
             has_peers=self._feed.has_peers(),
             has_etcd_rules=self._feed.has_etcd_rules(),
+            deployment=owner_after(self._feed, previous),
         )
         return header, body
 

@@ -8,6 +8,7 @@ from itertools import islice
 from pathlib import Path
 
 from revstore.errors import ConfigError, StorageError
+from revstore.interfaces.listener import Deployment
 from revstore.interfaces.plugin_tools import file_kind, wrong_kind
 from revstore_archive.catalog import Span, read_timeline, started_before, timeline_names
 from revstore_archive.objects import Archive, BaseHeader, Origin, SegmentHeader
@@ -62,6 +63,12 @@ def origins(spans: list[Span]) -> dict[str, Origin]:
     return {span.timeline: span.last.origin for span in spans if span.last}
 
 
+def owners(spans: list[Span]) -> dict[str, Deployment | None]:
+    """Return each timeline's deployment, oldest first."""
+    found: dict[str, Deployment | None] = {span.timeline: None for span in spans}
+    return found | {span.timeline: span.last.deployment for span in spans if span.last}
+
+
 def later_writes(origin: Origin, parent_end: SegmentHeader) -> str:
     """Describe what a store archived after its replacement had been restored, if any."""
     if (parent := origin.parent) is None or not parent.was_newest:
@@ -98,7 +105,7 @@ def lacks_base(span: Span) -> str:
 def choose_span(spans: list[Span], target: Target) -> Span:
     """Return the newest span that has the target. Raises: ConfigError."""
     _check_one_store(spans, target)
-    candidates = [span for span in spans if _has(span, target)]
+    candidates = [span for span in spans if has_target(span, target)]
     if not candidates and target.revision is not None:
         # If a span's last segment is damaged, its end is unknown.
         damaged = [span for span in spans if not span.is_end_intact]
@@ -143,7 +150,8 @@ def usable_bases(span: Span, target: Target) -> list[BaseHeader]:
     return before + [b for b in span.bases if b.position.revision == target.revision]
 
 
-def _has(span: Span, target: Target) -> bool:
+def has_target(span: Span, target: Target) -> bool:
+    """Return whether a restore of the target could use a span."""
     moments = span.moments()
     if target.revision is not None:
         revisions = [moment.position.revision for moment in moments]
@@ -155,20 +163,20 @@ def _has(span: Span, target: Target) -> bool:
 
 def _check_one_store(spans: list[Span], target: Target) -> None:
     """Refuse to choose between stores. An idle one looks like a stopped one."""
-    reaching = {span.timeline for span in spans if _reaches(span, target)}
+    reaching = {span.timeline for span in spans if reaches(span, target)}
     families = {o.family for name, o in origins(spans).items() if name in reaching}
     if len(families) > 1:
         problem = "the archive has timelines of different stores"
-        raise _ambiguous(problem, spans, reaching)
+        raise choices(problem, spans, reaching)
 
 
-def _reaches(span: Span, target: Target) -> bool:
+def reaches(span: Span, target: Target) -> bool:
     """Return whether a span's store got to the target, be it restorable or not."""
     if target.revision is not None:
         return any(m.position.revision >= target.revision for m in span.moments())
     if target.time_us is not None and started_before(span.timeline, target.time_us):
         return True
-    return _has(span, target)
+    return has_target(span, target)
 
 
 def _check_not_reused(spans: list[Span], chosen: Span, revision: int) -> None:
@@ -189,7 +197,7 @@ def _check_not_reused(spans: list[Span], chosen: Span, revision: int) -> None:
                 f"revision {revision} cannot be restored from {span.timeline}, and the "
                 "older timeline has another write under that number"
             )
-            raise _ambiguous(problem, spans, {chosen.timeline, span.timeline})
+            raise choices(problem, spans, {chosen.timeline, span.timeline})
 
 
 def _check_unambiguous(spans: list[Span], candidates: list[Span]) -> None:
@@ -209,15 +217,18 @@ def _check_unambiguous(spans: list[Span], candidates: list[Span]) -> None:
             has_continued = bool(times_us) and max(ends_us, default=0) > min(times_us)
         if has_continued:
             problem = "two timelines were written at the same time, by different stores"
-            raise _ambiguous(problem, spans, {other, chosen})
+            raise choices(problem, spans, {other, chosen})
 
 
-def _ambiguous(problem: str, spans: list[Span], timelines: set[str]) -> ConfigError:
+def choices(problem: str, spans: list[Span], timelines: set[str]) -> ConfigError:
+    """Return an error that lists the timelines to choose from."""
     lines = [f"{problem}; choose one with 'revstore restore URL --timeline ID':"]
     for name in sorted(timelines):
         own = [m for s in spans if s.timeline == name and s.bases for m in s.moments()]
         contents = f"{own[0]} to {own[-1]}" if own else "no base backup"
-        lines.append(f"  --timeline {name} has {contents}")
+        owner = owners(spans)[name]
+        writer = f", from deployment {owner.token!r}" if owner else ""
+        lines.append(f"  --timeline {name} has {contents}{writer}")
     return ConfigError("\n".join(lines))
 
 

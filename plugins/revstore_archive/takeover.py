@@ -6,12 +6,13 @@ Invariants:
    member's own history (``Ancestry``). Without proof, it starts a new timeline.
 2. A span is sealed before the next one starts, so a copy of the store cannot extend it.
 3. A member without a key adds nothing to an encrypted archive, unless it is told to.
+4. A member writes only to its own deployment's timelines (``deployments``).
 """
 
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 
 from msgspec.structs import replace
@@ -24,6 +25,7 @@ from revstore_archive.ancestry import Ancestry, Relation
 from revstore_archive.backlog import Backlog
 from revstore_archive.catalog import Tail
 from revstore_archive.clocks import Stopwatch, order_times
+from revstore_archive.deployments import may_continue, owner_after
 from revstore_archive.objects import (
     DamagedObjectError,
     Origin,
@@ -34,10 +36,12 @@ from revstore_archive.objects import (
 from revstore_archive.options import Options
 from revstore_archive.pieces import single
 from revstore_archive.receipt import Receipt
-from revstore_archive.selection import later_writes
+from revstore_archive.selection import later_writes, owners
 from revstore_archive.writer_state import OpenBackup, open_backup
 
 LOG = get_logger(__name__)
+
+NO_PROOF = (Relation.UNPROVEN, Relation.FORKED)
 
 
 class Takeover:
@@ -74,14 +78,14 @@ class Takeover:
         """Return the span's end, with the first base of a new span; or None to retry."""
         ancestry = self._ancestry
         tails: list[Tail] = []
-        for tail in ancestry.tails():
+        for tail in self._own(ancestry.tails()):
             if ancestry.relation(tail) is Relation.CURRENT:
                 self._check_encryption(tail)
                 return tail, None
             tails.append(tail)
         # The archive may be ahead only because this member is behind.
         self._feed.catch_up()
-        if [tail.span for tail in ancestry.tails()] != [tail.span for tail in tails]:
+        if [t.span for t in self._own(ancestry.tails())] != [t.span for t in tails]:
             return None  # Catching up has revealed more of this store's IDs.
         relations = [ancestry.relation(tail) for tail in tails]
         if not self._feed.is_leader():
@@ -93,7 +97,24 @@ class Takeover:
                     if relation is Relation.CURRENT:
                         return tail, None
                     return self._start_after_gap(tail, relation)
-        return self._start_timeline(tails[0] if tails else None, relations[:1])
+        return self._start_timeline(*self._find_past(tails, relations))
+
+    def _own(self, tails: Iterable[Tail]) -> Iterator[Tail]:
+        """Leave out the timelines of other deployments (invariant 4)."""
+        return (tail for tail in tails if may_continue(self._feed, tail.header))
+
+    def _find_past(
+        self, own: list[Tail], relations: list[Relation]
+    ) -> tuple[Tail | None, Relation | None]:
+        """Return the timeline that is likeliest to be this store's past, if any."""
+        candidates = list(zip(own, relations, strict=True))[:1]
+        if relations[:1] != [Relation.FORKED]:
+            # The store may have been archived under another token.
+            for tail in self._ancestry.tails():
+                if not may_continue(self._feed, tail.header):
+                    candidates.append((tail, self._ancestry.relation(tail)))
+        proved = [each for each in candidates if each[1] not in NO_PROOF]
+        return next(iter(proved or candidates), (None, None))
 
     def _check_encryption(self, newest: Tail) -> None:
         archive = self._archive
@@ -116,7 +137,12 @@ class Takeover:
         yield f"{newest.span}/{single(newest.number).path}"
         for timeline in reversed(catalog.timeline_names(archive)):
             spans = catalog.read_timeline(archive, timeline)
-            for span in reversed(spans if timeline <= newest.timeline else []):
+            owner, own = owners(spans).get(timeline), newest.header.deployment
+            if timeline > newest.timeline or (
+                owner and own and owner.token != own.token
+            ):
+                continue
+            for span in reversed(spans):
                 # A seal has no body, so the segment before it counts too.
                 for number in (span.last_number, span.last_number - 1):
                     yield f"{span.name}/{single(max(number, 0)).path}"
@@ -140,21 +166,22 @@ class Takeover:
         return None
 
     def _start_timeline(
-        self, related: Tail | None, relations: list[Relation]
+        self, related: Tail | None, relation: Relation | None
     ) -> tuple[Tail, OpenBackup] | None:
         """Begin a timeline; ``related`` is one that may be this store's past."""
         archive = self._archive
         known_span = self._receipt.span
-        is_gap = relations == [Relation.UNPROVEN]
-        origin = self._choose_family(related, is_gap)
+        is_gap = relation is Relation.UNPROVEN
+        origin = self._choose_family(related, relation)
         tails = [] if catalog.is_empty(archive) else list(catalog.tails(archive))
         store_ids = self._feed.store_ids()
         if related is None and any(tail.header.store_ids & store_ids for tail in tails):
             return None  # An earlier listing was incomplete.
-        if tails:
-            self._check_encryption(related or tails[0])
-            origin = replace(origin, seen=(tails[0].span, tails[0].number))
         parent = _find_parent(origin, tails)
+        # A restore for this deployment would choose among these.
+        if rivals := list(self._own(tails)) or tails:
+            self._check_encryption(related or rivals[0])
+            origin = replace(origin, seen=(rivals[0].span, rivals[0].number))
         if parent is None:  # The store may have been restored from another URL.
             origin = replace(
                 origin, parent=None if self._feed.start.index else Parent()
@@ -168,17 +195,20 @@ class Takeover:
         own_families = {origin.family}
         if related is None:
             self._report_missing_past(origin, parent, known_span)
-        elif relations == [Relation.FORKED]:
+        elif relation is Relation.FORKED:
             self._report_fork(related, new)
             own_families.add(related.header.origin.family)
-        else:
-            self._report_unproven(related, new, is_gap)
-        others = [t for t in tails if t.header.origin.family not in own_families]
+        elif is_gap:
+            self._report_unproven(related, new)
+        elif relation is not Relation.CURRENT:
+            self._report_gap(related, new)
+        self._report_other_deployment(new, related or parent)
+        others = [t for t in rivals if t.header.origin.family not in own_families]
         if others:
             self._report_other_store(new, others[0], is_gap)
         return started
 
-    def _choose_family(self, related: Tail | None, is_gap: bool) -> Origin:
+    def _choose_family(self, related: Tail | None, relation: Relation | None) -> Origin:
         """Return the origin that says whose history a new timeline continues."""
         fresh = Origin(secrets.token_hex(8))
         if related is None:
@@ -187,7 +217,8 @@ class Takeover:
         has_other_writers = (
             len(self._feed.store_ids()) > 1 or not self._feed.has_local_log
         )
-        if is_gap and has_other_writers:
+        is_likely = relation is Relation.UNPROVEN and has_other_writers
+        if is_likely or relation not in NO_PROOF:
             return Origin(related.header.origin.family)
         return fresh
 
@@ -206,15 +237,25 @@ class Takeover:
             self.gaps += 1
             LOG.warn(warning)
 
-    def _report_unproven(self, old: Tail, new: Tail, is_gap: bool) -> None:
+    def _report_unproven(self, old: Tail, new: Tail) -> None:
         LOG.warn(
             "cannot prove that the archive's timeline is this store's past; started "
             "a new one",
             old=old.timeline,
             new=new.timeline,
         )
-        if is_gap:
-            self._report_gap(old, new)
+        self._report_gap(old, new)
+
+    def _report_other_deployment(self, new: Tail, past: Tail | None) -> None:
+        if past is not None and not may_continue(self._feed, past.header):
+            LOG.warn(
+                "this store's past is in another deployment's timeline, which it never "
+                "changes or prunes; if that deployment is gone for good, delete the "
+                "timeline's folder once you no longer need those moments",
+                deployment=self._feed.deployment.token,
+                old=past.timeline,
+                new=new.timeline,
+            )
 
     def _report_other_store(self, own: Tail, other: Tail, is_gap: bool) -> None:
         if not is_gap:  # A gap has been counted already.
@@ -283,6 +324,7 @@ class Takeover:
             elapsed_us,
             steps,
             has_peers=self._feed.has_peers(),
+            deployment=owner_after(self._feed, previous),
         )
         tail = Tail(span, 0, header)
         is_started = False

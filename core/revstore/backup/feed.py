@@ -65,12 +65,14 @@ class MemberFeed(Feed):
         # The first entries of a new store only add its members.
         self.is_new = store.applied_index <= len(replica.cluster.members())
         self.directory = Path(replica.settings.data_dir, MEMBER)
+        self.deployment = replica.settings.own_deployment()
         self.is_starting = True
         self._replica = replica
         self._backups: set[_Backup] = set()
         self._closed = False
         self._ids: frozenset[int] = frozenset()
         self._has_alarm = False
+        self._has_moved = False
         self._refresh()
         replica.listeners.on_tick.append(self._refresh)
         replica.listeners.on_close.append(self._close)
@@ -85,7 +87,14 @@ class MemberFeed(Feed):
         if replica.has_external_log:
             self._ids = frozenset({replica.cluster_id})  # Such a store's ID is random.
             return
-        logs = {m.member_attributes.log_id for m in replica.cluster.members()}
+        members = replica.cluster.members()
+        own_urls = set(replica.settings.peer_urls)
+        self._has_moved = any(
+            replica.member_id == m.ID
+            and own_urls.isdisjoint(m.raft_attributes.peer_urls)
+            for m in members
+        )
+        logs = {m.member_attributes.log_id for m in members}
         # A log from release 0.1 has no ID.
         path = ascii(os.fspath(replica.settings.data_dir))
         own = replica.log_id or ids.member_id([path], f"{replica.cluster_id}")
@@ -104,6 +113,9 @@ class MemberFeed(Feed):
 
     def has_peers(self) -> bool:
         return not self._replica.is_only_member
+
+    def has_moved(self) -> bool:
+        return self._has_moved
 
     def has_etcd_rules(self) -> bool:
         return not self._replica.auth.is_legacy

@@ -93,13 +93,18 @@ def _run_server(loaded: LoadedConfig) -> int:
         for warning in loaded.warnings:
             logs.get(__name__).warn("configuration", warning=warning)
         loaded = with_discovered_members(loaded)
-        if loaded.listener_flags:
+        if loaded.listener_flags or config.restore_from:
             from revstore.cli.restore_url import restore_history, restore_if_empty
             from revstore.server.former_peers import find_former_peer
+            from revstore.server.initial_restore import Source
 
             if config.auto_membership:
                 return run(loaded, restore_history)
-            restore_if_empty(member_settings(loaded), lambda: find_former_peer(loaded))
+            restore_if_empty(
+                member_settings(loaded),
+                lambda: find_former_peer(loaded),
+                Source.of(config),
+            )
         return run(loaded)
 
 

@@ -11,6 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from revstore.common.logs import parse_rotation
+from revstore.common.url_secrets import split_url
 from revstore.common.urls import same_urls
 from revstore.config import security, unsupported
 from revstore.config.builder import ConfigBuilder
@@ -27,6 +28,12 @@ HEARTBEATS_PER_ELECTION_MIN = 5
 _DERIVED = "derived from"
 _ETCD_SCHEMES = ("http:", "https:", "unix:", "unixs:")
 _PEER_URLS = "initial-advertise-peer-urls"
+_RESTORE_URL_FLAGS = (
+    "restore-to-time",
+    "restore-to-revision",
+    "restore-timeline",
+    "restore-key-file",
+)
 _SET_TOGETHER = (
     ("discovery-token", "discovery-endpoints"),
     ("discovery-cert", "discovery-key"),
@@ -39,6 +46,7 @@ _MUTUALLY_EXCLUSIVE = (
     ("auto-membership", "discovery-srv"),
     ("auto-membership", "discovery-token"),
     ("force-new-cluster", "force-new-cluster-once"),
+    ("restore-to-time", "restore-to-revision"),
     ("client-cert-allowed-cn", "client-cert-allowed-hostname"),
     ("peer-cert-allowed-cn", "peer-cert-allowed-hostname"),
 )
@@ -102,6 +110,7 @@ def check(config: ConfigBuilder) -> None:
             config.reject(used[1], f"and {used[0]} are mutually exclusive")
     _check_urls(config)
     _check_cluster(config)
+    _check_restore(config)
     security.check(config)
     _check_gates(config)
     _check_token(config)
@@ -178,6 +187,17 @@ def _check_cluster(config: ConfigBuilder) -> None:
             f"heartbeat-interval ({heartbeat} ms)"
         )
         config.reject("election-timeout", reason, "heartbeat-interval")
+
+
+def _check_restore(config: ConfigBuilder) -> None:
+    """Check only the flags, because the source may be gone once it has been used."""
+    source = config["restore-from"]
+    is_url = split_url(source) is not None  # This also hides its credentials.
+    for name in (*_RESTORE_URL_FLAGS, "restore-bump-revision"):
+        if config[name] and not source:
+            config.reject(name, "needs restore-from")
+        elif config[name] and name in _RESTORE_URL_FLAGS and not is_url:
+            config.reject(name, "needs an archive's URL, but restore-from is a path")
 
 
 def _has_data(config: ConfigBuilder) -> bool:

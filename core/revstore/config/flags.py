@@ -20,6 +20,8 @@ from revstore.config.formats import Format, format_value
 T = TypeVar("T")
 
 MAX_UINT32 = 4_294_967_295
+BUMP_MAX = 2**62
+"""Revisions have 63 bits, and the store needs room to go on."""
 PLUGIN_GROUP = "Plugins and profile"
 RESTORE_GROUP = "Restoring at startup"
 SECURITY_GROUP = "Security"
@@ -305,6 +307,7 @@ class ServerConfig:
         0,
         "Add this to the revision of restore-from, and mark its history as compacted.",
         low=0,
+        high=BUMP_MAX,
     )
 
     listen_client_urls: tuple[str, ...] = _clients(

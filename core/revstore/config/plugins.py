@@ -40,10 +40,17 @@ def _capability_problems(
     config: ServerConfig, manager: PluginManager
 ) -> Iterator[tuple[str, str]]:
     """Yield (flag, reason) for each setting that the plugins cannot support."""
-    clustered = manager.find("consensus", config.consensus).capabilities.multi_member
+    consensus = manager.find("consensus", config.consensus).capabilities
+    clustered = consensus.multi_member
     if (count := len(config.initial_cluster)) > 1 and not clustered:
         reason = f"consensus {config.consensus!r} supports only one; use consensus=raft"
         yield "initial-cluster", f"initial-cluster has {count} members but {reason}"
+    if config.restore_from and consensus.external_log:
+        reason = f"cannot fill the log of consensus {config.consensus!r}"
+        yield (
+            "restore-from",
+            f"restore-from {reason}; run 'revstore restore' once instead",
+        )
     peer = manager.find("transport", config.peer_transport)
     if clustered and not peer.capabilities.peers:
         yield "peer-transport", f"transport {peer.name!r} does not support peers"

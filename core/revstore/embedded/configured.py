@@ -36,6 +36,11 @@ class Configuration:
                 f"{self._file} describes a cluster, but an embedded store is a single "
                 "member; use the file with 'revstore serve', and call revstore.connect"
             )
+        if config.restore_from:
+            raise ConfigError(
+                f"{self._file} sets restore-from, but only a server restores its "
+                "directory at startup; call revstore.restore before you open the store"
+            )
 
     def data_dir(self) -> Path:
         """Return the directory that a server with this configuration would use."""

@@ -34,7 +34,7 @@ TUNABLE = {
     for field in msgspec.structs.fields(MemberSettings)
     if field.name
     not in ("data_dir", "backend", "wal", "consensus", "certificate_users")
-    and field.name != "listener_flags"
+    and field.name not in ("listener_flags", "deployment")
 }
 """The settings that a program may change, with their types."""
 

@@ -15,6 +15,19 @@ import msgspec
 from revstore.errors import StorageError
 from revstore.types import Entry
 
+DEFAULT_TOKEN = "etcd-cluster"
+
+
+class Deployment(msgspec.Struct, frozen=True):
+    """The installation that a member runs in, which outlives the members' disks."""
+
+    token: str = DEFAULT_TOKEN
+    """``--initial-cluster-token``, which identifies it."""
+    peer_urls: tuple[str, ...] = ()
+    """The URLs of all members that the flags name."""
+    client_urls: tuple[str, ...] = ()
+    """This member's own."""
+
 
 class LogPosition(msgspec.Struct, frozen=True):
     """An applied entry, and the store's revision after it."""
@@ -79,6 +92,8 @@ class Feed(ABC):
     """True if ``start`` is the state in which the store was created or restored."""
     directory: Path | None = None
     """A place for a listener's small files, which stay with the member's data."""
+    deployment: Deployment = Deployment()
+    """It comes from the flags, so a copy of the data can have another."""
 
     @abstractmethod
     def is_leader(self) -> bool:
@@ -102,6 +117,13 @@ class Feed(ABC):
         The result is at least as new as the entries that were delivered.
         """
         return len(self.store_ids()) > 1
+
+    def has_moved(self) -> bool:
+        """Return whether the data lists this member at other peer URLs. Raises: nothing.
+
+        That is usually a sign of a copied disk.
+        """
+        return False
 
     def has_etcd_rules(self) -> bool:
         """Return whether releases before 0.5 would misapply entries. Raises: nothing.

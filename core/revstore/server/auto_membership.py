@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from functools import partial
 from random import SystemRandom
 
 from msgspec.structs import replace
 
 from revstore.common import logs
-from revstore.common.clock import MonotonicClock
 from revstore.common.detached import run_detached
-from revstore.errors import ConfigError, RevstoreError, TransportError, Unavailable
+from revstore.errors import ConfigError, RevstoreError, Unavailable
+from revstore.interfaces.listener import History
 from revstore.interfaces.peers import PeerOptions
 from revstore.plugin.manager import PluginManager
 from revstore.replica.auto_membership.decision import Found
@@ -30,6 +30,7 @@ from revstore.replica.settings import MemberSettings
 from revstore.replica.startup.bootstrap import JoinInfo
 from revstore.server import initial_restore
 from revstore.server.asyncio_shell import AsyncNode, RemovedError
+from revstore.server.messenger import PeerMessenger
 from revstore.state.snapshot.format import require_arrow
 
 LOG = logs.get(__name__)
@@ -37,35 +38,14 @@ LOG = logs.get(__name__)
 ASK_TIMEOUT_S = 3.0
 
 
-class PeerMessenger:
-    """A ``Messenger`` on the peer transport."""
-
-    sleep = staticmethod(asyncio.sleep)
-
-    def __init__(self, peers: PeerSettings | None) -> None:
-        """Raises: ConfigError if the consensus or the transport is unsuitable."""
-        if peers is None or peers.transport.capabilities.etcd_peers:
-            raise ConfigError(
-                "--auto-membership needs a consensus for several members, such as raft, "
-                "and a --peer-transport other than etcd"
-            )
-        self.peers = peers
-        self.clock = MonotonicClock()
-        self._failures: dict[str, str] = {}
-
-    async def ask(self, urls: Collection[str], query: bytes) -> dict[str, bytes]:
-        responses = await asyncio.gather(*(self._ask(url, query) for url in urls))
-        return dict(zip(urls, responses, strict=True))
-
-    async def _ask(self, url: str, query: bytes) -> bytes:
-        peers = self.peers
-        try:
-            return await peers.transport.ask(url, query, peers.tls, ASK_TIMEOUT_S)
-        except (TransportError, ConfigError) as exc:  # A peer may name a bad URL.
-            if self._failures.get(url) != f"{exc}":
-                self._failures[url] = f"{exc}"
-                LOG.info("a peer does not respond", url=url, reason=f"{exc}")
-            return b""
+def make_messenger(peers: PeerSettings | None) -> PeerMessenger:
+    """Raises: ConfigError if the consensus or the transport is unsuitable."""
+    if peers is None or peers.transport.capabilities.etcd_peers:
+        raise ConfigError(
+            "--auto-membership needs a consensus for several members, such as raft, "
+            "and a --peer-transport other than etcd"
+        )
+    return PeerMessenger(peers, ASK_TIMEOUT_S)
 
 
 class AutoOpener:
@@ -79,12 +59,14 @@ class AutoOpener:
         mode: Mode,
         restore: initial_restore.Restore | None,
         force_number: int,
+        source: initial_restore.Source | None = None,
     ) -> None:
         """Raises: ConfigError if the plugins are unsuitable."""
-        self._settings = settings
+        self._settings = replace(settings, deployment=settings.own_deployment())
+        self._source = source
         self._plugins = plugins
         self._restore_history = restore
-        self._messenger = PeerMessenger(peers)
+        self._messenger = make_messenger(peers)
         self._files = RepairFiles.of(settings)
         self._force = ForceRequest(self._files, force_number)
         self._open = partial(AsyncNode.open, plugins=plugins, peers=peers, mode=mode)
@@ -158,20 +140,22 @@ class AutoOpener:
         check = self._would_restore_alone if restores else None
         resident = Resident(settings, self._files, self._messenger, node.replica, check)
         node.may_serve = resident.may_serve
+        node.can_rejoin = True
         node.run_until_closed(resident.run())
 
     def _restore(self, founding: MemberSettings) -> None:
-        history = initial_restore.find_history(founding)
-        if history is None:
+        start = initial_restore.find_start(founding, self._source)
+        if start is None:
             return
-        if history.had_peers and len(self._settings.initial_cluster) == 1:
+        had_peers = isinstance(start, History) and start.had_peers
+        if had_peers and len(self._settings.initial_cluster) == 1:
             raise ConfigError(
                 "the archive is from a cluster of several members, which may still be "
                 "running; list them in --initial-cluster, or use 'revstore restore'"
             )
         if self._restore_history is None:
             raise ConfigError("only 'revstore serve' can restore at startup")
-        self._restore_history(history, founding, self._plugins)
+        self._restore_history(start, founding, self._plugins)
 
     async def _would_restore_alone(self) -> bool:
         find = partial(initial_restore.find_history, self._settings)

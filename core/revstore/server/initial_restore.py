@@ -1,16 +1,49 @@
-"""Finds the history that a starting member's empty data directory is filled from."""
+"""Finds the state that a starting member's empty data directory is filled from.
+
+The store's own history comes first. ``--restore-from`` stays in people's flags, so it
+applies only while there is no such history.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import NamedTuple
 
-from revstore.hookspecs import Restorer
+from revstore.common import logs
+from revstore.config.flags import ServerConfig
+from revstore.errors import ConfigError
+from revstore.hookspecs import DEPLOYMENT, Restorer
 from revstore.interfaces.listener import History
 from revstore.plugin.listeners import enabled_plugins
 from revstore.plugin.manager import PluginManager
 from revstore.replica.settings import MemberSettings
 
-Restore = Callable[[History, MemberSettings, PluginManager], None]
+LOG = logs.get(__name__)
+
+
+class Source(NamedTuple):
+    """The values of ``--restore-from`` and its flags."""
+
+    location: str
+    values: dict[str, object]
+    """The options for a URL, named as for ``revstore restore``."""
+    bump_revision: int
+
+    @classmethod
+    def of(cls, config: ServerConfig) -> Source | None:
+        values = {
+            "to-time": config.restore_to_time,
+            "to-revision": config.restore_to_revision,
+            "timeline": config.restore_timeline,
+            "archive-key-file": config.restore_key_file,
+        }
+        if not config.restore_from:
+            return None
+        given: dict[str, object] = {name: v for name, v in values.items() if v}
+        return cls(config.restore_from, given, config.restore_bump_revision)
+
+
+Restore = Callable[[History | Source, MemberSettings, PluginManager], None]
 """Creates the data directory. The command line supplies it, from a higher layer."""
 
 
@@ -26,7 +59,29 @@ def restorers(settings: MemberSettings) -> dict[str, Restorer]:
 
 def find_history(settings: MemberSettings) -> History | None:
     """Return the first history that a restorer offers. Raises: RevstoreError."""
+    values = {**settings.listener_flags, DEPLOYMENT: settings.own_deployment()}
     for restorer in restorers(settings).values():
-        if (history := restorer.initial(settings.listener_flags)) is not None:
+        if (history := restorer.initial(values)) is not None:
             return history
     return None
+
+
+def find_start(
+    settings: MemberSettings, source: Source | None
+) -> History | Source | None:
+    """Return what a new store starts from; None if it is empty. Raises: RevstoreError."""
+    if source is None:
+        return find_history(settings)
+    values = settings.listener_flags
+    for plugin in enabled_plugins(values):
+        if plugin.restorer is None or not plugin.restorer.has_history(values):
+            continue
+        if (history := find_history(settings)) is None:
+            raise ConfigError(
+                f"there is no data, but the {plugin.name} has some, which may be newer "
+                "than that of --restore-from. To restore it, add --restore-if-empty; to "
+                f"start from --restore-from again, give --{plugin.name} a new location"
+            )
+        LOG.warn(f"ignoring --restore-from, because the {plugin.name} has data")
+        return history
+    return source

@@ -148,7 +148,7 @@ def peer_settings(
 def run(loaded: LoadedConfig, restore: Restore | None = None) -> int:
     """Run a server until a signal arrives; return the exit status.
 
-    ``restore`` is needed for ``--restore-if-empty`` with ``--auto-membership``.
+    ``restore`` is needed to restore at startup with ``--auto-membership``.
 
     Raises:
         RevstoreError: the member cannot be opened, or an address cannot be used.

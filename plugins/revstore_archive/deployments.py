@@ -1,0 +1,164 @@
+"""Keeps deployments that share an archive apart, such as production and a drill.
+
+A timeline belongs to the deployment that its last segment records. Releases before 0.6
+record none; such a timeline belongs to the members at the URLs that its data names.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Collection, Iterator
+from contextlib import suppress
+
+from google.protobuf.message import DecodeError
+
+from revstore.errors import ConfigError
+from revstore.interfaces.listener import DEFAULT_TOKEN, Deployment, Feed
+from revstore.proto.raft_internal_pb2 import InternalRaftRequest
+from revstore_archive.catalog import Span
+from revstore_archive.objects import Archive, DamagedObjectError, SegmentHeader
+from revstore_archive.options import Target
+from revstore_archive.reader import SpanReader
+from revstore_archive.selection import choices, has_target, owners, reaches
+
+CLIENT_URLS = re.compile(rb'"clientURLs": ?(\[[^\]]*\])')
+"""Part of a member's record in a base backup."""
+RECORD_BYTES_MAX = 4096
+
+
+def may_continue(feed: Feed, last: SegmentHeader) -> bool:
+    """Return whether a member may add to, merge and prune the timeline of a segment."""
+    token = feed.deployment.token
+    if last.deployment is None:
+        return not feed.has_moved()
+    if last.deployment.token == token:
+        return True
+    # A member that joins a cluster needs no token, so it often has none.
+    is_joiner = token == DEFAULT_TOKEN and feed.has_local_log and feed.has_peers()
+    return is_joiner and not feed.has_moved()
+
+
+def owner_after(feed: Feed, previous: SegmentHeader | None) -> Deployment:
+    """Return the deployment that a member records in the segment after another."""
+    owner = previous.deployment if previous else None
+    return owner if owner and owner.token != feed.deployment.token else feed.deployment
+
+
+def spans_for(
+    archive: Archive, spans: list[Span], deployment: Deployment, target: Target
+) -> list[Span]:
+    """Return the spans among which a deployment's restore chooses.
+
+    Raises:
+        ConfigError: none is its own, and they are from several other deployments.
+        StorageError: the bucket cannot be read.
+    """
+    if any(owners(spans).values()):
+        for timelines in _own_timelines(archive, spans, deployment):
+            own = [span for span in spans if span.timeline in timelines]
+            if any(has_target(span, target) for span in own):
+                return own
+        _check_one_deployment(spans, deployment, target)
+    return spans
+
+
+def other_deployments(spans: list[Span], chosen: str) -> str:
+    """Return a warning if a restored timeline may not be the one that was meant."""
+    recorded = {name: owner.token for name, owner in owners(spans).items() if owner}
+    others = {
+        n: token for n, token in recorded.items() if token != recorded.get(chosen)
+    }
+    if not others:
+        return ""
+    newest = max(others)
+    return (
+        f"restored {_describe(chosen, recorded.get(chosen))}, but the archive also has "
+        f"{_describe(newest, others[newest])}; if that one has the data that you need, "
+        "restore it by its ID"
+    )
+
+
+def _describe(timeline: str, token: str | None) -> str:
+    return f"timeline {timeline}" + (f" of deployment {token!r}" if token else "")
+
+
+def _own_timelines(
+    archive: Archive, spans: list[Span], deployment: Deployment
+) -> Iterator[set[str]]:
+    """Yield the timelines with a deployment's token, and then those at its URLs."""
+    by_timeline = owners(spans)
+    recorded = {name: owner for name, owner in by_timeline.items() if owner}
+    unrecorded = by_timeline.keys() - recorded.keys()
+
+    def unrecorded_after(timeline: str) -> set[str]:
+        last_spans = {
+            span.timeline: span for span in spans if span.bases or span.problems
+        }
+        return {
+            name
+            for name in unrecorded & last_spans.keys()
+            if name > timeline and _has_member(archive, last_spans[name], deployment)
+        }
+
+    if own := {n for n, owner in recorded.items() if owner.token == deployment.token}:
+        # After a downgrade, a deployment's newest segments record nothing.
+        yield own | unrecorded_after(max(own))
+    in_place = {n for n, owner in recorded.items() if _is_in_place(owner, deployment)}
+    yield in_place | unrecorded_after("")
+
+
+def _is_in_place(first: Deployment, second: Deployment) -> bool:
+    """Two deployments with the same peer URL cannot have run side by side."""
+    return not set(first.peer_urls).isdisjoint(second.peer_urls)
+
+
+def _has_member(archive: Archive, span: Span, deployment: Deployment) -> bool:
+    """Return whether a span's data has a member at a deployment's client URLs."""
+    try:
+        if span.bases:
+            found = _client_urls(SpanReader(archive, span, span.bases[-1]))
+            return any(url in deployment.client_urls for url in found)
+    except ConfigError:  # It has another key.
+        return False
+    except DamagedObjectError:
+        pass
+    return True  # Damage must be reported, not bypassed with older data.
+
+
+def _client_urls(reader: SpanReader) -> Iterator[str]:
+    """Yield the URLs that members have published, in a base backup or after it."""
+    previous = b""
+    for part in reader.parts():
+        for urls in CLIENT_URLS.findall(previous[-RECORD_BYTES_MAX:] + part):
+            with suppress(ValueError):  # A user's value can match too.
+                yield from json.loads(urls)
+        previous = part
+    for _, body in reader.segments():
+        for data in body.requests:
+            yield from _published_urls(data)
+
+
+def _published_urls(data: bytes) -> Collection[str]:
+    try:
+        request = InternalRaftRequest.FromString(data)
+    except DecodeError:
+        return ()
+    return request.cluster_member_attr_set.member_attributes.client_urls
+
+
+def _check_one_deployment(
+    spans: list[Span], deployment: Deployment, target: Target
+) -> None:
+    """Refuse to choose, because a drill looks like a takeover of an idle store."""
+    reaching = {span.timeline for span in spans if reaches(span, target)}
+    rivals = [o for name, o in owners(spans).items() if o and name in reaching]
+    if any(
+        rival.token != rivals[-1].token and not _is_in_place(rival, rivals[-1])
+        for rival in rivals
+    ):
+        problem = (
+            f"the archive has no timeline of deployment {deployment.token!r} for this "
+            "restore, but timelines of several others"
+        )
+        raise choices(problem, spans, reaching)
