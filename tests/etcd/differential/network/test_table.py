@@ -85,7 +85,7 @@ TABLE: dict[str, tuple[set[str], p.Probe]] = {
     "SEC 1 key": (BOTH, p.rotation("P-384", p.traditional_key)),
     "one file with text and CRLF": (BOTH, p.rotation(edit=p.key_in_certificate_file)),
     "half-rotated pair": (REVSTORE, p.during_rotation),
-    "CA added while running": (NEITHER, p.added_ca),
+    "CA added while running": (REVSTORE, p.added_ca),
     # Name matching, for a server's certificate.
     "exact name": (BOTH, p.server_name("a.test", "b.test", "a.test")),
     "other name": (NEITHER, p.server_name("a.test", "b.test")),
