@@ -14,7 +14,7 @@ from revstore.config.formats import Format, parse_value
 from revstore.errors import Unavailable, UsageError
 from revstore.plugin.manager import PluginManager
 from revstore.replica.auto_membership.surveyor import remove_surplus
-from revstore.server.auto_membership import PeerMessenger
+from revstore.server.auto_membership import make_messenger
 from revstore.server.server import member_settings, peer_settings
 
 
@@ -58,9 +58,8 @@ def scale_down(
     # The default lists one member, so a forgotten flag would remove all others.
     if loaded.origins["initial-cluster"].startswith("derived"):
         raise UsageError("list the members that stay in --initial-cluster")
-    if if_shorter and not omits_members(
-        config.initial_cluster, config.previous_cluster
-    ):
+    is_shorter = omits_members(config.initial_cluster, config.previous_cluster)
+    if if_shorter and not is_shorter:
         click.echo("Nothing to do: --initial-cluster has all of --previous-cluster.")
         return
     output.warn(*loaded.warnings)
@@ -72,7 +71,10 @@ def scale_down(
         loaded.peer_transport_options,
     )
     with logs.setup(config.log_level, "console", ("stderr",), None):
-        removal = remove_surplus(settings, PeerMessenger(peers), timeout_s)
+        # No member that starts with the shorter list creates a cluster.
+        removal = remove_surplus(
+            settings, make_messenger(peers), timeout_s, awaits_founding=not is_shorter
+        )
         if obstacle := asyncio.run(removal):
             raise Unavailable(f"the scale-down is not complete: {obstacle}")
     click.echo(

@@ -41,6 +41,12 @@ SILENT_LEADER = (
     "the cluster has a leader, but it does not respond; check that it is reachable, and "
     "runs with --auto-membership and the same --initial-cluster-token"
 )
+UNFOUNDED = (
+    "every member that responds is empty, and one that is down may have the only data; "
+    "go back to the longer list (with Helm, roll back) and start all members, or if "
+    "there has never been any data, start over with the shorter list (with Helm, "
+    "uninstall, delete the claims, and install)"
+)
 
 Survey = Mapping[str, Report | None]
 """The response from each URL that was asked."""
@@ -212,6 +218,12 @@ def keeps_quorum(seats: Collection[Seat], healthy: Collection[int]) -> bool:
     return len(voters.intersection(healthy)) > len(voters) // 2
 
 
+def is_unfounded(survey: Survey) -> bool:
+    """Return whether peers respond, and none of them has data."""
+    reports = _reports(survey)
+    return bool(reports) and all(report.is_empty for report in reports)
+
+
 def decide_removal(
     roster: Roster, survey: Survey, only: int = 0
 ) -> Wait | Propose | None:
@@ -219,6 +231,8 @@ def decide_removal(
     reports = _reports(survey)
     if not reports:
         return Wait(f"no member with --auto-membership responds at {', '.join(survey)}")
+    if is_unfounded(survey):
+        return Wait(UNFOUNDED)
     if (leader := find_leader(survey)) is None:
         if has_leader(survey):
             return Wait(SILENT_LEADER)

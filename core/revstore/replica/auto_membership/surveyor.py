@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable
 from math import inf
-from typing import Protocol
 
 from msgspec.structs import replace
 
 from revstore.common import logs
-from revstore.interfaces.ports import Clock
 from revstore.replica.auto_membership import decision
 from revstore.replica.auto_membership.decision import Propose, Survey, Wait
 from revstore.replica.auto_membership.messages import (
@@ -19,6 +17,7 @@ from revstore.replica.auto_membership.messages import (
     encode,
     roster_urls,
 )
+from revstore.replica.peers.messenger import Messenger
 from revstore.replica.settings import MemberSettings
 
 LOG = logs.get(__name__)
@@ -28,16 +27,8 @@ PAUSE_TIMEOUTS = 0.5
 REMINDER_S = 30.0
 QUIET_SURVEYS = 4
 """A scale-down outlasts the next attempt of a surplus member that is still joining."""
-
-
-class Messenger(Protocol):
-    """A process's access to time and to its peers."""
-
-    @property
-    def clock(self) -> Clock: ...
-    async def sleep(self, time_s: float) -> None: ...
-    async def ask(self, urls: Collection[str], query: bytes) -> Mapping[str, bytes]:
-        """Ask all URLs at once, and return the responses that arrive in time."""
+UNFOUNDED_SURVEYS = 2 * decision.EMPTY_SURVEYS
+"""Long enough for a founder whose peers all respond to create the cluster."""
 
 
 class Surveyor:
@@ -97,17 +88,28 @@ class Surveyor:
 
 
 async def remove_surplus(
-    settings: MemberSettings, messenger: Messenger, timeout_s: float
+    settings: MemberSettings,
+    messenger: Messenger,
+    timeout_s: float,
+    *,
+    awaits_founding: bool = True,
 ) -> str:
-    """Remove the members that the roster omits. Return the obstacle, or "" if done."""
+    """Remove the members that the roster omits. Return the obstacle, or "" if done.
+
+    Without ``awaits_founding``, give up early if the members that respond stay empty.
+    """
     surveyor = Surveyor(settings, messenger, Query(settings.cluster_token))
     deadline = messenger.clock.now() + timeout_s
     quiet_count = 0
+    unfounded_count = 0
     while quiet_count < QUIET_SURVEYS:
         survey = await surveyor.survey()
         step = decision.decide_removal(settings.initial_cluster, survey)
         quiet_count = quiet_count + 1 if step is None else 0
+        unfounded_count = unfounded_count + 1 if decision.is_unfounded(survey) else 0
         await surveyor.perform(step)
+        if unfounded_count >= UNFOUNDED_SURVEYS and not awaits_founding:
+            return surveyor.obstacle
         if step is not None and messenger.clock.now() >= deadline:
             return surveyor.obstacle or "the leader has not made the change"
     return ""
