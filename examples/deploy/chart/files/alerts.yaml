@@ -40,6 +40,13 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} has a disk that keeps stalling."
+      - alert: RevstoreTlsReloadFailing
+        expr: revstore_tls_reload_failed == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot reload {{ $labels.file }}; its log has the reason."
       - alert: RevstoreArchiveLagging
         expr: revstore_archive_lag_seconds > 60
         for: 5m
