@@ -6,6 +6,8 @@ import json
 import re
 import shutil
 import sys
+from pathlib import Path
+from tempfile import mkdtemp
 from urllib.request import ProxyHandler, build_opener
 
 import pytest
@@ -18,20 +20,19 @@ from tests.support.repository import REPOSITORY
 
 CHART = REPOSITORY / "examples" / "deploy" / "chart"
 HELM = tool("helm") or shutil.which("helm")
-DOMAIN = "revstore-peers.test.svc"
 
 needs_helm = pytest.mark.skipif(HELM is None, reason="needs helm")
 
 
-def helm(*arguments, values, status=0):
+def helm(*arguments, values, namespace="test", status=0):
     """Run helm on the chart, without any cluster's configuration."""
-    command = [HELM, *arguments, CHART, "--namespace=test", "--values=-"]
+    command = [HELM, *arguments, CHART, f"--namespace={namespace}", "--values=-"]
     env = {"KUBECONFIG": "/dev/null"}
     return run_command(*command, input=json.dumps(values), env=env, status=status)
 
 
-def render(values):
-    text = helm("template", "revstore", values=values)
+def render(values, namespace="test", name="revstore"):
+    text = helm("template", name, values=values, namespace=namespace)
     return [item for item in yaml.safe_load_all(text) if item]
 
 
@@ -42,11 +43,15 @@ def hook_annotation(item, suffix=""):
 class Release:
     """Plays Helm, the StatefulSet controller and the kubelet."""
 
-    def __init__(self, path):
+    def __init__(self, path, namespace="test"):
         self.path = path
+        self.namespace = namespace
+        self.domain = f"revstore-peers.{namespace}.svc"
         self.hosts = [free_host() for _ in range(5)]
         self.values = {}
         self.pods = {}
+        self.pending = set()
+        """The pods that no node has room for."""
         self.forced = {}
         """The annotation force-new-cluster, by pod."""
         self.exits = []
@@ -59,33 +64,67 @@ class Release:
             pod.kill()
 
     def secret(self, name):
-        """Return the directory with a Secret's keys."""
-        directory = self.path / "secrets" / name
+        """Return the directory with the keys of a Secret, or of a mounted ConfigMap."""
+        return self.path / "secrets" / name
+
+    def write_secret(self, name, content):
+        """Set some keys as the kubelet does: it writes a new directory, and swaps a link."""
+        directory = self.secret(name)
+        directory.mkdir(parents=True, exist_ok=True)
+        version = Path(mkdtemp(prefix="..", dir=directory))
+        current, staged = directory / "..data", directory / "..data_tmp"
+        former = current.resolve() if current.exists() else None
+        if former:
+            shutil.copytree(former, version, dirs_exist_ok=True)
+        for key, value in content.items():
+            (version / key).write_bytes(value)
+        staged.symlink_to(version.name)
+        staged.replace(current)
+        for key in content:
+            if not (directory / key).is_symlink():
+                (directory / key).symlink_to(f"..data/{key}")
+        if former:
+            shutil.rmtree(former)
+
+    def claim(self, name):
+        """Return the directory of a claim that is not a member's."""
+        directory = self.path / "claims" / name
         directory.mkdir(parents=True, exist_ok=True)
         return directory
+
+    def render(self, **changes):
+        return render(self.values | changes, self.namespace)
 
     def apply(self, **values):
         """Install or upgrade, and wait for the rollout."""
         event = "upgrade" if self.pods else "install"
         self.values |= values
-        objects = render(self.values)
+        objects = self.render()
         self.run_hooks(objects, f"pre-{event}")
         self.publish(item for item in objects if not hook_annotation(item))
-        (stateful,) = (o["spec"] for o in objects if o["kind"] == "StatefulSet")
-        wanted = range(stateful["replicas"])
-        spec = stateful["template"]["spec"]
+        (stateful,) = (item for item in objects if item["kind"] == "StatefulSet")
+        self.roll_out(stateful)
+        self.run_hooks(objects, f"post-{event}")
+
+    def scale(self, stateful):
+        """Stop a StatefulSet's surplus pods, and start its missing ones."""
+        wanted = set(range(stateful["spec"]["replicas"])) - self.pending
         for number in self.pods.keys() - wanted:
             self.pods.pop(number).kill()
         for number in wanted - self.pods.keys():
-            self._specs[number] = spec
+            self._specs[number] = stateful["spec"]["template"]["spec"]
             self._start(number)
+
+    def roll_out(self, stateful):
+        """Scale, replace the outdated pods one at a time, and wait until all are ready."""
+        self.scale(stateful)
         self.wait_ready()
-        for number in reversed(wanted):
+        spec = stateful["spec"]["template"]["spec"]
+        for number in sorted(self.pods, reverse=True):
             if self._specs[number] != spec:
                 self._specs[number] = spec
                 self.restart(number)
                 self.wait_ready()
-        self.run_hooks(objects, f"post-{event}")
 
     def uninstall(self):
         """Stop all pods, and delete all volumes."""
@@ -121,19 +160,27 @@ class Release:
                     self._start(number)
             return condition()
 
-        wait_for(poll, f"the pods in {self.path}", 90, poll_s=0.5)
+        wait_for(poll, f"the pods in {self.path}", 90, poll_s=0.2)
 
     def passes(self, number, probe):
         (container,) = self._specs[number]["containers"]
         request = container[f"{probe}Probe"]["httpGet"]
         ports = {port["name"]: port["containerPort"] for port in container["ports"]}
-        url = f"http://{self.hosts[number]}:{ports[request['port']]}{request['path']}"
+        return self._get(number, ports[request["port"]], request["path"]) is not None
+
+    def metric(self, name):
+        """Return the values of a metric's series on all pods."""
+        pages = "".join(self._get(number, 2381, "/metrics") for number in self.pods)
+        return list(map(float, re.findall(rf"(?m)^{name}\b.* (\S+)$", pages)))
+
+    def _get(self, number, port, path):
+        url = f"http://{self.hosts[number]}:{port}{path}"
         try:
-            with build_opener(ProxyHandler({})).open(url, timeout=10):
-                return True
+            with build_opener(ProxyHandler({})).open(url, timeout=10) as response:
+                return response.read().decode()
         except OSError as error:
             getattr(error, "close", bool)()
-            return False
+            return None
 
     def publish(self, objects):
         """Create or replace the ConfigMaps among some objects."""
@@ -144,13 +191,18 @@ class Release:
     def run_hooks(self, objects, event):
         hooks = [item for item in objects if event in hook_annotation(item)]
         for hook in sorted(hooks, key=lambda item: hook_annotation(item, "-weight")):
-            name = hook["metadata"]["name"]
             if hook["kind"] == "ConfigMap":
                 self.publish([hook])
                 continue
-            with self._spawn(hook["spec"]["template"]["spec"], name, 0) as job:
-                self.wait(lambda: job.returncode is not None)
-                assert job.returncode == 0, job.run_log_text
+            job = self.run_job(hook)
+            assert job.returncode == 0, job.run_log_text
+
+    def run_job(self, job):
+        """Run a Job's pod once, and return the process after it has exited."""
+        spec = job["spec"]["template"]["spec"]
+        with self._spawn(spec, job["metadata"]["name"], 0) as process:
+            self.wait(lambda: process.returncode is not None)
+        return process
 
     def _start(self, number):
         self.pods[number] = self._spawn(
@@ -160,6 +212,10 @@ class Release:
     def _environment(self, container, name, number):
         env = {}
         for source in container.get("envFrom") or ():
+            if "secretRef" in source:
+                keys = (self.secret(source["secretRef"]["name"]) / "..data").iterdir()
+                env |= {key.name: key.read_text() for key in keys}
+                continue
             reference = source["configMapRef"]
             if reference["name"] in self._config_maps or not reference.get("optional"):
                 env |= self._config_maps[reference["name"]]
@@ -167,7 +223,7 @@ class Release:
             "metadata.name": name,
             "metadata.annotations['force-new-cluster']": self.forced.get(number, ""),
         }
-        for item in container["env"]:
+        for item in container.get("env", ()):
             if "value" in item:
                 value = item["value"]
             elif key := item["valueFrom"].get("secretKeyRef"):
@@ -177,6 +233,16 @@ class Release:
             env[item["name"]] = value
         return env
 
+    def _project(self, volume):
+        """Return a directory with links to the keys that a projected volume selects."""
+        directory = Path(mkdtemp(prefix=volume["name"], dir=self.path))
+        for source in volume["projected"]["sources"]:
+            (selection,) = source.values()
+            for item in selection["items"]:
+                key = self.secret(selection["name"]) / item["key"]
+                (directory / item["path"]).symlink_to(key)
+        return directory
+
     def _spawn(self, spec, name, number):
         (container,) = spec["containers"]
         env = self._environment(container, name, number)
@@ -184,16 +250,21 @@ class Release:
         for volume in spec.get("volumes", ()):
             if "secret" in volume:
                 volumes[volume["name"]] = self.secret(volume["secret"]["secretName"])
+            elif "projected" in volume:
+                volumes[volume["name"]] = self._project(volume)
+            elif claim := volume.get("persistentVolumeClaim"):
+                volumes[volume["name"]] = self.claim(claim["claimName"])
 
         def localize(text):
             text = re.sub(r"\$\((\w+)\)", lambda match: env[match[1]], text)
             text = re.sub(
-                rf"revstore-(\d)\.{DOMAIN}", lambda m: self.hosts[int(m[1])], text
+                rf"revstore-(\d)\.{self.domain}", lambda m: self.hosts[int(m[1])], text
             )
             for mount in container.get("volumeMounts", ()):
                 if mount["name"] in volumes:
                     text = text.replace(mount["mountPath"], str(volumes[mount["name"]]))
-            return re.sub(r"0\.0\.0\.0|revstore\.test\.svc", self.hosts[number], text)
+            text = text.replace(f"//revstore.{self.namespace}.svc", "//0.0.0.0")
+            return text.replace("0.0.0.0", self.hosts[number])
 
         program, *arguments = container.get("command", ["revstore"]) + container["args"]
         program = {"revstore": REVSTORE, "python": sys.executable}[program]

@@ -33,13 +33,7 @@ def release(commit: str, source: Path) -> list[str]:
     """
     if commit == RELEASE and (program := os.environ.get("REVSTORE_PREVIOUS")):
         return [program]
-    command = ["git", "archive", commit, *ROOTS]
-    result = subprocess.run(command, cwd=REPOSITORY, capture_output=True, check=False)
-    if result.returncode:
-        pytest.skip(f"the repository does not have {commit}; fetch its history")
-    with tarfile.open(fileobj=BytesIO(result.stdout)) as tar:
-        tar.extraction_filter = getattr(tarfile, "data_filter", None)  # Since 3.11.4.
-        tar.extractall(source)
+    unpack(commit, source, *ROOTS)
     path = os.pathsep.join(f"{source / root}" for root in ROOTS)
     prefix = ["env", f"PYTHONPATH={path}"]
     # If the installed packages came first, a test would compare them with themselves.
@@ -49,3 +43,14 @@ def release(commit: str, source: Path) -> list[str]:
     assert "revstore" in names
     assert found.splitlines() == list(map(str, packages))
     return [*prefix, REVSTORE]
+
+
+def unpack(commit: str, target: Path, *paths: str) -> None:
+    """Copy some paths of a release into ``target``, or skip the test."""
+    command = ["git", "archive", commit, *paths]
+    result = subprocess.run(command, cwd=REPOSITORY, capture_output=True, check=False)
+    if result.returncode:
+        pytest.skip(f"the repository does not have {commit}; fetch its history")
+    with tarfile.open(fileobj=BytesIO(result.stdout)) as tar:
+        tar.extraction_filter = getattr(tarfile, "data_filter", None)  # Since 3.11.4.
+        tar.extractall(target)

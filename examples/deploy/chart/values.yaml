@@ -18,7 +18,7 @@ extraArgs: []
 extraVolumes: []
 extraVolumeMounts: []
 
-# Kubernetes refuses to change these in an upgrade; resize the claims instead.
+# An upgrade cannot change these; resize the claims instead.
 storage:
   # Room for the quota, the log, and a second copy during a conversion or a repair.
   size: 10Gi
@@ -41,6 +41,9 @@ tls:
   # Secrets with tls.crt, tls.key and ca.crt; the defaults are NAME-server and NAME-peer.
   serverSecret: ""
   peerSecret: ""
+  # A ConfigMap whose ca.crt is used instead of the Secrets', such as trust-manager's.
+  # With cert-manager, it lets you replace the CA without an outage.
+  caConfigMap: ""
   # With a name, cert-manager creates both Secrets.
   issuer: {name: "", kind: Issuer, group: cert-manager.io}
   # For the full names in the server's certificate.
@@ -48,6 +51,7 @@ tls:
 
 auth:
   # A Secret with the key 'password'. A job creates root and enables authentication.
+  # Changing the Secret later does not change root's password.
   rootSecret: ""
   # A Secret with an RSA key in 'jwt.key', for tokens that survive restarts.
   jwtSecret: ""
@@ -61,6 +65,36 @@ archive:
   keySecret: ""
   # Restore the newest state if every member is empty; otherwise, they start a new store.
   restore: false
+
+# The data that a new release starts with, for a drill or a move. It is only read, and only
+# while all members and the release's own archive are empty. If that archive has data,
+# empty members restore it instead, as with archive.restore.
+# Without archive.url, a release that loses all its volumes starts from this source again:
+# it serves the old data as if nothing had happened, and every later write is lost.
+restoreFrom:
+  # Another release's archive, such as s3://bucket/prod.
+  url: ""
+  # Instead of url, a Secret with the key 'url', such as s3://KEY:SECRET@bucket/prod.
+  # Use it if the two archives need different credentials.
+  urlSecret: ""
+  # Like archive.credentialsSecret, for a release that has no archive of its own.
+  credentialsSecret: ""
+  # A Secret with the key 'archive.key', if that archive is encrypted.
+  keySecret: ""
+  # The moment to restore; the default is the newest. A time is like "2026-12-24 09:30Z".
+  time: ""
+  revision: 0
+  timeline: ""
+
+  # Instead of an archive, a file from 'etcdctl snapshot save'.
+  snapshot:
+    # Every pod mounts it. For example, {persistentVolumeClaim: {claimName: snapshot}}.
+    volume: {}
+    # The file's path in the volume. User 10001 must be able to read it.
+    path: ""
+
+  # Raise the revision and compact the history, so that clients drop their caches.
+  bumpRevision: 0
 
 # Keep the log in PostgreSQL; the members then need no volumes. Choose it at installation.
 postgres:

@@ -2,9 +2,16 @@
 
 from __future__ import annotations
 
+from contextlib import closing
+from secrets import token_hex
+
 import pytest
 
 from tests.support.cli import cli
+from tests.support.kubernetes import start_apiserver
+from tests.support.server import start_server
+from tests.system.deploy.deployment import Deployment
+from tests.system.deploy.helm import Helm
 
 __all__ = ["cli"]
 
@@ -13,3 +20,25 @@ __all__ = ["cli"]
 def long_only(long_run):
     if not long_run:
         pytest.skip("needs --long")
+
+
+@pytest.fixture
+def release(tmp_path):
+    with closing(Deployment(tmp_path)) as release:
+        yield release
+
+
+@pytest.fixture(scope="module")
+def api(tmp_path_factory):
+    path = tmp_path_factory.mktemp("kubernetes")
+    with (
+        start_server("lmdb", path / "store") as store,
+        start_apiserver(path / "api", [store.url]) as api,
+    ):
+        yield api
+
+
+@pytest.fixture
+def helm(api, tmp_path):
+    """Helm, in a namespace of its own."""
+    return Helm(api, tmp_path, f"test-{token_hex(4)}")

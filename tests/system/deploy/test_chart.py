@@ -14,6 +14,7 @@ from tests.support.server import start_server
 pytestmark = [pytest.mark.slow, needs_helm]
 
 ARCHIVE = "s3://bucket/prod?endpoint=http://127.0.0.1:9"
+SNAPSHOT = {"volume": {"persistentVolumeClaim": {"claimName": "a"}}, "path": "b.db"}
 OPTIONS = [
     {},
     {"replicas": 1, "disruptionBudget": False, "enabled": True},
@@ -29,6 +30,18 @@ OPTIONS = [
             "credentialsSecret": "b",
         }
     },
+    {"tls": {"enabled": True, "caConfigMap": "a"}, "auth": {"rootSecret": "b"}},
+    {
+        "restoreFrom": {
+            "url": ARCHIVE,
+            "credentialsSecret": "a",
+            "keySecret": "b",
+            "time": "2026-12-24 09:30Z",
+            "timeline": "1234",
+        }
+    },
+    {"restoreFrom": {"urlSecret": "a", "revision": 5}, "archive": {"url": ARCHIVE}},
+    {"restoreFrom": {"snapshot": SNAPSHOT, "bumpRevision": 1_000_000_000}},
     {"postgres": {"url": "host=127.0.0.1 port=9", "credentialsSecret": "a"}},
     {
         "spread": {"required": True},
@@ -73,6 +86,18 @@ def test_lint(values):
         {"auth": {"rootSecret": "a"}},
         {"tls": {"peerSecret": "a"}},
         {"archive": {"restore": True}},
+        {"restoreFrom": {"url": "backup.db"}},
+        {"restoreFrom": {"url": ARCHIVE, "snapshot": SNAPSHOT}},
+        {"restoreFrom": {"url": ARCHIVE, "time": "10m ago", "revision": 5}},
+        {"restoreFrom": {"snapshot": {"path": "b.db"}}},
+        {"restoreFrom": {"snapshot": SNAPSHOT, "revision": 5}},
+        {"restoreFrom": {"bumpRevision": 5}},
+        {"restoreFrom": {"url": ARCHIVE}, "postgres": {"url": "host=127.0.0.1 port=9"}},
+        {"restoreFrom": {"url": "file:///a/"}, "archive": {"url": "file:///a"}},
+        {
+            "restoreFrom": {"url": "file:///a", "credentialsSecret": "a"},
+            "archive": {"url": ARCHIVE},
+        },
     ],
 )
 def test_bad_values(values):
@@ -84,6 +109,29 @@ def test_scaling_restarts_no_pod():
     """The pod template does not depend on the number of replicas."""
     three, five = (spec_of("StatefulSet", {"replicas": n}) for n in (3, 5))
     assert three["template"] == five["template"]
+
+
+def tokens(values, namespace="test", name="revstore"):
+    """Return the token of each pod and job; the last flag counts."""
+    specs = (item.get("spec", {}) for item in render(values, namespace, name))
+    pods = (spec["template"]["spec"] for spec in specs if "template" in spec)
+    flags = (
+        dict(argument.partition("=")[::2] for argument in pod["containers"][0]["args"])
+        for pod in pods
+    )
+    return {each["--initial-cluster-token"] for each in flags}
+
+
+def test_each_release_has_its_own_token():
+    """It identifies the deployment, so it must also stay as earlier charts made it."""
+    assert tokens({}) == {"revstore.test"}
+    assert tokens({}, namespace="drill") == {"revstore.drill"}
+    assert tokens({}, name="drill") == {"drill-revstore.test"}
+
+
+def test_jobs_follow_a_custom_token():
+    """The members ignore a job that has another token."""
+    assert tokens({"extraArgs": ["--initial-cluster-token=own"]}) == {"own"}
 
 
 def test_each_object_is_rendered_once():

@@ -2,90 +2,14 @@
 
 from __future__ import annotations
 
-import shutil
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager, suppress
-from secrets import token_hex
-from threading import Event
-
 import pytest
 
-import revstore
-from revstore.client import ChannelTls
-from revstore.errors import ApiError, RevstoreError
-from tests.support.chart import DOMAIN, Release, hook_annotation, needs_helm, render
+from revstore.errors import ApiError
+from tests.support.chart import hook_annotation, needs_helm
 from tests.support.process import REVSTORE, run_command
 from tests.support.servers.postgres import running_server
-from tests.support.tls.certificates import key_pem, make_identity, make_key
 
 pytestmark = [pytest.mark.slow, needs_helm, pytest.mark.timeout(900)]
-
-PASSWORD = "made-up"
-
-
-class Deployment(Release):
-    """A release with its Secrets, and a client's record of acknowledged writes."""
-
-    def __init__(self, path):
-        super().__init__(path)
-        ca = make_identity(path, ca=True)
-        for name in ("server", "peer"):
-            secret = self.secret(f"revstore-{name}")
-            identity = ca.issue(f"*.{DOMAIN}", *self.hosts)
-            identity.copy_to(secret / "tls.crt", secret / "tls.key")
-            shutil.copy(ca.crt, secret / "ca.crt")
-        (self.secret("root") / "password").write_text(PASSWORD)
-        (self.secret("jwt") / "jwt.key").write_bytes(key_pem(make_key("RSA-2048")))
-        (path / "archive").mkdir()
-        self.tls = ChannelTls(ca.crt, *ca.issue().pair)
-        self.acknowledged = []
-        self.values = {
-            "tls": {"enabled": True},
-            "auth": {"rootSecret": "root", "jwtSecret": "jwt"},
-            "archive": {"url": f"file://{path}/archive"},
-            "extraArgs": ["--bcrypt-cost=4"],
-        }
-
-    def connect(self, *numbers, user="root", password=PASSWORD):
-        urls = [f"https://{self.hosts[number]}:2379" for number in numbers]
-        return revstore.connect(urls, user=user, password=password, tls=self.tls)
-
-    @contextmanager
-    def traffic(self):
-        stop = Event()
-
-        def write():
-            while not stop.wait(0.1):
-                with suppress(RevstoreError):
-                    client.put(key := f"k/{token_hex(8)}", "v")
-                    self.acknowledged.append(key.encode())
-
-        with self.connect(0, 1, 2) as client, ThreadPoolExecutor() as pool:
-            writer = pool.submit(write)
-            try:
-                yield
-            finally:
-                stop.set()
-                writer.result()
-
-    def check(self):
-        """Check that writes go on, and each pod has them all; return the member IDs."""
-        self.wait_ready()
-        count = len(self.acknowledged)
-        self.wait(lambda: len(self.acknowledged) > count)
-        expected = set(self.acknowledged)
-        for number in self.pods:
-            with self.connect(number) as client:
-                assert expected <= {pair.key for pair in client.range(prefix="k/")}
-                members = client.cluster.members()
-            assert [m.is_learner for m in members] == [False] * len(self.pods)
-        return {member.id for member in members}
-
-
-@pytest.fixture
-def release(tmp_path):
-    with closing(Deployment(tmp_path)) as release:
-        yield release
 
 
 @pytest.mark.long
@@ -164,9 +88,35 @@ def test_failed_scale_down_creates_no_cluster(release):
     """The first pod waits if its new list omits the unreachable members with data."""
     release.apply(replicas=2)
     release.pods.pop(1).kill()
-    release.publish(filter(hook_annotation, render(release.values | {"replicas": 1})))
+    release.publish(filter(hook_annotation, release.render(replicas=1)))
     release.lose_volumes(0)
     release.wait(lambda: "require existing data" in release.pods[0].run_log_text)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("pending", [0, 2])
+def test_scale_down_before_the_first_start(release, pending):
+    """The job cannot tell a pending pod from one with data, so it names the way out."""
+    release.pending = {pending}
+    objects = release.render()
+    release.publish(objects)
+    release.scale(next(item for item in objects if item["kind"] == "StatefulSet"))
+    # The job's own timeout is longer than that of the test's wait.
+    with pytest.raises(AssertionError, match=r"not complete: .* delete the claims"):
+        release.apply(replicas=2)
+
+
+@pytest.mark.long
+def test_changed_root_secret(release):
+    """The next upgrade succeeds, keeps root's password, and reports the difference."""
+    release.apply(replicas=1)
+    log = release.path / "revstore-auth.log"
+    assert "the Secret has root's password" in log.read_text()
+    release.write_secret("root", {"password": b"another"})
+    release.apply()
+    assert "the Secret does not have root's password" in log.read_text()
+    with release.connect(0) as client:
+        assert client.auth.status().enabled
 
 
 @pytest.mark.usefixtures("long_only")

@@ -35,9 +35,52 @@ tls={{ .Values.tls.enabled }} postgres={{ not (empty .Values.postgres.url) }}
 {{- end -}}
 {{- end }}
 
+{{/* The number of members after the last upgrade, or 0. */}}
+{{- define "revstore.deployedReplicas" -}}
+{{- $deployed := lookup "v1" "ConfigMap" .Release.Namespace (print (include "revstore.name" .) "-deployed") -}}
+{{ dig "data" "REVSTORE_PREVIOUS_CLUSTER" "" $deployed | splitList "," | compact | len }}
+{{- end }}
+
+{{/* The numbers of the pods that have a claim, in ascending order, as a JSON list. */}}
+{{- define "revstore.claimNumbers" -}}
+{{- $replicasMax := 9 -}}
+{{- $numbers := list -}}
+{{- range until $replicasMax -}}
+{{- if lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "data-%s-%d" (include "revstore.name" $) .) -}}
+{{- $numbers = append $numbers . -}}
+{{- end -}}
+{{- end -}}
+{{ toJson $numbers }}
+{{- end }}
+
+{{/* Converts a quantity to bytes. The API server stores 1.5Gi as 1536Mi. */}}
+{{- define "revstore.bytes" -}}
+{{- $units := dict "m" 1e-3 "" 1 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "P" 1e15 -}}
+{{- $binaryUnits := dict "Ki" 0x400 "Mi" 0x100000 "Gi" 0x40000000 "Ti" 0x10000000000 "Pi" 0x4000000000000 -}}
+{{- $number := regexFind "^[0-9.]+" . -}}
+{{ get (merge $units $binaryUnits) (trimPrefix $number .) | mulf $number | printf "%.0f" }}
+{{- end }}
+
 {{/* Takes the root context, and "server" or "peer". */}}
 {{- define "revstore.tlsSecret" -}}
 {{ get (first .).Values.tls (print (last .) "Secret") | default (print (include "revstore.name" (first .)) "-" (last .)) }}
+{{- end }}
+
+{{/* The volume with tls.crt, tls.key and ca.crt. Takes the same, and whether it is optional. */}}
+{{- define "revstore.tlsVolume" -}}
+{{- $root := index . 0 -}}
+{{- $name := index . 1 -}}
+{{- $optional := ternary ", optional: true" "" (index . 2) -}}
+{{- $secret := include "revstore.tlsSecret" (list $root $name) | quote -}}
+name: {{ $name }}
+{{- with $root.Values.tls.caConfigMap }}
+projected:
+  sources:
+    - secret: {name: {{ $secret }}, items: [{key: tls.crt, path: tls.crt}, {key: tls.key, path: tls.key}]{{ $optional }}}
+    - configMap: {name: {{ quote . }}, items: [{key: ca.crt, path: ca.crt}]{{ $optional }}}
+{{- else }}
+secret: {secretName: {{ $secret }}{{ $optional }}}
+{{- end }}
 {{- end }}
 
 {{/* The flags with which the member $(POD) talks to its peers. */}}
@@ -55,7 +98,7 @@ tls={{ .Values.tls.enabled }} postgres={{ not (empty .Values.postgres.url) }}
 - --peer-cert-allowed-hostname=member.{{ include "revstore.domain" . }}
 {{- end }}
 {{- range .Values.extraArgs }}
-{{- if hasPrefix "--peer-" . }}
+{{- if regexMatch "^--(peer-|initial-cluster-token=)" . }}
 - {{ quote . }}
 {{- end }}
 {{- end }}

@@ -5,8 +5,11 @@ metadata:
   name: {{ include "revstore.name" . }}-auth
   annotations:
     helm.sh/hook: post-install,post-upgrade
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-delete-policy: before-hook-creation
+    helm.sh/hook-output-log-policy: hook-failed
 spec:
+  # The log stays for an hour, because it reports a Secret that is out of date.
+  ttlSecondsAfterFinished: 3600
   template:
     metadata:
       {{- include "revstore.jobMetadata" . | nindent 6 }}
@@ -28,5 +31,5 @@ spec:
           volumeMounts:
             - {name: server, mountPath: /etc/revstore/server}
       volumes:
-        - {name: server, secret: {secretName: {{ include "revstore.tlsSecret" (list . "server") }}}}
+        - {{ include "revstore.tlsVolume" (list . "server" false) | indent 10 | trim }}
 {{- end }}

@@ -1,6 +1,6 @@
 {{- /*
 A container reads two lists of members at each start, even in a pod of an older revision.
-An upgrade or a rollback has these steps:
+After the checks and preflight.yaml, an upgrade or a rollback has these steps:
 
 1. A hook publishes the new list, so that removed members do not join again. While it is
    shorter than the deployed list, it may omit the members that have the data, so no pod
@@ -37,6 +37,7 @@ metadata:
     helm.sh/hook: {{ $phase }}-upgrade,{{ $phase }}-rollback
     helm.sh/hook-weight: "2"
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
 spec:
   backoffLimit: 0
   template:
@@ -65,8 +66,7 @@ spec:
           volumeMounts:
             - {name: peer, mountPath: /etc/revstore/peer}
       volumes:
-        - name: peer
-          secret: {secretName: {{ include "revstore.tlsSecret" (list $ "peer") }}, optional: true}
+        - {{ include "revstore.tlsVolume" (list $ "peer" true) | indent 10 | trim }}
       {{- end }}
 {{- end }}
 {{- end }}

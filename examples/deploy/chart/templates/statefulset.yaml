@@ -1,11 +1,11 @@
 {{- $name := include "revstore.name" . }}
 {{- $scheme := include "revstore.scheme" . }}
+{{- $restore := include "revstore.restoreFrom" . | fromJson }}
+{{- $tlsVolumes := ternary (list "peer" "server") (list) .Values.tls.enabled }}
 {{- $secrets := dict }}
-{{- if .Values.tls.enabled }}
-{{- range list "server" "peer" }}{{ $_ := set $secrets . (include "revstore.tlsSecret" (list $ .)) }}{{ end }}
-{{- end }}
 {{- with .Values.auth.jwtSecret }}{{ $_ := set $secrets "jwt" . }}{{ end }}
 {{- with .Values.archive.keySecret }}{{ $_ := set $secrets "archive" . }}{{ end }}
+{{- with $restore.keySecret }}{{ $_ := set $secrets "restore-key" . }}{{ end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -58,7 +58,7 @@ spec:
             - configMapRef: {name: {{ $name }}-roster}
             - configMapRef: {name: {{ $name }}-deployed}
             {{- end }}
-            {{- range compact (list .Values.archive.credentialsSecret .Values.postgres.credentialsSecret) }}
+            {{- range compact (list .Values.archive.credentialsSecret $restore.credentialsSecret .Values.postgres.credentialsSecret) }}
             - secretRef: {name: {{ quote . }}}
             {{- end }}
           env:
@@ -70,6 +70,11 @@ spec:
             - name: REVSTORE_FORCE_NEW_CLUSTER_ONCE
               valueFrom:
                 fieldRef: {fieldPath: "metadata.annotations['force-new-cluster']"}
+            {{- end }}
+            {{- with $restore.urlSecret }}
+            - name: REVSTORE_RESTORE_FROM
+              valueFrom:
+                secretKeyRef: {name: {{ quote . }}, key: url}
             {{- end }}
           args:
             - serve
@@ -109,8 +114,11 @@ spec:
             {{- if .Values.archive.keySecret }}
             - --archive-key-file=/etc/revstore/archive/archive.key
             {{- end }}
-            {{- if .Values.archive.restore }}
+            {{- if or .Values.archive.restore (and .Values.archive.url $restore.isSet) }}
             - --restore-if-empty
+            {{- end }}
+            {{- with include "revstore.restoreArgs" $restore | trim }}
+            {{- nindent 12 . }}
             {{- end }}
             {{- range .Values.extraArgs }}
             - {{ quote . }}
@@ -137,8 +145,11 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /var/lib/revstore}
             - {name: tmp, mountPath: /tmp}
-            {{- range $volume, $_ := $secrets }}
-            - {name: {{ $volume }}, mountPath: /etc/revstore/{{ $volume }}}
+            {{- range concat (keys $secrets | sortAlpha) $tlsVolumes }}
+            - {name: {{ . }}, mountPath: /etc/revstore/{{ . }}}
+            {{- end }}
+            {{- if $restore.snapshot.volume }}
+            - {name: restore-snapshot, mountPath: /mnt/restore-snapshot, readOnly: true}
             {{- end }}
             {{- range .Values.extraVolumeMounts }}
             - {{ toJson . }}
@@ -148,8 +159,14 @@ spec:
         - {{ toJson . }}
         {{- end }}
         - {name: tmp, emptyDir: {}}
+        {{- with $restore.snapshot.volume }}
+        - {{ merge (dict "name" "restore-snapshot") . | toJson }}
+        {{- end }}
         {{- range $volume, $secret := $secrets }}
         - {name: {{ $volume }}, secret: {secretName: {{ quote $secret }}}}
+        {{- end }}
+        {{- range $tlsVolumes }}
+        - {{ include "revstore.tlsVolume" (list $ . false) | indent 10 | trim }}
         {{- end }}
   {{- if .Values.postgres.url }}
         - {name: data, emptyDir: {}}
