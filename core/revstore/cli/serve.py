@@ -178,6 +178,8 @@ def _effective_values(
             fmt = Format.DURATION
         if value and name in SECRETS:
             value = "<redacted>"
+        elif isinstance(value, str):
+            value = redact(value)  # A URL can have credentials.
         yield name, value, format_value(fmt, value)
     for name, value in loaded.listener_flags.items():
         yield name, redact(str(value)), redact(str(value))

@@ -1,0 +1,318 @@
+"""Production, drills and copies of their disks, all with the same archive URL.
+
+``ARCHIVE_SEEDS="7 8"`` replays seeds.
+"""
+
+import json
+import os
+import shutil
+import threading
+from collections import Counter
+from contextlib import contextmanager
+from random import Random
+
+import pytest
+from msgspec.structs import replace
+
+import revstore
+from revstore.backup.feed import MemberFeed
+from revstore.cli.restore_url import restore_if_empty
+from revstore.embedded.settings import make_settings
+from revstore.errors import ConfigError, CorruptionError
+from revstore.replica.startup.bootstrap import announce
+from revstore_archive import backlog, segments, takeover
+from revstore_archive.keys import new_key
+from revstore_archive.selection import owners
+from tests.plugins.archive.support import metrics_of, take_over, write_with_bases
+from tests.support.process import wait_for
+from tests.support.stores.archives import (
+    FAST,
+    files,
+    open_store,
+    restored_state,
+    run,
+    spans,
+    state_of,
+)
+
+pytestmark = pytest.mark.slow
+
+CHOSEN_SEEDS = [int(seed) for seed in os.environ.get("ARCHIVE_SEEDS", "").split()]
+PRUNING = {"archive_retention": "40ms", "archive_base_interval": "10ms"}
+
+
+class Site:
+    """A deployment of one member, with a token and URLs of its own."""
+
+    def __init__(self, name, root, **options):
+        self.name, self.path, self.archive = name, root / name, root / "archive"
+        self.url, self.options = f"file://{self.archive}", options
+        self.identity = {
+            "cluster_token": name,
+            "peer_urls": (f"http://{name}.invalid:2380",),
+            "client_urls": (f"http://{name}.invalid:2379",),
+        }
+        self.archive.mkdir(exist_ok=True)
+
+    @contextmanager
+    def open(self):
+        """Start as a server with --restore-if-empty does."""
+        flags = {"archive": self.url, "restore-if-empty": True}
+        flags["archive-key-file"] = self.options.get("archive_key_file")
+        settings = make_settings(
+            self.path, wal_options=FAST["wal_options"], **self.identity
+        )
+        restore_if_empty(replace(settings, listener_flags=flags))
+        earlier, is_announced = set(threading.enumerate()), threading.Event()
+        with open_store(self.path, self.url, **self.identity, **self.options) as store:
+            store.run(lambda replica: announce(replica, is_announced.set))
+            wait_for(is_announced.is_set, "the member's URLs in the log", poll_s=0.01)
+            yield store
+        # A deletion can outlast the store, though not a server's process.
+        for thread in set(threading.enumerate()) - earlier:
+            if thread.name.startswith("revstore-archive"):
+                thread.join()
+
+    def write(self, value):
+        with self.open() as store:
+            store.put(self.name, value)
+            return state_of(store)
+
+    def recover(self):
+        """Lose the disk, and return the state that the next start has."""
+        shutil.rmtree(self.path, ignore_errors=True)
+        with self.open() as store:
+            return state_of(store)
+
+    def copy_from(self, other):
+        shutil.copytree(other.path, self.path)
+
+
+def tokens(url):
+    return [owner and owner.token for owner in owners(spans(url)).values()]
+
+
+@contextmanager
+def older_release():
+    """Archive as the releases before 0.6 do."""
+    with pytest.MonkeyPatch.context() as patch:
+        for module in (segments, takeover):
+            patch.setattr(module, "owner_after", lambda *_: None)
+        patch.setattr(takeover, "may_continue", lambda *_: True)
+        yield
+
+
+def write_unrecorded(site, value):
+    with older_release():
+        return site.write(value)
+
+
+def keeps(site, before):
+    return before.items() <= files(site.archive).items()
+
+
+def play(seed, root, counts):
+    """Let random deployments act, and check each step against what they wrote."""
+    random = Random(seed)
+    sites = [Site(name, root, **PRUNING) for name in ("one", "two", "three")]
+    newest = {sites[0]: sites[0].write("first")}
+    for step in range(14):
+        site, other = random.sample(sites, 2)
+        recorded = owners(spans(site.url))
+        before = {
+            name: data
+            for name, data in files(site.archive).items()
+            if recorded[name.partition("/")[0]].token != site.name
+        }
+        if site not in newest and other in newest and random.random() < 0.5:
+            site.copy_from(other)
+            counts["copies"] += 1
+        elif site not in newest and len(newest) > 1:
+            with pytest.raises(ConfigError, match="several others"):
+                site.recover()
+            counts["refusals"] += 1
+            continue
+        elif site in newest and random.random() < 0.5:
+            assert site.recover() == newest[site]
+            counts["recoveries"] += 1
+        names = set(files(site.archive))
+        with site.open() as store:
+            for _ in range(random.randrange(1, 4)):
+                revision = store.put(f"key{random.randrange(3)}", f"{step}").revision
+                wait_for(
+                    lambda at=revision: metrics_of(store)["restorable_revision"] >= at,
+                    "an upload",
+                    poll_s=0.02,
+                )
+            newest[site] = state_of(store)
+        counts["deletions"] += bool(names - set(files(site.archive)))
+        assert keeps(site, before)
+    for site, state in newest.items():
+        assert site.recover() == state
+
+
+def test_each_deployment_restores_its_own_newest_data(tmp_path, long_run, monkeypatch):
+    """Whatever the others restore, copy, write and prune, they change none of it."""
+    counts = Counter()
+    for seed in CHOSEN_SEEDS or (range(30) if long_run else [1]):
+        (root := tmp_path / f"{seed}").mkdir()
+        # With a short memory, a member cannot always prove its past.
+        monkeypatch.setattr(backlog, "BYTES_MAX", 1500 if seed % 2 else 64 << 20)
+        try:
+            play(seed, root, counts)
+        except Exception as error:
+            error.add_note(f"replay with ARCHIVE_SEEDS={seed}")
+            raise
+        shutil.rmtree(root)
+    if long_run:
+        assert all(counts[n] for n in ("copies", "refusals", "recoveries", "deletions"))
+
+
+@pytest.mark.parametrize("start", ["restore", "copy"])
+@pytest.mark.parametrize("release", ["0.5", "0.6"])
+def test_production_recovers_beside_a_running_drill(release, start, tmp_path, caplog):
+    """Production is idle, so the drill could prove that the timeline is its past."""
+    production, drill = Site("production", tmp_path), Site("drill", tmp_path, **PRUNING)
+    write = write_unrecorded if release == "0.5" else Site.write
+    state = write(production, "customer")
+    before = files(production.archive)
+    if start == "copy":
+        drill.copy_from(production)
+    with drill.open() as store:
+        assert state_of(store) == state
+        take_over(store)
+        store.delete("production")
+        wait_for(lambda: metrics_of(store)["revision"] == store.revision, "an upload")
+        assert production.recover() == state
+    assert keeps(production, before)
+    assert tokens(drill.url)[1:] == ["drill", "production"]
+    assert "of deployment 'drill'; if that one has the data" in caplog.text
+
+
+def test_unrecorded_timeline_is_adopted_by_its_idle_store(tmp_path):
+    """A downgrade drops the record, but does not bring back older data."""
+    site = Site("production", tmp_path)
+    write_unrecorded(site, "old")
+    with site.open():
+        pass
+    assert tokens(site.url) == ["production"]
+    site.recover()
+    state = write_unrecorded(site, "after a downgrade")
+    assert tokens(site.url) == ["production", None]
+    assert site.recover() == state
+
+
+@pytest.mark.parametrize("evidence", ["in a segment", "in a base"])
+def test_unrecorded_timeline_belongs_to_its_urls(evidence, tmp_path):
+    """A third deployment gets the successor's data, and the first its own."""
+    options = {"archive_base_interval": "1us"} if evidence == "in a base" else {}
+    old = Site("old", tmp_path, **options)
+    successor, third = Site("successor", tmp_path), Site("third", tmp_path)
+    with older_release(), old.open() as store:
+        if options:
+            write_with_bases(store, old.url, 1)
+        else:
+            store.put("key", "old")
+        old_state = state_of(store)
+    state = successor.write("new")
+    assert third.recover() == state
+    assert old.recover() == old_state
+
+
+def test_drill_of_an_older_release_is_ignored(tmp_path):
+    """Its timeline records no deployment, but names other URLs."""
+    production, drill = Site("production", tmp_path), Site("drill", tmp_path)
+    state = production.write("customer")
+    write_unrecorded(drill, "test")
+    assert production.recover() == state
+
+
+def test_damage_does_not_bring_back_an_older_timeline(tmp_path):
+    """A timeline whose owner cannot be read may be this deployment's newest."""
+    site = Site("production", tmp_path)
+    site.write("old")
+    site.recover()
+    site.write("new")
+    for path in (site.archive / spans(site.url)[-1].name / "log").iterdir():
+        path.write_bytes(b"noise")
+    with pytest.raises(CorruptionError):
+        site.recover()
+
+
+@pytest.mark.parametrize("memory_bytes", [1500, 64 << 20])
+def test_changed_tokens_keep_archiving(memory_bytes, tmp_path, monkeypatch):
+    """At one place, any token restores the newest data, even one that is new."""
+    monkeypatch.setattr(backlog, "BYTES_MAX", memory_bytes)
+    site = Site("production", tmp_path)
+    for number, token in enumerate("abac"):
+        site.identity["cluster_token"] = token
+        state = site.write(f"{number}")
+    assert set(tokens(site.url)) == set("abc")
+    site.identity["cluster_token"] = "d"
+    assert site.recover() == state
+
+
+def test_changed_token_leaves_no_gap_and_no_ambiguity(tmp_path):
+    """The new timeline is the same store's, so a restore needs no options."""
+    site = Site("production", tmp_path)
+    site.write("before")
+    site.identity["cluster_token"] = "renamed"
+    with site.open() as store:
+        store.put("key", "after")
+        take_over(store)
+        assert metrics_of(store)["gaps_total"] == 0
+        state = state_of(store)
+    assert restored_state(site.url, tmp_path) == state
+
+
+@pytest.mark.parametrize("has_moved", [False, True])
+def test_member_without_a_token(has_moved, tmp_path, monkeypatch):
+    """One that joined without it continues its cluster's timeline; a copy does not."""
+    monkeypatch.setattr(MemberFeed, "has_peers", lambda _: True)
+    site = Site("production", tmp_path)
+    site.write("by the founder")
+    del site.identity["cluster_token"]
+    if has_moved:
+        site.identity["peer_urls"] = ("http://elsewhere.invalid:2380",)
+    site.write("by the joiner")
+    assert tokens(site.url) == ["production", *["etcd-cluster"] * has_moved]
+
+
+def test_key_of_a_drill_does_not_stop_production(tmp_path):
+    """Only its own timelines tell a member without a key to upload nothing."""
+    pytest.importorskip("pyrage")
+    (tmp_path / "key").write_text(new_key())
+    production = Site("production", tmp_path)
+    production.write("customer")
+    Site("drill", tmp_path, archive_key_file=tmp_path / "key").write("test")
+    production.recover()
+    state = production.write("later")
+    assert production.recover() == state
+
+
+def test_takeover_and_deleting_the_old_timeline(tmp_path, capsys):
+    """The successor restores without the old folder, and so does its own successor."""
+    old, new, third = (Site(name, tmp_path) for name in ("old", "new", "third"))
+    old.write("before the disaster")
+    state = new.write("after")
+    listed = json.loads(run(capsys, "archive", "list", new.url, "--json"))
+    assert [row["deployment"] for row in listed] == ["old", "new"]
+    with pytest.raises(ConfigError, match=r"(?s)'old'\n.*from deployment 'new'"):
+        third.recover()
+    shutil.rmtree(new.archive / listed[0]["timeline"])
+    assert new.recover() == state
+    assert third.recover() == state
+
+
+def test_restore_command_follows_the_token(tmp_path, capsys):
+    """Without a token, it takes the newest timeline, and warns."""
+    production, drill = Site("production", tmp_path), Site("drill", tmp_path)
+    states = [production.write("customer"), drill.write("test")]
+    for flags, state in zip(
+        (["--initial-cluster-token=production"], []), states, strict=True
+    ):
+        path = tmp_path / f"new{len(flags)}"
+        printed = run(capsys, "restore", drill.url, f"--data-dir={path}", *flags)
+        assert "if that one has the data that you need" in printed
+        with revstore.open(path) as store:
+            assert state_of(store) == state
