@@ -18,7 +18,6 @@ Invariants:
 
 from __future__ import annotations
 
-import os
 import shutil
 import weakref
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
@@ -53,7 +52,7 @@ from revstore.interfaces.backend_tools import (
     survey,
 )
 from revstore.interfaces.plugin_tools import damaged, native, pause_if_due
-from revstore_rocksdb import compaction, deleted_runs
+from revstore_rocksdb import compaction, deleted_runs, sizes
 from revstore_rocksdb.cutoff import Cutoff
 from revstore_rocksdb.engine import (
     check_threads,
@@ -77,7 +76,9 @@ from revstore_rocksdb.layout import (
     FORMAT,
     FORMAT_ROW,
     NAME_ROWS,
+    ORIGIN_ROW,
     RESERVED_PREFIX,
+    is_inherited,
     marker,
     read_last_batch,
     read_prefixes,
@@ -98,15 +99,6 @@ BUFFER_BYTES_MIN = 64 * 1024
 STALL_WAIT_MIN_S = 0.0005
 STALL_WAIT_MAX_S = 0.05
 CLOSED = "the rocksdb backend is closed"
-STAT_PROPERTIES = (
-    "block-cache-usage",
-    "cur-size-all-mem-tables",
-    "estimate-num-keys",
-    "estimate-pending-compaction-bytes",
-    "estimate-table-readers-mem",
-    "is-write-stopped",
-    "num-running-compactions",
-)
 
 Fill = Callable[[rocksdict.WriteBatch], None]
 """Adds a write's changes to a new batch."""
@@ -162,8 +154,11 @@ class RocksdbBackend(Backend):
             names = read_prefixes(self._db, self.directory)
             self._batch = self._opened_at = read_last_batch(self._db, self.directory)
             """Number of the newest batch; see ``layout``."""
+            self._is_inherited = is_inherited(self._db)
             batch = rocksdict.WriteBatch(raw_mode=True)
             batch.put(FORMAT_ROW, FORMAT)
+            if not self._is_inherited:
+                batch.put(ORIGIN_ROW, b"")
             used = {prefix[0] for prefix in names.values()}
             free = (prefix for prefix in range(1, PREFIX_MAX + 1) if prefix not in used)
             for name in keyspaces:
@@ -205,9 +200,9 @@ class RocksdbBackend(Backend):
             self._prepare(part.size_bytes for part in parts)
             self._write(partial(self._add_parts, parts), durability)
 
-    def _prepare(self, sizes: Iterable[int]) -> None:
+    def _prepare(self, row_sizes: Iterable[int]) -> None:
         """Prepare a batch that puts rows of these sizes."""
-        self._cutoff.before_write(sizes)
+        self._cutoff.before_write(row_sizes)
         if not self._is_synced:
             self._sync("a write")
 
@@ -445,23 +440,14 @@ class RocksdbBackend(Backend):
         with self._view_lock:
             self._check_open()
             try:
-                engine: dict[str, int | float | str] = {
-                    name: self._db.property_int_value("rocksdb." + name) or 0
-                    for name in STAT_PROPERTIES
-                }
-                live = self._db.property_int_value("rocksdb.estimate-live-data-size")
-                with os.scandir(self.directory) as entries:
-                    sizes = {entry.name: _file_size(entry) for entry in entries}
+                stats = sizes.measure(
+                    self._db, self.directory, is_inherited=self._is_inherited
+                )
             except Exception as exc:
                 raise storage_error(self.directory, "cannot be read", exc) from exc
-        engine["stalls"] = self._stalls
-        engine["snapshots"] = len(self._snapshots)
-        size = sum(sizes.values())
-        logged = sum(sizes[name] for name in sizes if name.endswith(".log"))
-        in_use = (live or 0) + min(logged, int(engine["cur-size-all-mem-tables"]))
-        return BackendStats(
-            size_bytes=size, size_in_use_bytes=min(size, in_use), engine=engine
-        )
+        stats.engine["stalls"] = self._stalls
+        stats.engine["snapshots"] = len(self._snapshots)
+        return stats
 
     def set_quota(self, size_bytes: int) -> None:
         """See ``Backend.set_quota``; overwritten rows count until they are merged."""
@@ -614,10 +600,3 @@ def _find_problems(db: rocksdict.Rdict) -> list[str]:
     except Exception as exc:
         problems.append(f"after {previous[:40]!r}: {exc}")
     return problems
-
-
-def _file_size(entry: os.DirEntry[str]) -> int:
-    try:
-        return entry.stat(follow_symlinks=False).st_size
-    except FileNotFoundError:
-        return 0

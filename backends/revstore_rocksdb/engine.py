@@ -165,6 +165,11 @@ def engine_options(options: RocksdbOptions) -> rocksdict.Options:
     return engine
 
 
+def read_property(db: rocksdict.Rdict, name: str) -> int:
+    """Return one of RocksDB's numeric properties."""
+    return db.property_int_value("rocksdb." + name) or 0
+
+
 def flush_drive(directory: Path) -> None:
     """Make what RocksDB has synced survive a power failure on macOS. Raises: OSError."""
     if IS_MACOS:

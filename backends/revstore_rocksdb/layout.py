@@ -2,6 +2,9 @@
 
 Each batch deletes the previous batch's *marker* and puts its own. If RocksDB loses some
 batches but keeps later ones, more than one marker remains.
+
+A store without ``ORIGIN_ROW`` is *inherited*: a release up to 0.5.0 created it. Its quota
+was chosen for the sizes of those releases, so it keeps their way of counting.
 """
 
 from __future__ import annotations
@@ -18,6 +21,7 @@ FORMAT = b"1"
 
 RESERVED_PREFIX = b"\x00"
 FORMAT_ROW = RESERVED_PREFIX + b"format"
+ORIGIN_ROW = RESERVED_PREFIX + b"origin"
 NAME_ROWS = RESERVED_PREFIX + b"name:"
 MARKER_ROWS = RESERVED_PREFIX + b"batch:"
 
@@ -37,6 +41,11 @@ def read_prefixes(db: rocksdict.Rdict, directory: Path) -> dict[str, bytes]:
         )
     rows = scan_prefix(db, NAME_ROWS)
     return {row[len(NAME_ROWS) :].decode(): prefix for row, prefix in rows}
+
+
+def is_inherited(db: rocksdict.Rdict) -> bool:
+    """Return True if a release up to 0.5.0 created the store. Raises: driver errors."""
+    return db.get(FORMAT_ROW) is not None and db.get(ORIGIN_ROW) is None
 
 
 def read_last_batch(db: rocksdict.Rdict, directory: Path) -> int:

@@ -1,0 +1,52 @@
+"""Measures a database. Driver errors and OSError propagate."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+import rocksdict
+
+from revstore.interfaces.backend import BackendStats
+from revstore_rocksdb.engine import read_property
+
+STAT_PROPERTIES = (
+    "block-cache-usage",
+    "cur-size-all-mem-tables",
+    "estimate-num-keys",
+    "estimate-pending-compaction-bytes",
+    "estimate-table-readers-mem",
+    "is-write-stopped",
+    "num-running-compactions",
+)
+
+
+def measure(
+    db: rocksdict.Rdict, directory: Path, *, is_inherited: bool
+) -> BackendStats:
+    """Return the sizes; ``is_inherited`` is explained in ``layout``.
+
+    All current tables count as used, since only a merge can tell which rows are dead.
+    """
+    engine: dict[str, int | float | str] = {
+        name: read_property(db, name) for name in STAT_PROPERTIES
+    }
+    with os.scandir(directory) as entries:
+        sizes = {entry.name: _file_size(entry) for entry in entries}
+    size = sum(sizes.values())
+    logged = sum(sizes[name] for name in sizes if name.endswith(".log"))
+    # An empty memtable has a size too, and a log outlives its flush for a moment.
+    in_memory = min(logged, int(engine["cur-size-all-mem-tables"]))
+    in_use = min(size, read_property(db, "live-sst-files-size") + in_memory)
+    earlier = None
+    if is_inherited:
+        # This estimate omits every table whose key range overlaps one further down.
+        earlier = min(in_use, read_property(db, "estimate-live-data-size") + in_memory)
+    return BackendStats(size, in_use, engine, earlier)
+
+
+def _file_size(entry: os.DirEntry[str]) -> int:
+    try:
+        return entry.stat(follow_symlinks=False).st_size
+    except FileNotFoundError:
+        return 0

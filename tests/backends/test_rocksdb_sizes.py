@@ -1,0 +1,101 @@
+"""RocksDB's reported size covers its data, and an upgrade makes no store read-only."""
+
+from contextlib import closing, nullcontext
+from random import Random
+
+import pytest
+from msgspec.structs import replace
+
+import revstore
+from revstore.errors import ApiError
+from revstore.interfaces.backend import Durability
+from revstore_conformance.backend.harness import write_pairs
+from tests.backends.rocksdb_support import open_rocksdb
+from tests.support.stores import released_data
+
+VALUE_BYTES = 2000
+QUOTA_BYTES = 600 << 20
+"""Large enough to leave the write buffers as they are."""
+WARNING = "the database exceeds its quota"
+
+
+def random_rows(random, count):
+    return [(random.randbytes(8), random.randbytes(VALUE_BYTES)) for _ in range(count)]
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_size_covers_the_rows_in_any_shape_of_the_tree(tmp_path, seed):
+    random = Random(seed)
+    stored = 0
+    with closing(open_rocksdb(tmp_path)) as backend:
+        backend._db.set_options({"disable_auto_compactions": "true"})
+        for _ in range(12):
+            rows = random_rows(random, random.randrange(50, 200))
+            write_pairs(backend, "rows", rows, random.choice(list(Durability)))
+            stored += len(rows) * VALUE_BYTES
+            if random.random() < 0.7:
+                backend._db.flush()
+            if random.random() < 0.2:
+                list(backend.compact())
+            stats = backend.stats()
+            assert stored <= stats.size_in_use_bytes <= stats.size_bytes
+            assert stats.size_in_use_bytes < 1.1 * stored + (2 << 20)
+            assert stats.earlier_in_use_bytes is None
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("archive", released_data.files("embedded-rocksdb-killed*"))
+def test_stores_of_releases_keep_their_measure(archive, tmp_path):
+    directory = released_data.unpack(archive, tmp_path)
+    for _ in range(2):
+        with revstore.open(directory) as store:
+            stats = store.run(lambda replica: replica.backend.stats())
+        assert 0 < stats.earlier_in_use_bytes <= stats.size_in_use_bytes
+
+
+def fill_in_overlapping_tables(directory):
+    """Store 3 MB in two tables, of which earlier releases counted one."""
+    random = Random(1)
+    for _ in range(2):
+        with revstore.open(directory, backend="rocksdb") as store:
+            for _ in range(15):
+                store.put(random.randbytes(8), random.randbytes(100_000))
+
+
+def open_with_quota(directory, quota_bytes):
+    store = revstore.open(directory, quota_bytes=QUOTA_BYTES)
+
+    def lower_quota(replica):
+        # A small quota at the start would make RocksDB merge the tables.
+        replica.settings = replace(replica.settings, quota_bytes=quota_bytes)
+        replica.space.measure()
+
+    store.run(lower_quota)
+    return store
+
+
+@pytest.mark.slow
+def test_quota_of_a_new_store_counts_all_tables(tmp_path, caplog):
+    fill_in_overlapping_tables(tmp_path)
+    store = open_with_quota(tmp_path, 2_500_000)
+    with store, pytest.raises(ApiError, match="space exceeded"):
+        store.put("a", "b")
+    assert WARNING not in caplog.text
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("quota_bytes", "warnings", "is_writable"),
+    [(4_000_000, 0, True), (2_500_000, 1, True), (900_000, 0, False)],
+)
+def test_inherited_store_is_held_to_its_old_measure(
+    tmp_path, caplog, monkeypatch, quota_bytes, warnings, is_writable
+):
+    fill_in_overlapping_tables(tmp_path)
+    monkeypatch.setattr("revstore_rocksdb.layout.ORIGIN_ROW", b"\0absent")
+    with open_with_quota(tmp_path, quota_bytes) as store:
+        for _ in range(3):
+            with nullcontext() if is_writable else pytest.raises(ApiError):
+                store.put("a", "b")
+            store.sync()
+    assert caplog.text.count(WARNING) == warnings
