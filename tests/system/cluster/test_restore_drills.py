@@ -10,7 +10,8 @@ from tests.support.etcdctl import ENV, ETCDCTL
 from tests.support.process import run_command, wait_for
 from tests.support.refusals import refusal
 from tests.support.releases import RELEASE, release
-from tests.support.stores.archives import files, spans
+from tests.support.servers.postgres import PostgresCluster, running_server
+from tests.support.stores.archives import files, restored_state, spans
 
 pytestmark = [pytest.mark.etcd, pytest.mark.slow]
 
@@ -118,3 +119,75 @@ def test_token_changes_member_by_member(tmp_path):
             member.command += ["--auto-membership", "--restore-if-empty"]
         cluster.start()
         assert cluster.ctl("get", "key") == "key\nc\n"
+
+
+@pytest.mark.long
+def test_token_changes_on_postgres(tmp_path):
+    """Members without a local log go on archiving, as the same store."""
+    url = f"file://{tmp_path}/archive"
+    with (
+        running_server(fsync="off") as database,
+        PostgresCluster(
+            tmp_path, database.url, backends=["lmdb"], flags=own_archive(tmp_path)
+        ) as cluster,
+    ):
+        for revision, token in enumerate(("old", "new"), 2):
+            member = cluster.run(
+                cluster.members["a"], f"--initial-cluster-token={token}"
+            )
+            cluster.ctl("put", "key", token)
+            wait_for_uploads(tmp_path, revision)
+            member.stop()
+    assert [span.last.deployment.token for span in spans(url)] == ["old", "new"]
+    assert restored_state(url, tmp_path)[2] == [(b"key", b"new")]
+
+
+@pytest.mark.long
+def test_rolling_upgrade_adopts_the_timeline(tmp_path):
+    """Leaders of two releases write one span, which ends up with a deployment."""
+    old = release(RELEASE, tmp_path / "release")
+    with deployment(tmp_path, "production", 3, *own_archive(tmp_path)) as cluster:
+        members = cluster.members.values()
+        for member in members:
+            member.command = [*old, *member.command[1:]]
+        cluster.start()
+        for revision, member in enumerate(members, 2):
+            member.command = cluster.command(member)
+            member.restart()
+            cluster.ctl("put", "key", member.name)
+            wait_for_uploads(tmp_path, revision)
+    (span,) = spans(f"file://{tmp_path}/archive")
+    assert span.last.deployment.token == "production"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("original", ["upgraded", "last release"])
+def test_forced_copy_of_a_volume(original, tmp_path):
+    """It has the cluster's IDs and could prove its past, but gets its own timeline."""
+    flags = (*own_archive(tmp_path), "--restore-if-empty")
+    with (
+        deployment(tmp_path, "production", 3, *flags) as production,
+        deployment(tmp_path, "copy", 1, *flags, "--archive-retention=1s") as copy,
+    ):
+        members = production.members.values()
+        if original == "last release":
+            old = release(RELEASE, tmp_path / "release")
+            for member in members:
+                member.command = [*old, *member.command[1:]]
+        production.start()
+        production.ctl("put", "key", "customer")
+        wait_for_uploads(tmp_path, 2)
+        for member in members:
+            member.stop()
+        shutil.copytree(production.members["a"].data_dir, copy.members["a"].data_dir)
+        lose_all_disks(production)
+        before = files(tmp_path / "archive")
+        copy.members["a"].command.append("--force-new-cluster")
+        copy.start()
+        copy.ctl("put", "key", "test")
+        wait_for_uploads(tmp_path, 3)
+        for member in members:
+            member.command = production.command(member)
+        production.start()
+        assert production.ctl("get", "key") == "key\ncustomer\n"
+    assert before.items() <= files(tmp_path / "archive").items()
