@@ -43,9 +43,9 @@ SILENT_LEADER = (
 )
 UNFOUNDED = (
     "every member that responds is empty, and one that is down may have the only data; "
-    "go back to the longer list (with Helm, roll back) and start all members, or if "
-    "there has never been any data, start over with the shorter list (with Helm, "
-    "uninstall, delete the claims, and install)"
+    "start all members with the full list (with Helm, roll back a scale-down), or if "
+    "there has never been any data, start over (with Helm, uninstall, delete the "
+    "claims, and install)"
 )
 
 Survey = Mapping[str, Report | None]
