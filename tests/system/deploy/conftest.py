@@ -28,6 +28,14 @@ def release(tmp_path):
         yield release
 
 
+@pytest.fixture
+def drill(tmp_path):
+    """A second release, in another namespace and without an archive."""
+    with closing(Deployment(tmp_path / "drill", "drill")) as drill:
+        del drill.values["archive"]
+        yield drill
+
+
 @pytest.fixture(scope="module")
 def api(tmp_path_factory):
     path = tmp_path_factory.mktemp("kubernetes")

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import shutil
+
 import pytest
 
 from revstore.errors import ApiError
@@ -10,6 +12,13 @@ from tests.support.process import REVSTORE, run_command
 from tests.support.servers.postgres import running_server
 
 pytestmark = [pytest.mark.slow, needs_helm, pytest.mark.timeout(900)]
+
+
+def start_pods(release):
+    """Install without hooks, and without waiting for the pods."""
+    objects = release.render()
+    release.publish(objects)
+    release.scale(next(item for item in objects if item["kind"] == "StatefulSet"))
 
 
 @pytest.mark.long
@@ -98,12 +107,35 @@ def test_failed_scale_down_creates_no_cluster(release):
 def test_scale_down_before_the_first_start(release, pending):
     """The job cannot tell a pending pod from one with data, so it names the way out."""
     release.pending = {pending}
-    objects = release.render()
-    release.publish(objects)
-    release.scale(next(item for item in objects if item["kind"] == "StatefulSet"))
+    start_pods(release)
     # The job's own timeout is longer than that of the test's wait.
     with pytest.raises(AssertionError, match=r"not complete: .* delete the claims"):
         release.apply(replicas=2)
+
+
+@pytest.mark.long
+def test_cloned_volumes(release, drill):
+    """Pods on clones wait until one is forced, and the original keeps its members."""
+    release.apply()
+    with release.traffic():
+        members = release.check()
+    keys = release.keys()
+    for number, pod in release.pods.items():
+        pod.stop()
+        volume = f"volumes/{number}"
+        shutil.copytree(release.path / volume, drill.path / volume)
+        release.wait_ready()
+
+    with release.traffic():
+        start_pods(drill)
+        drill.wait(lambda: "runs on a copy" in drill.pods[0].log_text)
+        drill.forced[0] = "1"
+        drill.restart(0)
+        drill.wait(lambda: drill.passes(0, "readiness"))
+        drill.lose_volumes(1, 2)
+        drill.wait_ready()
+        assert drill.keys() == keys
+        assert release.check() == members
 
 
 @pytest.mark.long

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from contextlib import closing
 from datetime import UTC, datetime
 from textwrap import dedent
 
@@ -16,7 +15,7 @@ from tests.support.chart import needs_helm
 from tests.support.etcd import needs_etcd, start_etcd
 from tests.support.process import REVSTORE, run_command
 from tests.support.repository import REPOSITORY
-from tests.system.deploy.deployment import PASSWORD, Deployment
+from tests.system.deploy.deployment import PASSWORD
 
 pytestmark = [pytest.mark.slow, needs_helm, pytest.mark.timeout(900)]
 
@@ -33,14 +32,6 @@ def documented(heading, placeholder, replacement):
 
 def files_in(directory):
     return {path: path.read_bytes() for path in directory.rglob("*") if path.is_file()}
-
-
-@pytest.fixture
-def drill(tmp_path):
-    """A second release, in another namespace and without an archive."""
-    with closing(Deployment(tmp_path / "drill", "drill")) as drill:
-        del drill.values["archive"]
-        yield drill
 
 
 @pytest.mark.sample("restoreFrom")
