@@ -44,7 +44,11 @@ LOG = logs.get(__name__)
 
 LEARNER_READY_RATIO = 0.9
 """Fraction of the leader's log that a learner needs before it can be promoted."""
-
+MEMBERSHIP_IS_AUTOMATIC = ApiError(
+    errors.Code.FAILED_PRECONDITION,
+    "revstore: with an external log, the member list maintains itself; start a member "
+    "to add it, and stop it to remove it",
+)
 
 _LOG_MESSAGES = {
     ConfChangeType.ADD_NODE: "added member",

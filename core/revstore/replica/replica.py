@@ -45,7 +45,6 @@ from revstore.replica.damage.rebuild import (
     has_lost_log,
 )
 from revstore.replica.damage.scrubber import Scrubber
-from revstore.replica.external.roster import MEMBERSHIP_IS_AUTOMATIC
 from revstore.replica.flusher import Flusher
 from revstore.replica.forks import Forks
 from revstore.replica.forwarding import Forwarding
@@ -53,7 +52,7 @@ from revstore.replica.leadership import Leadership
 from revstore.replica.leases import Leases, outage_min_s
 from revstore.replica.listeners import Listeners
 from revstore.replica.log_appender import LogAppender
-from revstore.replica.membership import Membership
+from revstore.replica.membership import MEMBERSHIP_IS_AUTOMATIC, Membership
 from revstore.replica.peers.calls import PeerCalls
 from revstore.replica.proposals import Proposer
 from revstore.replica.quota_and_defrag import Space

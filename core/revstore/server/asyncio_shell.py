@@ -50,7 +50,6 @@ from revstore.replica.startup.bootstrap import (
 from revstore.replica.startup.datadir import has_data
 from revstore.server.apply_rules import RulesMonitor
 from revstore.server.etcd import peering_class
-from revstore.server.join import request_membership
 from revstore.server.legacy_fence import LegacyFence
 from revstore.server.messenger import PeerMessenger
 
@@ -149,6 +148,8 @@ class AsyncNode:
                 external = await ExternalSession.open(settings, plugins, peers)
                 node._external, joining = external, external.joining
             if joining is None and peers is not None and _is_first_start(settings):
+                from revstore.server.join import request_membership
+
                 joining = await request_membership(settings, peers)
             opening = partial(
                 open_member,

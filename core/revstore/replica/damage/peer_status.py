@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Collection
+from typing import TYPE_CHECKING
 
 import msgspec
 
 from revstore.replica.identity.standing import Standing
-from revstore.replica.peers.messenger import Messenger
 from revstore.replica.replica import Replica
+
+if TYPE_CHECKING:
+    from revstore.replica.peers.messenger import Messenger
 
 STATUS_REQUEST = b"health"
 

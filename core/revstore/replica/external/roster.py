@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from revstore.errors import ApiError, Code
 from revstore.interfaces.consensus import (
     ConfChange,
     ConfChangeSingle,
@@ -22,12 +21,6 @@ from revstore.replica.startup.conf_entries import add_voter
 
 EVICTION_TIMEOUTS = 10
 """Election timeouts without a message after which a member is removed."""
-
-MEMBERSHIP_IS_AUTOMATIC = ApiError(
-    Code.FAILED_PRECONDITION,
-    "revstore: with an external log, the member list maintains itself; start a member "
-    "to add it, and stop it to remove it",
-)
 
 
 class Roster:

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from math import inf
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -23,9 +24,11 @@ from revstore.common import logs
 from revstore.errors import ConfigError
 from revstore.replica.damage import repair
 from revstore.replica.damage.peer_status import PeerStatus, ask_for_status
-from revstore.replica.peers.messenger import Messenger
 from revstore.replica.replica import Replica
 from revstore.requests import MemberChange, MemberChangeKind
+
+if TYPE_CHECKING:
+    from revstore.replica.peers.messenger import Messenger
 
 LOG = logs.get(__name__)
 

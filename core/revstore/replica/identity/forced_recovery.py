@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from math import inf
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -23,8 +24,10 @@ from revstore.errors import ApiError, DivergedError
 from revstore.replica.damage import repair
 from revstore.replica.damage.peer_status import PeerStatus, ask_for_status
 from revstore.replica.identity.standing import Forcing, Standing, log_end
-from revstore.replica.peers.messenger import Messenger
 from revstore.replica.replica import Replica
+
+if TYPE_CHECKING:
+    from revstore.replica.peers.messenger import Messenger
 
 LOG = logs.get(__name__)
 

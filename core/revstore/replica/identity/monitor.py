@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from revstore.errors import StorageError
 from revstore.replica.damage import repair
 from revstore.replica.identity.copies import CopyCheck
 from revstore.replica.identity.forced_recovery import RecoveryCheck, read_forcings
 from revstore.replica.identity.standing import Standing
-from revstore.replica.peers.messenger import Messenger
 from revstore.replica.peers.peering import Peering
 from revstore.replica.replica import Replica
+
+if TYPE_CHECKING:
+    from revstore.replica.peers.messenger import Messenger
 
 PAUSE_TIMEOUTS = 0.5
 """Election timeouts between the checks."""
