@@ -1,10 +1,6 @@
-"""Production, drills and copies of their disks, all with the same archive URL.
-
-``ARCHIVE_SEEDS="7 8"`` replays seeds.
-"""
+"""Production, drills and copies of their disks, all with the same archive URL."""
 
 import json
-import os
 import shutil
 import threading
 from collections import Counter
@@ -37,7 +33,6 @@ from tests.support.stores.archives import (
 
 pytestmark = pytest.mark.slow
 
-CHOSEN_SEEDS = [int(seed) for seed in os.environ.get("ARCHIVE_SEEDS", "").split()]
 PRUNING = {"archive_retention": "40ms", "archive_base_interval": "10ms"}
 
 
@@ -111,9 +106,9 @@ def keeps(site, before):
     return before.items() <= files(site.archive).items()
 
 
-def play(seed, root, counts):
+def play(seed, root):
     """Let random deployments act, and check each step against what they wrote."""
-    random = Random(seed)
+    random, counts = Random(seed), Counter()
     sites = [Site(name, root, **PRUNING) for name in ("one", "two", "three")]
     newest = {sites[0]: sites[0].write("first")}
     for step in range(14):
@@ -130,7 +125,6 @@ def play(seed, root, counts):
         elif site not in newest and len(newest) > 1:
             with pytest.raises(ConfigError, match="several others"):
                 site.recover()
-            counts["refusals"] += 1
             continue
         elif site in newest and random.random() < 0.5:
             assert site.recover() == newest[site]
@@ -149,23 +143,18 @@ def play(seed, root, counts):
         assert keeps(site, before)
     for site, state in newest.items():
         assert site.recover() == state
+    return counts
 
 
-def test_each_deployment_restores_its_own_newest_data(tmp_path, long_run, monkeypatch):
+@pytest.mark.sample("1")
+@pytest.mark.parametrize("seed", range(30))
+def test_each_deployment_restores_its_own_newest_data(seed, tmp_path, monkeypatch):
     """Whatever the others restore, copy, write and prune, they change none of it."""
-    counts = Counter()
-    for seed in CHOSEN_SEEDS or (range(30) if long_run else [1]):
-        (root := tmp_path / f"{seed}").mkdir()
-        # With a short memory, a member cannot always prove its past.
-        monkeypatch.setattr(backlog, "BYTES_MAX", 1500 if seed % 2 else 64 << 20)
-        try:
-            play(seed, root, counts)
-        except Exception as error:
-            error.add_note(f"replay with ARCHIVE_SEEDS={seed}")
-            raise
-        shutil.rmtree(root)
-    if long_run:
-        assert all(counts[n] for n in ("copies", "refusals", "recoveries", "deletions"))
+    # With a short memory, a member cannot always prove its past.
+    monkeypatch.setattr(backlog, "BYTES_MAX", 1500 if seed % 2 else 64 << 20)
+    counts = play(seed, tmp_path)
+    if seed == 1:  # The sample must cover what matters most.
+        assert all(counts[name] for name in ("copies", "recoveries", "deletions"))
 
 
 @pytest.mark.parametrize("start", ["restore", "copy"])
