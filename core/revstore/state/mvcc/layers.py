@@ -26,7 +26,7 @@ from revstore.state.mvcc.counts import CountCache
 from revstore.state.mvcc.history import BLOCK_ROWS, PAGE_BYTES
 from revstore.state.mvcc.overlay import Overlay
 from revstore.state.mvcc.past_counts import REVISIONS_MAX, PastCounts
-from revstore.state.mvcc.records import RANGES, decode_key, strip_values
+from revstore.state.mvcc.records import RANGES, decode_key, decode_lease, strip_values
 from revstore.state.mvcc.tables import CURRENT
 from revstore.state.mvcc.tombstones import RangeTombstone, remove_row
 from revstore.types import Event
@@ -127,7 +127,7 @@ class Layers:
         """Remove a key's row if it is hidden, so that a put can ignore tombstones."""
         row = self.stored(key)
         if row is not None and self._is_hidden(row, None):
-            remove_row(self.active, key, row)
+            remove_row(self.active, key, decode_lease(row))
 
     def expand_tombstone(self) -> None:
         """Expand one page of the oldest range tombstone."""

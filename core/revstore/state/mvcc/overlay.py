@@ -25,6 +25,8 @@ from revstore.types import Event
 
 _INSORT_RATIO = 200
 """If fewer than 1 in 200 keys are new, inserting them is faster than sorting."""
+_EVENT_BYTES = 200
+"""Estimated memory per change, excluding its rows."""
 _get_revision = attrgetter("revision")
 
 
@@ -42,6 +44,7 @@ class Overlay:
         "compacted",
         "dirty",
         "events",
+        "expanded",
         "fetched",
         "fresh",
         "indexed",
@@ -54,6 +57,7 @@ class Overlay:
         "system",
         "tombstones_added",
         "without_prev",
+        "without_prev_size",
     )
 
     def __init__(self) -> None:
@@ -71,6 +75,10 @@ class Overlay:
         """Sorted positions of the puts to index in VERSIONS."""
         self.without_prev: list[int] = []
         """Positions of the deletion events that omit the replaced row."""
+        self.without_prev_size = 0
+        """Their part of ``size``."""
+        self.expanded = 0
+        """Number of events that range tombstones have added."""
         self.compacted: dict[str, list[bytes]] = {}
         """Row keys to delete for compaction, by keyspace."""
         self.key_sums: list[KeySums] = []
@@ -93,6 +101,11 @@ class Overlay:
         """The keys that the events before ``_counted_end`` created or deleted."""
         self._counted_end = 0
         self._sorted_counted: list[bytes] = []
+
+    def write_bytes(self) -> int:
+        """Estimate the memory of all changes but those of large deletions."""
+        events = len(self.events) - len(self.without_prev)
+        return self.size - self.without_prev_size + self.moved + events * _EVENT_BYTES
 
     def free(self) -> Steps[None]:
         """Release the memory after ``Store.end_flush``."""
@@ -227,6 +240,7 @@ class Overlay:
             events[later] = replace(events[later], sub=events[later].sub + count)
         events[position:position] = deletions
         self.preds[position:position] = preds
+        self.expanded += count
         self._history_end += count
         self._counted_end = min(self._counted_end, position)
         for positions in (self.indexed, self.without_prev):

@@ -52,9 +52,6 @@ from revstore.types import Event
 
 T = TypeVar("T")
 
-_EVENT_BYTES = 200
-"""Estimated overlay overhead per change, excluding its rows."""
-
 
 class Store:
     """An open store; see the invariants above."""
@@ -533,17 +530,18 @@ class Store:
         )
 
     def overloaded(self) -> bool:
-        """Return whether writes should wait, because too much data is unflushed."""
-        active = self._layers.active
-        size = active.size + active.moved
-        events = len(active.events)
-        if events >= self._events_max and not self._layers.tombstones:
-            return True
-        flushing = self._layers.flushing
+        """Return whether writes should wait, because too much data is unflushed.
+
+        Making them wait would not free the memory of a large deletion any sooner.
+        """
+        active, flushing = self._layers.active, self._layers.flushing
+        size, events_max = active.write_bytes(), self._events_max
         if flushing is not None:
-            size += flushing.size + flushing.moved
-            events += len(flushing.events)
-        return size + events * _EVENT_BYTES >= self._bytes_max
+            size += flushing.write_bytes()
+            # The flush of a large deletion takes long, so more writes arrive meanwhile.
+            events_max += len(flushing.without_prev)
+        is_full = len(active.events) - active.expanded >= events_max
+        return size >= self._bytes_max or (is_full and not self._layers.tombstones)
 
     def begin_flush(self, sync: bool = False) -> FlushJob | None:
         """Freeze the overlay and return the job that flushes it.

@@ -19,12 +19,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator
 
 from revstore.state.mvcc.overlay import Overlay
-from revstore.state.mvcc.records import (
-    decode_key,
-    decode_lease,
-    decode_mod_revision,
-    split_row,
-)
+from revstore.state.mvcc.records import decode_key, decode_mod_revision, split_row
 from revstore.state.mvcc.tables import LEASE_KEY, lease_key_prefix
 from revstore.types import Event
 
@@ -64,7 +59,7 @@ class RangeTombstone:
             return len(events)
         first_sub = self.position - overlay.find_position(revision)
         for row in rows:
-            key, tombstone, pred, _ = split_row(row)
+            key, tombstone, pred, lease = split_row(row)
             event = Event(revision, first_sub + len(events), key, tombstone, True)
             # The transaction may have deleted overlapping ranges.
             if not overlay.maybe_index(event):
@@ -72,14 +67,15 @@ class RangeTombstone:
             events.append(event)
             self._preds.append(pred)
             overlay.size += len(tombstone)
+            overlay.without_prev_size += len(tombstone)
             # A different row means the key was rewritten after the deletion.
             if overlay.records.get(key, row) == row:
-                remove_row(overlay, key, row)
+                remove_row(overlay, key, lease)
         return None
 
 
-def remove_row(overlay: Overlay, key: bytes, row: bytes) -> None:
+def remove_row(overlay: Overlay, key: bytes, lease: int) -> None:
     """Remove a hidden row from the current state, and from its lease."""
     overlay.records[key] = None
-    if lease := decode_lease(row):
+    if lease:
         overlay.system.setdefault(LEASE_KEY, {})[lease_key_prefix(lease) + key] = None

@@ -374,6 +374,7 @@ class WriteTxn:
             else:
                 prev = None
                 overlay.without_prev.append(len(events))
+                overlay.without_prev_size += len(tombstone)
             sub = len(events) - self._sub_base
             events.append(Event(revision, sub, key, tombstone, True, prev))
             preds.append(pred)
