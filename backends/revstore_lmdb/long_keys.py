@@ -25,7 +25,7 @@ Invariants:
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from itertools import islice
 from typing import TYPE_CHECKING
 
@@ -38,8 +38,6 @@ if TYPE_CHECKING:
     from lmdb import Cursor, Transaction, _Database
 
     from revstore_lmdb.tree_check import TreeCheck
-
-    GetCheck = Callable[[_Database], TreeCheck | None]
 
 DIRECT_BYTES_MAX = 510
 """Longest key that is stored directly. Markers are one byte longer."""
@@ -156,9 +154,12 @@ def _find(
 
 def _new_layer(txn: Transaction[bytes], space: Keyspace) -> bytes:
     layer = txn.get(NEXT_ID_ROW, FIRST_LAYER, space.layers)
-    next_id = int.from_bytes(layer, "big") + 1
-    txn.put(NEXT_ID_ROW, next_id.to_bytes(ID_BYTES, "big"), db=space.layers)
+    txn.put(NEXT_ID_ROW, _next_id(layer), db=space.layers)
     return layer
+
+
+def _next_id(layer: bytes) -> bytes:
+    return (int.from_bytes(layer, "big") + 1).to_bytes(ID_BYTES, "big")
 
 
 def seek_forward(
@@ -189,9 +190,7 @@ def _end_of(hi: bytes | None, prefix: bytes, offset: int) -> bytes | None:
     if hi is not None:
         bound = row_bound(prefix, hi, offset)
         return bound + b"\0" if len(bound) == MARKER_BYTES else bound
-    if prefix:
-        return (int.from_bytes(prefix, "big") + 1).to_bytes(ID_BYTES, "big")
-    return None
+    return _next_id(prefix) if prefix else None
 
 
 def row_bound(prefix: bytes, bound: bytes, offset: int = 0) -> bytes:
@@ -254,13 +253,15 @@ class _Level:
         self.path_bytes = path_bytes
         """Length of the key prefix stored in the levels above."""
 
-    def bound_continues_in(self, marker: bytes) -> bool:
-        """Return True if the bound continues in the layer of ``marker``."""
-        bound = self.bound
+    def take_bound(self, marker: bytes) -> bytes | None:
+        """Return the bound if it continues in this marker's layer, as only the first
+        marker's can."""
+        bound, self.bound = self.bound, None
         capacity = DIRECT_BYTES_MAX - len(self.prefix)
         if bound is None or len(bound) - self.path_bytes <= capacity:
-            return False
-        return marker == row_bound(self.prefix, bound, self.path_bytes)
+            return None
+        is_covered = marker == row_bound(self.prefix, bound, self.path_bytes)
+        return bound if is_covered else None
 
 
 def walk(
@@ -268,7 +269,8 @@ def walk(
     space: Keyspace,
     bound: bytes | None,
     reverse: bool,
-    get_check: GetCheck = lambda _: None,
+    rows_check: TreeCheck | None = None,
+    layers_check: TreeCheck | None = None,
 ) -> Iterator[Pair]:
     """Yield pairs starting at ``bound`` or, in reverse, the pairs below it.
 
@@ -276,7 +278,8 @@ def walk(
     4,000 layers.
     """
     path = bytearray()
-    stack = [_enter(txn, space.rows, b"", bound, 0, reverse, get_check)]
+    stack = [_enter(txn, space.rows, b"", bound, 0, reverse, rows_check)]
+    cursor = txn.cursor(space.layers)
     while stack:
         level = stack[-1]
         prefix = level.prefix
@@ -293,10 +296,17 @@ def walk(
                 # A layer is newer than its parent, so this would be a cycle.
                 raise CorruptedError("a marker points to an invalid layer")
             path += row[skip:-1]
-            inner = level.bound if level.bound_continues_in(row) else None
-            layer = _skip_chain(txn, space.layers, value, inner, path, get_check)
+            inner = level.take_bound(row) if level.bound else None
+            layer = _skip_chain(cursor, value, inner, path, layers_check)
+            if inner is None and (only := _only_row(cursor, layer, layers_check)):
+                key = bytes(path) + only[0][ID_BYTES:]
+                del path[level.path_bytes :]
+                yield key, only[1]
+                continue
             stack.append(
-                _enter(txn, space.layers, layer, inner, len(path), reverse, get_check)
+                _enter(
+                    txn, space.layers, layer, inner, len(path), reverse, layers_check
+                )
             )
             break
         else:
@@ -304,35 +314,51 @@ def walk(
 
 
 def _skip_chain(
-    txn: Transaction[bytes],
-    layers: _Database,
+    cursor: Cursor[bytes],
     first: bytes,
     bound: bytes | None,
     path: bytearray,
-    get_check: GetCheck,
+    check: TreeCheck | None,
 ) -> bytes:
     """Add adjacent layers that hold only a marker to ``path``; return the next layer.
 
     Nearly all of a huge key is such a chain, which needs only one seek and one check.
+    The cursor ends up on the first row of the layer that is returned.
     """
     layer, skipped = first, 0
-    cursor = txn.cursor(layers)
     cursor.set_range(layer)
     row = cursor.key()
     while len(row) == MARKER_BYTES and row[:ID_BYTES] == layer:
         if bound is not None and row != row_bound(layer, bound, len(path)):
             break
         piece, child = row[ID_BYTES:-1], cursor.value()
-        if child <= layer or not cursor.next():
-            break
-        row = cursor.key()
+        row = cursor.key() if child > layer and cursor.next() else b""
         if row[:ID_BYTES] != child:
+            cursor.set_range(layer)
             break
         path += piece
         layer, skipped = child, skipped + 1
-    if skipped and (check := get_check(layers)):
+    if skipped and check:
         check.confirm(first, layer, skipped)
     return layer
+
+
+def _only_row(
+    cursor: Cursor[bytes], layer: bytes, check: TreeCheck | None
+) -> Pair | None:
+    """Return the row at the cursor, if it is all that a layer has and is no marker.
+
+    Long keys mostly differ in their first 510 bytes, so each has a layer to itself.
+    """
+    row = cursor.key()
+    if len(row) == MARKER_BYTES or row[:ID_BYTES] != layer:
+        return None
+    value = cursor.value()
+    if cursor.next() and cursor.key()[:ID_BYTES] <= layer:
+        return None
+    if check:
+        check.confirm(layer, _next_id(layer), 1)
+    return row, value
 
 
 def _enter(
@@ -342,7 +368,7 @@ def _enter(
     bound: bytes | None,
     path_bytes: int,
     reverse: bool,
-    get_check: GetCheck,
+    check: TreeCheck | None,
 ) -> _Level:
     cursor = txn.cursor(database)
     lo, hi = b"", None
@@ -352,6 +378,6 @@ def _enter(
     else:
         rows = seek_forward(cursor, bound or b"", prefix, path_bytes)
         lo = row_bound(prefix, bound or b"", path_bytes)
-    if check := get_check(database):
+    if check:
         rows = check.confirmed(rows, lo, hi, reverse)
     return _Level(rows, prefix, bound, path_bytes)

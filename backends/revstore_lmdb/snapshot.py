@@ -19,7 +19,6 @@ from __future__ import annotations
 import sys
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Sequence
-from functools import partial
 from itertools import chain, count, islice
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
@@ -297,15 +296,19 @@ class LmdbSnapshot(Snapshot):
     def _open_tree(self, keyspace: str, mapped: PageMap) -> walk_kernel.Tree:
         check = self._check(keyspace, self._rows[keyspace])
         assert check is not None
-        assert WALK.code is not None
-        root, depth = check.tree.root, check.tree.depth
-        padding = self._spaces[keyspace].padding
-        # It needs the file's size, because reading beyond the end would fault.
-        tree = WALK.code.Tree(
-            mapped.layout, self.file_bytes, root, depth, padding, self.txn.id()
-        )
+        tree = self._compile(check, mapped, self._spaces[keyspace].padding)
         self._trees[keyspace] = tree
         return tree
+
+    def _compile(
+        self, check: TreeCheck, mapped: PageMap, padding: bytes
+    ) -> walk_kernel.Tree:
+        assert WALK.code is not None
+        root, depth = check.tree.root, check.tree.depth
+        # It needs the file's size, because reading beyond the end would fault.
+        return WALK.code.Tree(
+            mapped.layout, self.file_bytes, root, depth, padding, self.txn.id()
+        )
 
     def _scan_forward(
         self, keyspace: str, lo: bytes, hi: bytes | None, limit: int, chunk: int
@@ -396,8 +399,14 @@ class LmdbSnapshot(Snapshot):
     def _walk(
         self, keyspace: str, bound: bytes | None, reverse: bool
     ) -> Iterator[Pair]:
-        space, get_check = self._spaces[keyspace], partial(self._check, keyspace)
-        return long_keys.walk(proxy(self.txn), space, bound, reverse, get_check)
+        space = self._spaces[keyspace]
+        checks = self._check(keyspace, space.rows), self._check(keyspace, space.layers)
+        if WALK.code is not None and self._mapped is not None:
+            for check in filter(None, checks):
+                check.compiled = check.compiled or self._compile(
+                    check, self._mapped, b""
+                )
+        return long_keys.walk(proxy(self.txn), space, bound, reverse, *checks)
 
     def _is_layered(
         self, txn: lmdb.Transaction[bytes], keyspace: str, space: Keyspace

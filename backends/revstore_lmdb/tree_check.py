@@ -15,12 +15,16 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
 from itertools import islice
 from operator import lt
+from typing import TYPE_CHECKING
 
 from lmdb import CorruptedError
 
 from revstore.interfaces.backend import Pair
-from revstore_lmdb.page_map import PageMap
+from revstore_lmdb.page_map import WALK, PageMap
 from revstore_lmdb.pages import BRANCH, DEPTH_MAX, LEAF, Tree
+
+if TYPE_CHECKING:
+    from revstore_lmdb import walk_kernel
 
 CACHED_BRANCHES_MAX = 256
 CACHED_RANGES_MAX = 1024
@@ -64,6 +68,8 @@ class TreeCheck:
             raise CorruptedError("a database has an invalid depth")
         self._pages = pages
         self.tree = tree
+        self.compiled: walk_kernel.Tree | None = None
+        """The same tree for the kernel, if a read needs a count for each long key."""
         self._branches: dict[int, _Branch] = {}
         self._leaf: tuple[int, list[int]] = (-1, [])
         """The last leaf and the offsets of its nodes. A scan continues in it."""
@@ -75,6 +81,10 @@ class TreeCheck:
 
         Kernel: ``walk_kernel.Tree.locate`` (tests/system/kernels/compare_walk.py).
         """
+        kernel = self.compiled if WALK.code is not None else None
+        # If the kernel disagrees, Python names the damage.
+        if kernel and WALK.accept(kernel.count(self._pages.data, lo, hi)) == rows:
+            return
         stored = self._counts.get((lo, hi)) if self.tree.depth else 0
         if stored is None:
             stored = self._count(self.tree.root, self.tree.depth, lo, hi, _UNBOUNDED)
@@ -109,7 +119,10 @@ class TreeCheck:
     def _count(
         self, number: int, height: int, lo: bytes, hi: bytes | None, bounds: Bounds
     ) -> int:
-        """Count the rows with lo <= key < hi below a page."""
+        """Count the rows with lo <= key < hi below a page.
+
+        Kernel: ``walk_kernel.Tree.count`` (tests/system/kernels/compare_walk.py).
+        """
         pages = self._pages
         if height == 1:
             opened, nodes = self._leaf

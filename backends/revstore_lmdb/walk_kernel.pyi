@@ -18,6 +18,7 @@ class Tree:
     def locate(
         self, data: memoryview, starts: list[bytes], hi: bytes | None, limit: int
     ) -> list[bytes] | str: ...
+    def count(self, data: memoryview, lo: bytes, hi: bytes | None) -> int | str: ...
 
 def check_freed(
     layout: dict[str, int], data: memoryview, pages: int, freed: bytes

@@ -142,6 +142,40 @@ cdef class Tree:
             self.file = missing()
             PyBuffer_Release(&view)
 
+    def count(self, data, bytes lo not None, bytes hi):
+        """Return the number of stored keys with lo <= key < hi, or a reason to decline.
+
+        Python: ``tree_check.TreeCheck._count``.
+        """
+        cdef Py_buffer view
+        cdef size_t rows = 0
+        self.begin(borrow(data, &view), False, False)
+        cdef Outcome outcome = self.count_rows(span_of(lo), span_of(hi), &rows)
+        self.file = missing()
+        PyBuffer_Release(&view)
+        return "damage" if outcome == DOUBT else rows
+
+    cdef Outcome count_rows(self, Span lo, Span hi, size_t* rows) noexcept nogil:
+        if not self.depth:
+            return AT_END
+        if not self.descend(lo) or not self.check_path():
+            return DOUBT
+        cdef Page* leaf = &self.path[self.depth - 1]
+        # The row before the range proves that no damaged separator has skipped any.
+        cdef Outcome outcome = self.step(-1)
+        if outcome == FOUND:
+            if compare(key_at(leaf, leaf.index), lo) >= 0:
+                return DOUBT
+            outcome = self.step(1)
+        elif outcome == AT_END:
+            outcome = FOUND
+        while outcome == FOUND:
+            if not is_missing(hi) and compare(key_at(leaf, leaf.index), hi) >= 0:
+                break
+            rows[0] += 1
+            outcome = self.step(1)
+        return outcome
+
     cdef void begin(
         self, Span file, bint is_lookup, bint checks_overflow
     ) noexcept nogil:

@@ -89,6 +89,7 @@ def read_near(view, rng, rows, keys, key, is_new_view=False):
         end = expected[-1] + b"\0" if len(expected) == limit else hi
         bounds = pad_range(PADDING, lo, end)
         TreeCheck(engine._mapped, known.tree).confirm(*bounds, len(expected))
+    has_count = count_stored(view.engine, keys, lo, hi)
     if counted := lend(CHECKS.code.count):
         assert counted[0] == len(expected)
         assert counted[1] in (None, expected and expected[-1] + b"\0")
@@ -102,7 +103,19 @@ def read_near(view, rng, rows, keys, key, is_new_view=False):
         assert batch[0].pairs() == list(zip(expected, values, strict=True))
         assert scanned
     has_sums = find_sums(view, rows, [*wanted, *rng.choices(keys, k=40)])
-    return bool(scanned and counted and merged and found and batch and has_sums)
+    return all((scanned, counted, merged, found, batch, has_sums, has_count))
+
+
+def count_stored(engine, keys, lo, hi):
+    """If the kernel confirms the true number of rows in a range, so does Python."""
+    check = engine._check(CURRENT, engine._rows[CURRENT])
+    bounds = pad_range(PADDING, lo, hi)
+    rows = sum(lo <= key and (hi is None or key < hi) for key in keys)
+    tree = engine._compile(check, engine._mapped, b"")
+    if tree.count(engine._mapped.data, *bounds) == rows:
+        TreeCheck(engine._mapped, check.tree).confirm(*bounds, rows)
+        return True
+    return False
 
 
 def find_sums(view, rows, wanted):
