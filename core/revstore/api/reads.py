@@ -9,10 +9,13 @@ Invariants:
 3. Long reads are spread over several loop iterations (``replica.long_reads``).
 4. A large response that has no room is dropped, and read again once it has (``room``).
    It needs no new barrier: the later state is also one from within the call.
+5. Short reads, which may each wait for the disk, hold the loop for about ``TURN_S``.
+   Any others continue in the next iteration, without a new barrier either.
 """
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from functools import partial
@@ -43,6 +46,8 @@ T = TypeVar("T")
 
 BATCH_RESPONSE_BYTES_MAX = 64 * 1024
 """Larger responses are sent one by one, so that they are not all in memory at once."""
+
+TURN_S = 0.05
 
 _KVS_FIELD = 2
 """The number of ``RangeResponse.kvs``."""
@@ -76,6 +81,10 @@ class Reader:
         self._durations = durations or Durations()
         polls = replica.mode.polls_after_reads
         self._busy_wait = BusyWait(replica.shell) if polls else None
+        self._now = replica.clock.now
+        self._used_s = 0.0
+        """The time spent in reads since this last let the loop go on."""
+        self._postponed: deque[Callable[[], None]] = deque()
 
     def submit(
         self, call: Call, request: Any, info: AuthInfo | None, is_serializable: bool
@@ -108,6 +117,9 @@ class Reader:
     def _serve(
         self, call: Call, request: Any, info: AuthInfo | None, error: ApiError | None
     ) -> None:
+        if self._used_s >= TURN_S:
+            self._postpone(partial(self._serve_again, call, request, info, error))
+            return
         started_at = perf_counter()
         response = error or self._try(self.replica.header(), request, info)
         self._respond(call, request, info, response, started_at)
@@ -115,9 +127,23 @@ class Reader:
     def _serve_again(
         self, call: Call, request: Any, info: AuthInfo | None, error: ApiError | None
     ) -> None:
-        """Serve a read that has waited for room."""
+        """Serve a read that has waited for room or for its turn."""
         stopped = errors.STOPPED if self.replica.stopped else None
         self._serve(call, request, info, error or stopped)
+
+    def _postpone(self, serve: Callable[[], None]) -> None:
+        if not self._postponed:
+            self.replica.schedule(self._take_turn)
+        self._postponed.append(serve)
+
+    def _take_turn(self) -> None:
+        self._used_s = 0.0
+        try:
+            while self._postponed and self._used_s < TURN_S:
+                self._postponed.popleft()()
+        finally:
+            if self._postponed:
+                self.replica.schedule(self._take_turn)
 
     def _serve_all(
         self,
@@ -128,10 +154,14 @@ class Reader:
     ) -> None:
         started_at = perf_counter()
         header = self.replica.header()
+        ready: list[Response | ApiError] = []
         responses: list[bytes] = []
         for request in requests:
+            if self._used_s >= TURN_S:
+                break
             response = error or self._try(header, request, info)
             if type(response) is not bytes or len(response) > BATCH_RESPONSE_BYTES_MAX:
+                ready.append(response)
                 break
             responses.append(response)
         else:
@@ -139,9 +169,10 @@ class Reader:
             self._durations.share(perf_counter() - started_at, count, count)
             calls.reply(responses)
             return
-        # An error or a long response ends the batch; each call now goes its own way.
-        ready = [*responses, response]
-        each_s = (perf_counter() - started_at) / len(ready)
+        # An error, a long response or the turn's end has ended the batch. Each call now
+        # goes its own way.
+        ready[:0] = responses
+        each_s = (perf_counter() - started_at) / max(len(ready), 1)
         for position, call in enumerate(calls.split()):
             if position < len(ready):
                 began_at = perf_counter() - each_s
@@ -152,6 +183,7 @@ class Reader:
     def _try(
         self, header: bytes, request: Any, info: AuthInfo | None
     ) -> Response | ApiError:
+        began_at = self._now()
         try:
             if self.replica.auth.enabled:
                 self.authorize(info, request)
@@ -161,6 +193,8 @@ class Reader:
             return error.with_traceback(None)
         except StorageError as error:
             return errors.storage_failure(error)
+        finally:
+            self._used_s += self._now() - began_at
 
     def _respond(
         self,

@@ -51,6 +51,8 @@ LOG = logs.get(__name__)
 
 BATCH_MAX = 2_000
 """Maximum number of entries to apply per loop iteration."""
+BATCH_S = 0.05
+"""No entry is added after this long: on a cold disk, each may wait for its keys."""
 AHEAD_ENTRIES = 64
 """The keys of this many entries are fetched together."""
 AHEAD_BYTES = 1 << 20
@@ -106,6 +108,8 @@ class Applier:
         self.deferred: dict[Proposal, None] = {}
         """Applied proposals whose result is still being read."""
         self._incremental = replica.mode.uses_steps
+        if self._incremental:
+            replica.store.pace.use_clock(replica.clock.now)
         self._expansion_overdue = False
         """True if a slow entry has held up range tombstone expansion."""
         self._expansion = replica.make_chore(self._expand)
@@ -168,9 +172,13 @@ class Applier:
         count = 0
         fetched_until = 0
         may_continue = True
+        now = self._replica.clock.now
+        ends_at = now() + BATCH_S
         # An overloaded store needs a flush first, or its overlay would grow unbounded.
         while may_continue and entries and count < count_max and not store.overloaded():
             if self._incremental and self._must_wait(entries[0]):
+                break
+            if count and self._incremental and now() >= ends_at:
                 break
             # Watchers get the earlier events first, with their previous rows.
             if count and self._incremental and entries[0].data.startswith(_COMPACTION):

@@ -11,6 +11,7 @@ import pytest
 from revstore.interfaces.backend import Backend
 from revstore.state.mvcc.store import Store
 from tests.core.mvcc.harness import MakeBackend
+from tests.support.metered import Meter
 from tests.support.store import memory_store
 from tests.support.stores.backends import open_backend
 
@@ -30,3 +31,8 @@ def backend(make_backend: MakeBackend) -> Iterator[Backend]:
 @pytest.fixture
 def store() -> Store:
     return memory_store()
+
+
+@pytest.fixture
+def meter(monkeypatch: pytest.MonkeyPatch) -> Meter:
+    return Meter(monkeypatch)

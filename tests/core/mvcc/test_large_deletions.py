@@ -1,11 +1,15 @@
 """Writes do not wait for the work that follows a large deletion, within bounds."""
 
+from unittest.mock import patch
+
 import pytest
 
 from revstore.common.steps import finish
 from revstore.proto.rpc_pb2 import DeleteRangeRequest
 from revstore.state.apply.kv import apply_delete_range
 from revstore.state.mvcc import write
+from revstore.state.mvcc.query import RangeQuery
+from revstore.state.mvcc.tombstones import RangeTombstone
 from tests.support.store import memory_store, put, put_keys
 
 KEYS = 300
@@ -76,3 +80,14 @@ def test_endless_deletions_wait_for_a_flush(monkeypatch):
         while store.expanding:
             store.expand_step()
     assert store.overloaded()
+
+
+def test_range_tombstones_cost_other_ranges_nothing():
+    """Only rows that a tombstone may hide are compared with it."""
+    store = filled_store(b"abc", range_tombstones=True)
+    delete_prefix(store, ord("b"))
+    with patch.object(RangeTombstone, "hides") as hides:
+        for lo, hi in ((b"a", b"b"), (b"c", b"\0")):
+            assert store.range(RangeQuery(lo, hi, limit=100)).count == KEYS
+    assert not hides.called
+    assert store.range(RangeQuery(b"a", b"d", limit=100)).count == 2 * KEYS

@@ -14,7 +14,7 @@ from revstore import errors
 from revstore.common.steps import finish
 from revstore.errors import CorruptionError, FormatError, StorageError
 from revstore.interfaces.backend import Backend
-from revstore.state.mvcc import counts, history, past_counts
+from revstore.state.mvcc import counts, past_counts, past_pages
 from revstore.state.mvcc.flush import FlushJob
 from revstore.state.mvcc.history import PAGE_BYTES
 from revstore.state.mvcc.options import StoreOptions
@@ -141,7 +141,7 @@ def test_counts_at_old_revisions(
         if step == 25:
             compact(store, 5)
             store.flush()
-    with patch.object(history, "live_page", wraps=history.live_page) as read_rows:
+    with patch.object(past_pages, "live_page", wraps=past_pages.live_page) as read_rows:
         for revision in range(5, store.revision + 1):
             for lo, hi in combinations(keys, 2):
                 query = RangeQuery(lo, hi, revision=revision, count_only=True)
@@ -162,7 +162,9 @@ def test_old_counts_across_flushes(store, monkeypatch, keys_max):
         delete(store, b"%02d" % number, b"%02d" % (number + 3))
         store.flush()
         assert [store.range(query).count for _ in range(3)] == [20] * 3
-        with patch.object(history, "live_page", wraps=history.live_page) as read_rows:
+        with patch.object(
+            past_pages, "live_page", wraps=past_pages.live_page
+        ) as read_rows:
             assert store.range(query).count == 20
         assert read_rows.called == (keys_max == 3)
 

@@ -12,7 +12,7 @@ from revstore.proto import rpc_pb2 as r
 from revstore.replica.applier import DEFERRED_MAX
 from revstore.replica.mode import Mode
 from revstore.requests import Tag
-from revstore.state.mvcc import write
+from revstore.state.mvcc import layers, write
 from revstore.state.mvcc.query import RangeQuery
 from revstore.state.mvcc.view import MidTxnView
 from revstore.types import ApplyResult
@@ -114,8 +114,12 @@ def test_compaction_waits_for_delete_events(shell: VirtualShell) -> None:
 
 
 @pytest.mark.slow
-def test_repeated_deletions_do_not_prevent_flushes(shell: VirtualShell) -> None:
+def test_repeated_deletions_do_not_prevent_flushes(
+    shell: VirtualShell, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A flush starts even though there is always another large delete queued."""
+    # A deletion stays large only if one page cannot pass all the deleted keys.
+    monkeypatch.setattr(layers, "PAGE_ROWS", 128)
     for _ in range(40):
         shell.put(b"a")
         results = begin(shell, Tag.DELETE_RANGE, DELETE)

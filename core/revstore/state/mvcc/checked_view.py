@@ -56,11 +56,12 @@ FILTER_ROWS_PER_MISS = 16
 """Adding this many rows to the filter costs about as much as a miss without it."""
 FILTER_STEP_MISSES = 16
 FILTER_STEP_ROWS = 4096
-FILTER_STEP_BYTES = 2 << 20
-"""The misses that start a step of filling the filter, and the step's limits."""
+FILTER_STEP_BYTES = 256 << 10
+"""The misses that start a step of filling the filter, and the step's limits. A write
+waits for the step, which may have to read each of these pages from the disk."""
 _LENT_BYTES_MAX = 1 << 20
 _AUDIT_CHUNK = 64
-_FILTER_CHUNK = 128
+_FILTER_CHUNK = 64
 _VALUE = slice(None, -CHECKSUM_BYTES)
 
 T = TypeVar("T")

@@ -8,27 +8,24 @@ Invariants:
 
 1. This module only handles revisions older than the read view. Newer ones are read from
    CURRENT and the overlays (``layers``). Compacted revisions cannot be searched.
-2. A page reads a bounded number of rows, however many versions a key has.
+2. A search reads a bounded number of rows, however many versions a key has.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from functools import partial
-from operator import itemgetter
+from collections.abc import Sequence
 
-from revstore.interfaces.backend import Pair, Snapshot
+from revstore.interfaces.backend import Snapshot
 from revstore.state.mvcc.changes import INDEX_EVERY, Change
 from revstore.state.mvcc.checked_view import damaged
 from revstore.state.mvcc.findings import Finding
-from revstore.state.mvcc.records import RANGES, decode_mod_revision, decode_version
+from revstore.state.mvcc.records import decode_mod_revision, decode_version
 from revstore.state.mvcc.tables import (
     CURRENT,
     REPLACED,
     VERSIONS,
     put_key,
     split_version_key,
-    version_bound,
     version_key,
 )
 
@@ -58,18 +55,11 @@ def get_at(snapshot: Snapshot, key: bytes, revision: int) -> bytes | None:
     mod = 0 if row is None else decode_mod_revision(row, key)
     if row is not None and mod <= revision:
         return row
-    find_indexed = partial(next_indexed, snapshot)
-    return _search(snapshot, [(key, revision, mod)], find_indexed)[0][0]
+    return _search(snapshot, [(key, revision, mod)])[0][0]
 
 
-def _search(
-    snapshot: Snapshot,
-    searches: Sequence[Search],
-    find_indexed: Callable[[bytes, int], int],
-) -> list[Version]:
+def _search(snapshot: Snapshot, searches: Sequence[Search]) -> list[Version]:
     """Find historical rows, moving all searches back one step per pass.
-
-    ``find_indexed`` returns a key's first indexed change after a revision, or 0.
 
     Kernel: ``history_kernel.Join.on_row`` (tests/system/kernels/compare_history.py).
     """
@@ -108,7 +98,7 @@ def _search(
                 jumps.append((index, mod))
         for index, end in jumps:
             key, revision, _ = searches[index]
-            indexed = find_indexed(key, revision)
+            indexed = next_indexed(snapshot, key, revision)
             if indexed and not (end and end < indexed):
                 end = indexed
             # Unless this change precedes the creation we found, the key did not exist
@@ -169,9 +159,7 @@ def find_written_rows(snapshot: Snapshot, changes: Sequence[Change]) -> list[Ver
         elif not change.deleted:
             searches[index] = key, change.main, mod
     if searches:
-        versions = _search(
-            snapshot, list(searches.values()), partial(next_indexed, snapshot)
-        )
+        versions = _search(snapshot, list(searches.values()))
         for index, version in zip(searches, versions, strict=True):
             key, main, _ = searches[index]
             if version[1] != main:
@@ -201,91 +189,3 @@ def find_replaced_rows(
             raise _damaged(snapshot, change.key, change.replaced, "the row is missing")
         results[index] = row
     return results
-
-
-def live_page(
-    snapshot: Snapshot, lo: bytes, hi: bytes | None, revision: int, rows: int
-) -> tuple[list[Pair], bytes | None]:
-    """Return the keys in [lo, hi) that were live at a revision, with their rows.
-
-    A page covers the next ``rows`` rows of CURRENT and of VERSIONS, or about
-    ``PAGE_BYTES``. Also returns the key to resume from, or None when done.
-
-    Raises:
-        StorageError: the backend failed.
-    """
-    pairs: list[Pair] = []
-    size = 0
-    resume = None
-    for part in snapshot.scan(CURRENT, lo, hi, limit=rows, chunk=min(rows, BLOCK_ROWS)):
-        pairs += part
-        size += sum(map(len, map(itemgetter(1), part)))
-        if len(pairs) == rows or size >= PAGE_BYTES:
-            resume = pairs[-1][0] + b"\x00"
-            break
-    indexed, last = _indexed_after(snapshot, lo, resume or hi, revision, rows)
-    if last is not None:
-        resume = last + b"\x00"
-        pairs = [pair for pair in pairs if pair[0] <= last]
-    live_pairs, searches = _split_by_revision(pairs, revision)
-    if indexed:
-        # Keys that have since been deleted appear only in VERSIONS.
-        current_keys = {key for key, _ in pairs}
-        searches += [(key, revision, 0) for key in indexed if key not in current_keys]
-    if searches:
-        versions = _search(snapshot, searches, lambda key, _: indexed.get(key, 0))
-        for (key, _, _), (old, _, _) in zip(searches, versions, strict=True):
-            if old is not None:
-                live_pairs.append((key, old))
-        live_pairs.sort()
-    return live_pairs, resume
-
-
-def _split_by_revision(
-    pairs: list[Pair], revision: int
-) -> tuple[list[Pair], list[Search]]:
-    """Return the pairs written up to a revision, and a search for each of the others.
-
-    Kernel: ``ranges_kernel.split_by_revision``
-    (tests/system/kernels/compare_ranges.py).
-    """
-    if RANGES.code is not None:
-        parts = RANGES.code.split_by_revision(pairs, revision)
-        if not isinstance(parts, str):
-            return parts
-        RANGES.decline(parts)
-    old: list[Pair] = []
-    searches: list[Search] = []
-    for pair in pairs:
-        key, row = pair
-        mod = decode_mod_revision(row, key)
-        if mod <= revision:
-            old.append(pair)
-        else:
-            searches.append((key, revision, mod))
-    return old, searches
-
-
-def _indexed_after(
-    snapshot: Snapshot, lo: bytes, hi: bytes | None, revision: int, rows: int
-) -> tuple[dict[bytes, int], bytes | None]:
-    """Return each key's first change in VERSIONS after ``revision``.
-
-    Also returns the last key covered, or None if the whole range was covered.
-    """
-    next_changes: dict[bytes, int] = {}
-    end = None if hi is None else version_bound(hi)
-    count = 0
-    key = b""
-    lo = version_bound(lo)
-    for pairs in snapshot.scan(VERSIONS, lo, end, limit=rows, chunk=rows):
-        count += len(pairs)
-        for row_key, _ in pairs:
-            key, main = split_version_key(row_key)
-            if main > revision:
-                next_changes.setdefault(key, main)
-    if count < rows:
-        return next_changes, None
-    if key not in next_changes and (main := next_indexed(snapshot, key, revision)):
-        next_changes[key] = main
-    return next_changes, key

@@ -5,26 +5,31 @@ Invariants:
 1. A read starts at the newest layer. ``snapshot``, the read view, has everything up to
    revision ``base``; all events in the overlays are newer than ``base``.
 2. A read at a revision >= base therefore combines CURRENT with the overlays' events up
-   to that revision. A read below base needs only the read view (``history``).
+   to that revision. A read below base needs only the read view (``history``,
+   ``past_pages``).
 3. No scan of the read view outlives a call, because the view is replaced after each
    flush.
 4. Callers are responsible for validating revisions.
 5. ``page`` and ``count_some`` do a bounded amount of work, because other requests wait
-   for the thread. They may therefore return no rows even though the range has more.
+   for the thread; see also ``pace``. They may therefore return no rows even though the
+   range has more.
 6. Rows hidden by a range tombstone are never returned, except by ``stored``.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
+from itertools import filterfalse
 
 from revstore import errors
 from revstore.interfaces.backend import Snapshot
-from revstore.state.mvcc import history
+from revstore.state.mvcc import history, past_pages
 from revstore.state.mvcc.checked_view import CheckedView
 from revstore.state.mvcc.counts import CountCache
 from revstore.state.mvcc.history import BLOCK_ROWS, PAGE_BYTES
 from revstore.state.mvcc.overlay import Overlay
+from revstore.state.mvcc.pace import Pace
+from revstore.state.mvcc.page_ends import PageEnds
 from revstore.state.mvcc.past_counts import REVISIONS_MAX, PastCounts
 from revstore.state.mvcc.records import RANGES, decode_key, decode_lease, strip_values
 from revstore.state.mvcc.tables import CURRENT
@@ -43,20 +48,32 @@ PAGE_ROWS = 512
 """Default limit on the rows read and returned per page."""
 COUNT_KEYS = 4096
 """Number of keys to count per step."""
+_CHUNK_GROWTH = 4
 
 
 class Layers:
     """A merged view of the overlays and the backend."""
 
-    def __init__(self, snapshot: Snapshot, base: int) -> None:
+    def __init__(self, snapshot: Snapshot, base: int, pace: Pace | None = None) -> None:
         self.snapshot = snapshot
         self.base = base
+        self.pace = pace or Pace()
+        self.page_ends = PageEnds()
         self._counts = CountCache(snapshot)
         self._past_counts: dict[int, PastCounts] = {}
         self.active = Overlay()
         self.flushing: Overlay | None = None
         self.tombstones: list[RangeTombstone] = []
         """Range tombstones, oldest first."""
+
+    def end_flush(self, snapshot: Snapshot, base: int) -> None:
+        """Replace the flushing overlay with a read view that contains it."""
+        if self.flushing is not None and self._counts.snapshot is self.snapshot:
+            self._counts.maybe_move_to(snapshot, self.flushing)
+        # Order matters: other threads must find each change in at least one layer.
+        self.snapshot = snapshot
+        self.base = base
+        self.flushing = None
 
     def unflushed(self, key: bytes) -> bytes | None:
         """Return a key's row in the overlays, or ``MISSING``. Safe on any thread."""
@@ -116,6 +133,17 @@ class Layers:
             return False
         return revision is None or self.tombstones[0].revision <= revision
 
+    def _tombstones_over(
+        self, lo: bytes, hi: bytes | None, revision: int | None
+    ) -> list[RangeTombstone]:
+        """Return the range tombstones that may hide a row of [lo, hi) at a revision."""
+        return [
+            tombstone
+            for tombstone in self.tombstones
+            if (revision is None or tombstone.revision <= revision)
+            and tombstone.overlaps(lo, hi)
+        ]
+
     def _is_hidden(self, row: bytes | None, revision: int | None) -> bool:
         return row is not None and any(
             (revision is None or tombstone.revision <= revision)
@@ -150,25 +178,29 @@ class Layers:
         revision: int | None,
         limit: int = PAGE_ROWS,
         keys_only: bool = False,
+        pace: Pace | None = None,
     ) -> Page:
         """Return the next page of live rows in [lo, hi), in key order.
 
         A ``revision`` of None means the current revision. The page has at most
         ``limit`` rows and reads about ``PAGE_BYTES`` (invariant 5).
         """
-        if revision is not None and revision < self.base:
-            rows, resume = self._page_below_base(lo, hi, revision, limit)
-            rows = strip_values(rows) if keys_only else rows
-        else:
-            rows, resume = self._page_merged(lo, hi, revision, limit, keys_only)
-        if self.tombstones and self.has_tombstones(revision):
-            rows = [row for row in rows if not self._is_hidden(row, revision)]
+        pace = pace or self.pace
+        rows, resume = self._read_chunks(lo, hi, revision, limit, keys_only, pace)
+        if self.tombstones:
+            for tombstone in self._tombstones_over(lo, resume or hi, revision):
+                rows = list(filterfalse(tombstone.hides, rows))
         return rows, resume
 
     def count_some(
-        self, lo: bytes, hi: bytes | None, revision: int | None
+        self,
+        lo: bytes,
+        hi: bytes | None,
+        revision: int | None,
+        pace: Pace | None = None,
     ) -> tuple[int, bytes | None]:
         """Count a bounded number of live keys in [lo, hi); also return a resume key."""
+        pace = pace or self.pace
         # Cached counts hold only for the read view that they were taken from.
         if self._counts.snapshot is not self.snapshot:
             self._counts = CountCache(self.snapshot)
@@ -178,15 +210,15 @@ class Layers:
         if revision is not None and revision < self.base:
             past = self._past_counts_at(revision)
             overlays = []
-            is_known = past.maybe_catch_up(self.snapshot, self.base)
+            is_known = past.maybe_catch_up(self.snapshot, self.base, pace)
         # If the stored count cannot be corrected, the rows have to be read.
-        if not is_known or self.has_tombstones(revision):
-            rows, resume = self.page(lo, hi, revision, PAGE_ROWS, keys_only=True)
+        if not is_known or self._tombstones_over(lo, hi, revision):
+            rows, resume = self.page(lo, hi, revision, PAGE_ROWS, True, pace)
             return len(rows), resume
         stop = hi
         for layer in overlays:
             stop = layer.cut_count(lo, stop, COUNT_KEYS)
-        total, resume = self._counts.count_some(lo, stop, COUNT_KEYS)
+        total, resume = self._counts.count_some(lo, stop, COUNT_KEYS, pace)
         end = stop if resume is None else resume
         if past is not None:
             total += past.delta(lo, end)
@@ -207,33 +239,59 @@ class Layers:
         layers = self.flushing, self.active
         return [layer for layer in layers if layer is not None and layer.records]
 
-    def _page_merged(
+    def _read_chunks(
         self,
         lo: bytes,
         hi: bytes | None,
         revision: int | None,
         limit: int,
         keys_only: bool,
+        pace: Pace,
     ) -> Page:
-        """Merge CURRENT with the overlays in growing chunks, up to ``limit`` rows."""
-        rows, position, size = self._merge(lo, hi, revision, limit, keys_only)
-        seen = chunk_rows = limit
-        # Deleted keys leave a chunk short. ``seen`` bounds the work (invariant 5).
-        while position and len(rows) < limit and size < PAGE_BYTES and seen < PAGE_ROWS:
-            chunk_rows = min(2 * chunk_rows, PAGE_ROWS)
-            more_rows, position, more_bytes = self._merge(
+        """Read chunks until there are ``limit`` rows, or the step has done enough."""
+        is_past = revision is not None and revision < self.base
+        read = self._read_past if is_past else self._merge
+        pace.begin_step()
+        seen = chunk_rows = limit if limit < pace.rows else pace.rows
+        rows, position, size = read(lo, hi, revision, chunk_rows, keys_only)
+        found, chunk_bytes = len(rows), size
+        while position is not None and pace.end_chunk(chunk_rows, chunk_bytes):
+            if len(rows) >= limit or size >= PAGE_BYTES:
+                break
+            # Deleted keys leave a chunk short. ``seen`` bounds the work (invariant 5).
+            is_short = found < chunk_rows
+            if is_short and seen >= PAGE_ROWS:
+                break
+            grown = min(_CHUNK_GROWTH * chunk_rows, PAGE_ROWS)
+            chunk_rows = min(grown if is_short else limit - len(rows), pace.rows)
+            chunk, position, chunk_bytes = read(
                 position, hi, revision, chunk_rows, keys_only
             )
-            rows += more_rows
-            size += more_bytes
+            rows += chunk
+            found = len(chunk)
+            size += chunk_bytes
             seen += chunk_rows
-        if size > 2 * PAGE_BYTES:
+        if size > 2 * PAGE_BYTES and not is_past:
             # The number of merged changes was limited, but not their size.
             limit = min(limit, _count_within(rows, PAGE_BYTES))
         if len(rows) > limit:
             del rows[limit:]
             return rows, decode_key(rows[-1]) + b"\x00"
         return rows, position
+
+    def _read_past(
+        self,
+        lo: bytes,
+        hi: bytes | None,
+        revision: int | None,
+        limit: int,
+        keys_only: bool,
+    ) -> _Merged:
+        """Like ``_merge``, for a revision below base."""
+        assert revision is not None
+        view = self.checked_view()
+        rows, resume, size = past_pages.live_page(view, lo, hi, revision, limit)
+        return strip_values(rows) if keys_only else rows, resume, size
 
     def _merge(
         self,
@@ -295,18 +353,6 @@ class Layers:
             rows = _apply_changes(rows, changed)
             size = sum(map(len, rows))
         return rows, hi, size
-
-    def _page_below_base(
-        self, lo: bytes, hi: bytes | None, revision: int, limit: int
-    ) -> Page:
-        scan_limit = min(max(limit, BLOCK_ROWS), PAGE_ROWS)
-        old_pairs, resume = history.live_page(
-            self.snapshot, lo, hi, revision, scan_limit
-        )
-        if len(old_pairs) > limit:
-            resume = old_pairs[limit][0]
-            del old_pairs[limit:]
-        return [row for _, row in old_pairs], resume
 
 
 def _apply_changes(

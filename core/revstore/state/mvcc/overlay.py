@@ -11,7 +11,7 @@ Invariants:
 
 from __future__ import annotations
 
-from bisect import bisect_left, insort
+from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterator
 from itertools import islice
 from operator import attrgetter
@@ -149,6 +149,10 @@ class Overlay:
         """Like ``cut``, for the keys that ``count_delta`` visits."""
         return _cut(self._update_counted(), lo, hi, keys_max)
 
+    def changes_counts(self) -> bool:
+        """Return False if this layer has neither created nor deleted a key."""
+        return bool(self._update_counted())
+
     def count_delta(self, lo: bytes, hi: bytes | None, revision: int | None) -> int:
         """Return the number of live keys that this layer adds to the range.
 
@@ -206,10 +210,9 @@ class Overlay:
 
     def at(self, key: bytes, revision: int) -> Event | None:
         """Return a key's latest change at or before a revision."""
-        for event in reversed(self.history(key)):
-            if event.revision <= revision:
-                return event
-        return None
+        changes = self.history(key)
+        count = bisect_right(changes, revision, key=_get_revision)
+        return changes[count - 1] if count else None
 
     def find_position(self, revision: int) -> int:
         """Return the position of the first event at or after a revision."""

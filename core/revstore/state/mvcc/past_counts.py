@@ -10,10 +10,13 @@ from bisect import bisect_left
 
 from revstore.interfaces.backend import Pair, Snapshot
 from revstore.state.mvcc.changes import decode_change
+from revstore.state.mvcc.pace import Pace
 from revstore.state.mvcc.records import RANGES
 from revstore.state.mvcc.tables import CHANGES, revision_prefix
 
 STEP_CHANGES = 2048
+CHANGES_PER_ROW = 8
+"""This many changes take about as much room on the disk as one row."""
 KEYS_MAX = 4096
 """A ``PastCounts`` gives up once it has more keys than this."""
 REVISIONS_MAX = 16
@@ -30,20 +33,21 @@ class PastCounts:
         self._created: list[bytes] = []
         self._deleted: list[bytes] = []
 
-    def maybe_catch_up(self, snapshot: Snapshot, base: int) -> bool:
+    def maybe_catch_up(self, snapshot: Snapshot, base: int, pace: Pace) -> bool:
         """Read one step of changes; return whether all up to ``base`` are known.
 
         Raises: StorageError.
         """
         lo, hi = self._position, revision_prefix(base + 1, False)
         if lo != hi and len(self._created) + len(self._deleted) <= KEYS_MAX:
+            limit = min(STEP_CHANGES, CHANGES_PER_ROW * pace.rows)
             pairs: list[Pair] = []
-            for chunk in snapshot.scan(CHANGES, lo, hi, limit=STEP_CHANGES):
+            for chunk in snapshot.scan(CHANGES, lo, hi, limit=limit):
                 pairs += chunk
             created, deleted = _created_and_deleted(pairs)
             self._created = sorted(self._created + created)
             self._deleted = sorted(self._deleted + deleted)
-            self._position = hi if len(pairs) < STEP_CHANGES else pairs[-1][0] + b"\0"
+            self._position = hi if len(pairs) < limit else pairs[-1][0] + b"\0"
         return self._position == hi
 
     def delta(self, lo: bytes, hi: bytes | None) -> int:

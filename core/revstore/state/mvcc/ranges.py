@@ -14,7 +14,7 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from heapq import merge
 from itertools import chain, islice
 from operator import itemgetter
@@ -33,7 +33,7 @@ from revstore.state.mvcc.query import (
     RangeQuery,
     bounds,
 )
-from revstore.state.mvcc.records import decode_kv, strip_values
+from revstore.state.mvcc.records import decode_key, decode_kv, strip_values
 from revstore.state.mvcc.view import View
 
 STEP_BYTES = 256 << 10
@@ -137,9 +137,11 @@ def read_plain(
     position: bytes | None,
     hi: bytes | None,
     emit: RowCallback,
-    emitted: int = 0,
+    sent: Sequence[bytes] = (),
 ) -> Steps[Totals]:
-    """Emit rows in key order, page by page; ``emitted`` counts those already sent."""
+    """Emit rows in key order, page by page, after those that were already ``sent``."""
+    emitted = len(sent)
+    last = sent[-1] if sent else b""
     limit = query.limit
     is_long = not query.keys_only and not 0 < limit <= view.page_rows
     step_rows = FIRST_ROWS if is_long else view.page_rows
@@ -147,14 +149,42 @@ def read_plain(
         wanted = min(step_rows, limit - emitted) if limit > 0 else step_rows
         rows, position = view.page(position, hi, wanted, query.keys_only)
         emitted += len(rows)
+        last = rows[-1] if rows else last
         emit(rows)
         if is_long and rows:
             step_rows = 1 + STEP_BYTES * len(rows) // sum(map(len, rows))
         # The count begins with the last page, before writes make its revision old.
         if position is not None and emitted != limit:
             yield
-    remaining = yield from _count(view, position, hi)
-    return Totals(remaining.keys > 0, emitted + remaining.keys)
+    if position is None:
+        return Totals(False, emitted)
+    count = view.recall_count(query.key, hi)
+    if count is None:
+        count = emitted + (yield from _count(view, position, hi)).keys
+    view.note_page_end(decode_key(last), hi, count - emitted)
+    return Totals(count > emitted, count)
+
+
+def read_chunks(
+    view: View, query: RangeQuery, count: bool
+) -> Iterator[tuple[list[bytes], Totals]]:
+    """Yield the rows of each step that has any; see ``Store.range_chunks``."""
+    rows: list[bytes] = []
+    emitted = 0
+    steps = read_range(view, query, rows.extend)
+    while True:
+        try:
+            next(steps)
+        except StopIteration as end:
+            yield rows, end.value
+            return
+        emitted += len(rows)
+        if not count and emitted == query.limit:
+            yield rows, Totals(True, emitted)
+            return
+        if rows:
+            yield rows.copy(), Totals(True, 0)
+            rows.clear()
 
 
 def _read_filtered(

@@ -1,8 +1,7 @@
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Self, TypeAlias, type_check_only
 
 from revstore.interfaces.backend import Pair
-from revstore.state.mvcc.history import Search
 
 _Merged: TypeAlias = tuple[list[bytes], bytes | None, int]
 
@@ -36,9 +35,16 @@ def count_delta(
     revision: int | None,
 ) -> int: ...
 def strip_values(rows: list[bytes]) -> list[bytes] | str: ...
-def split_by_revision(
-    pairs: list[Pair], revision: int
-) -> tuple[list[Pair], list[Search]] | str: ...
+def first_changes_after(
+    row_keys: list[bytes], revision: int
+) -> dict[bytes, int] | str: ...
+def replaced_keys(walks: dict[bytes, int]) -> list[bytes]: ...
+def sift(
+    keys: list[bytes],
+    rows: Sequence[bytes | None],
+    revision: int,
+    ends_at_creation: bool,
+) -> tuple[list[Pair], dict[bytes, int], int] | str: ...
 def created_and_deleted(pairs: list[Pair]) -> tuple[list[bytes], list[bytes]] | str: ...
 def frame(tag: int, messages: list[bytes], head: bytes, tail: bytes) -> bytes: ...
 
@@ -47,6 +53,8 @@ class Code:
     Merge: type[Merge]
     count_delta = staticmethod(count_delta)
     strip_values = staticmethod(strip_values)
-    split_by_revision = staticmethod(split_by_revision)
+    first_changes_after = staticmethod(first_changes_after)
+    replaced_keys = staticmethod(replaced_keys)
+    sift = staticmethod(sift)
     created_and_deleted = staticmethod(created_and_deleted)
     frame = staticmethod(frame)

@@ -9,12 +9,14 @@ from cpython.buffer cimport PyBuffer_Release
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
 from revstore.common.spans cimport (
-    SIGN_BIT, Span, Writer, blank, borrow, byte_at, bytes_of, compare, equals,
-    field_size, finish, is_missing, missing, part, put_field, put_span, rest, span_of,
-    take_field, take_number, take_varint,
+    SIGN_BIT, Span, Writer, big_endian, blank, borrow, byte_at, bytes_of, compare,
+    equals, field_size, finish, is_missing, missing, part, put_field, put_span, rest,
+    span_of, take_field, take_number, take_varint,
 )
 from revstore.proto.field_tags cimport KV_CREATE, KV_KEY, KV_MOD, KV_VALUE, KV_VERSION
-from revstore.state.mvcc.formats cimport DELETION_FLAG
+from revstore.state.mvcc.formats cimport (
+    DELETION_FLAG, NUMBER_BYTES, TERMINATOR_BYTES, prefix_size, put_prefix,
+)
 from revstore.state.mvcc.runs cimport Row, Run, advance, begin, is_below, successor
 
 cdef enum:
@@ -54,13 +56,24 @@ cdef class Changes:
         self.key = self.keys[self.index] if self.index < len(self.keys) else None
         if revision is None or change is UNCHANGED:
             return change
-        if type(change) is list:
-            for event in reversed(<list>change):
-                if event.revision <= revision:
-                    return None if event.deleted else event.kv
-        elif change.revision <= revision:
-            return None if change.deleted else change.kv
+        event = latest_event(change, revision) if type(change) is list else change
+        if event is not None and event.revision <= revision:
+            return None if event.deleted else event.kv
         return UNCHANGED
+
+
+cdef object latest_event(list events, revision):
+    """Return the last event at or before a revision, or None."""
+    cdef Py_ssize_t first = 0
+    cdef Py_ssize_t end = len(events)
+    cdef Py_ssize_t middle
+    while first < end:
+        middle = (first + end) // 2
+        if events[middle].revision <= revision:
+            first = middle + 1
+        else:
+            end = middle
+    return events[first - 1] if first else None
 
 
 @cython.final
@@ -212,21 +225,65 @@ def strip_values(list rows):
     return "damage" if None in stripped else stripped
 
 
-def split_by_revision(list pairs, long long revision):
-    """Python: ``history._split_by_revision``."""
-    cdef list old = []
-    cdef list searches = []
-    cdef bytes key, row
-    cdef uint64_t mod
-    for pair in pairs:
-        key, row = pair
-        if is_missing(after_version(span_of(row), &mod)) or mod >> SIGN_BIT:
+def first_changes_after(list row_keys, uint64_t revision):
+    """Python: ``past_pages._first_changes_after``."""
+    cdef dict changes = {}
+    cdef Span row_key, escaped
+    cdef uint64_t main
+    for stored in row_keys:
+        row_key = span_of(stored)
+        escaped = part(row_key, 0, row_key.size - TERMINATOR_BYTES - NUMBER_BYTES)
+        if is_missing(escaped):
             return "damage"
-        if <long long>mod <= revision:
-            old.append(pair)
-        else:
-            searches.append((key, revision, mod))
-    return old, searches
+        main = big_endian(row_key, row_key.size - NUMBER_BYTES, NUMBER_BYTES)
+        if main > revision:
+            changes.setdefault(unescaped(escaped), main)
+    return changes
+
+
+cdef bytes unescaped(Span escaped):
+    cdef size_t index
+    for index in range(escaped.size):
+        if not byte_at(escaped, index):
+            return bytes_of(escaped).replace(b"\x00\xff", b"\x00")
+    return bytes_of(escaped)
+
+
+def replaced_keys(dict walks):
+    """Python: ``past_pages._replaced_keys``."""
+    cdef list row_keys = []
+    cdef bytes key
+    cdef uint64_t main
+    cdef Writer writer
+    for key, main in walks.items():
+        row_key = blank(prefix_size(main) + len(key), &writer)
+        put_prefix(&writer, main)
+        put_span(&writer, span_of(key))
+        finish(&writer)
+        row_keys.append(row_key)
+    return row_keys
+
+
+def sift(list keys, rows, uint64_t revision, bint ends_at_creation):
+    """Python: ``past_pages._sift``."""
+    cdef list live = []
+    cdef dict walks = {}
+    cdef size_t size = 0
+    cdef bytes row
+    cdef uint64_t create, mod
+    cdef Py_ssize_t index
+    for index in range(len(keys)):
+        row = rows[index]
+        if row is None:
+            continue
+        size += len(row)
+        if is_missing(after_version(span_of(row), &create, &mod)) or mod >> SIGN_BIT:
+            return "damage"
+        if mod <= revision:
+            live.append((keys[index], row))
+        elif not ends_at_creation or create <= revision:
+            walks[keys[index]] = mod
+    return live, walks, size
 
 
 def created_and_deleted(list pairs):
@@ -270,12 +327,12 @@ def frame(uint8_t tag, list messages, bytes head, bytes tail):
     return framed
 
 
-cdef Span after_version(Span row, uint64_t* mod) noexcept:
+cdef Span after_version(Span row, uint64_t* create, uint64_t* mod) noexcept:
     """Return what follows a live row's version, or a missing span."""
     cdef Span key
     cdef uint64_t number
     take_field(&row, KV_KEY, &key)
-    if take_number(&row, KV_CREATE, &number) and take_number(&row, KV_MOD, mod):
+    if take_number(&row, KV_CREATE, create) and take_number(&row, KV_MOD, mod):
         if take_number(&row, KV_VERSION, &number):
             return row
     return missing()
@@ -283,9 +340,9 @@ cdef Span after_version(Span row, uint64_t* mod) noexcept:
 
 cdef bytes without_value(Span row):
     """Return None unless the row is well-formed."""
-    cdef uint64_t mod
+    cdef uint64_t create, mod
     cdef Writer writer
-    cdef Span tail = after_version(row, &mod)
+    cdef Span tail = after_version(row, &create, &mod)
     cdef Span value
     cdef Span head = part(row, 0, row.size - tail.size)
     if is_missing(tail):

@@ -118,6 +118,12 @@ def decode_mod_revision(row: bytes, key: bytes) -> int:
     return read_varint(raw, 0)[0]
 
 
+def decode_create_revision(row: bytes) -> int:
+    """Return the create_revision of a live row, or 0 for a tombstone."""
+    match = FIELDS(row, fields_at(row))
+    return read_varint(row, match.start() + len(tags.KV_CREATE))[0] if match else 0
+
+
 def decode_version(row: bytes) -> int:
     """Return the version of a live row, or 0 for a tombstone."""
     match = FIELDS(row, fields_at(row))

@@ -34,12 +34,14 @@ from revstore.state.mvcc.log_pages import NO_PREVIOUS, JoinHints, Selection
 from revstore.state.mvcc.meta_row import read_state
 from revstore.state.mvcc.options import StoreOptions
 from revstore.state.mvcc.overlay import Overlay
+from revstore.state.mvcc.pace import Pace
 from revstore.state.mvcc.query import RangeQuery, RangeResult, bounds
 from revstore.state.mvcc.ranges import (
     FIRST_ROWS,
     RowCallback,
     Totals,
     is_plain,
+    read_chunks,
     read_plain,
     read_range,
 )
@@ -73,6 +75,7 @@ class Store:
         self._durability = min(Durability.SYNC, backend.capabilities.durability_max)
         self._closed = False
         self.uses_range_tombstones = options.range_tombstones
+        self.pace = Pace()
         self._load()
 
     def _load(self) -> None:
@@ -101,7 +104,7 @@ class Store:
         self.half_applied = False
         """True if a transaction is partially applied. Until it is complete, reads use
         the revision before it, and nothing is flushed. Set by ``run_step``."""
-        self._layers = Layers(snapshot, state.revision)
+        self._layers = Layers(snapshot, state.revision, self.pace)
         self._layers.active.dirty = bool(snapshot.ledger.unconverted)
         self._job: FlushJob | None = None
         self._dirty_since: float | None = None
@@ -224,7 +227,7 @@ class Store:
             if resume is None:
                 return Totals(False, len(rows))
             view = self.view(query.revision)
-            steps = read_plain(view, query, resume, span[1], emit, len(rows))
+            steps = read_plain(view, query, resume, span[1], emit, rows)
             # At the limit only the count remains, which begins below, before writes
             # make this revision old. Further rows wait for the next step.
             if len(rows) != limit:
@@ -263,6 +266,7 @@ class Store:
             self._layers,
             lambda: self._resolve_revision(pinned, readable=True),
             page_rows,
+            pinned,
         )
 
     def pin(self, revision: int) -> AbstractContextManager[None]:
@@ -287,26 +291,9 @@ class Store:
             StorageError: the backend failed.
         """
         view = self.view(query.revision, rows)
-        pending_rows: list[bytes] = []
-        emitted = 0
         with self.pin(query.revision if query.revision > 0 else self.revision):
-            steps = read_range(view, query, pending_rows.extend)
-            while True:
-                try:
-                    next(steps)
-                except StopIteration as end:
-                    totals: Totals = end.value
-                    yield RangeResult(
-                        pending_rows, totals.more, totals.keys, self.revision
-                    )
-                    return
-                emitted += len(pending_rows)
-                if not count and emitted == query.limit:
-                    yield RangeResult(pending_rows, True, emitted, self.revision)
-                    return
-                if pending_rows:
-                    yield RangeResult(pending_rows.copy(), True, 0, self.revision)
-                    pending_rows.clear()
+            for chunk, totals in read_chunks(view, query, count):
+                yield RangeResult(chunk, totals.more, totals.keys, self.revision)
 
     def _resolve_revision(self, revision: int, *, readable: bool = False) -> int | None:
         """Return the revision as ``Layers`` expects it: None for the current one.
@@ -592,10 +579,8 @@ class Store:
         self._job = None
         layers = self._layers
         old = layers.snapshot
-        # Order matters: other threads must find each change in at least one layer.
-        layers.snapshot = snapshot = self.backend.snapshot()
-        layers.base = job.state.revision
-        layers.flushing = None
+        snapshot = self.backend.snapshot()
+        layers.end_flush(snapshot, job.state.revision)
         old.close()
         if snapshot.ledger.unconverted:
             layers.active.dirty = True  # Each flush converts some rows.

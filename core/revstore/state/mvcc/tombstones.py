@@ -16,15 +16,19 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
+from collections.abc import Generator
 
 from revstore.state.mvcc.overlay import Overlay
-from revstore.state.mvcc.records import decode_key, decode_mod_revision, split_row
+from revstore.state.mvcc.query import Bounds, contains
+from revstore.state.mvcc.records import (
+    decode_key,
+    decode_lease,
+    decode_mod_revision,
+    split_row,
+)
 from revstore.state.mvcc.tables import LEASE_KEY, lease_key_prefix
 from revstore.types import Event
 
-Matches = Callable[[bytes, bytes], bool]
-"""Predicate that tests whether a deletion covers a (key, row) pair."""
 Pages = Generator[list[bytes], None, None]
 """The matching rows as of the revision before the deletion, in key order."""
 
@@ -33,13 +37,20 @@ class RangeTombstone:
     """A deletion in the active overlay; see the invariants above."""
 
     def __init__(
-        self, overlay: Overlay, revision: int, matches: Matches, pages: Pages
+        self,
+        overlay: Overlay,
+        revision: int,
+        span: Bounds,
+        lease: int,
+        pages: Pages,
     ) -> None:
+        """Delete the keys in ``span``; if ``lease`` is not 0, only that lease's."""
         self.revision = revision
         self.position = len(overlay.events)
         """Position in the overlay at which the events belong."""
         self._overlay = overlay
-        self._matches = matches
+        self._lo, self._hi = span
+        self._lease = lease
         self._pages = pages
         self._events: list[Event] = []
         self._preds: list[bytes] = []
@@ -47,7 +58,15 @@ class RangeTombstone:
     def hides(self, row: bytes) -> bool:
         """Return whether this tombstone deletes ``row``."""
         key = decode_key(row)
-        return self._matches(key, row) and decode_mod_revision(row, key) < self.revision
+        return (
+            contains(self._lo, self._hi, key)
+            and (not self._lease or decode_lease(row) == self._lease)
+            and decode_mod_revision(row, key) < self.revision
+        )
+
+    def overlaps(self, lo: bytes, hi: bytes | None) -> bool:
+        """Return whether this tombstone may delete a key in [lo, hi)."""
+        return (hi is None or self._lo < hi) and (self._hi is None or lo < self._hi)
 
     def expand(self) -> int | None:
         """Process one page. After the last one, insert the events into the overlay and

@@ -7,6 +7,7 @@ from collections.abc import Callable
 
 from revstore import errors
 from revstore.state.mvcc.layers import PAGE_ROWS, Layers, Page
+from revstore.state.mvcc.pace import Pace
 from revstore.state.mvcc.records import decode_key, strip_values
 from revstore.types import Event
 
@@ -18,15 +19,21 @@ class View:
     (``Store.begin_range`` does that).
     """
 
-    __slots__ = ("_at", "_layers", "page_rows")
+    __slots__ = ("_at", "_layers", "_pace", "_revision", "page_rows")
 
     def __init__(
         self,
         layers: Layers,
         at: Callable[[], int | None],
         page_rows: int = PAGE_ROWS,
+        revision: int = 0,
     ) -> None:
-        """``at`` returns the revision to read, or None if it is still current."""
+        """``at`` returns the revision to read, or None if it is still current.
+
+        ``revision`` is 0 for the state inside a write transaction, which has none.
+        """
+        self._revision = revision
+        self._pace = Pace(layers.pace)
         self._layers = layers
         self._at = at
         self.page_rows = page_rows
@@ -41,15 +48,37 @@ class View:
         """Return a page of at most ``limit`` rows; 0 means the default. See
         ``Layers.page``. Raises: StorageError."""
         rows = min(limit, self.page_rows) if limit else self.page_rows
-        return self._layers.page(lo, hi, self._at(), rows, keys_only)
+        return self._layers.page(lo, hi, self._at(), rows, keys_only, self._pace)
 
     def count_some(self, lo: bytes, hi: bytes | None) -> tuple[int, bytes | None]:
         """See ``Layers.count_some``. Raises: StorageError."""
-        return self._layers.count_some(lo, hi, self._at())
+        return self._layers.count_some(lo, hi, self._at(), self._pace)
+
+    def note_page_end(self, last: bytes, hi: bytes | None, keys_after: int) -> None:
+        """Remember how many keys below ``hi`` follow a page, for ``recall_count``."""
+        if self._revision:
+            self._layers.page_ends.add(self._revision, hi, last, keys_after)
+
+    def recall_count(self, lo: bytes, hi: bytes | None) -> int | None:
+        """Return the number of keys in [lo, hi), if a page has ended near ``lo``.
+
+        Raises: StorageError.
+        """
+        found = self._layers.page_ends.find(self._revision, lo, hi)
+        if found is None:
+            return None
+        last, keys_after = found
+        if lo == last:
+            return keys_after + 1
+        after_last = last + b"\x00"
+        if lo == after_last:
+            return keys_after
+        skipped, resume = self.count_some(after_last, lo)
+        return keys_after - skipped if resume is None else None
 
     def at_revision(self, revision: int) -> View:
         """Return a view at an older revision."""
-        return View(self._layers, lambda: revision, self.page_rows)
+        return View(self._layers, lambda: revision, self.page_rows, revision)
 
 
 class MidTxnView(View):

@@ -26,7 +26,7 @@ from revstore.proto.varint import varint
 from revstore.state.mvcc.changes import INDEX_EVERY
 from revstore.state.mvcc.history import BLOCK_ROWS
 from revstore.state.mvcc.layers import MISSING, PAGE_ROWS, Layers
-from revstore.state.mvcc.query import bounds, contains
+from revstore.state.mvcc.query import Bounds, bounds
 from revstore.state.mvcc.ranges import RowCallback
 from revstore.state.mvcc.records import (
     FIELDS,
@@ -35,7 +35,6 @@ from revstore.state.mvcc.records import (
     MOD_GROUP,
     VALUE_HEAD,
     VERSION_GROUP,
-    decode_lease,
     encode_kv,
     fields_at,
     key_tag,
@@ -51,7 +50,7 @@ from revstore.state.mvcc.tables import (
     lease_key_prefix,
     log_key,
 )
-from revstore.state.mvcc.tombstones import Matches, Pages, RangeTombstone
+from revstore.state.mvcc.tombstones import Pages, RangeTombstone
 from revstore.state.mvcc.view import MidTxnView, View, check_revision
 from revstore.types import Event
 
@@ -313,13 +312,14 @@ class WriteTxn:
 
         view = self.maybe_freeze()
         if view is not None:
-            self._hide(lambda key, _: contains(lo, hi, key), pages(lo))
+            self._hide(span, 0, pages(lo))
         return view
 
     def delete_lease_keys(self, lease: int) -> Steps[None]:
         """Delete a revoked lease's keys. This must be the transaction's only change."""
         layers = self._layers
         before = self.revision - 1
+        pace = layers.pace
         layers.active.leases.discard(lease)
         keys: list[bytes] = []
         read_steps = self._store.read_lease_keys(lease, keys.extend)
@@ -328,25 +328,36 @@ class WriteTxn:
             for _ in read_steps:
                 yield []
             keys.sort()
-            for first in range(0, len(keys), BLOCK_ROWS):
-                part = keys[first : first + BLOCK_ROWS]
-                yield [row for key in part if (row := layers.get(key, before))]
+            rows: list[bytes] = []
+            pace.begin_step()
+            for count, key in enumerate(keys, 1):
+                if row := layers.get(key, before):
+                    rows.append(row)
+                if not count % BLOCK_ROWS or not pace.has_time():
+                    yield rows
+                    rows = []
+                    pace.begin_step()
+            yield rows
 
         for _ in read_steps:
             if len(keys) >= PAGE_ROWS and self._can_use_tombstone():
-                self._hide(lambda _, row: decode_lease(row) == lease, pages())
+                self._hide((b"", None), lease, pages())
                 return
+        pace.begin_step()
         for key in sorted(keys):
             self.delete_key(key)
-            if self.pause_due():
+            if self.pause_due() or not pace.has_time():
                 yield
+                pace.begin_step()
 
     def _can_use_tombstone(self) -> bool:
         has_room = self._layers.active.tombstones_added < _TOMBSTONES_MAX
         return has_room and self._store.uses_range_tombstones
 
-    def _hide(self, matches: Matches, pages: Pages) -> None:
-        tombstone = RangeTombstone(self._layers.active, self.revision, matches, pages)
+    def _hide(self, span: Bounds, lease: int, pages: Pages) -> None:
+        tombstone = RangeTombstone(
+            self._layers.active, self.revision, span, lease, pages
+        )
         self._layers.tombstones.append(tombstone)
         self._layers.active.tombstones_added += 1
         self.changed = True
