@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from revstore.state.mvcc import counts, page_ends, past_counts
+from revstore.state.mvcc import counts, layers, page_ends, past_counts
 from revstore.state.mvcc.query import RangeQuery
 from revstore.state.mvcc.records import decode_key
 from tests.support.store import delete, put, put_keys
@@ -22,7 +22,7 @@ NEXT_STARTS = {
 def small_caches(monkeypatch):
     monkeypatch.setattr(past_counts, "KEYS_MAX", 10)
     monkeypatch.setattr(past_counts, "STEP_CHANGES", 16)
-    monkeypatch.setattr(page_ends, "KEYS_MIN", 8)
+    monkeypatch.setattr(layers, "COUNT_KEYS", 200)
     monkeypatch.setattr(counts, "BLOCK_KEYS", 16)
 
 
@@ -92,7 +92,7 @@ def test_list_of_the_newest_revision_keeps_its_counts_across_flushes(meter):
 @pytest.mark.parametrize("seed", range(3))
 def test_remembered_counts_are_exact(store, monkeypatch, seed):
     """Pages of any ranges and revisions follow each other, and entries are dropped."""
-    monkeypatch.setattr(page_ends, "KEYS_MIN", 0)
+    monkeypatch.setattr(layers, "COUNT_KEYS", 2)
     monkeypatch.setattr(page_ends, "BYTES_MAX", 10_000)
     monkeypatch.setattr(counts, "BLOCK_KEYS", 2)
     random, live, states = Random(seed), set(), {}
@@ -112,4 +112,4 @@ def test_remembered_counts_are_exact(store, monkeypatch, seed):
                 k for k in states[revision] if lo <= k and (k < hi or hi == b"\0")
             ]
             assert result.count == len(inside), (lo, hi, revision)
-    assert len(store.layers.page_ends._sorted) < 40
+    assert 20 < len(store.layers.page_ends._sorted) < 40

@@ -10,8 +10,6 @@ from __future__ import annotations
 from bisect import bisect_right, insort
 from collections import OrderedDict
 
-KEYS_MIN = 256
-"""Fewer keys are counted again, which takes about as long as remembering them."""
 BYTES_MAX = 1 << 20
 _ENTRY_OVERHEAD_BYTES = 300
 
@@ -30,7 +28,7 @@ class PageEnds:
     def add(self, revision: int, hi: bytes | None, last: bytes, keys: int) -> None:
         """Record the number of keys after ``last`` and below ``hi``."""
         entry = revision, hi or b"", last
-        if keys < KEYS_MIN or entry in self._keys_after:
+        if entry in self._keys_after:
             return
         self._keys_after[entry] = keys
         insort(self._sorted, entry)

@@ -158,9 +158,15 @@ def read_plain(
             yield
     if position is None:
         return Totals(False, emitted)
-    count = view.recall_count(query.key, hi)
+    # A request that names its revision probably continues a list, so a gap is short.
+    count = view.recall_count(query.key, hi, counts_gap=query.revision > 0)
     if count is None:
-        count = emitted + (yield from _count(view, position, hi)).keys
+        counted, position = view.count_some(position, hi)
+        if position is None:
+            # What one step can count is not worth remembering.
+            return Totals(counted > 0, emitted + counted)
+        yield
+        count = emitted + counted + (yield from _count(view, position, hi)).keys
     view.note_page_end(decode_key(last), hi, count - emitted)
     return Totals(count > emitted, count)
 

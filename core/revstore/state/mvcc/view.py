@@ -59,8 +59,12 @@ class View:
         if self._revision:
             self._layers.page_ends.add(self._revision, hi, last, keys_after)
 
-    def recall_count(self, lo: bytes, hi: bytes | None) -> int | None:
-        """Return the number of keys in [lo, hi), if a page has ended near ``lo``.
+    def recall_count(
+        self, lo: bytes, hi: bytes | None, *, counts_gap: bool
+    ) -> int | None:
+        """Return the number of keys in [lo, hi), if a page has ended at ``lo``.
+
+        With ``counts_gap``, it may have ended as many keys earlier as a step can count.
 
         Raises: StorageError.
         """
@@ -73,6 +77,8 @@ class View:
         after_last = last + b"\x00"
         if lo == after_last:
             return keys_after
+        if not counts_gap:
+            return None
         skipped, resume = self.count_some(after_last, lo)
         return keys_after - skipped if resume is None else None
 
