@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
-from itertools import chain, compress
+from itertools import chain, compress, repeat
 
 import msgspec
 
@@ -23,6 +23,7 @@ from revstore.state.mvcc.batches import (
     RowBatch,
     add_to_tally,
     read_in_place,
+    scan_batches,
 )
 from revstore.state.mvcc.changes import decode_change
 from revstore.state.mvcc.checked import CheckedBackend, Delta
@@ -231,6 +232,10 @@ def verify_view(view: CheckedView) -> Iterator[tuple[str, RowBatch]]:
         StorageError: the backend failed.
     """
     for name in ROW_KEYSPACES:
+        if not view.ledger.sealed:
+            # This engine verifies its index whenever it uses it, so lookups add nothing.
+            yield from zip(repeat(name), scan_batches(view, name))
+            continue
         walk = _Walk(name)
         found = None
         while found is None:
