@@ -6,14 +6,10 @@ Invariants:
    single sequence number, and consistent read views, only within a column family (B-01,
    B-05).
 2. Prefix 0 is reserved (``layout``). Prefixes are never reused.
-3. Writes are synced by ``flush_wal`` after RocksDB's write call, and never stall inside
-   it. Otherwise they would block every thread in the process.
+3. Writes are synced after RocksDB's write call (``journal``), and never stall inside it.
+   Otherwise they would block every thread in the process.
 4. Batches are written, and iterators are pinned, while holding ``_view_lock``, so no write
    can land between a read view's snapshot and its iterator.
-5. Each batch is synced before the next one is written. RocksDB starts a new log file
-   when a memtable is full. If a power failure truncated the old file at a record
-   boundary but kept the new one, RocksDB would replay both without noticing the gap
-   (B-06).
 """
 
 from __future__ import annotations
@@ -29,6 +25,7 @@ from traceback import clear_frames
 from typing import Any
 
 import rocksdict
+from msgspec.structs import replace
 
 from revstore.errors import PoisonedError, StorageError, UsageError
 from revstore.interfaces.backend import (
@@ -37,7 +34,6 @@ from revstore.interfaces.backend import (
     Backend,
     BackendStats,
     Durability,
-    KeyspaceBatch,
     Snapshot,
     SortedRows,
     WriteBatch,
@@ -48,11 +44,12 @@ from revstore.interfaces.backend_tools import (
     check_batch,
     guard_forks,
     make_immortal,
-    paced,
     survey,
 )
-from revstore.interfaces.plugin_tools import damaged, native, pause_if_due
-from revstore_rocksdb import compaction, deleted_runs, sizes
+from revstore.interfaces.plugin_tools import damaged, native
+from revstore_rocksdb import compaction, sizes
+from revstore_rocksdb.batches import Translator
+from revstore_rocksdb.cursors import Cursors
 from revstore_rocksdb.cutoff import Cutoff
 from revstore_rocksdb.engine import (
     check_threads,
@@ -62,9 +59,11 @@ from revstore_rocksdb.engine import (
     is_damage,
     is_stall,
     open_database,
+    read_property,
     storage_error,
 )
-from revstore_rocksdb.guard import Witness, validate
+from revstore_rocksdb.gaps import Cleanup, Gap
+from revstore_rocksdb.guard import validate
 from revstore_rocksdb.ingest import (
     TABLE_FILE,
     ingest_table,
@@ -72,13 +71,13 @@ from revstore_rocksdb.ingest import (
     sorted_rows,
     write_table,
 )
+from revstore_rocksdb.journal import Journal
 from revstore_rocksdb.layout import (
     FORMAT,
     FORMAT_ROW,
     NAME_ROWS,
     ORIGIN_ROW,
     RESERVED_PREFIX,
-    is_inherited,
     marker,
     read_last_batch,
     read_prefixes,
@@ -89,9 +88,6 @@ from revstore_rocksdb.snapshot import RocksdbSnapshot
 
 LOCK_FILE = "owner.lock"
 PREFIX_MAX = 0xFE
-POINT_DELETES_MAX = 100
-"""Ranges of up to this many rows are deleted row by row, because a range tombstone
-slows down all later reads near it."""
 LEVEL_0_FILES_MAX = 16
 """Ingestion stops here; RocksDB slows writes down at 20 files."""
 BUFFERS_PER_QUOTA = 16
@@ -125,22 +121,21 @@ class RocksdbBackend(Backend):
         self._stalls = 0
         self._writes = 0
         """Number of batches written; protected by ``_view_lock``."""
-        self._is_synced = True
-        """False until the last batch has been synced; protected by ``_write_lock``."""
-        self._write_options = rocksdict.WriteOptions()
-        self._write_options.no_slowdown = True
-        self._witness = Witness(directory)
+        self._cleanup = Cleanup()
         with ExitStack() as on_error:
             # RocksDB's own lock does not cover the validation.
             self._lock = DirectoryLock(directory / LOCK_FILE)
             on_error.callback(self._lock.release)
             check_threads(directory)
-            validate(directory, options)
-            self._db = open_database(directory, options)
+            self._is_inherited = validate(directory, options)
+            if self._is_inherited and options.compression_last == "auto":
+                self._options = replace(options, compression_last="zstd")
+            self._db = open_database(directory, self._options)
             on_error.callback(self._abandon)
             with suppress(OSError):
                 (directory / TABLE_FILE).unlink()
             self._prefixes = self._load_prefixes(keyspaces)
+            self._translator = Translator(self._db, self._prefixes)
             on_error.pop_all()
         guard_forks(self)
 
@@ -152,9 +147,10 @@ class RocksdbBackend(Backend):
     def _load_prefixes(self, keyspaces: Sequence[str]) -> dict[str, bytes]:
         try:
             names = read_prefixes(self._db, self.directory)
-            self._batch = self._opened_at = read_last_batch(self._db, self.directory)
-            """Number of the newest batch; see ``layout``."""
-            self._is_inherited = is_inherited(self._db)
+            last_batch = read_last_batch(self._db, self.directory)
+            self._journal = Journal(
+                self._db, self.directory, last_batch, self._options.write_buffer_bytes
+            )
             batch = rocksdict.WriteBatch(raw_mode=True)
             batch.put(FORMAT_ROW, FORMAT)
             if not self._is_inherited:
@@ -186,7 +182,7 @@ class RocksdbBackend(Backend):
             if should_ingest(batch) and not self._is_throttled():
                 self._ingest(batch)
             else:
-                self._write(partial(self._add_batch, batch), durability)
+                self._write(partial(self._translator.add_batch, batch), durability)
 
     def write_sorted(self, parts: Sequence[SortedRows], durability: Durability) -> None:
         """See ``Backend.write_sorted``."""
@@ -198,25 +194,38 @@ class RocksdbBackend(Backend):
                 super().write_sorted(parts, durability)  # It checks each row.
                 return
             self._prepare(part.size_bytes for part in parts)
-            self._write(partial(self._add_parts, parts), durability)
+            self._write(partial(self._translator.add_parts, parts), durability)
 
     def _prepare(self, row_sizes: Iterable[int]) -> None:
         """Prepare a batch that puts rows of these sizes."""
         self._cutoff.before_write(row_sizes)
-        if not self._is_synced:
-            self._sync("a write")
+        with self._writing("a write"):
+            self._journal.before_write()
+            self._cover_gaps()
+
+    def _cover_gaps(self) -> None:
+        """Hide tombstones from readers, if they have cost enough; see ``gaps``."""
+        if not self._cleanup.gaps.lost_s or self._is_throttled():
+            return
+        if due := self._cleanup.take_due(
+            read_property(self._db, "live-sst-files-size")
+        ):
+            # A range tombstone lets an iterator skip only the tables below it.
+            self._journal.flush()
+            self._mark_empty(due)
+            self._journal.before_write()
 
     def _write(self, fill: Fill, durability: Durability) -> None:
         waited = 0.0
-        while not self._try_write(fill):
+        while not self._try_write(fill, durability):
             if waited > self._options.stall_seconds_max:
                 raise self._poisoned(
                     "a write", f"the engine stalled for {waited:.0f} s"
                 )
             waited += self._wait_out_stall()
-        self._is_synced = False
         if durability >= Durability.SYNC:
-            self._sync("a write")
+            with self._writing("a write"):
+                self._journal.sync()
 
     def _is_throttled(self) -> bool:
         """Return whether compaction is behind. Ingestion would wait indefinitely."""
@@ -228,119 +237,67 @@ class RocksdbBackend(Backend):
 
     def _ingest(self, batch: WriteBatch) -> None:
         path = self.directory / TABLE_FILE
+        journal = self._journal
         try:
-            markers = [(marker(self._batch), None), (marker(self._batch + 1), b"")]
+            markers = [(marker(journal.batch), None), (marker(journal.batch + 1), b"")]
             rows = chain(markers, sorted_rows(batch, self._prefixes))
             emptied = write_table(self._db, path, rows, engine_options(self._options))
             # Otherwise ingestion would flush the memtable while it holds the GIL.
-            self._db.flush()
+            journal.flush()
             with self._view_lock:
-                self._writes += 1
+                self._count_write()
                 ingest_table(self._db, path)
-                self._batch += 1
+                journal.batch += 1
                 if emptied:
                     self._mark_empty(emptied)
-            self._record_durable()
+            journal.record_durable()
         except Exception as exc:
             clear_frames(exc.__traceback__)  # An iterator would keep the database open.
             with suppress(OSError):
                 path.unlink()
             raise self._poisoned("a write", exc) from exc
 
-    def _mark_empty(self, ranges: list[tuple[bytes, bytes]]) -> None:
+    def _mark_empty(self, ranges: list[Gap]) -> None:
         """Cover empty ranges with tombstones, if possible; see ``DeletedRuns``."""
         prepared = rocksdict.WriteBatch(raw_mode=True)
         for first, end in ranges:
             prepared.delete_range(first, end)
-        self._is_synced = False
         try:
-            self._db.write(prepared, self._write_options)
+            self._journal.write(prepared, Durability.ORDERED)
         except Exception as exc:
             if not is_stall(exc):
                 raise
 
-    def _try_write(self, fill: Fill) -> bool:
+    def _try_write(self, fill: Fill, durability: Durability) -> bool:
         """Write a batch; return False if a write stall prevented it."""
         try:
             # A RocksDB batch can be used only once, even if the write is rejected.
             prepared = rocksdict.WriteBatch(raw_mode=True)
-            prepared.delete(marker(self._batch))
-            prepared.put(marker(self._batch + 1), b"")
+            prepared.delete(marker(self._journal.batch))
+            prepared.put(marker(self._journal.batch + 1), b"")
             fill(prepared)
         except (TypeError, KeyError):
             raise
         except Exception as exc:
             clear_frames(exc.__traceback__)  # An iterator would keep the database open.
             raise self._poisoned("a read before a write", exc) from exc
+        entries = len(prepared)
         try:
             with self._view_lock:
-                # Increment first: even a failed write may have changed something.
-                self._writes += 1
-                self._db.write(prepared, self._write_options)
+                self._count_write()
+                self._journal.write(prepared, durability)
         except Exception as exc:
             if is_stall(exc):
                 return False
             raise self._poisoned("a write", exc) from exc
-        self._batch += 1
+        self._journal.batch += 1
+        self._translator.on_written(entries)
         return True
 
-    def _add_parts(
-        self, parts: Sequence[SortedRows], prepared: rocksdict.WriteBatch
-    ) -> None:
-        put = prepared.put
-        for part in parts:
-            for key, value in part.pairs(self._prefixes[part.keyspace]):
-                put(key, value)
-            pause_if_due()
-
-    def _add_batch(self, batch: WriteBatch, prepared: rocksdict.WriteBatch) -> None:
-        for name, changes in batch.keyspaces.items():
-            self._add(prepared, self._prefixes[name], changes)
-
-    def _add(
-        self, prepared: rocksdict.WriteBatch, prefix: bytes, changes: KeyspaceBatch
-    ) -> None:
-        """Add a keyspace's changes; RocksDB applies them in order (B-02)."""
-        for lo, hi in changes.delete_ranges:
-            if hi is None:
-                self._add_range(prepared, prefix + lo, bytes((prefix[0] + 1,)))
-            elif lo < hi:
-                self._add_range(prepared, prefix + lo, prefix + hi)
-        self._add_deletes(prepared, [prefix + key for key in paced(changes.deletes)])
-        put = prepared.put
-        for key, value in paced(changes.puts):
-            put(prefix + key, value)
-
-    def _add_deletes(self, prepared: rocksdict.WriteBatch, keys: list[bytes]) -> None:
-        if len(keys) >= deleted_runs.RUN_ROWS_MIN:
-            runs = deleted_runs.DeletedRuns(self._db.iter())
-            for key in paced(sorted(keys)):
-                runs.add(key)
-            runs.end_run()
-            for first, end in runs.ranges:
-                prepared.delete_range(first, end)
-            keys = runs.keys
-        for key in paced(keys):
-            prepared.delete(key)
-
-    def _add_range(
-        self, prepared: rocksdict.WriteBatch, first: bytes, end: bytes
-    ) -> None:
-        cursor = self._db.iter()
-        cursor.seek(first)
-        rows: list[bytes] = []
-        row = cursor.key()
-        while row is not None and row < end:
-            if len(rows) == POINT_DELETES_MAX:
-                prepared.delete_range(first, end)
-                return
-            rows.append(row)
-            cursor.next()
-            row = cursor.key()
-        if row is None:
-            cursor.status()
-        for row in rows:
-            prepared.delete(row)
+    def _count_write(self) -> None:
+        """Call this first, since even a failed write may have changed something."""
+        self._writes += 1
+        self._cleanup.on_write()
 
     def _wait_out_stall(self) -> float:
         """Sleep until RocksDB accepts writes again, without holding the GIL."""
@@ -368,20 +325,15 @@ class RocksdbBackend(Backend):
         """See ``Backend.sync``."""
         with self._write_lock:
             self._check_usable()
-            self._sync("a sync")
+            with self._writing("a sync"):
+                self._journal.sync()
 
-    def _sync(self, operation: str) -> None:
+    @contextmanager
+    def _writing(self, operation: str) -> Iterator[None]:
         try:
-            self._db.flush_wal(True)
-            self._record_durable()
+            yield
         except Exception as exc:
             raise self._poisoned(operation, exc) from exc
-        self._is_synced = True
-
-    def _record_durable(self, *, sync: bool = False) -> None:
-        flush_drive(self.directory)  # The witness must not get there before the data.
-        if self._batch != self._opened_at:
-            self._witness.record(self._batch, sync=sync)
 
     def _poisoned(self, operation: str, cause: object) -> StorageError:
         self._poison_reason = (
@@ -399,11 +351,12 @@ class RocksdbBackend(Backend):
         with self._view_lock:
             self._check_usable()
             try:
-                reader, cursor = self._db.snapshot(), self._db.iter()
+                reader = self._db.snapshot()
+                cursors = Cursors(self._db, self._cleanup.gaps)
             except Exception as exc:
                 raise storage_error(self.directory, "cannot be read", exc) from exc
             snapshot = RocksdbSnapshot(
-                self, reader, cursor, self._prefixes, self._writes
+                self, reader, cursors, self._prefixes, self._writes
             )
             self._snapshots.add(snapshot)
             self._read_locks.add(snapshot.lock)
@@ -441,7 +394,10 @@ class RocksdbBackend(Backend):
             self._check_open()
             try:
                 stats = sizes.measure(
-                    self._db, self.directory, is_inherited=self._is_inherited
+                    self._db,
+                    self.directory,
+                    self._journal.unlogged_bytes,
+                    is_inherited=self._is_inherited,
                 )
             except Exception as exc:
                 raise storage_error(self.directory, "cannot be read", exc) from exc
@@ -456,6 +412,7 @@ class RocksdbBackend(Backend):
         if buffer_bytes >= self._options.write_buffer_bytes:
             return
         self._check_usable()
+        self._journal.buffer_bytes = buffer_bytes
         options = {
             "write_buffer_size": str(buffer_bytes),
             "level0_file_num_compaction_trigger": "2",
@@ -534,8 +491,7 @@ class RocksdbBackend(Backend):
                     pass  # The database cannot be closed during a multi-get.
             try:
                 if not self._poison_reason:
-                    self._db.flush_wal(True)
-                    self._record_durable(sync=True)
+                    self._journal.sync(is_last=True)
                     # Otherwise RocksDB has to replay its log when it is opened again.
                     self._db.flush()
                     flush_drive(self.directory)

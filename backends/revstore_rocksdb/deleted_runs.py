@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import rocksdict
 
-RUN_ROWS_MIN = 500
+RUN_ROWS_MIN = 2000
 
 
 class DeletedRuns:

@@ -24,6 +24,7 @@ from __future__ import annotations
 import errno
 import os
 import re
+import shutil
 import sys
 import traceback
 from pathlib import Path
@@ -35,6 +36,7 @@ from revstore.interfaces.plugin_tools import damaged, get_logger, sync_directory
 from revstore_rocksdb.plugin import RocksdbOptions
 
 COMPRESSIONS = {
+    "auto": rocksdict.DBCompressionType.lz4,
     "none": rocksdict.DBCompressionType.none,
     "lz4": rocksdict.DBCompressionType.lz4,
     "zstd": rocksdict.DBCompressionType.zstd,
@@ -43,12 +45,25 @@ IS_MACOS = sys.platform == "darwin"
 LOG_BYTES_MAX = 4 * 1024 * 1024
 LOG_FILES_MAX = 4
 FAMILY = "default"
-BLOCK_BYTES = 4 * 1024
-"""Approximate size of an entry in the block cache."""
+BLOCK_BYTES = 8 * 1024
+"""A scan pays more for each block than for its size, and a get hardly notices."""
+ZSTD_BLOCK_BYTES = 4 * 1024
+"""With zstd, a get spends most of its time on decompression."""
 METADATA_BLOCK_BYTES = 64 * 1024
 """Index and filter partition size."""
 MEMTABLE_BLOOM_RATIO = 0.03
 """Bloom filter size as a fraction of the memtable: about 30 bits per row."""
+PACE_BYTES = 512 * 1024
+"""How much a flush or merge hands to the disk at a time."""
+PACED_OPTIONS = """\
+[Version]
+rocksdb_version=9.8.4
+options_file_version=1.1
+[DBOptions]
+strict_bytes_per_sync=true
+[CFOptions "default"]
+"""
+SCRATCH_DIRECTORY = "options.tmp"
 _DAMAGE = re.compile(r"Corruption: |No such file or directory|While (pread|reading)")
 _DAMAGE_CODES = ("EIO", "ENOENT", "EISDIR", "EBADMSG", "EILSEQ", "ENODATA", "EUCLEAN")
 """A lost file, a bad sector, or a failed check in the device or the file system."""
@@ -109,7 +124,8 @@ def open_database(
         StorageError: any other failure.
     """
     try:
-        engine = engine_options(options)
+        base = None if read_only else _paced_options(directory)
+        engine = engine_options(options, base)
         # Name the column family explicitly. Otherwise an existing database ignores
         # these options and uses its stored ones, with an 8 MB cache.
         kinds = rocksdict.AccessType
@@ -129,12 +145,36 @@ def open_database(
         raise storage_error(directory, "cannot be opened", exc) from exc
 
 
-def engine_options(options: RocksdbOptions) -> rocksdict.Options:
+def _paced_options(directory: Path) -> rocksdict.Options:
+    """Return options under which a flush or merge waits for the disk as it writes.
+
+    Otherwise it would sync a whole table at once, and the member's log would queue
+    behind that. This needs no rate, so it holds back no fast disk.
+    """
+    # The driver has no setter for this option, but reads it from a file.
+    scratch = directory / SCRATCH_DIRECTORY
+    scratch.mkdir(parents=True, exist_ok=True)
+    try:
+        (scratch / "OPTIONS-000001").write_text(PACED_OPTIONS)
+        engine, _ = rocksdict.Options.load_latest(str(scratch))
+    finally:
+        shutil.rmtree(scratch, ignore_errors=True)
+    engine.set_bytes_per_sync(PACE_BYTES)
+    return engine
+
+
+def engine_options(
+    options: RocksdbOptions, base: rocksdict.Options | None = None
+) -> rocksdict.Options:
+    """Return the driver's options, on top of ``base`` or of its defaults."""
     table = rocksdict.BlockBasedOptions()
+    uses_zstd = "zstd" in (options.compression, options.compression_last)
+    block_bytes = ZSTD_BLOCK_BYTES if uses_zstd else BLOCK_BYTES
+    table.set_block_size(block_bytes)
     # This cache is not split into 1 MB shards. Those cannot hold the filter
     # of a large table, which would then be read from disk for every get.
     cache = rocksdict.Cache.new_hyper_clock_cache(
-        options.block_cache_bytes, BLOCK_BYTES
+        options.block_cache_bytes, block_bytes
     )
     table.set_block_cache(cache)
     table.set_cache_index_and_filter_blocks(True)
@@ -146,7 +186,7 @@ def engine_options(options: RocksdbOptions) -> rocksdict.Options:
     table.set_pin_top_level_index_and_filter(True)
     if options.bloom_bits:
         table.set_bloom_filter(options.bloom_bits, False)
-    engine = rocksdict.Options(raw_mode=True)
+    engine = base or rocksdict.Options(raw_mode=True)
     engine.set_block_based_table_factory(table)
     engine.set_write_buffer_size(options.write_buffer_bytes)
     engine.set_max_write_buffer_number(options.write_buffers)
@@ -184,6 +224,11 @@ def is_not_found(exc: Exception) -> bool:
 def is_stall(exc: Exception) -> bool:
     """Return True if a write was rejected only because of a write stall."""
     return str(exc).startswith("Result incomplete: Write stall")
+
+
+def is_step_limit(exc: Exception) -> bool:
+    """Return True if an iterator stopped only because it skipped too many entries."""
+    return str(exc).startswith("Result incomplete: Too many internal keys skipped")
 
 
 def is_damage(directory: Path, cause: object) -> bool:

@@ -22,7 +22,7 @@ from revstore.interfaces.plugin_tools import (
     sync_file,
 )
 from revstore_rocksdb.engine import open_database, storage_error
-from revstore_rocksdb.layout import read_last_batch, read_prefixes
+from revstore_rocksdb.layout import is_inherited, read_last_batch, read_prefixes
 from revstore_rocksdb.plugin import RocksdbOptions
 
 UNLISTED = "unlisted"
@@ -30,18 +30,21 @@ UNLISTED = "unlisted"
 over from a crash, but the caller may still find that data is missing."""
 
 
-def validate(directory: Path, options: RocksdbOptions) -> None:
+def validate(directory: Path, options: RocksdbOptions) -> bool:
     """Check the files, and protect the tables that opening would delete.
+
+    Returns True if the store is inherited (see ``layout``).
 
     Raises:
         CorruptionError, FormatError: nothing was changed.
         StorageError, OSError: any other failure.
     """
     if not check_current(directory):
-        return
+        return False
     db = open_database(directory, options, read_only=True)
     try:
         check_complete(db, directory)
+        inherited = is_inherited(db)
         listed = {Path(table["name"]).name for table in db.live_files()}
     except StorageError:
         raise
@@ -54,6 +57,7 @@ def validate(directory: Path, options: RocksdbOptions) -> None:
             with suppress(OSError):  # Already linked, or links are not supported.
                 (directory / UNLISTED).mkdir(exist_ok=True)
                 os.link(table, directory / UNLISTED / table.name)
+    return inherited
 
 
 def check_current(directory: Path) -> bool:

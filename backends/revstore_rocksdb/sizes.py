@@ -22,7 +22,7 @@ STAT_PROPERTIES = (
 
 
 def measure(
-    db: rocksdict.Rdict, directory: Path, *, is_inherited: bool
+    db: rocksdict.Rdict, directory: Path, unlogged_bytes: int, *, is_inherited: bool
 ) -> BackendStats:
     """Return the sizes; ``is_inherited`` is explained in ``layout``.
 
@@ -33,10 +33,12 @@ def measure(
     }
     with os.scandir(directory) as entries:
         sizes = {entry.name: _file_size(entry) for entry in entries}
-    size = sum(sizes.values())
+    memtable_bytes = int(engine["cur-size-all-mem-tables"])
+    # Rows that have skipped the log take their space on disk at the next flush.
+    size = sum(sizes.values()) + min(unlogged_bytes, memtable_bytes)
     logged = sum(sizes[name] for name in sizes if name.endswith(".log"))
     # An empty memtable has a size too, and a log outlives its flush for a moment.
-    in_memory = min(logged, int(engine["cur-size-all-mem-tables"]))
+    in_memory = min(logged + unlogged_bytes, memtable_bytes)
     in_use = min(size, read_property(db, "live-sst-files-size") + in_memory)
     earlier = None
     if is_inherited:

@@ -1,4 +1,4 @@
-"""RocksDB read views, each backed by a snapshot and a pinned iterator.
+"""RocksDB read views, each backed by a snapshot and pinned iterators (``cursors``).
 
 Invariants:
 
@@ -10,8 +10,8 @@ Invariants:
    closing the read view always releases the database.
 3. Until the next write, a read view matches the latest data, so it can use multi-get,
    which RocksDB's snapshots lack. A multi-get that overlaps a write is discarded.
-4. An exhausted iterator's status is checked, because corruption also ends it. It must
-   not be moved afterwards: RocksDB would crash.
+4. An exhausted iterator's status is checked, because corruption also ends it, and so
+   does a gap. A scan then seeks again, so its blocks may be short.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from revstore.errors import StorageError, UsageError
 from revstore.interfaces.backend import Pair, Snapshot
 from revstore.interfaces.backend_tools import make_immortal
 from revstore.interfaces.plugin_tools import Kernel, native
+from revstore_rocksdb.cursors import Cursors
 from revstore_rocksdb.engine import is_not_found, storage_error
 
 if TYPE_CHECKING:
@@ -35,9 +36,10 @@ MULTI_GET_KEYS_MIN = 4
 """Minimum number of keys for which multi-get is faster."""
 BLOCK_BYTES_MAX = 4 * 1024 * 1024
 """Maximum total value size per scan block."""
-AFTER_ALL_ROWS = b"\xff"
-STRIDE = 16
-"""Number of values to read between key checks."""
+COUNT_BYTES_MAX = 1024 * 1024
+"""Approximate total value size per call of ``count_some``."""
+SAMPLED_EVERY = 4
+"""A count copies only one value in this many, to estimate their size."""
 
 
 class _Scan:
@@ -60,19 +62,18 @@ class RocksdbSnapshot(Snapshot):
         self,
         backend: RocksdbBackend,
         reader: Any,
-        cursor: Any,
+        cursors: Cursors,
         prefixes: dict[str, bytes],
         writes: int,
     ) -> None:
         self._backend = backend
         self._reader = reader
-        self._cursor = cursor
+        self._cursors: Any = cursors
+        """The ``Cursors``, or None once the view is closed."""
         self._prefixes = prefixes
         self._writes = writes
         """The backend's write count when this view was opened."""
         self._cursor_owner: _Scan | None = None
-        self._gaps: dict[int, tuple[bytes, bytes]] = {}
-        """A range without rows, by the prefix that it starts with."""
         self.lock = native.RLock()
         """Held during a multi-get, which releases the GIL."""
         self.closed_reason = ""
@@ -94,10 +95,8 @@ class RocksdbSnapshot(Snapshot):
 
     def _get_by_seek(self, row: bytes) -> bytes | None:
         self._cursor_owner = None
-        self._seek(row)
-        if (found := self._cursor.key()) is None:
-            self._cursor.status()
-        return self._cursor.value() if found == row else None
+        cursors = self._cursors
+        return cursors.limited.value() if cursors.seek(row, row + b"\0") else None
 
     def get_many(self, keyspace: str, keys: Sequence[bytes]) -> list[bytes | None]:
         """See ``Snapshot.get_many``."""
@@ -122,131 +121,31 @@ class RocksdbSnapshot(Snapshot):
         chunk: int = 1000,
     ) -> Iterator[list[Pair]]:
         """See ``Snapshot.scan``."""
-        prefix = self._prefix(keyspace)
-        if hi is not None and lo >= hi:
-            return iter(())
-        first = prefix + lo
-        end = bytes((prefix[0] + 1,)) if hi is None else prefix + hi
+        first, end = self._bounds(keyspace, lo, hi)
         left = limit or sys.maxsize
         if reverse:
             return self._scan(_Scan(end, first, left), chunk, reverse=True)
         return self._scan(_Scan(first, end, left), chunk, reverse=False)
 
-    def scan_values(
-        self,
-        keyspace: str,
-        lo: bytes,
-        hi: bytes | None,
-        *,
-        limit: int = 0,
-        chunk: int = 1000,
-    ) -> Iterator[tuple[bytes, list[bytes]]]:
-        """See ``Snapshot.scan_values``."""
+    def count_some(
+        self, keyspace: str, lo: bytes, hi: bytes | None, limit: int
+    ) -> tuple[int, bytes | None]:
+        """See ``Snapshot.count_some``."""
+        first, end = self._bounds(keyspace, lo, hi)
+        self._cursor_owner = None
+        try:
+            count, resume = _count_rows(self._cursors, first, end, limit)
+        except Exception as exc:
+            raise self._translate_error("", exc) from exc
+        return count, None if resume is None else resume[1:]
+
+    def _bounds(
+        self, keyspace: str, lo: bytes, hi: bytes | None
+    ) -> tuple[bytes, bytes]:
+        """Return a range's first row and the row after it."""
         prefix = self._prefix(keyspace)
-        if hi is not None and lo >= hi:
-            return iter(())
-        end = bytes((prefix[0] + 1,)) if hi is None else prefix + hi
-        return self._scan_values(_Scan(prefix + lo, end, limit or sys.maxsize), chunk)
-
-    def _scan_values(
-        self, scan: _Scan, chunk: int
-    ) -> Iterator[tuple[bytes, list[bytes]]]:
-        # Many ranges end within the first block, where striding would overshoot.
-        read = self._read_values
-        while scan.left and scan.at != scan.stop:
-            if self.closed_reason:
-                raise StorageError(self.closed_reason)
-            try:
-                last, block = read(scan, min(chunk, scan.left))
-            except Exception as exc:
-                raise self._translate_error("", exc) from exc
-            if not block:
-                return
-            scan.left -= len(block)
-            yield last[1:], block
-            read = self._read_strides
-
-    def _read_strides(self, scan: _Scan, rows_max: int) -> tuple[bytes, list[bytes]]:
-        """Like ``_read_values``, but checks only some of the keys.
-
-        If a row is in the range, so are all rows before it.
-        """
-        cursor = self._cursor_at(scan)
-        key, value, step = cursor.key, cursor.value, cursor.next
-        stop = scan.stop
-        at = scan.at
-        block: list[bytes] = []
-        bytes_left = BLOCK_BYTES_MAX
-        while bytes_left >= 0 and len(block) + STRIDE < rows_max:
-            confirmed = len(block)
-            for _ in range(STRIDE):
-                data = value()
-                if data is None or bytes_left < 0:
-                    break
-                block.append(data)
-                step()
-                bytes_left -= len(data)
-            row = key()
-            if row is None or row >= stop:
-                del block[confirmed:]
-                cursor.seek(at)
-                break
-            at = row
-        # There is at least one more row, and its key is needed.
-        last, rest = self._read_values(
-            scan, rows_max - len(block) if bytes_left >= 0 else 1
-        )
-        block += rest
-        return last, block
-
-    def _read_values(self, scan: _Scan, rows_max: int) -> tuple[bytes, list[bytes]]:
-        cursor = self._cursor_at(scan)
-        key, value, step = cursor.key, cursor.value, cursor.next
-        stop = scan.stop
-        last = b""
-        block: list[bytes] = []
-        bytes_left = BLOCK_BYTES_MAX
-        for _ in range(rows_max):
-            row = key()
-            if row is None or row >= stop:
-                if row is None:
-                    cursor.status()
-                scan.at = stop
-                self._cursor_owner = None
-                return last, block
-            last = row
-            data = value()
-            block.append(data)
-            step()
-            bytes_left -= len(data)
-            if bytes_left < 0:
-                break
-        scan.at = last + b"\0"
-        return last, block
-
-    def _cursor_at(self, scan: _Scan) -> Any:
-        """Return the iterator, positioned at the next row of a forward scan."""
-        cursor = self._cursor
-        if self._cursor_owner is not scan:
-            self._seek(scan.at)
-            self._cursor_owner = scan
-        return cursor
-
-    def _seek(self, target: bytes) -> None:
-        """Seek, skipping the rows that the last seek in this keyspace found deleted.
-
-        The iterator has no upper bound, so each page of a read would otherwise step
-        over all deleted rows that follow it.
-        """
-        cursor = self._cursor
-        first, end = self._gaps.get(target[0], (b"", b""))
-        if first <= target < end:
-            cursor.seek(end)
-            return
-        cursor.seek(target)
-        if (row := cursor.key()) is None:
-            cursor.status()
-        self._gaps[target[0]] = target, row or AFTER_ALL_ROWS
+        end = bytes((prefix[0] + 1,)) if hi is None else prefix + max(lo, hi)
+        return prefix + lo, end
 
     def _scan(self, scan: _Scan, chunk: int, *, reverse: bool) -> Iterator[list[Pair]]:
         read = self._read_reverse if reverse else self._read_forward
@@ -257,49 +156,50 @@ class RocksdbSnapshot(Snapshot):
                 block = read(scan, min(chunk, scan.left))
             except Exception as exc:
                 raise self._translate_error("", exc) from exc
-            if not block:
-                return
-            scan.left -= len(block)
-            yield block
+            if block:
+                scan.left -= len(block)
+                yield block
 
     def _read_forward(self, scan: _Scan, rows_max: int) -> list[Pair]:
-        cursor, stop = self._cursor_at(scan), scan.stop
+        cursors, stop = self._cursors, scan.stop
+        is_positioned = self._cursor_owner is scan
+        self._cursor_owner = None
+        if not is_positioned and not cursors.seek(scan.at, stop):
+            scan.at = stop
+            return []
         read = _read_pairs if SCAN.code is None else SCAN.code.read_pairs
-        block, row = read(cursor, stop, rows_max, BLOCK_BYTES_MAX)
+        block, row = read(cursors.limited, stop, rows_max, BLOCK_BYTES_MAX)
         if row is not None and row < stop:
             scan.at = row + b"\0"
-            return block
-        if row is None:
-            cursor.status()
-        scan.at = stop
-        self._cursor_owner = None
+            self._cursor_owner = scan
+        elif row is not None or not cursors.has_given_up():
+            scan.at = stop
+        elif block:
+            scan.at = scan.at[:1] + block[-1][0] + b"\0"
         return block
 
     def _read_reverse(self, scan: _Scan, rows_max: int) -> list[Pair]:
-        cursor = self._cursor
-        if self._cursor_owner is not scan:
-            cursor.seek_for_prev(scan.at)
-            if cursor.key() == scan.at:
-                cursor.prev()
-            self._cursor_owner = scan
-        key, value, step = cursor.key, cursor.value, cursor.prev
-        stop = scan.stop
+        cursors = self._cursors
+        self._cursor_owner = None
+        if (cursor := cursors.seek_before(scan.at)) is None:
+            scan.at = scan.stop
+            return []
+        if cursor is not cursors.limited:
+            rows_max = 1  # Its next step could cross a gap.
         block: list[Pair] = []
         bytes_left = BLOCK_BYTES_MAX
-        row = key()
-        while row is not None and row >= stop:
-            data = value()
+        row = cursor.key()
+        while row is not None and row >= scan.stop:
+            data = cursor.value()
             block.append((row[1:], data))
-            step()
+            scan.at = row
             bytes_left -= len(data)
             if len(block) == rows_max or bytes_left < 0:
-                scan.at = row
                 return block
-            row = key()
-        if row is None:
-            cursor.status()
-        scan.at = stop
-        self._cursor_owner = None
+            cursor.prev()
+            row = cursor.key()
+        if row is not None or not cursors.has_given_up():
+            scan.at = scan.stop
         return block
 
     def _prefix(self, keyspace: str) -> bytes:
@@ -347,13 +247,39 @@ class RocksdbSnapshot(Snapshot):
         """Release the RocksDB objects; later calls raise with this reason."""
         if not self.closed_reason:
             self.closed_reason = reason
-            self._reader = self._cursor = None
+            self._reader = self._cursors = None
 
     def disown(self, reason: str) -> None:
         """Reject further use in a forked child, which must not free RocksDB objects."""
         make_immortal(self._reader)
-        make_immortal(self._cursor)
+        make_immortal(self._cursors)
         self.end(reason)
+
+
+def _count_rows(
+    cursors: Cursors, first: bytes, end: bytes, limit: int
+) -> tuple[int, bytes | None]:
+    """Count up to ``limit`` rows in [first, end); also return the row to resume from."""
+    cursor = cursors.limited
+    key, step = cursor.key, cursor.next
+    count = 0
+    bytes_left = COUNT_BYTES_MAX
+    while first < end and cursors.seek(first, end):
+        row = key()
+        while row is not None and row < end:
+            # RocksDB loads the values that it steps over, so large ones end the call.
+            if not count % SAMPLED_EVERY:
+                bytes_left -= SAMPLED_EVERY * len(cursor.value())
+            count += 1
+            if count >= limit or bytes_left < 0:
+                return count, row + b"\0"
+            last = row
+            step()
+            row = key()
+        if row is not None or not cursors.has_given_up():
+            break
+        first = last + b"\0"
+    return count, None
 
 
 def _read_pairs(

@@ -19,10 +19,11 @@ import rocksdict
 from revstore.errors import CorruptionError, FormatError, PoisonedError, StorageError
 from revstore.interfaces.backend import Durability, WriteBatch
 from revstore_conformance.backend.harness import contents, read_all, write_pairs
-from revstore_rocksdb.backend import FORMAT_ROW, POINT_DELETES_MAX, RocksdbBackend
+from revstore_rocksdb.backend import FORMAT_ROW, RocksdbBackend
+from revstore_rocksdb.batches import POINT_DELETES_MAX
 from revstore_rocksdb.engine import open_database
 from revstore_rocksdb.plugin import RocksdbOptions, make_backend
-from tests.backends.rocksdb_support import ROWS, open_rocksdb
+from tests.backends.rocksdb_support import ROWS, open_rocksdb, spy_on_driver
 from tests.support.repository import REPOSITORY
 
 MIB = 1024 * 1024
@@ -34,10 +35,6 @@ WRITE_STALL = Exception("Result incomplete: Write stall")
 def store(tmp_path: Path) -> Iterator[RocksdbBackend]:
     with closing(open_rocksdb(tmp_path)) as backend:
         yield backend
-
-
-def spy_on_driver(store: RocksdbBackend) -> Any:
-    return mock.patch.object(store, "_db", wraps=store._db)
 
 
 def test_driver_snapshot_iterates_over_newest_data(tmp_path: Path) -> None:
@@ -224,8 +221,10 @@ def test_range_delete_strategy(store: RocksdbBackend) -> None:
     pairs = [(b"%04d" % number, b"v") for number in range(POINT_DELETES_MAX * 3)]
     write_pairs(store, "rows", pairs)
     small, large = mock.Mock(), mock.Mock()
-    store._add_range(small, b"\x010000", b"\x01%04d" % POINT_DELETES_MAX)
-    store._add_range(large, b"\x010000", b"\x01%04d" % (POINT_DELETES_MAX + 1))
+    store._translator._add_range(small, b"\x010000", b"\x01%04d" % POINT_DELETES_MAX)
+    store._translator._add_range(
+        large, b"\x010000", b"\x01%04d" % (POINT_DELETES_MAX + 1)
+    )
     assert small.mock_calls == [mock.call.delete(mock.ANY)] * POINT_DELETES_MAX
     assert large.mock_calls == [mock.call.delete_range(mock.ANY, mock.ANY)]
 
@@ -312,19 +311,6 @@ def test_options_apply_on_reopen(tmp_path: Path) -> None:
     for size in (64 * MIB, 32 * MIB, 128 * MIB):
         with closing(open_rocksdb(tmp_path, block_cache_bytes=size)) as store:
             assert store._db.property_int_value(CACHE_CAPACITY) == size
-
-
-def test_scans_skip_a_known_gap(store: RocksdbBackend) -> None:
-    """Consecutive pages do not step over the same deleted rows again."""
-    write_pairs(store, "rows", [(b"a", b""), (b"x", b"")])
-    with store.snapshot() as snapshot:
-        view: Any = snapshot
-        with mock.patch.object(view, "_cursor", wraps=view._cursor) as cursor:
-            starts = b"b", b"c", b"a", b"y", b"z"
-            counts = [sum(map(len, view.scan("rows", lo, None))) for lo in starts]
-    assert counts == [1, 1, 2, 0, 0]
-    targets = [call.args[0][1:] for call in cursor.seek.call_args_list]
-    assert targets == [b"b", b"x", b"a", b"y", b""]
 
 
 def test_background_error_while_opening(tmp_path: Path) -> None:

@@ -25,6 +25,7 @@ def random_rows(random, count):
 
 @pytest.mark.parametrize("seed", range(3))
 def test_size_covers_the_rows_in_any_shape_of_the_tree(tmp_path, seed):
+    """Rows count whether they are in memory, in overlapping tables or merged."""
     random = Random(seed)
     stored = 0
     with closing(open_rocksdb(tmp_path)) as backend:
@@ -46,6 +47,7 @@ def test_size_covers_the_rows_in_any_shape_of_the_tree(tmp_path, seed):
 @pytest.mark.slow
 @pytest.mark.parametrize("archive", released_data.files("embedded-rocksdb-killed*"))
 def test_stores_of_releases_keep_their_measure(archive, tmp_path):
+    """An old store is recognized, also after this release has written to it."""
     directory = released_data.unpack(archive, tmp_path)
     for _ in range(2):
         with revstore.open(directory) as store:
@@ -76,6 +78,7 @@ def open_with_quota(directory, quota_bytes):
 
 @pytest.mark.slow
 def test_quota_of_a_new_store_counts_all_tables(tmp_path, caplog):
+    """A store that this release created is full at its real size."""
     fill_in_overlapping_tables(tmp_path)
     store = open_with_quota(tmp_path, 2_500_000)
     with store, pytest.raises(ApiError, match="space exceeded"):
@@ -91,6 +94,7 @@ def test_quota_of_a_new_store_counts_all_tables(tmp_path, caplog):
 def test_inherited_store_is_held_to_its_old_measure(
     tmp_path, caplog, monkeypatch, quota_bytes, warnings, is_writable
 ):
+    """Between the two measures, writes go on after a single warning."""
     fill_in_overlapping_tables(tmp_path)
     monkeypatch.setattr("revstore_rocksdb.layout.ORIGIN_ROW", b"\0absent")
     with open_with_quota(tmp_path, quota_bytes) as store:

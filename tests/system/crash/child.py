@@ -29,7 +29,7 @@ from revstore.library.calls import Call
 from revstore.library.methods import DELETE, TXN
 from revstore.replica.replica import Replica
 from revstore.requests import Tag
-from revstore_rocksdb import deleted_runs, ingest
+from revstore_rocksdb import deleted_runs, ingest, journal
 from tests.system.crash.frames import (
     Begin,
     Closed,
@@ -68,6 +68,8 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     wal_options: dict[str, int] = {}
     ingests: bool = False
     """Make RocksDB ingest small batches, too."""
+    skips_log: bool = False
+    """Make RocksDB skip its log for small batches, too."""
 
 
 class Countdown:
@@ -110,6 +112,8 @@ def run_plan(plan: Plan, pipe: FrameWriter) -> None:
     """Run the plan until it completes or the process is killed."""
     if plan.ingests:
         ingest.ROWS_MIN, deleted_runs.RUN_ROWS_MIN = 12, 2
+    if plan.skips_log:
+        journal.TABLE_SHARE_MIN = 1 / 16
     countdown = Countdown()
     countdown.start(plan.kill_in_open)
     store = revstore.open(

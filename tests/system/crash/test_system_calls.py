@@ -66,7 +66,7 @@ class Recording:
     """A child's system calls, and the expected state after each of its requests."""
 
     def __init__(
-        self, root: Path, backend: str, seed: int, ingests: bool = False
+        self, root: Path, backend: str, seed: int, path: str = "plain"
     ) -> None:
         root.mkdir()
         self.root = root
@@ -78,7 +78,8 @@ class Recording:
             seed=seed,
             known=1,
             ops=45,
-            ingests=ingests,
+            ingests=path == "ingests",
+            skips_log=path == "skips_log",
             settings=SETTINGS,
             backend_options=BACKEND_OPTIONS[backend],
             wal_options=WAL_OPTIONS,
@@ -145,16 +146,21 @@ def _states(frames: list[Frame]) -> list[Summary]:
     return states
 
 
-@pytest.mark.sample("lmdb-False", "rocksdb-True")
+@pytest.mark.sample("lmdb-plain", "rocksdb-ingests", "rocksdb-skips_log")
 @pytest.mark.parametrize(
-    ("backend", "ingests"), [("lmdb", False), ("rocksdb", False), ("rocksdb", True)]
+    ("backend", "path"),
+    [
+        ("lmdb", "plain"),
+        *(("rocksdb", path) for path in ("plain", "ingests", "skips_log")),
+    ],
 )
 def test_nothing_acknowledged_is_lost(
-    tmpfs_path: Path, backend: str, ingests: bool, long_run: bool
+    tmpfs_path: Path, backend: str, path: str, long_run: bool
 ) -> None:
     """Acknowledged writes survive a power cut between any two system calls."""
-    recording = Recording(tmpfs_path / "root", backend, seed=3, ingests=ingests)
-    assert any(call.name == "link" for call in parse_trace(recording.trace)) == ingests
+    recording = Recording(tmpfs_path / "root", backend, seed=3, path=path)
+    has_ingested = any(call.name == "link" for call in parse_trace(recording.trace))
+    assert has_ingested == (path == "ingests")
     random = Random(3)
     replay = Replay(recording.root)
     points = 0
