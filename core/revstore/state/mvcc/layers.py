@@ -212,7 +212,8 @@ class Layers:
             overlays = []
             is_known = past.maybe_catch_up(self.snapshot, self.base, pace)
         # If the stored count cannot be corrected, the rows have to be read.
-        if not is_known or self._tombstones_over(lo, hi, revision):
+        may_be_hidden = self.tombstones and self._tombstones_over(lo, hi, revision)
+        if not is_known or may_be_hidden:
             rows, resume = self.page(lo, hi, revision, PAGE_ROWS, True, pace)
             return len(rows), resume
         stop = hi

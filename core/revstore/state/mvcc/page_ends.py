@@ -42,6 +42,8 @@ class PageEnds:
         self, revision: int, lo: bytes, hi: bytes | None
     ) -> tuple[bytes, int] | None:
         """Return the nearest last key at or before ``lo``, and the keys after it."""
+        if not self._sorted:
+            return None
         same_list = revision, hi or b""
         index = bisect_right(self._sorted, (*same_list, lo))
         if not index or (entry := self._sorted[index - 1])[:2] != same_list:
