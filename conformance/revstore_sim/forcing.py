@@ -112,7 +112,14 @@ class ForcedRecovery:
         self._force()
         world.run_for(SETTLE_S * self._random.random())
         if reconnect is not None:
+            if len(self._others) > 2:
+                self._restart_in_turn()
             reconnect()
+        if self._random.random() < 0.5:  # Its rejections arrive, but no response.
+            world.run_for(self._random.random())
+            self._survivor.crash(power=False)
+            world.run_for(SETTLE_S)
+            self._survivor.boot()
         world.run_for(SETTLE_S)
         self._restart_some(power=False)
         world.run_for(SETTLE_S)
@@ -152,6 +159,13 @@ class ForcedRecovery:
             node.crash(power)
         for node in restarted:
             node.boot()
+
+    def _restart_in_turn(self) -> None:
+        self._world.counters["forcing: rolling restarts"] += 1
+        for node in self._others:
+            node.crash(power=False)
+            node.boot()
+            self._world.run_for(SETTLE_S / 3)
 
     def _write(self) -> None:
         node = self._random.choice(self._nodes)

@@ -6,6 +6,8 @@ from collections.abc import Sequence
 
 from revstore.replica.identity import forced_recovery
 from revstore.replica.identity.copies import CopyCheck
+from revstore.replica.identity.forced_recovery import RecoveryCheck
+from revstore.replica.leadership import Leadership
 from revstore_sim.mutant_registry import Patch, mutant
 
 
@@ -42,6 +44,18 @@ def returning_member_serves() -> Sequence[Patch]:
 def running_majority_gives_way() -> Sequence[Patch]:
     """A forced member stops the others, even if they never lost their majority."""
     return [(forced_recovery, "had_majority", lambda forcing, survivor, removed: False)]
+
+
+@mutant("forcing", seeds=(10,))
+def restart_forgets_the_majority() -> Sequence[Patch]:
+    """A member counts the age of its majority from its own start."""
+    return [(Leadership, "inherit_majority", lambda self, majority_s: None)]
+
+
+@mutant("forcing", seeds=(6,))
+def silent_survivor_is_believed() -> Sequence[Patch]:
+    """A member leaves a working majority after a rejection that nobody explains."""
+    return [(RecoveryCheck, "_doubt", lambda self, peer: None)]
 
 
 @mutant("forcing", seeds=(0,))

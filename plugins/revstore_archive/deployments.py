@@ -12,9 +12,15 @@ from collections.abc import Collection, Iterator
 from contextlib import suppress
 
 from google.protobuf.message import DecodeError
+from msgspec.structs import replace
 
 from revstore.errors import ConfigError
-from revstore.interfaces.listener import DEFAULT_TOKEN, Deployment, Feed
+from revstore.interfaces.listener import (
+    DEFAULT_PEER_URL,
+    DEFAULT_TOKEN,
+    Deployment,
+    Feed,
+)
 from revstore.proto.raft_internal_pb2 import InternalRaftRequest
 from revstore_archive.catalog import Span
 from revstore_archive.objects import Archive, DamagedObjectError, SegmentHeader
@@ -36,13 +42,19 @@ def may_continue(feed: Feed, last: SegmentHeader) -> bool:
         return True
     # A member that joins a cluster needs no token, so it often has none.
     is_joiner = token == DEFAULT_TOKEN and feed.has_local_log and feed.has_peers()
-    return is_joiner and not feed.has_moved()
+    # A copy that has become a cluster of its own lists none of the owner's members.
+    has_owner = not feed.listed_urls().isdisjoint(last.deployment.peer_urls)
+    return is_joiner and has_owner and not feed.has_moved()
 
 
 def owner_after(feed: Feed, previous: SegmentHeader | None) -> Deployment:
     """Return the deployment that a member records in the segment after another."""
     owner = previous.deployment if previous else None
-    return owner if owner and owner.token != feed.deployment.token else feed.deployment
+    if owner is None or owner.token == feed.deployment.token:
+        owner = feed.deployment
+    # The flags do not name the members that were added later.
+    listed = () if feed.has_moved() else feed.listed_urls()
+    return replace(owner, peer_urls=tuple(sorted({*owner.peer_urls, *listed})))
 
 
 def spans_for(
@@ -109,8 +121,11 @@ def _own_timelines(
 
 
 def _is_in_place(first: Deployment, second: Deployment) -> bool:
-    """Two deployments with the same peer URL cannot have run side by side."""
-    return not set(first.peer_urls).isdisjoint(second.peer_urls)
+    """Two deployments with the same peer URL cannot have run side by side.
+
+    The default URL is no such place, because every machine has it.
+    """
+    return bool(set(first.peer_urls) & set(second.peer_urls) - {DEFAULT_PEER_URL})
 
 
 def _has_member(archive: Archive, span: Span, deployment: Deployment) -> bool:

@@ -73,6 +73,7 @@ class MemberFeed(Feed):
         self._ids: frozenset[int] = frozenset()
         self._has_alarm = False
         self._has_moved = False
+        self._listed_urls = frozenset[str]()
         self._refresh()
         replica.listeners.on_tick.append(self._refresh)
         replica.listeners.on_close.append(self._close)
@@ -93,6 +94,9 @@ class MemberFeed(Feed):
             replica.member_id == m.ID
             and own_urls.isdisjoint(m.raft_attributes.peer_urls)
             for m in members
+        )
+        self._listed_urls = frozenset(
+            url for m in members for url in m.raft_attributes.peer_urls
         )
         logs = {m.member_attributes.log_id for m in members}
         # A log from release 0.1 has no ID.
@@ -116,6 +120,9 @@ class MemberFeed(Feed):
 
     def has_moved(self) -> bool:
         return self._has_moved
+
+    def listed_urls(self) -> frozenset[str]:
+        return self._listed_urls
 
     def has_etcd_rules(self) -> bool:
         return not self._replica.auth.is_legacy

@@ -16,6 +16,7 @@ from revstore.errors import StorageError
 from revstore.types import Entry
 
 DEFAULT_TOKEN = "etcd-cluster"
+DEFAULT_PEER_URL = "http://localhost:2380"
 
 
 class Deployment(msgspec.Struct, frozen=True):
@@ -124,6 +125,10 @@ class Feed(ABC):
         That is usually a sign of a copied disk.
         """
         return False
+
+    def listed_urls(self) -> frozenset[str]:
+        """Return the peer URLs of all members, as the data lists them. Raises: nothing."""
+        return frozenset(self.deployment.peer_urls)
 
     def has_etcd_rules(self) -> bool:
         """Return whether releases before 0.5 would misapply entries. Raises: nothing.

@@ -87,9 +87,15 @@ class Leadership:
         self._report_lost_leader(now)
 
     def majority_s(self) -> float:
-        """Return for how long this process has been part of a working majority."""
+        """Return for how long this member has known a working majority."""
         now = self._replica.clock.now()
         return 0.0 if self._is_majority_lost(now) else now - self._led_since
+
+    def inherit_majority(self, majority_s: float) -> None:
+        """Take over a peer's ``majority_s``, so that it outlasts a rolling restart."""
+        if majority_s > self.majority_s():
+            self._led_until = self._replica.clock.now()
+            self._led_since = self._led_until - majority_s
 
     def _is_majority_lost(self, now: float) -> bool:
         timeout = self._replica.settings.election_timeout_s

@@ -45,9 +45,14 @@ class Removal:
         return self._replica.store.durable_index >= self.last_change_index
 
     @property
-    def is_hearsay(self) -> bool:
-        """True if only its peers' rejections say that this member was removed."""
-        return bool(self._rejections) and not self._has_applied
+    def hearsay(self) -> frozenset[int]:
+        """The peers that reject this member, unless it has applied its removal."""
+        return frozenset(() if self._has_applied else self._rejections)
+
+    def waited_s(self) -> float:
+        """Return the time since this member first heard of its removal."""
+        now = self._replica.clock.now()
+        return 0.0 if self._removed_at is None else now - self._removed_at
 
     def rejects(self, member: int) -> bool:
         """Return whether a peer is durably removed, and its vote no longer needed."""

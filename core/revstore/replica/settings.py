@@ -13,11 +13,11 @@ from typing import Annotated, Any
 
 import msgspec
 
+from revstore.interfaces.listener import DEFAULT_PEER_URL as DEFAULT_PEER_URL
 from revstore.interfaces.listener import DEFAULT_TOKEN as DEFAULT_TOKEN
 from revstore.interfaces.listener import Deployment
 from revstore.state.mvcc.options import StoreOptions
 
-DEFAULT_PEER_URL = "http://localhost:2380"
 DEFAULT_CLIENT_URL = "http://localhost:2379"
 
 FLUSH_INTERVAL_S = StoreOptions().flush_interval_s

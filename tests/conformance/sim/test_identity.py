@@ -19,6 +19,8 @@ CHECKERS = {
     "forced-copy-keeps-its-urls": "copies",
     "returning-member-serves": "returning members",
     "running-majority-gives-way": "running majority",
+    "restart-forgets-the-majority": "running majority",
+    "silent-survivor-is-believed": "running majority",
     "returning-member-drops-writes": "acknowledged writes",
 }
 

@@ -267,6 +267,29 @@ def test_member_without_a_token(has_moved, tmp_path, monkeypatch):
     assert tokens(site.url) == ["production", *["etcd-cluster"] * has_moved]
 
 
+def test_copy_without_a_token(tmp_path, monkeypatch):
+    """It is no joiner once it has become a cluster with its own URLs."""
+    monkeypatch.setattr(MemberFeed, "has_peers", lambda _: True)
+    site = Site("production", tmp_path)
+    site.write("by the original")
+    del site.identity["cluster_token"]
+    own_urls = frozenset({"http://elsewhere.invalid:2380"})
+    monkeypatch.setattr(MemberFeed, "listed_urls", lambda _: own_urls)
+    site.write("by the copy")
+    assert tokens(site.url) == ["production", "etcd-cluster"]
+
+
+def test_default_peer_url_is_no_place(tmp_path):
+    """A drill that shares only that with production is not taken for its successor."""
+    sites = [Site(name, tmp_path) for name in ("production", "drill", "takeover")]
+    for site in sites:
+        del site.identity["peer_urls"]
+    for site in sites[:2]:
+        site.write("value")
+    with pytest.raises(ConfigError, match="several others"):
+        sites[2].write("value")
+
+
 def test_key_of_a_drill_does_not_stop_production(tmp_path):
     """Only its own timelines tell a member without a key to upload nothing."""
     pytest.importorskip("pyrage")

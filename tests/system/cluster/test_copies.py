@@ -110,6 +110,16 @@ def test_copy_that_starts_first(make_cluster):
     original.ctl("put", "kept", "2")
 
 
+def test_forced_copy_that_cannot_tell(make_cluster):
+    """It takes its own URLs, although the token is the same and the original is down."""
+    original, copy = make_cluster("live"), make_cluster("copy")
+    copy_directories(original, copy)
+    member = copy.members["a"]
+    member.command.append("--force-new-cluster")
+    member.start()
+    assert member.peer_url in copy.ctl("member", "list", on=member)
+
+
 def test_moved_member_with_another_token(make_cluster):
     """Its peers call it at its new URL, which shows that it is no copy."""
     original = Cluster(make_cluster("live").path, ("lmdb",) * 3)

@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.cluster import Cluster
 from tests.support.process import wait_for
-from tests.support.releases import LEGACY_RELEASE, release
+from tests.support.releases import LEGACY_RELEASE, RELEASE, release
 
 pytestmark = [pytest.mark.etcd, pytest.mark.slow]
 
@@ -64,6 +64,20 @@ def test_only_a_member_without_own_writes_starts_over(tmp_path):
         assert behind.wait() == 0
         behind.spawn()
         wait_for_text(behind, "joining the cluster")
+
+
+@pytest.mark.parametrize("transport", ["tcp", "etcd"])
+def test_running_majority_doubts_a_survivor_without_a_record(tmp_path, transport):
+    """Such is one that runs an older release."""
+    with Cluster(tmp_path, ("lmdb",) * 3, [f"--peer-transport={transport}"]) as cluster:
+        cluster.start()
+        mistaken, *majority = cluster.members.values()
+        mistaken.stop()
+        mistaken.command[:1] = release(RELEASE, tmp_path / "release")
+        force(mistaken)
+        for member in majority:
+            wait_for_text(member, "while this one had a majority")
+        cluster.ctl("put", "kept", "1", on=majority)
 
 
 def test_running_majority_outlives_a_forced_member(tmp_path):

@@ -87,6 +87,12 @@ def describe_status(
     )
 
 
+def peer_urls(replica: Replica) -> set[str]:
+    """Return the URLs of the other members."""
+    others = [m for m in known_members(replica) if m.id != replica.member_id]
+    return {url for member in others for url in member.peer_urls}
+
+
 async def ask_for_status(
     messenger: Messenger, replica: Replica, urls: Collection[str]
 ) -> list[PeerStatus]:

@@ -9,6 +9,9 @@ The survivor of a forced recovery responds with its time. The first rule that fi
    it is removed like any other member.
 3. Otherwise it stops for good, and keeps its data. Only an operator may give up writes
    that may have been acknowledged.
+
+A survivor may be silent, or too old to have a record. Its rejection then counts, unless
+the member has kept its majority, and the survivor is silent or was linked to this process.
 """
 
 from __future__ import annotations
@@ -22,7 +25,7 @@ import msgspec
 from revstore.common import logs
 from revstore.errors import ApiError, DivergedError
 from revstore.replica.damage import repair
-from revstore.replica.damage.peer_status import PeerStatus, ask_for_status
+from revstore.replica.damage.peer_status import PeerStatus, ask_for_status, peer_urls
 from revstore.replica.identity.standing import Forcing, Standing, log_end
 from revstore.replica.replica import Replica
 
@@ -50,10 +53,13 @@ def record_forcing(files: repair.Files, forcing: Forcing) -> None:
 def had_majority(
     forcing: Forcing, survivor: Standing, removed: Sequence[Standing]
 ) -> bool:
-    """Rule 1. It compares two durations, so the machines' clocks need not agree."""
+    """Rule 1. It compares two durations, so the machines' clocks need not agree.
+
+    A negative age proves nothing, since the survivor's clock has been set back.
+    """
     age_s = survivor.unix_time - forcing.unix_time
     return any(
-        forcing.unix_time in member.outlived or member.majority_s > max(age_s, 0)
+        forcing.unix_time in member.outlived or 0 <= age_s < member.majority_s
         for member in removed
     )
 
@@ -81,26 +87,26 @@ class RecoveryCheck:
         self.has_asked = replica.settings.force_new_cluster
         self._other_sides: dict[int, set[int]] = {}
         """The members of each survivor's cluster, whose rejections do not count."""
+        self._once_linked: set[int] = set()
         self._ask_at = self._remind_at = -inf
 
     async def run_once(self, own: Standing) -> None:
         """Ask the peers if there is a reason to. Raises: StorageError."""
         replica = self._replica
+        self._once_linked |= own.linked
         is_due = bool(self._other_sides) and replica.clock.now() >= self._ask_at
-        if self.has_asked and not (is_due or self._removal.is_hearsay):
+        if self.has_asked and not (is_due or self._removal.hearsay):
             return
-        urls = {
-            url
-            for member in replica.cluster.members()
-            if replica.member_id != member.ID
-            for url in member.raft_attributes.peer_urls
-        }
-        statuses = await ask_for_status(self._messenger, replica, urls)
+        statuses = await ask_for_status(self._messenger, replica, peer_urls(replica))
         pause_s = ASK_TIMEOUTS * replica.settings.election_timeout_s
         self._ask_at = replica.clock.now() + pause_s
         for status in statuses:
             if not replica.stopped:
                 self._examine(status, own, statuses)
+        responded = {status.member_id for status in statuses}
+        for peer in self._removal.hearsay:
+            if peer in self._once_linked or peer not in responded:
+                self._doubt(peer)
         self.has_asked = True
 
     def _examine(
@@ -110,7 +116,7 @@ class RecoveryCheck:
         forcings = peer.standing.forcings if peer.standing else ()
         forcing = next((each for each in forcings if member_id in each.removed), None)
         if forcing is None or peer.standing is None:
-            self._set_other_side(peer.member_id, set())
+            self._trust(peer)
             return
         others = {member.id for member in peer.members} - forcing.removed
         self._set_other_side(peer.member_id, others)
@@ -123,6 +129,30 @@ class RecoveryCheck:
             self._go_on(peer.member_id, forcing)
         else:
             self._give_way(peer.member_id, forcing)
+
+    def _trust(self, peer: PeerStatus) -> None:
+        """Handle a peer that has no record of forcing this member out."""
+        replica = self._replica
+        if all(member.id != replica.member_id for member in peer.members):
+            if peer.member_id not in self._once_linked:
+                self._set_other_side(peer.member_id, set())
+            return
+        self._set_other_side(peer.member_id, set())
+        if peer.standing is not None:
+            replica.leadership.inherit_majority(peer.standing.majority_s)
+
+    def _doubt(self, peer: int) -> None:
+        """Disregard a rejection if a read, which would see a real removal, does not."""
+        replica = self._replica
+
+        def on_read(error: ApiError | None) -> None:
+            if error is None and peer in self._removal.hearsay:
+                self._set_other_side(peer, {peer})
+                self._report_split(peer)
+
+        if replica.leadership.majority_s() > self._removal.waited_s():
+            replica.read(on_read)
+            replica.shell.request_pump()
 
     def _set_other_side(self, survivor: int, members: set[int]) -> None:
         self._other_sides.pop(survivor, None)
@@ -171,5 +201,8 @@ class RecoveryCheck:
                 f"'revstore check {replica.settings.data_dir} --salvage NEW_DIR'"
             )
         how = "" if self._can_rejoin else ", and add it with 'member add'"
-        advice = f"To join that cluster, empty this member's data directory{how}"
+        advice = (
+            f"To join that cluster, empty this member's data directory{how}. To keep "
+            "this member's data instead, stop that cluster and force this member"
+        )
         replica.fail(DivergedError(f"{text}. {advice}"))

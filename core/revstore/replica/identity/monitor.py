@@ -41,8 +41,9 @@ class IdentityMonitor:
 
     def may_serve(self) -> bool:
         """Return whether a member that has caught up may accept clients."""
-        is_rejected = self._replica.membership.removal.is_hearsay
-        return self._recovery.has_asked and not is_rejected
+        replica = self._replica
+        is_in_doubt = replica.may_be_copy or replica.membership.removal.hearsay
+        return self._recovery.has_asked and not is_in_doubt
 
     async def run(self, peering: Peering) -> None:
         """Run until the replica stops."""
@@ -52,7 +53,7 @@ class IdentityMonitor:
         try:
             while not replica.stopped:
                 if not replica.installing:
-                    await self._copies.run_once(is_called=peering.is_called)
+                    await self._copies.run_once(lambda: peering.is_called)
                 if not (replica.may_be_copy or replica.installing or replica.stopped):
                     await self._recovery.run_once(self._standing())
                 await self._messenger.sleep(pause_s)
@@ -61,9 +62,11 @@ class IdentityMonitor:
 
     def _standing(self) -> Standing:
         replica = self._replica
+        is_reachable = replica.is_reachable or (lambda member: False)
         return Standing(
             process=self._process,
             may_be_copy=replica.may_be_copy,
+            linked=frozenset(filter(is_reachable, replica.member_ids)),
             unix_time=replica.wall_now(),
             forcings=self._forcings,
             majority_s=replica.leadership.majority_s(),

@@ -32,6 +32,8 @@ class Standing(msgspec.Struct, frozen=True):
     process: int
     """Random, so that a process can recognize its own response."""
     may_be_copy: bool
+    linked: frozenset[int]
+    """The members that this one has a connection to."""
     unix_time: float
     forcings: tuple[Forcing, ...]
     """The recoveries that this member was the survivor of."""
