@@ -54,7 +54,7 @@ METADATA_BLOCK_BYTES = 64 * 1024
 MEMTABLE_BLOOM_RATIO = 0.03
 """Bloom filter size as a fraction of the memtable: about 30 bits per row."""
 PACE_BYTES = 512 * 1024
-"""How much a flush or merge hands to the disk at a time."""
+"""How much a flush or merge syncs at a time: 4 ms of a disk that takes 125 MB/s."""
 PACED_OPTIONS = """\
 [Version]
 rocksdb_version=9.8.4
@@ -159,7 +159,9 @@ def _paced_options(directory: Path) -> rocksdict.Options:
         engine, _ = rocksdict.Options.load_latest(str(scratch))
     finally:
         shutil.rmtree(scratch, ignore_errors=True)
-    engine.set_bytes_per_sync(PACE_BYTES)
+    # RocksDB syncs only when it empties its buffer, which is never quite full.
+    engine.set_writable_file_max_buffer_size(PACE_BYTES)
+    engine.set_bytes_per_sync(PACE_BYTES // 2)
     return engine
 
 
