@@ -24,9 +24,9 @@ from __future__ import annotations
 import errno
 import os
 import re
-import shutil
 import sys
 import traceback
+from contextlib import suppress
 from pathlib import Path
 
 import rocksdict
@@ -154,11 +154,14 @@ def _paced_options(directory: Path) -> rocksdict.Options:
     # The driver has no setter for this option, but reads it from a file.
     scratch = directory / SCRATCH_DIRECTORY
     scratch.mkdir(parents=True, exist_ok=True)
+    file = scratch / "OPTIONS-000001"
     try:
-        (scratch / "OPTIONS-000001").write_text(PACED_OPTIONS)
+        file.write_text(PACED_OPTIONS)
         engine, _ = rocksdict.Options.load_latest(str(scratch))
     finally:
-        shutil.rmtree(scratch, ignore_errors=True)
+        with suppress(OSError):  # A leftover is overwritten by the next open.
+            file.unlink(missing_ok=True)
+            scratch.rmdir()
     # RocksDB syncs only when it empties its buffer, which is never quite full.
     engine.set_writable_file_max_buffer_size(PACE_BYTES)
     engine.set_bytes_per_sync(PACE_BYTES // 2)
