@@ -77,6 +77,7 @@ from revstore_lmdb.environment import (
     read_padding,
     storage_error,
 )
+from revstore_lmdb.free_pages import Passes, merge_free_lists
 from revstore_lmdb.guard import Guard
 from revstore_lmdb.long_keys import FIRST_LAYER, NEXT_ID_ROW, Keyspace
 from revstore_lmdb.old_layout import FAILED_SPLIT, REWRITE_FILES
@@ -125,6 +126,7 @@ class LmdbBackend(Backend):
         self._has_conversion_failed = False
         self._copy_numbers = count(1)
         self._rewrite: Rewrite | None = None
+        self._passes = Passes(directory, self.stats, self._begin_pass)
         self.views = Views()
         self._write_lock = native.RLock()
         self._lock = DirectoryLock(directory / LOCK_FILE)
@@ -214,14 +216,19 @@ class LmdbBackend(Backend):
             changes = batch.keyspaces.values()
             rows = sum(len(part.puts) + len(part.deletes) for part in changes)
             sizes = (survey(part.puts).size_bytes for part in changes)
+            started_at = native.perf_counter()
             with self._writing(sizes, durability):
                 while not self._try_write(batch):
                     self._grow()
                 self._check_replaced_pages()
                 if self._rewrite is not None:
                     self._rewrite.record(batch)
+                duration_s = native.perf_counter() - started_at
                 if rows >= LARGE_BATCH_ROWS:
                     self._release_pages()
+            if self._passes.record_commit(rows, duration_s):
+                with self._writing((), Durability.ORDERED):
+                    self._passes.advance(self._quota_bytes)
 
     def write_sorted(self, parts: Sequence[SortedRows], durability: Durability) -> None:
         """See ``Backend.write_sorted``."""
@@ -287,6 +294,13 @@ class LmdbBackend(Backend):
             self.guard.mark_suspect()
             raise
 
+    def _begin_pass(self) -> Snapshot | None:
+        if len(self.views.all()) >= self._options.readers_max:
+            return None
+        merge_free_lists(self._env, next(iter(self._spaces.values())))
+        self.guard.remember()
+        return self.snapshot()
+
     def _release_pages(self) -> None:
         """Let the next batch reuse the pages that the last one replaced.
 
@@ -337,6 +351,7 @@ class LmdbBackend(Backend):
         simply restarted, since no write can happen in between. Older ones are first
         moved to a copy of the data they see.
         """
+        self._passes.end()
         with self.views.paused() as views:
             # LMDB unmaps the old map before it maps the new one, so check first.
             _check_address_space(2 * self._map_bytes)
@@ -529,6 +544,7 @@ class LmdbBackend(Backend):
 
     def _switch_to(self, rewrite: Rewrite) -> None:
         """Swap in the new data file; open read views keep using the old one."""
+        self._passes.end()
         with self._write_lock, self.views.lock:
             update_format(self._directory, self._options.engine)
             for stale in self._directory.glob(REWRITE_FILES):
