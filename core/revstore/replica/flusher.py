@@ -8,12 +8,14 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from math import inf
 
 from revstore import errors
 from revstore.common import gil, logs
 from revstore.common.histogram import DISK_BOUNDS_S, Histogram
 from revstore.common.steps import advance
 from revstore.errors import ApiError, StorageError
+from revstore.replica.flush_pace import FlushPace, FlushTimes
 from revstore.replica.log_appender import LogAppender
 from revstore.replica.scheduler import Task
 from revstore.replica.shared_state import ReplicaView
@@ -57,6 +59,11 @@ class Flusher:
         self.started = 0
         """The number of flushes so far."""
         self._flushed_puts = self._counted_puts = 0
+        self.pace = FlushPace()
+        self._started_at = 0.0
+        self._overloaded_at = inf
+        """When writes began to wait for the running flush."""
+        self._set_sizes()
 
     @property
     def running(self) -> bool:
@@ -76,8 +83,31 @@ class Flusher:
         """Start a flush if one was requested or is due."""
         now = self._replica.clock.now()
         requested = self._sync_soon or bool(self._waiting)
-        if requested or self._store.needs_flush(now, self._interval_share):
+        if self._job is not None:
+            if now < self._overloaded_at and self._store.overloaded():
+                self._overloaded_at = now
+        elif requested or self._store.needs_flush(now, self._interval_share):
             self._start()
+        elif not self._store.layers.active.dirty:
+            self.pace.on_idle(now)
+            self._set_sizes()
+
+    def _set_sizes(self) -> None:
+        if self._replica.backend.capabilities.persistent:
+            self._store.flush_limits.scale(self.pace.due, self.pace.room)
+
+    def _adapt_sizes(self, job: FlushJob) -> None:
+        now = self._replica.clock.now()
+        times = FlushTimes(
+            size=self._store.flush_limits.share(job.overlay),
+            started_at=self._started_at,
+            ended_at=now,
+            shortest_sync_s=self._log_appender.take_shortest_sync_s(),
+            longest_sync_s=self._log_appender.take_longest_sync_s(),
+            overload_s=max(now - self._overloaded_at, 0.0),
+        )
+        self.pace.on_flushed(times)
+        self._set_sizes()
 
     def _start(self) -> None:
         replica = self._replica
@@ -93,6 +123,8 @@ class Flusher:
         self._sync_soon = False
         self.started += 1
         self._job_bytes = self._log_appender.bytes
+        self._started_at, self._overloaded_at = replica.clock.now(), inf
+        self._log_appender.take_longest_sync_s()
         self._job = job
         self._covered = len(self._waiting)
         # While the store is overloaded, all writes wait for this flush.
@@ -105,6 +137,7 @@ class Flusher:
         if self._replica.installing:
             return  # The snapshot replaces what this flush wrote.
         try:
+            self._adapt_sizes(job)
             self._store.end_flush(job)
             self.commits.observe(job.write_s)
             self._flushed_puts += job.puts

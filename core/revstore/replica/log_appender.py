@@ -13,6 +13,7 @@ Invariants:
 from __future__ import annotations
 
 from functools import partial
+from math import inf
 
 from revstore.common import gil
 from revstore.errors import StorageError
@@ -51,6 +52,11 @@ class LogAppender:
         self._loop_sync_paused_until = 0.0
         self._syncing_on_loop = False
         """True during a sync on the loop, when there is no need to wake the shell."""
+        self._waiting_since = 0.0
+        """When the log last finished a batch, or got one while it was idle."""
+        self._timed = 0
+        """The last batch that the log got while it was idle."""
+        self._shortest_sync_s, self._longest_sync_s = inf, 0.0
 
     @property
     def idle(self) -> bool:
@@ -73,6 +79,18 @@ class LogAppender:
         if self._error is not None:
             raise self._error
         return self._durable
+
+    def take_shortest_sync_s(self) -> float:
+        """Return the time of the fastest sync since the last call; inf without one."""
+        shortest_s, self._shortest_sync_s = self._shortest_sync_s, inf
+        return shortest_s
+
+    def take_longest_sync_s(self) -> float:
+        """Return the time of the slowest sync since the last call, even if unfinished."""
+        longest_s, self._longest_sync_s = self._longest_sync_s, 0.0
+        if self.idle:
+            return longest_s
+        return max(longest_s, self._shell.clock.now() - self._waiting_since)
 
     def add(self, persist: Persist, *, is_sole_request: bool) -> None:
         """Append a batch.
@@ -97,6 +115,8 @@ class LogAppender:
         if self.idle:
             # The loop pauses for the log's thread only if the sync outlasts a turn.
             gil.begin_turn()
+            self._waiting_since = now
+            self._timed = persist.sequence
         self._appended = persist.sequence
         on_durable = partial(self._on_synced, persist.sequence)
         if not on_loop:
@@ -116,8 +136,18 @@ class LogAppender:
         if error is not None:
             self._error = error
         else:
+            self._time_sync(sequence)
             self._durable = sequence
         # Set the flag first: the loop reads it after it has reset ``_syncing_on_loop``.
         self.durable_changed = True
         if not self._syncing_on_loop:
             self._shell.wake()
+
+    def _time_sync(self, sequence: int) -> None:
+        now = self._shell.clock.now()
+        duration_s, self._waiting_since = now - self._waiting_since, now
+        if duration_s > self._longest_sync_s:
+            self._longest_sync_s = duration_s
+        # A later batch may share its sync with the one before it.
+        if sequence == self._timed and duration_s < self._shortest_sync_s:
+            self._shortest_sync_s = duration_s

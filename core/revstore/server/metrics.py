@@ -379,6 +379,11 @@ def _stalls(replica: Replica) -> Iterator[Metric]:
     yield gauge("revstore_storage_stalled", "1 while storage makes no progress.", parts)
     yield counter("revstore_storage_stalls_total", "Storage stalls.", stalls.count)
     yield counter(
+        "revstore_disk_held_back_seconds_total",
+        "Time that writes have waited for a disk that could not keep up.",
+        replica.flusher.pace.held_back_s,
+    )
+    yield counter(
         "revstore_lease_clock_stopped_seconds_total",
         "Time that did not count against leases.",
         clock.uncounted_s,

@@ -25,7 +25,7 @@ UNUSED = (
     *("revstore.library", "revstore.offline", "revstore.server.external"),
     *("revstore_net.tls", "revstore_net.x509", "revstore.server.migration_check"),
 )
-MODULES_MAX, KERNELS_MAX = 410, 15
+MODULES_MAX, KERNELS_MAX = 420, 15
 """Limits on revstore's own modules, each of which costs about a millisecond."""
 
 

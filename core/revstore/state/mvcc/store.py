@@ -27,6 +27,7 @@ from revstore.state.mvcc.changes_reader import Offloading, read_events
 from revstore.state.mvcc.checked import checked
 from revstore.state.mvcc.compaction import Compactor
 from revstore.state.mvcc.flush import FlushJob
+from revstore.state.mvcc.flush_limits import FlushLimits
 from revstore.state.mvcc.hashing import HashResult, hash_kv
 from revstore.state.mvcc.key_ranges import ALL_KEYS, KeyRanges
 from revstore.state.mvcc.layers import PAGE_ROWS, Layers
@@ -69,9 +70,7 @@ class Store:
         self.backend = checked(backend)
         """The backend with checksums. All rows must be read and written through it."""
         self._options = options = options or StoreOptions()
-        self._flush_bytes, self._bytes_max = options.byte_limits(
-            backend.capabilities.flush_bytes
-        )
+        self.flush_limits = FlushLimits(options, backend.capabilities.flush_bytes)
         self._durability = min(Durability.SYNC, backend.capabilities.durability_max)
         self._closed = False
         self.uses_range_tombstones = options.range_tombstones
@@ -497,9 +496,8 @@ class Store:
         return not self.half_applied and not self._layers.tombstones
 
     def _size_next_flush(self) -> None:
-        options = self._options
-        self._flush_events = options.flush_events or self.backend.batch_rows(CURRENT)
-        self._events_max = max(self._flush_events, options.overlay_events_max)
+        events = self._options.flush_events or self.backend.batch_rows(CURRENT)
+        self.flush_limits.set_events(events)
 
     def needs_flush(self, now: float, interval_share: float = 1.0) -> bool:
         """Return whether a flush is due; ``now`` is a monotonic time in seconds."""
@@ -510,25 +508,14 @@ class Store:
             self._dirty_since = now
         return (
             self._compactor.wants_flush()
-            or len(overlay.events) >= self._flush_events
-            or overlay.size + overlay.moved >= self._flush_bytes
+            or self.flush_limits.is_due(overlay)
             or now - self._dirty_since
             >= self._options.flush_interval_s * interval_share
         )
 
     def overloaded(self) -> bool:
-        """Return whether writes should wait, because too much data is unflushed.
-
-        Making them wait would not free the memory of a large deletion any sooner.
-        """
-        active, flushing = self._layers.active, self._layers.flushing
-        size, events_max = active.write_bytes(), self._events_max
-        if flushing is not None:
-            size += flushing.write_bytes()
-            # The flush of a large deletion takes long, so more writes arrive meanwhile.
-            events_max += len(flushing.without_prev)
-        is_full = len(active.events) - active.expanded >= events_max
-        return size >= self._bytes_max or (is_full and not self._layers.tombstones)
+        """Return whether writes should wait, because too much data is unflushed."""
+        return self.flush_limits.is_exceeded(self._layers)
 
     def begin_flush(self, sync: bool = False) -> FlushJob | None:
         """Freeze the overlay and return the job that flushes it.
