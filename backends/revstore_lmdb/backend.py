@@ -98,6 +98,8 @@ LARGE_BATCH_ROWS = 1000
 """Batches that change at least this many rows trigger ``_release_pages``."""
 FILE_QUOTAS_MAX = 1.5
 """File size, as a multiple of the quota, at which stalled read views are closed."""
+SMALL_FILE_BYTES = 16 << 20
+"""A smaller file keeps its readahead without a look at the memory."""
 CLOSED = "the lmdb backend is closed"
 STALLED = (
     "the read took so long that the database file outgrew its quota; read faster, or "
@@ -124,6 +126,7 @@ class LmdbBackend(Backend):
         self._poison_reason = ""
         self._quota_bytes = 0
         self._has_conversion_failed = False
+        self._whole_reads = 0
         self._copy_numbers = count(1)
         self._rewrite: Rewrite | None = None
         self._passes = Passes(directory, self.stats, self._begin_pass)
@@ -183,6 +186,35 @@ class LmdbBackend(Backend):
         if not IS_SUPPORTED or not self._names:
             return None
         return map_pages(env, directory / DATA_FILE, self._options.engine)
+
+    def _choose_readahead(self) -> type[LmdbSnapshot]:
+        """Fit the readahead to the file's size; return the class for read views."""
+        size = self.guard.size_bytes
+        if size < SMALL_FILE_BYTES or self._options.readahead is not None:
+            return LmdbSnapshot
+        with self.views.lock:
+            if (pages := self._pages) is None or self._closed_reason:
+                return LmdbSnapshot
+            if pages.readahead is None:
+                from revstore_lmdb.readahead import Readahead
+
+                path = self._directory / DATA_FILE
+                pages.readahead = Readahead(pages, path, self.views)
+            pages.readahead.choose(size, is_needed=self._whole_reads > 0)
+            return pages.readahead.view_type
+
+    @contextmanager
+    def _reading_whole_file(self) -> Iterator[None]:
+        """Allow readahead during a pass over the file that cannot request its pages."""
+        with self.views.lock:
+            self._whole_reads += 1
+        try:
+            self._choose_readahead()
+            yield
+        finally:
+            with self.views.lock:
+                self._whole_reads -= 1
+            self._choose_readahead()
 
     # -- writing ---------------------------------------------------------------------
 
@@ -249,6 +281,7 @@ class LmdbBackend(Backend):
             self.guard.check()
             self.views.collect()
             self._close_stalled_views(sizes)
+            self._choose_readahead()
             yield
             self.guard.remember()
             if durability >= Durability.SYNC:
@@ -379,7 +412,8 @@ class LmdbBackend(Backend):
         path = self._copy_path()
         path.mkdir()
         try:
-            self._env.copy(str(path), compact=True, txn=views[0].txn)
+            with self._reading_whole_file():
+                self._env.copy(str(path), compact=True, txn=views[0].txn)
         except BaseException:
             # Do not leave a partial copy on a full disk.
             shutil.rmtree(path, ignore_errors=True)
@@ -406,8 +440,9 @@ class LmdbBackend(Backend):
             self._check_usable()
             self._check_file()
             self.views.make_room(self._options.readers_max)
+            view_type = self._choose_readahead()
             try:
-                view = LmdbSnapshot(self, self._env.begin(), self._spaces, self._pages)
+                view = view_type(self, self._env.begin(), self._spaces, self._pages)
             except lmdb.Error as exc:
                 raise self.read_error(exc) from exc
             self.views.add(view)
@@ -440,6 +475,8 @@ class LmdbBackend(Backend):
 
     def stats(self) -> BackendStats:
         """See ``Backend.stats``."""
+        # A member that only serves reads opens no views, but is asked for its metrics.
+        self._choose_readahead()
         with self._short_read() as txn:
             info = self._env.info()
             pages = 2
@@ -484,7 +521,8 @@ class LmdbBackend(Backend):
         shutil.rmtree(draft, ignore_errors=True)
         try:
             draft.mkdir(parents=True)
-            self._env.copy(str(draft), compact=True)
+            with self._reading_whole_file():
+                self._env.copy(str(draft), compact=True)
             write_format(draft, self._options.engine)
             sync_path(draft / DATA_FILE)
             sync_path(draft)
@@ -515,8 +553,10 @@ class LmdbBackend(Backend):
         check_room_for_copy(self._directory, self.stats().size_in_use_bytes)
         try:
             with self.views.lock:
+                self._choose_readahead()
+                path = self._copy_path()
                 self._rewrite = Rewrite(
-                    self._env, self._spaces, self._copy_path(), self._open_copy
+                    self._env, self._spaces, self._pages, path, self._open_copy
                 )
             yield from self._rewrite.steps()
             self._switch_to(self._rewrite)
@@ -578,7 +618,7 @@ class LmdbBackend(Backend):
             self._check_usable()
             try:
                 self._env.sync(True)
-                with self._env.begin() as txn:
+                with self._reading_whole_file(), self._env.begin() as txn:
                     return find_problems(self._directory, txn, self._spaces)
             except (lmdb.Error, OSError) as exc:
                 raise StorageError(f"verification could not run: {exc}") from exc

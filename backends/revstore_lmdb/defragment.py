@@ -24,6 +24,9 @@ from revstore.interfaces.plugin_tools import CHUNK_ITEMS, pause_if_due
 from revstore_lmdb.directory import DATA_FILE
 from revstore_lmdb.long_keys import Keyspace
 from revstore_lmdb.old_layout import read_whole
+from revstore_lmdb.padding import database_names
+from revstore_lmdb.page_map import PageMap
+from revstore_lmdb.tree_check import read_tree
 from revstore_lmdb.writes import commit
 
 STEP_BYTES = 4 << 20
@@ -56,11 +59,17 @@ class Rewrite:
     """A copy in progress: built by ``steps``, and deleted unless detached."""
 
     def __init__(
-        self, env: lmdb.Environment, spaces: Spaces, path: Path, open_copy: Open
+        self,
+        env: lmdb.Environment,
+        spaces: Spaces,
+        pages: PageMap | None,
+        path: Path,
+        open_copy: Open,
     ) -> None:
         """Start copying the current contents of ``env``."""
         self._path = path
         self._spaces = spaces
+        self._pages = pages
         path.mkdir()
         self._batches = open(path / BATCHES_FILE, "w+b")  # noqa: SIM115 - see discard
         self._applied_bytes = 0
@@ -109,11 +118,12 @@ class Rewrite:
         """
         for name, space in self._spaces.items():
             target = self._copy_spaces[name]
+            rows_name, layers_name = database_names(space.padding, name)
             if space.padding == target.padding:
-                yield from self._copy_rows(space.rows, target.rows)
-                yield from self._copy_rows(space.layers, target.layers)
+                yield from self._copy_rows(rows_name, space.rows, target.rows)
+                yield from self._copy_rows(layers_name, space.layers, target.layers)
             else:
-                yield from self._convert(name)
+                yield from self._convert(name, rows_name)
         self._txn.abort()
         while not self._apply_recorded():
             yield
@@ -125,9 +135,9 @@ class Rewrite:
             raise self._failure
 
     def _copy_rows(
-        self, source: lmdb._Database, target: lmdb._Database
+        self, name: bytes, source: lmdb._Database, target: lmdb._Database
     ) -> Iterator[None]:
-        rows = self._txn.cursor(source).iternext(True, True)
+        rows = self._prefetched(name, self._txn.cursor(source).iternext(True, True))
         copied = 1
         while copied:
             with self._copy.begin(write=True) as txn, txn.cursor(target) as cursor:
@@ -139,8 +149,15 @@ class Rewrite:
             if txn.stat(target)["entries"] != self._txn.stat(source)["entries"]:
                 raise lmdb.CorruptedError("rows are missing or out of order")
 
-    def _convert(self, keyspace: str) -> Iterator[None]:
+    def _prefetched(self, name: bytes, rows: Iterator[Pair]) -> Iterator[Pair]:
+        """Pass on all rows of a database; without readahead, request their pages."""
+        if self._pages is not None and (prefetcher := self._pages.prefetcher()):
+            return prefetcher.along(read_tree(self._txn, name), rows)
+        return rows
+
+    def _convert(self, keyspace: str, rows_name: bytes) -> Iterator[None]:
         pairs = read_whole(self._txn, self._spaces[keyspace])
+        pairs = self._prefetched(rows_name, pairs)
         while puts := list(_step_rows(pairs)):
             batch = WriteBatch()
             batch.keyspace(keyspace).puts = puts

@@ -79,7 +79,7 @@ def open_environment(
                 max_dbs=2 * len(names),
                 max_readers=readers,
                 metasync=False,
-                readahead=options.readahead,
+                readahead=options.readahead is not False,
                 lib_version=ENGINES[options.engine],
             )
         except lmdb.Error as exc:

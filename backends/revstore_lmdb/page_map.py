@@ -52,6 +52,8 @@ from revstore_lmdb.pages import (
 
 if TYPE_CHECKING:
     from revstore_lmdb import walk_kernel
+    from revstore_lmdb.prefetch import Prefetcher
+    from revstore_lmdb.readahead import Readahead
 
 
 WALK: Kernel[walk_kernel.Code] = Kernel("revstore_lmdb", "walk")
@@ -99,6 +101,17 @@ class PageMap:
         """The same sizes, for the kernel."""
         self._pages = 0
         """The number of pages when the meta pages were last read."""
+        self.readahead: Readahead | None = None
+        """Set once the backend chooses this map's readahead; closed with the map."""
+
+    def address(self) -> int:
+        """Return the address of the map."""
+        return _address_of(self.data)
+
+    def prefetcher(self) -> Prefetcher | None:
+        """Return the file's prefetcher while its readahead is off by choice."""
+        readahead = self.readahead
+        return readahead.prefetcher if readahead and readahead.is_off else None
 
     def open_page(self, number: int, kind: int) -> tuple[int, list[int]]:
         """Return a page's origin and pointers, provided that they reach all its nodes."""
@@ -278,6 +291,8 @@ class PageMap:
 
     def close(self) -> None:
         """Release the buffer; methods then raise ValueError. Idempotent."""
+        if self.readahead is not None:
+            self.readahead.close()
         self._source = self.data
         self._words.release()
         self.data.release()

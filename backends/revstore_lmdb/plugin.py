@@ -37,9 +37,10 @@ class LmdbOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The LMDB version, which determines the file format. Versions cannot open each
     other's files.
     """
-    readahead: bool = True
-    """Also read a page's neighbors from disk. This warms the page cache sooner; turn it
-    off if the data is larger than memory.
+    readahead: bool | None = None
+    """Also read a page's neighbors from disk, which warms the page cache sooner. Unless
+    set, it is on while the file fits in memory; beyond that, reads fetch only the pages
+    that they need.
     """
 
 

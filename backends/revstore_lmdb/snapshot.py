@@ -46,8 +46,7 @@ from revstore_lmdb.padding import (
     unpad_rows,
 )
 from revstore_lmdb.page_map import WALK, PageMap
-from revstore_lmdb.pages import PageError, decode_tree
-from revstore_lmdb.tree_check import TreeCheck
+from revstore_lmdb.tree_check import TreeCheck, read_tree
 
 if TYPE_CHECKING:
     from revstore_lmdb import walk_kernel
@@ -325,7 +324,8 @@ class LmdbSnapshot(Snapshot):
                     if binding is not self._checks:
                         binding = self._checks  # ``bind`` replaces it.
                         rows = self._rows_from(keyspace, lo)
-                    block = list(islice(rows, wanted := min(size, remaining)))
+                    wanted = min(size, remaining)
+                    block = self._take(rows, wanted, keyspace, lo, hi, reverse=False)
                     if hi is not None and block and block[-1][0] >= hi:
                         block = block[: bisect_left(block, hi, key=_get_key)]
                     is_last = len(block) < wanted
@@ -357,7 +357,8 @@ class LmdbSnapshot(Snapshot):
                     if binding is not self._checks:
                         binding = self._checks  # ``bind`` replaces it.
                         rows = self._rows_below(keyspace, lo, hi)
-                    block = list(islice(rows, wanted := min(size, remaining)))
+                    wanted = min(size, remaining)
+                    block = self._take(rows, wanted, keyspace, lo, hi, reverse=True)
                     if block and block[-1][0] < lo:
                         block = [pair for pair in block if pair[0] >= lo]
                     is_last = len(block) < wanted
@@ -375,6 +376,18 @@ class LmdbSnapshot(Snapshot):
             yield unpad_rows(padding, block)
             if not hi:
                 return
+
+    def _take(
+        self,
+        rows: Iterator[Pair],
+        wanted: int,
+        keyspace: str,
+        lo: bytes,
+        hi: bytes | None,
+        reverse: bool,
+    ) -> list[Pair]:
+        """Read a scan's next block, which may run past the end of its range."""
+        return list(islice(rows, wanted))
 
     def _rows_from(self, keyspace: str, lo: bytes) -> Iterator[Pair]:
         txn, space = self.txn, self._space(keyspace)
@@ -440,12 +453,7 @@ class LmdbSnapshot(Snapshot):
             space = self._spaces[keyspace]
             rows_name, layers_name = database_names(space.padding, keyspace)
             name = rows_name if database is space.rows else layers_name
-            # LMDB 1.0 stores a name with its terminator.
-            record = self.txn.get(name) or self.txn.get(name + b"\0") or b""
-            try:
-                check = TreeCheck(self._mapped, decode_tree(record))
-            except PageError as exc:
-                raise lmdb.CorruptedError(str(exc)) from exc
+            check = TreeCheck(self._mapped, read_tree(self.txn, name))
             self._checks[database] = check
         return check
 

@@ -17,11 +17,11 @@ from itertools import islice
 from operator import lt
 from typing import TYPE_CHECKING
 
-from lmdb import CorruptedError
+from lmdb import CorruptedError, Transaction
 
 from revstore.interfaces.backend import Pair
 from revstore_lmdb.page_map import WALK, PageMap
-from revstore_lmdb.pages import BRANCH, DEPTH_MAX, LEAF, Tree
+from revstore_lmdb.pages import BRANCH, DEPTH_MAX, LEAF, PageError, Tree, decode_tree
 
 if TYPE_CHECKING:
     from revstore_lmdb import walk_kernel
@@ -33,6 +33,16 @@ READ_AHEAD_ROWS_MAX = 32
 Bounds = tuple[bytes, bytes | None]
 """A range of keys, without its end."""
 _UNBOUNDED: Bounds = (b"", None)
+
+
+def read_tree(txn: Transaction[bytes], name: bytes) -> Tree:
+    """Return the record of a named database. Raises: lmdb.Error."""
+    # LMDB 1.0 stores a name with its terminator.
+    record = txn.get(name) or txn.get(name + b"\0") or b""
+    try:
+        return decode_tree(record)
+    except PageError as exc:
+        raise CorruptedError(str(exc)) from exc
 
 
 class _Branch(dict[int, bytes]):
