@@ -25,8 +25,8 @@ if TYPE_CHECKING:
 
 LOG = get_logger(__name__)
 
-MEMORY_CHECK_S = 1.0
-"""The least time between two looks at the memory, whose limit can change."""
+MEMORY_CHECK_S = 10.0
+"""The least time between two looks at the memory, each of which takes a millisecond."""
 RESUME_SHARE = 0.8
 """Readahead resumes only below this share of the memory, so that it does not flap."""
 
