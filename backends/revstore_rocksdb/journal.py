@@ -18,7 +18,6 @@ Driver errors and OSError propagate.
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any
 
 import rocksdict
 
@@ -108,7 +107,7 @@ class Journal:
 
 
 def _write_options(*, disable_wal: bool) -> rocksdict.WriteOptions:
-    options: Any = rocksdict.WriteOptions()  # The stub takes a property for a method.
+    options = rocksdict.WriteOptions()
     options.no_slowdown = True
-    options.disable_wal = disable_wal
+    options.disable_wal = disable_wal  # type: ignore[method-assign, assignment] # a property
     return options
