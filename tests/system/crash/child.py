@@ -29,6 +29,7 @@ from revstore.library.calls import Call
 from revstore.library.methods import DELETE, TXN
 from revstore.replica.replica import Replica
 from revstore.requests import Tag
+from revstore_lmdb import free_pages
 from revstore_rocksdb import deleted_runs, ingest, journal
 from tests.system.crash.frames import (
     Begin,
@@ -70,6 +71,8 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     """Make RocksDB ingest small batches, too."""
     skips_log: bool = False
     """Make RocksDB skip its log for small batches, too."""
+    has_passes: bool = False
+    """Make LMDB write its file in passes, as on a slow disk."""
 
 
 class Countdown:
@@ -114,6 +117,11 @@ def run_plan(plan: Plan, pipe: FrameWriter) -> None:
         ingest.ROWS_MIN, deleted_runs.RUN_ROWS_MIN = 12, 2
     if plan.skips_log:
         journal.TABLE_SHARE_MIN = 1 / 16
+    if plan.has_passes:
+        free_pages.SLOW_ROWS_MIN = free_pages.SLOW_ROW_S = (
+            free_pages.STORE_BYTES_MIN
+        ) = 0
+        free_pages.PROBE_BYTES = 32 * 1024
     countdown = Countdown()
     countdown.start(plan.kill_in_open)
     store = revstore.open(

@@ -79,6 +79,7 @@ class Recording:
             known=1,
             ops=45,
             ingests=path == "ingests",
+            has_passes=path == "passes",
             skips_log=path == "skips_log",
             settings=SETTINGS,
             backend_options=BACKEND_OPTIONS[backend],
@@ -151,6 +152,7 @@ def _states(frames: list[Frame]) -> list[Summary]:
     ("backend", "path"),
     [
         ("lmdb", "plain"),
+        ("lmdb", "passes"),
         *(("rocksdb", path) for path in ("plain", "ingests", "skips_log")),
     ],
 )
