@@ -21,6 +21,7 @@ from revstore_lmdb import backend as backend_module
 from revstore_lmdb import prefetch, readahead
 from revstore_lmdb.page_map import WALK
 from tests.backends.lmdb_support import MIB, open_lmdb
+from tests.support.repository import REPOSITORY
 
 pytestmark = [
     pytest.mark.slow,
@@ -332,8 +333,9 @@ def pages_per_get(limit, path, keys):
     return reads.pages / len(keys)
 
 
-def test_a_real_cgroup_is_noticed(tmp_path):
-    """Nothing is patched here."""
+def test_a_real_cgroup_is_noticed(tmp_path, monkeypatch):
+    """Nothing of the backend is patched here."""
+    monkeypatch.syspath_prepend(REPOSITORY)  # The child imports this module.
     if cache_limit.is_simulated():
         pytest.skip("this user cannot create a cgroup")
     keys = [key for key, _ in Random(1).sample(fill(tmp_path, 1000, 24 * MIB), 500)]

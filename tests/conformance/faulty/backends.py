@@ -252,9 +252,7 @@ class GapBetweenLogs(RocksdbBackend):
     def __init__(self, directory: Path, keyspaces: Sequence[str]) -> None:
         options = RocksdbOptions(write_buffer_bytes=64 * 1024)
         super().__init__(directory, keyspaces, options)
-
-    def __setattr__(self, name: str, value: object) -> None:
-        super().__setattr__(name, True if name == "_is_synced" else value)
+        self._journal.before_write = lambda: None
 
 
 class InclusiveSnapshot(SqliteSnapshot):
