@@ -15,7 +15,7 @@ from revstore.common import gil, logs
 from revstore.common.histogram import DISK_BOUNDS_S, Histogram
 from revstore.common.steps import advance
 from revstore.errors import ApiError, StorageError
-from revstore.replica.flush_pace import FlushPace, FlushTimes
+from revstore.replica.flush_sizes import FlushSizes, FlushTimes
 from revstore.replica.log_appender import LogAppender
 from revstore.replica.scheduler import Task
 from revstore.replica.shared_state import ReplicaView
@@ -59,7 +59,7 @@ class Flusher:
         self.started = 0
         """The number of flushes so far."""
         self._flushed_puts = self._counted_puts = 0
-        self.pace = FlushPace()
+        self.sizes = FlushSizes()
         self._started_at = 0.0
         self._overloaded_at = inf
         """When writes began to wait for the running flush."""
@@ -89,12 +89,12 @@ class Flusher:
         elif requested or self._store.needs_flush(now, self._interval_share):
             self._start()
         elif not self._store.layers.active.dirty:
-            self.pace.on_idle(now)
+            self.sizes.on_idle(now)
             self._set_sizes()
 
     def _set_sizes(self) -> None:
         if self._replica.backend.capabilities.persistent:
-            self._store.flush_limits.scale(self.pace.due, self.pace.room)
+            self._store.flush_limits.scale(self.sizes.due, self.sizes.room)
 
     def _adapt_sizes(self, job: FlushJob) -> None:
         now = self._replica.clock.now()
@@ -106,7 +106,7 @@ class Flusher:
             longest_sync_s=self._log_appender.take_longest_sync_s(),
             overload_s=max(now - self._overloaded_at, 0.0),
         )
-        self.pace.on_flushed(times)
+        self.sizes.on_flushed(times)
         self._set_sizes()
 
     def _start(self) -> None:

@@ -381,7 +381,7 @@ def _stalls(replica: Replica) -> Iterator[Metric]:
     yield counter(
         "revstore_disk_held_back_seconds_total",
         "Time that writes have waited for a disk that could not keep up.",
-        replica.flusher.pace.held_back_s,
+        replica.flusher.sizes.held_back_s,
     )
     yield counter(
         "revstore_lease_clock_stopped_seconds_total",

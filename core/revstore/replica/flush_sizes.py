@@ -52,7 +52,7 @@ class FlushTimes(NamedTuple):
     """How long writes have waited for room in memory."""
 
 
-class FlushPace:
+class FlushSizes:
     """The sizes for the next flush."""
 
     def __init__(self) -> None:
