@@ -55,7 +55,7 @@ def restart_forgets_the_majority() -> Sequence[Patch]:
 @mutant("forcing", seeds=(6,))
 def silent_survivor_is_believed() -> Sequence[Patch]:
     """A member leaves a working majority after a rejection that nobody explains."""
-    return [(RecoveryCheck, "_doubt", lambda self, peer: None)]
+    return [(RecoveryCheck, "_check_rejection", lambda self, peer: None)]
 
 
 @mutant("forcing", seeds=(0,))

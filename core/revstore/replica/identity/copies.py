@@ -48,7 +48,7 @@ ADVICE = (
 )
 
 
-class Record(msgspec.Struct, frozen=True):
+class RecordedFlags(msgspec.Struct, frozen=True):
     """The flags that a directory's member last had as the original."""
 
     token: str
@@ -69,8 +69,8 @@ class CopyCheck:
         self._process = process
         settings = replica.settings
         token = settings.own_deployment().token
-        self._flags = Record(token, frozenset(settings.peer_urls))
-        recorded = repair.read_note(files, repair.DEPLOYMENT, Record)
+        self._flags = RecordedFlags(token, frozenset(settings.peer_urls))
+        recorded = repair.read_note(files, repair.DEPLOYMENT, RecordedFlags)
         self._recorded = recorded or self._flags
         self._is_settled = False
         self._ask_at = self._remind_at = -inf
@@ -174,7 +174,7 @@ class CopyCheck:
             replica.may_be_copy = False
             replica.update_membership()
 
-    def _record(self, record: Record) -> None:
+    def _record(self, record: RecordedFlags) -> None:
         self._recorded = record
         note = msgspec.json.encode(record, order="deterministic")
         repair.try_note(self._files, repair.DEPLOYMENT, note)

@@ -106,7 +106,7 @@ class RecoveryCheck:
         responded = {status.member_id for status in statuses}
         for peer in self._removal.hearsay:
             if peer in self._once_linked or peer not in responded:
-                self._doubt(peer)
+                self._check_rejection(peer)
         self.has_asked = True
 
     def _examine(
@@ -116,7 +116,7 @@ class RecoveryCheck:
         forcings = peer.standing.forcings if peer.standing else ()
         forcing = next((each for each in forcings if member_id in each.removed), None)
         if forcing is None or peer.standing is None:
-            self._trust(peer)
+            self._on_no_record(peer)
             return
         others = {member.id for member in peer.members} - forcing.removed
         self._set_other_side(peer.member_id, others)
@@ -130,18 +130,17 @@ class RecoveryCheck:
         else:
             self._give_way(peer.member_id, forcing)
 
-    def _trust(self, peer: PeerStatus) -> None:
+    def _on_no_record(self, peer: PeerStatus) -> None:
         """Handle a peer that has no record of forcing this member out."""
         replica = self._replica
-        if all(member.id != replica.member_id for member in peer.members):
-            if peer.member_id not in self._once_linked:
-                self._set_other_side(peer.member_id, set())
-            return
-        self._set_other_side(peer.member_id, set())
-        if peer.standing is not None:
+        is_listed = any(member.id == replica.member_id for member in peer.members)
+        # ``_check_rejection`` has decided on a former peer that no longer lists it.
+        if is_listed or peer.member_id not in self._once_linked:
+            self._set_other_side(peer.member_id, set())
+        if is_listed and peer.standing is not None:
             replica.leadership.inherit_majority(peer.standing.majority_s)
 
-    def _doubt(self, peer: int) -> None:
+    def _check_rejection(self, peer: int) -> None:
         """Disregard a rejection if a read, which would see a real removal, does not."""
         replica = self._replica
 
