@@ -7,6 +7,7 @@ a thread, so a hung one lives on until the process exits.
 from __future__ import annotations
 
 import asyncio
+import gc
 import linecache
 import sys
 import threading
@@ -73,7 +74,7 @@ def run_with_deadline(
     check: Callable[[], None], timeout_s: float
 ) -> BaseException | None:
     """Run a check, allowing ``timeout_s`` per plugin call; return any exception."""
-    unrelated_threads = set(sys._current_frames())
+    unrelated_threads = set(_stacks())
     thread = CallThread(check)
     previous, samples = _position(thread), 0.0
     while thread.is_alive():
@@ -84,17 +85,38 @@ def run_with_deadline(
             previous, samples = position, 0.0
         elif thread.is_alive() and samples > _SAMPLES:
             error = CallTimeoutError(_stack(thread), timeout_s)
-            for ident, frame in sys._current_frames().items():
+            for ident, stack in _stacks().items():
                 if ident not in unrelated_threads:
-                    error.add_note("".join(traceback.format_stack(frame)))
+                    error.add_note(_format(stack))
             return error
     return thread.exception()
 
 
+def _stacks() -> dict[int, list[FrameType]]:
+    """Return the frames of each thread, innermost first.
+
+    Python 3.11 can collect garbage in the middle of looking up a frame. A finalizer
+    then lets the other thread leave that frame, and the process crashes.
+    """
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        return {
+            ident: [frame for frame, _ in traceback.walk_stack(top)]
+            for ident, top in sys._current_frames().items()
+        }
+    finally:
+        if was_enabled:
+            gc.enable()
+
+
 def _stack(thread: threading.Thread) -> list[FrameType]:
-    """Return a thread's frames, innermost first."""
-    top = sys._current_frames().get(thread.ident or 0)
-    return [frame for frame, _ in traceback.walk_stack(top)] if top else []
+    return _stacks().get(thread.ident or 0, [])
+
+
+def _format(stack: list[FrameType]) -> str:
+    lines = ((frame, frame.f_lineno) for frame in reversed(stack))
+    return "".join(traceback.StackSummary.extract(lines).format())
 
 
 def _position(thread: threading.Thread) -> object:
