@@ -98,6 +98,8 @@ spec:
             - --initial-cluster-token=revstore-$(NAMESPACE)
             - --auto-compaction-retention=24h
             - --quota-backend-bytes=2GiB
+            # For new cloud volumes. Volumes with data also need --convert-backend.
+            # - --profile=network-disk
           ports:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}

@@ -180,7 +180,14 @@ class ServerConfig:
     profile: str = _plugins(
         "",
         "Defaults for a workload; explicit settings override them.",
-        choices=("", "read-heavy", "write-heavy", "kubernetes", "embedded"),
+        choices=(
+            "",
+            "read-heavy",
+            "write-heavy",
+            "network-disk",
+            "kubernetes",
+            "embedded",
+        ),
     )
 
     name: str = _member("default", "Name of this member, as in initial-cluster.")

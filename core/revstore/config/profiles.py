@@ -33,6 +33,10 @@ PROFILES: dict[str, Profile] = {
             ("backend", "rocksdb"): {"write_buffer_bytes": 128 * 1024**2},
         },
     ),
+    "network-disk": Profile(
+        "Writes on a volume with limited IOPS, as in most clouds.",
+        {"backend": "rocksdb"},
+    ),
     "kubernetes": Profile(
         "Backing store for a Kubernetes API server.",
         {

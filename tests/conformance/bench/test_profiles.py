@@ -25,7 +25,7 @@ def results():
     return {c.name: results for c, results in load([SWEEP]).comparisons()}
 
 
-@pytest.mark.parametrize("profile", PROFILES)
+@pytest.mark.parametrize("profile", EVIDENCE)
 def test_profile_uses_the_chosen_backend(results, profile):
     """It has a lead, or wins a tie by a cost; an open tie is no evidence."""
     workloads, sizes = EVIDENCE[profile]
