@@ -23,6 +23,9 @@ if TYPE_CHECKING:
 else:
     S = TypeVar("S")
 
+_REPORTS_MAX = 16
+_ADVICE = "give the codec a type that fits, or lossy=True to accept the change"
+
 
 class Codec(Protocol[T]):
     """Converts values to bytes and back."""
@@ -52,20 +55,22 @@ class _Typed(Generic[S]):
     """Supports built-in types, dataclasses, Structs, TypedDicts and Pydantic models.
 
     Values are validated when they are written and read, unless the type is omitted.
-    A value that would come back changed is refused, unless ``lossy`` is true.
+    A value that would come back changed is written with a DeprecationWarning;
+    ``lossy=False`` refuses it, and ``lossy=True`` accepts it silently.
     Type checkers cannot infer a union: write ``Json[int | str](int | str)``.
     """
 
     _format: Any
     _pydantic_format: type[PydanticJson]
+    _reported: frozenset[str] = frozenset()
 
     @overload
-    def __init__(self, *, lossy: bool = False) -> None: ...
+    def __init__(self, *, lossy: bool | None = None) -> None: ...
     @overload
-    def __init__(self, type: type[S], *, lossy: bool = False) -> None: ...
+    def __init__(self, type: type[S], *, lossy: bool | None = None) -> None: ...
     @overload
-    def __init__(self, type: object, *, lossy: bool = False) -> None: ...
-    def __init__(self, type: Any = Any, *, lossy: bool = False) -> None:
+    def __init__(self, type: object, *, lossy: bool | None = None) -> None: ...
+    def __init__(self, type: Any = Any, *, lossy: bool | None = None) -> None:
         self.value_type = type
         self._lossy = lossy
         self._has_model = has_model(type)
@@ -80,21 +85,40 @@ class _Typed(Generic[S]):
 
     def encode(self, value: S, /) -> bytes:
         data = self._encoder.encode(value)
-        # Fail now rather than store a value that readers cannot decode.
-        loaded = self._decoder.decode(data)
-        if not self._lossy and value != loaded:
-            self._check_unchanged(value, loaded)
+        # Release 0.4 wrote changed values, but no Pydantic models.
+        refuses = self._has_model if self._lossy is None else not self._lossy
+        try:
+            loaded = self._decoder.decode(data)
+        except Exception:
+            # Fail now rather than store a value that does not have the declared type.
+            if refuses or self.value_type is not Any:
+                raise
+            if not self._lossy:
+                self._warn("the value could not be read back")
+            return data
+        if not self._lossy:
+            self._check_unchanged(value, loaded, refuses=refuses)
         return data
 
-    def _check_unchanged(self, value: object, loaded: object) -> None:
+    def _check_unchanged(self, value: object, loaded: object, *, refuses: bool) -> None:
         # Released programs rely on msgspec's conversions; none relies on Pydantic's.
         trip = RoundTrip(converts=not self._has_model)
-        change = trip.difference(value, loaded)
-        advice = "give the codec a type that fits, or lossy=True to accept the change"
-        if change or (trip.lost_type and self._has_model):
-            raise CodecError(f"{change or trip.lost_type}; {advice}")
-        if trip.lost_type:
-            warn(f"a write in which {trip.lost_type}", advice)
+        try:
+            change = trip.difference(value, loaded)
+        except Exception as error:  # The value's own ``==`` may raise anything.
+            change = f"the value cannot be compared ({type(error).__name__})"
+        if refuses and (change or (trip.lost_type and self._has_model)):
+            raise CodecError(f"{change or trip.lost_type}; {_ADVICE}")
+        if change or trip.lost_type:
+            self._warn(change or trip.lost_type)
+
+    def _warn(self, change: str) -> None:
+        # Python shows and remembers each new text, and these name the value's keys.
+        if len(self._reported) < _REPORTS_MAX:
+            self._reported |= {change}
+        if change not in self._reported:
+            change = "the value would change"
+        warn(f"a write in which {change}", _ADVICE)
 
     def decode(self, data: bytes, /) -> S:
         value: S = self._decoder.decode(data)

@@ -1,12 +1,15 @@
-"""A codec returns what was stored, or refuses the write."""
+"""A codec returns what was stored, or else warns or refuses the write."""
 
 import math
 import pickle
+import warnings
 from dataclasses import dataclass
 from datetime import date, datetime
+from decimal import Decimal
 from typing import Any
 from zoneinfo import ZoneInfo
 
+import msgspec
 import pydantic
 import pytest
 from hypothesis import given
@@ -25,6 +28,11 @@ class Box:
 @dataclass
 class LabelledBox(Box):
     label: str
+
+
+@dataclass(frozen=True)
+class FrozenBox:
+    content: Any
 
 
 @dataclass(eq=False)
@@ -55,6 +63,13 @@ VALUES = st.recursive(
     KEYS | st.floats() | st.binary() | st.datetimes() | st.uuids(),
     lambda inner: st.lists(inner) | st.tuples(inner) | st.dictionaries(KEYS, inner),
     max_leaves=4,
+)
+UNUSUAL_VALUES = (
+    st.decimals()
+    | st.dates()
+    | st.sampled_from(
+        [{FrozenBox(1): 2}, Decimal("sNaN"), msgspec.Raw(b"\xc1"), 10**30]
+    )
 )
 TYPES = [Any, float | None, bytes, str, list[float], dict[int, Any], dict[str, Any]]
 formats = pytest.mark.parametrize("make", [Json, MsgPack])
@@ -90,10 +105,45 @@ def test_exactly_the_changed_values_are_refused(make, content):
         except CodecError:
             survives = False
         if survives:
-            assert normal(copy(make(declared), value)) == normal(value)
+            for codec in make(declared), make(declared, lossy=False):
+                assert normal(copy(codec, value)) == normal(value)
         else:
             with pytest.raises(CodecError):
-                copy(make(declared), value)
+                copy(make(declared, lossy=False), value)
+
+
+@pytest.mark.parametrize(
+    ("make", "encode"), [(Json, msgspec.json.encode), (MsgPack, msgspec.msgpack.encode)]
+)
+@given(value=VALUES | UNUSUAL_VALUES)
+def test_by_default_only_what_msgspec_rejects_is_refused(make, encode, value):
+    """Release 0.4 wrote all of these. There is a warning where ``lossy=False`` refuses."""
+    try:
+        expected = encode(value)
+    except (TypeError, OverflowError):
+        return
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("always")
+        assert make(lossy=True).encode(value) == expected
+        assert not caught
+        assert make().encode(value) == expected
+    if not caught:
+        assert make(lossy=False).encode(value) == expected
+
+
+def test_warnings_do_not_pile_up():
+    """Python shows and remembers each different text."""
+    codec = Json()
+    with pytest.warns(DeprecationWarning, match="lossy=True") as caught:
+        assert all(codec.encode({number: 0}) for number in range(200))
+    assert len(caught) == 200
+    assert len({str(warning.message) for warning in caught}) < 20
+
+
+def test_models_are_refused_by_default():
+    """No release has written one that would change."""
+    with pytest.raises(CodecError, match="would come back"):
+        copy(Json(Model), Model(content=ADA.born))
 
 
 @pytest.mark.parametrize(
@@ -114,7 +164,7 @@ def test_exactly_the_changed_values_are_refused(make, content):
 def test_refusals_name_the_place(declared, value, message):
     """They also name the way out."""
     with pytest.raises(CodecError, match=f"{message}.*lossy=True"):
-        copy(Json(declared), value)
+        copy(Json(declared, lossy=False), value)
 
 
 @formats
