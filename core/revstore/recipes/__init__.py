@@ -8,23 +8,28 @@ from __future__ import annotations
 from revstore.recipes.aio import (
     AsyncCounter,
     AsyncElection,
+    AsyncHeldLock,
     AsyncJob,
     AsyncLock,
     AsyncQueue,
 )
 from revstore.recipes.attempts import DeadJob
-from revstore.recipes.sync import Counter, Election, Job, Lock, Queue
+from revstore.recipes.lock_lost import LockLostError
+from revstore.recipes.sync import Counter, Election, HeldLock, Job, Lock, Queue
 
 __all__ = [
     "AsyncCounter",
     "AsyncElection",
+    "AsyncHeldLock",
     "AsyncJob",
     "AsyncLock",
     "AsyncQueue",
     "Counter",
     "DeadJob",
     "Election",
+    "HeldLock",
     "Job",
     "Lock",
+    "LockLostError",
     "Queue",
 ]

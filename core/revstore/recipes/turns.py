@@ -1,84 +1,64 @@
-"""Tracks the threads or tasks that share one lock object.
+"""Decides which acquisition a call on a shared lock object refers to.
 
-Each has its own lease and key, so the store alone decides their order. Changes here are
-single list operations: a mutex would not survive a fork or a signal handler.
+Each acquisition has its own lease and key, so the store alone decides their order.
+Changes here are single operations on collections: a mutex would not survive a fork or
+a signal handler. docs/locks.md states the rules for users.
 """
 
 from __future__ import annotations
 
 import asyncio
-import sys
-import threading
-from collections.abc import Mapping
+from contextlib import suppress
+from contextvars import ContextVar
 from dataclasses import dataclass, field
-from types import FrameType
 from typing import Any, Generic, TypeVar
-from weakref import WeakSet
+from weakref import WeakKeyDictionary, WeakSet, ref
 
 from revstore.common.fork import guard_forks
 from revstore.errors import UsageError
-from revstore.library.txn import Compare
+from revstore.recipes import pool_calls
 
-L = TypeVar("L")
+H = TypeVar("H")
 
-_dedicated_threads: WeakSet[threading.Thread] = WeakSet()
-"""Remembered, because a program may drop an executor whose thread still works."""
-
-
-def calling_task() -> object:
-    """Return the running task; outside of one, the thread."""
-    try:
-        return asyncio.current_task() or calling_thread()
-    except RuntimeError:
-        return calling_thread()
-
-
-def calling_thread() -> object:
-    """Return the running greenlet or thread, or the call that a thread pool runs."""
-    greenlet = sys.modules.get("greenlet")
-    if greenlet is not None and greenlet.getcurrent().parent is not None:
-        return greenlet.getcurrent()
-    return _pool_call() or threading.current_thread()
-
-
-def _pool_call() -> object | None:
-    """A pool runs a call on any thread, so the thread says nothing about the caller.
-
-    No pool publishes its current call, so this reads it from the worker's frame.
-    """
-    frame: FrameType | None = sys._getframe(1)
-    while frame is not None:
-        function = frame.f_globals.get("__name__"), frame.f_code.co_qualname
-        if function == ("anyio._backends._asyncio", "WorkerThread.run"):
-            return frame.f_locals.get("future")
-        if function == ("concurrent.futures.thread", "_worker"):
-            return _executor_call(frame.f_locals)
-        frame = frame.f_back
-    return None
-
-
-def _executor_call(worker: Mapping[str, Any]) -> object | None:
-    """An executor with one thread counts as that thread, which cannot wait for itself."""
-    executor = worker.get("executor_reference", lambda: None)()
-    if getattr(executor, "_max_workers", 0) == 1:
-        _dedicated_threads.add(threading.current_thread())
-    is_dedicated = threading.current_thread() in _dedicated_threads
-    return None if is_dedicated else worker.get("work_item")
+PRINCIPALS_MAX = 32
 
 
 @dataclass(eq=False)
-class Turn(Generic[L]):
+class Turn(Generic[H]):
     """One caller's wait for the lock, and then its time as the holder."""
 
     caller: object
-    lease: L | None = None
-    holds: Compare | None = None
+    contender: H
+    in_block: bool
+    """False after a bare ``acquire``, whose caller may be a call in a thread pool."""
+    principal: object = None
+    """The caller of the block that this turn is, or that its caller descends from."""
+    is_held: bool = False
     fence: int = 0
+    task: asyncio.Task[Any] | None = None
+    """The task for which a thread pool has acquired the lock, if that is known."""
     rivals: WeakSet[Any] = field(default_factory=WeakSet)
     """Callers whose own turns ended during this one. They cannot mean this one."""
 
 
-class Turns(Generic[L]):
+@dataclass(eq=False)
+class Block(Generic[H]):
+    """A ``with lock`` statement, from before it acquires the lock."""
+
+    caller: object
+    turn: Turn[H] | None = None
+    """The latest one, since a block may release the lock and acquire it again."""
+    is_entered: bool = False
+
+
+_principals: ContextVar[tuple[tuple[ref[Turns[Any]], object], ...]] = ContextVar(
+    "revstore.principals", default=()
+)
+"""For each lock, the caller of the latest block. The tasks that it starts inherit this,
+and so work for it alone, also after the block has ended."""
+
+
+class Turns(Generic[H]):
     """The turns of this process; a forked or unpickled copy starts with none."""
 
     def __init__(self) -> None:
@@ -87,34 +67,44 @@ class Turns(Generic[L]):
 
     def after_fork_in_child(self) -> None:
         """See ``Forkable``."""
-        self._active: list[Turn[L]] = []
-        self._blocks: list[Turn[L]] = []
-        self.last_fence = 0
+        self._active: list[Turn[H]] = []
+        self._blocks: list[Block[H]] = []
+        self._block_callers: set[ref[Any]] = set()
+        self._fences: WeakKeyDictionary[Any, int] = WeakKeyDictionary()
+        self._bare_callers: WeakSet[Any] = WeakSet()
+        self._last_fence = 0
 
     def __reduce__(self) -> tuple[Any, ...]:
         return Turns, ()
 
-    def __contains__(self, turn: Turn[L]) -> bool:
-        return turn in self._active
-
-    def begin(self, turn: Turn[L]) -> None:
+    def begin(self, caller: object, contender: H) -> Turn[H]:
         """Raises UsageError if the caller would wait for itself."""
-        if _find_own(self._active, turn.caller) is not None:
+        if self.own(caller) is not None:
             raise UsageError(
                 "this thread or task is already holding or waiting for the lock, which "
                 "is not reentrant; release it first"
             )
+        if (block := self._own_block(caller)) is not None:
+            turn = block.turn = Turn(caller, contender, in_block=True)
+            self._note_block_caller(caller)
+        else:
+            turn = Turn(pool_calls.narrow(caller) or caller, contender, in_block=False)
+            self._bare_callers.add(turn.caller)
+        turn.principal = self._principal()
         self._active.append(turn)
+        return turn
 
-    def find(self, caller: object) -> Turn[L] | None:
-        """Return the caller's own turn, or else the one on whose behalf it acts."""
-        others = (turn for turn in tuple(self._active) if caller not in turn.rivals)
-        # Prefer the oldest holder: if there are two, its ``holds`` is safely false.
-        return _find_own(self._active, caller) or min(
-            others, key=lambda turn: (turn.holds is None, turn.fence), default=None
-        )
+    def hold(self, turn: Turn[H], fence: int) -> None:
+        """Record that the turn has got the lock."""
+        turn.fence = self._last_fence = fence
+        turn.is_held = True
+        if turn.in_block:
+            self._fences[turn.caller] = fence
+        else:
+            turn.task = pool_calls.awaiting_task(turn.caller)
+            self._narrow_block_callers()
 
-    def maybe_end(self, turn: Turn[L]) -> bool:
+    def maybe_end(self, turn: Turn[H]) -> bool:
         """Return False if the turn has ended already, or is the parent process's."""
         try:
             self._active.remove(turn)
@@ -127,19 +117,111 @@ class Turns(Generic[L]):
         for turn in tuple(self._active):
             turn.rivals.add(caller)
 
-    def enter_block(self, caller: object) -> None:
+    def own(self, caller: object) -> Turn[H] | None:
+        """Return the turn that the caller has begun."""
+        for turn in self._active[::-1]:
+            if turn.caller is caller:
+                return turn
+            if not turn.in_block and turn.caller is pool_calls.narrow(caller):
+                return turn
+        return None
+
+    def find(self, caller: object) -> Turn[H] | None:
+        """Return the caller's own turn, or else the one on whose behalf it acts."""
+        if (turn := self.own(caller)) is not None:
+            return turn
+        if ref(caller) in self._block_callers:
+            return None
+        others = (turn for turn in tuple(self._active) if self._may_act(caller, turn))
+        # Prefer the oldest holder: if there are two, its ``holds`` is safely false.
+        return min(
+            others, key=lambda turn: (not turn.is_held, turn.fence), default=None
+        )
+
+    def _may_act(self, caller: object, turn: Turn[H]) -> bool:
+        if self._principal() not in (None, caller, turn.principal):
+            return False
+        if self._bare_callers:
+            caller = pool_calls.narrow(caller) or caller
+        if ref(caller) in self._block_callers or caller in turn.rivals:
+            return False
+        # A block lends its turn only to helpers, not to others that have contended.
+        return not (turn.in_block and caller in self._bare_callers)
+
+    def _principal(self) -> object:
+        own = (caller for turns, caller in _principals.get() if turns() is self)
+        return next(own, None)
+
+    def fence(self, caller: object) -> int:
+        """After its block, a caller keeps its own token rather than get a later one."""
         if (turn := self.find(caller)) is not None:
-            self._blocks.append(turn)
+            return turn.fence
+        if ref(caller) in self._block_callers or self._is_held():
+            return self._fences.get(caller, 0)
+        return self._last_fence
 
-    def leave_block(self, caller: object) -> Turn[L] | None:
+    def set_fence(self, caller: object, fence: int) -> None:
+        self._last_fence = self._fences[caller] = fence
+        if (turn := self.find(caller)) is not None:
+            turn.fence = fence
+
+    def _is_held(self) -> bool:
+        return any(turn.is_held for turn in tuple(self._active))
+
+    def is_behind_a_pool(self, waiter: Turn[H]) -> bool:
+        """Return whether a thread pool's call has another turn."""
+        others = (turn for turn in tuple(self._active) if turn is not waiter)
+        return any(pool_calls.is_call(turn.caller) for turn in others)
+
+    def unattended_holder(self, waiter: Turn[H]) -> Turn[H] | None:
+        """Return a turn that the code behind ``waiter`` itself may have to release.
+
+        That is one that a thread pool's call has left behind, unless another task is
+        known to be responsible for it.
+        """
+        for turn in tuple(self._active):
+            if turn.is_held and pool_calls.is_call(turn.caller) and turn.caller.done():
+                if turn.task is None or turn.task.done():
+                    return turn
+                if turn.task is pool_calls.awaiting_task(waiter.caller):
+                    return turn
+        return None
+
+    def open_block(self, caller: object) -> Block[H]:
+        block: Block[H] = Block(caller)
+        self._blocks.append(block)
+        others = [pair for pair in _principals.get() if pair[0]() not in (None, self)]
+        _principals.set(((ref(self), caller), *others[:PRINCIPALS_MAX]))
+        return block
+
+    def leave_block(self, caller: object) -> Turn[H] | None:
         """Return the turn to end. Frameworks may leave a block on another thread."""
-        block = _find_own(self._blocks, caller) or next(iter(self._blocks), None)
+        entered = (block for block in tuple(self._blocks) if block.is_entered)
+        block = self._own_block(caller) or next(entered, None)
         if block is None:
-            return self.find(caller)
-        self._blocks.remove(block)
-        # The block may have released the lock, and perhaps acquired it again.
-        return block if block in self else self.find(caller)
+            return self.own(caller)
+        self.close_block(block)
+        # A subclass's ``acquire`` may have run in another task.
+        return block.turn or self.find(caller)
 
+    def close_block(self, block: Block[H]) -> None:
+        with suppress(ValueError):  # It is the parent process's.
+            self._blocks.remove(block)
 
-def _find_own(turns: list[Turn[L]], caller: object) -> Turn[L] | None:
-    return next((turn for turn in turns[::-1] if turn.caller is caller), None)
+    def _own_block(self, caller: object) -> Block[H] | None:
+        own = (block for block in self._blocks[::-1] if block.caller is caller)
+        return next(own, None)
+
+    def _note_block_caller(self, caller: object) -> None:
+        # Unlike a WeakSet, a set can be copied while other threads add to it.
+        self._block_callers.add(ref(caller, self._block_callers.discard))
+
+    def _narrow_block_callers(self) -> None:
+        """Let a pool's later calls take over the lock, whichever thread runs them."""
+        for reference in self._block_callers.copy():
+            caller = reference()
+            call = pool_calls.narrow(caller)
+            if call is not caller:
+                if call is not None:
+                    self._note_block_caller(call)
+                self._block_callers.discard(reference)

@@ -14,7 +14,10 @@ from revstore.library.ttl_leases import DEADLINE_IDS, SERVER_IDS
 from revstore.recipes import AsyncLock, Lock, Queue
 from tests.core.library.stores import make_recipe
 
+hands_over = pytest.mark.filterwarnings("ignore:.*another thread or task acquired")
 
+
+@hands_over
 async def test_data_under_the_name(store):
     """Data neither holds nor leads; a key that may be a contender is reported."""
     await store.put("report/0", "")
@@ -96,7 +99,7 @@ def test_a_thread_that_lost_the_lock_leaves_its_successor_alone(revstore_store):
         assert store.count() == 1
         other.submit(lock.release).result()
         assert other.submit(lock.acquire).result()
-    lock.release()  # On behalf of the other thread.
+        other.submit(lock.release).result()
     assert store.count() == 0
 
 
@@ -108,6 +111,7 @@ def test_a_holder_may_have_any_lease_id(revstore_store, lease_id):
     assert not Lock(revstore_store, "job").acquire(0)
 
 
+@hands_over
 @pytest.mark.parametrize("in_pool", [asyncio.to_thread, anyio.to_thread.run_sync])
 async def test_any_pool_thread_acquires_and_releases(revstore_store, in_pool):
     """A thread that has served one user of the lock then serves another."""

@@ -22,6 +22,9 @@ from tests.core.library.stores import as_async, make_recipe
 
 WAIT_S = 20.0
 
+# Here one task or thread acquires a lock, and the test goes on with it.
+hands_over = pytest.mark.filterwarnings("ignore:.*another thread or task acquired")
+
 
 async def test_counters(store: AsyncStore) -> None:
     """Concurrent increments are not lost."""
@@ -31,6 +34,7 @@ async def test_counters(store: AsyncStore) -> None:
     assert await counter.add(-3) == await counter.get() == 7
 
 
+@hands_over
 async def test_locks(store: AsyncStore) -> None:
     """A lock is exclusive, fencing tokens increase, and former holders cannot write."""
     first, second = (make_recipe("Lock", store, "lock") for _ in range(2))
@@ -60,6 +64,7 @@ def check_not_held(lock: Any) -> None:
     assert lock.lost
 
 
+@hands_over
 async def test_elections(store: AsyncStore) -> None:
     """All candidates see the leader, and the next in line takes over from it."""
     first, second = (make_recipe("Election", store, "head") for _ in range(2))

@@ -14,6 +14,7 @@ from revstore.errors import (
     UsageError,
 )
 from revstore.library import calls
+from revstore.library.arguments import time_left
 from revstore.library.sync.lease import Lease
 from revstore.library.sync.store import BaseStore, Store
 from revstore.library.ttl_leases import CLAIM_IDS
@@ -67,6 +68,19 @@ def write_once(
                 if result.succeeded:
                     return result
         raise
+
+
+def wait_deleted(
+    store: Store, key: bytes, revision: int, deadline: float | None
+) -> bool:
+    """Return True once a key that existed at ``revision`` may have been deleted."""
+    watcher = store.watch(key, start_revision=revision + 1, puts=False)
+    try:
+        with watcher:
+            return watcher.next_event(time_left(deadline)) is not None
+    except WatchCanceled as canceled:
+        raise_unless_compacted(canceled)
+        return True
 
 
 def raise_unless_compacted(canceled: WatchCanceled) -> None:

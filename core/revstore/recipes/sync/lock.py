@@ -3,28 +3,25 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
-from typing import Any, Self
+from typing import Any, Self, overload
 
-from revstore import errors
-from revstore.errors import (
-    OutcomeUnknown,
-    Unavailable,
-    UsageError,
-)
-from revstore.library.arguments import deadline_after, time_left, to_number
-from revstore.library.sync.lease import Lease
+from revstore.deprecated.warn import warn
+from revstore.errors import UsageError
+from revstore.library.arguments import deadline_after, to_number
 from revstore.library.sync.store import BaseStore
-from revstore.library.ttl_leases import is_ttl_lease
-from revstore.library.txn import Compare, Put
-from revstore.library.values import KeyValue, WatchCanceled
-from revstore.recipes.sync.access import (
-    claim_lease,
-    plain_store,
-    raise_unless_compacted,
-    write_once,
-)
-from revstore.recipes.turns import Turn, Turns, calling_thread
+from revstore.library.txn import Compare
+from revstore.library.values import KeyValue
+from revstore.recipes.callers import calling_thread
+from revstore.recipes.lock_lost import log_loss
+from revstore.recipes.sync.access import plain_store
+from revstore.recipes.sync.contender import Contender, is_contender
+from revstore.recipes.sync.held_lock import HeldLock
+from revstore.recipes.turns import Turn, Turns
+
+UNATTENDED_CHECK_S = 1.0
+UNATTENDED_CHECKS_MAX = 3
+"""A caller that may be waiting for itself gives up after this many checks."""
+USE_A_HANDLE = "get a handle from the lock's take(), and pass that on"
 
 
 class Lock:
@@ -34,9 +31,11 @@ class Lock:
     a key under the lock's name, and the oldest key holds the lock.
 
     Threads or tasks that share this object take turns. It is not reentrant.
+    To pass a held lock to another thread or task, use ``take``.
 
     A paused holder may resume after its lease has expired, so guard writes with the
-    ``holds`` condition, or pass ``fence`` to the system you are writing to.
+    ``holds`` condition, or pass ``fence`` to the system you are writing to. Leaving a
+    block whose lock was lost logs a warning.
     """
 
     def __init__(
@@ -45,157 +44,146 @@ class Lock:
         self._store = plain_store(self, store)
         self._prefix = f"{name}/"
         self._ttl_s = to_number(ttl_s, "ttl_s", 1)
-        self._turns: Turns[Lease] = Turns()
+        self._turns: Turns[Contender] = Turns()
+
+    @overload
+    def take(self, timeout_s: None = None) -> HeldLock: ...
+    @overload
+    def take(self, timeout_s: float) -> HeldLock | None: ...
+    def take(self, timeout_s: float | None = None) -> HeldLock | None:
+        """Wait for the lock, and return a handle for it; return None on timeout.
+
+        Only the handle knows of this acquisition, so a caller that takes the lock
+        twice waits for itself.
+
+        Raises:
+            UsageError: a leased key of unknown purpose is in the way.
+            Unavailable: the lease expired while waiting.
+        """
+        return self._take("", deadline_after(timeout_s))
+
+    def _take(self, value: str | bytes, deadline: float | None) -> HeldLock | None:
+        contender = Contender(self._store, self._prefix, self._ttl_s)
+        held = None
+        try:
+            contender.join(value)
+            if contender.wait(deadline):
+                held = HeldLock(contender)
+            return held
+        finally:
+            if held is None:
+                contender.leave()
 
     def acquire(self, timeout_s: float | None = None) -> bool:
         """Wait for the lock; return False on timeout.
 
         Raises:
-            UsageError: this thread or task holds the lock already, or a leased key of
-                unknown purpose is in the way.
+            UsageError: this thread or task holds the lock already, or may hold it
+                through a thread pool; or a leased key of unknown purpose is in the way.
             Unavailable: the lease expired while waiting.
         """
         return self._acquire("", deadline_after(timeout_s))
 
     def _acquire(self, value: str | bytes, deadline: float | None) -> bool:
-        turn: Turn[Lease] = Turn(calling_thread())
+        contender = Contender(self._store, self._prefix, self._ttl_s)
+        turn = self._turns.begin(calling_thread(), contender)
         try:
-            self._turns.begin(turn)
-            turn.lease = claim_lease(self._store, self._ttl_s)
-            self._check_waiting(turn)
-            turn.lease.keep()
-            key = f"{self._prefix}{turn.lease.id:x}"
-            fence = self._enqueue(Put(key, value, turn.lease))
-            holds = Compare.create(key, "=", fence)
-            if not self._wait_until_first(holds, fence, deadline):
+            contender.join(value)
+            if deadline is None:
+                self._wait_without_timeout(turn)
+            elif not contender.wait(deadline):
                 return False
-            self._check_waiting(turn)
-            turn.fence = self._turns.last_fence = fence
-            turn.holds = holds
+            self._turns.hold(turn, contender.fence)
             return True
         finally:
-            if turn.holds is None:
+            if not turn.is_held:
                 self._end(turn)
+                # A ``release`` may have ended the turn before it had a lease.
+                contender.leave()
 
-    def _check_waiting(self, turn: Turn[Lease]) -> None:
-        if turn not in self._turns:
-            raise Unavailable("the lock was released while this call waited for it")
-
-    def _enqueue(self, put: Put[bytes | str]) -> int:
-        """Create our key and return its revision."""
-        absent = Compare.create(put.key, "=", 0)
-        try:
-            return (write_once(self._store, [absent], [put])).revision
-        except OutcomeUnknown:
-            if (pair := self._store.get(put.key)) is None:
-                raise
-            return pair.create_revision
-
-    def _wait_until_first(
-        self, holds: Compare, fence: int, deadline: float | None
-    ) -> bool:
+    def _wait_without_timeout(self, turn: Turn[Contender]) -> None:
+        suspect, checks = None, 0
         while True:
-            check = self._store.txn([holds])
-            if not check.succeeded:
-                raise Unavailable("the lease expired while waiting for the lock")
-            try:
-                ahead = self._predecessor(fence, check.revision)
-            except errors.CompactedError:
-                continue
-            if ahead is None:
-                return True
-            if not _is_contender(ahead):
-                self._wait_for_unknown(ahead, check.revision, deadline)
-            elif not self._wait_deleted(ahead, check.revision, deadline):
-                return False
-
-    def _predecessor(self, fence: int, revision: int) -> KeyValue | None:
-        """Return the one key to wait for, so that a release wakes only one waiter."""
-        # Not ``keys_only``, with which a server may omit the leases.
-        pairs = self._store.range(prefix=self._prefix, revision=revision)
-        older = [
-            pair
-            for pair in pairs
-            if pair.create_revision < fence and not _is_data(pair)
-        ]
-        # Contenders come first, because a holder may yet remove the other keys.
-        older.sort(key=lambda pair: (_is_contender(pair), pair.create_revision))
-        return older[-1] if older else None
-
-    def _wait_for_unknown(
-        self, pair: KeyValue, revision: int, deadline: float | None
-    ) -> None:
-        """Wait a while for a key that may be data, or another library's contender."""
-        left_s = time_left(deadline)
-        wait_s = self._ttl_s if left_s is None else min(left_s, self._ttl_s)
-        if not self._wait_deleted(pair, revision, deadline_after(wait_s)):
-            raise UsageError(
-                f"the key {pair.key!r} blocks this lock: it has a lease, so it may be "
-                f"another client's claim; keep leased data outside {self._prefix!r}"
-            )
-
-    def _wait_deleted(
-        self, pair: KeyValue, revision: int, deadline: float | None
-    ) -> bool:
-        """Return True once a key that existed at ``revision`` may have been deleted."""
-        watcher = self._store.watch(pair.key, start_revision=revision + 1, puts=False)
-        try:
-            with watcher:
-                return watcher.next_event(time_left(deadline)) is not None
-        except WatchCanceled as canceled:
-            raise_unless_compacted(canceled)
-            return True
+            pause_s = UNATTENDED_CHECK_S if self._turns.is_behind_a_pool(turn) else None
+            if turn.contender.wait(None, pause_s):
+                return
+            holder = self._turns.unattended_holder(turn)
+            checks = checks + 1 if holder is suspect else 1
+            suspect = holder
+            if holder is not None and checks >= UNATTENDED_CHECKS_MAX:
+                raise UsageError(
+                    "this object is already holding the lock, for a call in a thread "
+                    "pool that has returned; release it first, or wait for it with "
+                    "timeout_s or take()"
+                )
 
     @property
     def holds(self) -> Compare:
         """A condition that is true while the lock is held. Raises: UsageError."""
-        turn = self._turns.find(calling_thread())
-        if turn is None or turn.holds is None:
+        caller = calling_thread()
+        turn = self._turns.find(caller)
+        if turn is None or not turn.is_held:
             raise UsageError("the caller does not hold the lock; acquire it first")
-        return turn.holds
+        if not turn.in_block and turn is not self._turns.own(caller):
+            warn("using a lock that another thread or task acquired", USE_A_HANDLE)
+        return turn.contender.holds
 
     @property
     def fence(self) -> int:
         """The fencing token: a revision that increases with each new holder."""
-        turn = self._turns.find(calling_thread())
-        return self._turns.last_fence if turn is None else turn.fence
+        return self._turns.fence(calling_thread())
 
     @fence.setter
     def fence(self, value: int) -> None:
         # Up to release 0.4 it was a plain attribute, which programs may assign.
-        self._turns.last_fence = value
-        if (turn := self._turns.find(calling_thread())) is not None:
-            turn.fence = value
+        self._turns.set_fence(calling_thread(), value)
 
     @property
     def lost(self) -> bool:
         """True if the caller is known not to hold the lock."""
         turn = self._turns.find(calling_thread())
-        if turn is None or turn.holds is None or turn.lease is None:
-            return True
-        return turn.lease.lost
+        return turn is None or not turn.is_held or turn.contender.lost
 
     def release(self) -> None:
-        """Release the lock, which another thread or task may have acquired. Idempotent."""
-        self._end(self._turns.find(calling_thread()))
+        """Release the lock. Idempotent.
 
-    def _end(self, turn: Turn[Lease] | None) -> None:
-        if turn is None or not self._turns.maybe_end(turn):
+        Releasing it for another thread or task is deprecated; use ``take``.
+        """
+        caller = calling_thread()
+        turn = self._turns.find(caller)
+        if turn is None:
+            return
+        is_own = turn is self._turns.own(caller)
+        self._end(turn)
+        # Last, so that a warning that is turned into an error leaves no lock behind.
+        if not is_own:
+            warn("releasing a lock that another thread or task acquired", USE_A_HANDLE)
+
+    def _end(self, turn: Turn[Contender]) -> None:
+        if not self._turns.maybe_end(turn):
             return
         try:
-            if turn.lease is not None:
-                with suppress(errors.LeaseNotFoundError):
-                    turn.lease.revoke()
+            if turn.in_block and turn.is_held and turn.contender.was_lost():
+                log_loss(self._prefix)
         finally:
-            self._turns.note_rival(turn.caller)
+            try:
+                turn.contender.leave()
+            finally:
+                self._turns.note_rival(turn.caller)
 
     def __enter__(self) -> Self:
-        self.acquire()
-        self._turns.enter_block(calling_thread())
+        block = self._turns.open_block(calling_thread())
+        try:
+            self.acquire()
+            block.is_entered = True
+        finally:
+            if not block.is_entered:
+                self._turns.close_block(block)
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._end(self._turns.leave_block(calling_thread()))
+        if (turn := self._turns.leave_block(calling_thread())) is not None:
+            self._end(turn)
 
 
 class Election(Lock):
@@ -205,19 +193,18 @@ class Election(Lock):
         """Wait to become the leader; return False on timeout."""
         return self._acquire(value, deadline_after(timeout_s))
 
+    @overload
+    def lead(self, value: str | bytes, timeout_s: None = None) -> HeldLock: ...
+    @overload
+    def lead(self, value: str | bytes, timeout_s: float) -> HeldLock | None: ...
+    def lead(
+        self, value: str | bytes, timeout_s: float | None = None
+    ) -> HeldLock | None:
+        """Like ``campaign``, but return a handle as ``take`` does; None on timeout."""
+        return self._take(value, deadline_after(timeout_s))
+
     def leader(self) -> KeyValue | None:
         """Return the leader's pair; its ``create_revision`` is the fencing token."""
         rows = self._store.range(prefix=self._prefix)
-        candidates = [pair for pair in rows if _is_contender(pair)]
+        candidates = [pair for pair in rows if is_contender(pair)]
         return min(candidates, key=lambda pair: pair.create_revision, default=None)
-
-
-def _is_contender(pair: KeyValue) -> bool:
-    """etcd's clients name a key after its lease, most of them in hexadecimal."""
-    name = pair.key.rpartition(b"/")[2].lstrip(b"0").lower()
-    return name in (b"%x" % pair.lease, b"%d" % pair.lease)
-
-
-def _is_data(pair: KeyValue) -> bool:
-    # A server may assign any ID to a contender's lease, also one that ``ttl_s`` uses.
-    return not pair.lease or (is_ttl_lease(pair.lease) and not _is_contender(pair))

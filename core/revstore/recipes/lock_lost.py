@@ -1,0 +1,29 @@
+"""The two ways to report a lock that was lost: an error, and a line in the log."""
+
+from __future__ import annotations
+
+from revstore.common import logs
+from revstore.errors import RevstoreError
+
+LOG = logs.get(__name__)
+
+
+class LockLostError(RevstoreError):
+    """A lock was lost before its handle released it, so another may have held it too."""
+
+
+def lost_error(prefix: str) -> LockLostError:
+    return LockLostError(_describe(prefix))
+
+
+def log_loss(prefix: str) -> None:
+    # The name is in the text, because an application's handlers do not show fields.
+    LOG.warn(_describe(prefix))
+
+
+def _describe(prefix: str) -> str:
+    return (
+        f"the lock {prefix.removesuffix('/')!r} was lost before it was released, and "
+        "another caller may have held it; increase its ttl_s if holders can pause for "
+        "this long"
+    )

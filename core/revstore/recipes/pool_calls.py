@@ -1,0 +1,81 @@
+"""Identifies the calls of thread pools, for locks that a bare ``acquire`` has taken.
+
+One call may acquire a lock and a later one release it, on any of the pool's threads.
+No pool publishes its current call, so this module reads private frames and attributes.
+It serves only that deprecated hand-over: blocks and handles do not depend on it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import sys
+import threading
+from collections.abc import Iterator, Mapping
+from concurrent.futures import Future
+from types import FrameType
+from typing import Any, TypeGuard
+from weakref import WeakSet
+
+from revstore.recipes.callers import ThreadContext
+
+_dedicated_threads: WeakSet[threading.Thread] = WeakSet()
+"""Remembered, because a program may drop an executor whose thread still works."""
+
+
+def narrow(caller: object) -> object | None:
+    """Return the call that a pool's thread runs, or None if that thread is idle.
+
+    The future of its result stands for a call. Any other caller is returned as it is.
+    """
+    if not isinstance(caller, ThreadContext):
+        return caller
+    for frame in _frames(caller.thread):
+        function = frame.f_globals.get("__name__"), frame.f_code.co_qualname
+        if function == ("anyio._backends._asyncio", "WorkerThread.run"):
+            return frame.f_locals.get("future")
+        if function == ("concurrent.futures.thread", "_worker"):
+            return _executor_call(caller.thread, frame.f_locals)
+    return caller
+
+
+def is_call(caller: object) -> TypeGuard[Future[Any] | asyncio.Future[Any]]:
+    """Return True if ``narrow`` has found the caller to be a pool's call."""
+    if isinstance(caller, asyncio.Task):
+        return False
+    return isinstance(caller, Future | asyncio.Future)
+
+
+def awaiting_task(caller: object) -> asyncio.Task[Any] | None:
+    """Return the task that awaits a pool's call, if it can be found."""
+    if isinstance(caller, Future):
+        # ``run_in_executor`` chains the pool's future to one of the loop.
+        for callback in getattr(caller, "_done_callbacks", ()):
+            if inspect.isfunction(callback):
+                variables = inspect.getclosurevars(callback).nonlocals
+                caller = variables.get("destination", caller)
+    for wakeup, _ in getattr(caller, "_callbacks", None) or ():
+        if isinstance(task := getattr(wakeup, "__self__", None), asyncio.Task):
+            return task
+    return None
+
+
+def _frames(thread: threading.Thread) -> Iterator[FrameType]:
+    frame: FrameType | None = sys._getframe()
+    if thread is not threading.current_thread():
+        frame = sys._current_frames().get(thread.ident or 0)
+    while frame is not None:
+        yield frame
+        frame = frame.f_back
+
+
+def _executor_call(
+    thread: threading.Thread, worker: Mapping[str, Any]
+) -> object | None:
+    """An executor with one thread counts as that thread, which cannot wait for itself."""
+    executor = worker.get("executor_reference", lambda: None)()
+    if getattr(executor, "_max_workers", 0) == 1:
+        _dedicated_threads.add(thread)
+    if thread in _dedicated_threads:
+        return thread
+    return getattr(worker.get("work_item"), "future", None)
