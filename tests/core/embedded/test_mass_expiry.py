@@ -1,0 +1,89 @@
+"""``open`` returns only once all expired keys are deleted, however many there are."""
+
+import time
+from random import Random
+from types import SimpleNamespace
+
+import pytest
+
+import revstore
+from revstore.embedded import mass_expiry
+from revstore.library import ttl_leases
+from revstore.replica.settings import MemberSettings
+
+HOUR = 3600
+
+
+@pytest.fixture
+def clock(monkeypatch):
+    clock = SimpleNamespace(now=time.time())
+    monkeypatch.setattr(ttl_leases, "unix_time", lambda: clock.now)
+    return clock
+
+
+@pytest.fixture
+def small_passes(monkeypatch):
+    limits = {"KEYS_MIN": 5, "PASS_KEYS_MAX": 400, "TXN_KEYS": 8, "BATCH_TXNS": 4}
+    for name, value in limits.items():
+        monkeypatch.setattr(mass_expiry, name, value)
+
+
+def fill(path, random, lasting_share, **options):
+    """Write keys that end within ten hours among lasting ones; return the latter."""
+    keys = [random.randbytes(random.randint(1, 3)) for _ in range(600)]
+    lasting = {key for key in keys if random.random() < lasting_share}
+    with revstore.open(path, **options) as store:
+        for start in range(0, len(keys), 30):
+            pairs = dict.fromkeys(keys[start : start + 30], b"")
+            store.put_many(pairs, ttl_s=random.uniform(1, 10) * HOUR)
+        for key in sorted(lasting):
+            store.put(key, "", ttl_s=random.choice([None, 20 * HOUR]))
+    return sorted(lasting)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("shared", [False, True])
+@pytest.mark.parametrize("lasting_share", [0, 0.05, 0.3])
+def test_only_expired_keys_go(tmp_path, clock, small_passes, lasting_share, shared):
+    lasting = fill(tmp_path, Random(1), lasting_share)
+    clock.now += 11 * HOUR
+    with revstore.open(tmp_path, shared=shared) as store:
+        assert [pair.key for pair in store.range()] == lasting
+        assert len(store.leases()) == bool(lasting)
+
+
+def test_keys_go_in_key_order(tmp_path, clock, small_passes, monkeypatch):
+    """That is what keeps the number of rewritten pages small."""
+    monkeypatch.setattr(mass_expiry, "PASS_KEYS_MAX", 1000)
+    fill(tmp_path, Random(2), 0)
+    with revstore.open(tmp_path) as store:
+        keys, revision = [pair.key for pair in store.range()], store.revision
+    clock.now += 11 * HOUR
+    with (
+        revstore.open(tmp_path) as store,
+        store.watch(start_revision=revision + 1) as watcher,
+    ):
+        assert [next(watcher).key for _ in keys] == keys
+
+
+def test_refused_deletions_are_left_to_the_leases(tmp_path, clock, small_passes):
+    lasting = fill(tmp_path, Random(3), 0.05)
+    clock.now += 11 * HOUR
+    with revstore.open(tmp_path, max_request_bytes=50) as store:
+        assert [pair.key for pair in store.range()] == lasting
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("keys_min", [5, 5000])
+def test_timeouts_do_not_end_the_wait(tmp_path, clock, monkeypatch, keys_min):
+    """Each deletion waits for a flush, and times out at the next heartbeat."""
+    lasting = fill(tmp_path, Random(4), 0.05)
+    clock.now += 11 * HOUR
+    monkeypatch.setattr(mass_expiry, "KEYS_MIN", keys_min)
+    monkeypatch.setattr(MemberSettings, "request_timeout_s", 0.0)
+    monkeypatch.setattr(
+        "revstore.state.mvcc.store.Store.overloaded",
+        lambda store: bool(store.layers.active.events or store.layers.flushing),
+    )
+    with revstore.open(tmp_path, heartbeat_s=0.001, flush_interval_s=0.01) as store:
+        assert [pair.key for pair in store.range()] == lasting
