@@ -22,7 +22,7 @@ from typing import Any, Generic, ParamSpec, TypeVar
 from revstore.client.pool import CLOSED, FORKED, cancel_all
 from revstore.common import native
 from revstore.common.closing import caller_location, warn_unclosed
-from revstore.common.fork import guard_forks, make_immortal
+from revstore.common.fork import guard_forks, make_immortal, notice_fork
 from revstore.common.native import make_waiter
 from revstore.common.native_loop import NativeLoop
 from revstore.errors import ClosedError, Unavailable, UsageError
@@ -133,7 +133,7 @@ class LoopThread:
     def __init__(self, description: str) -> None:
         """Dropping it unclosed gives a warning, unless ``description`` is empty."""
         native.check_threads()
-        self.forked = False
+        self._forked = False
         self._description = description
         self._opened_at = caller_location()
         self._state = state = _LoopState()
@@ -143,6 +143,12 @@ class LoopThread:
         )
         self._thread.start()
         state.ready.acquire()
+
+    @property
+    def forked(self) -> bool:
+        """True in a child process that inherited this object."""
+        notice_fork()
+        return self._forked
 
     @property
     def is_current(self) -> bool:
@@ -215,7 +221,7 @@ class LoopThread:
 
     def after_fork_in_child(self) -> None:
         """Reject further use: the sockets and selector are shared with the parent."""
-        self.forked = True
+        self._forked = True
         make_immortal(self._state)
 
     def __del__(self) -> None:

@@ -10,7 +10,7 @@ from typing import Any
 
 from revstore.client.balancer import Balancer, Health
 from revstore.client.retry import health_after_call, health_after_probe
-from revstore.common.fork import guard_forks, make_immortal
+from revstore.common.fork import guard_forks, make_immortal, notice_fork
 from revstore.common.shared_files import SHARED_SCHEME, SharedFiles
 from revstore.errors import ApiError, ClosedError, Unavailable, UsageError
 from revstore.interfaces.channel import Channel
@@ -34,7 +34,7 @@ class Pool:
         self, urls: Sequence[str], open_channel: OpenChannel, random: Random
     ) -> None:
         self.loop = asyncio.get_running_loop()
-        self.forked = self._closed = False
+        self._forked = self._closed = False
         self.on_down: list[Callable[[str], None]] = []
         """Called with an endpoint's URL when it goes down."""
         self._balancer = Balancer(urls, self.loop.time(), random)
@@ -47,6 +47,12 @@ class Pool:
         self._reschedule = asyncio.Event()
         self._spawn(self._probes, self._probe_loop())
         guard_forks(self)
+
+    @property
+    def forked(self) -> bool:
+        """True in a child process that inherited this object."""
+        notice_fork()
+        return self._forked
 
     @property
     def urls(self) -> tuple[str, ...]:
@@ -67,7 +73,7 @@ class Pool:
 
     def after_fork_in_child(self) -> None:
         """Reject further use: the sockets and selector are shared with the parent."""
-        self.forked = True
+        self._forked = True
         make_immortal(self)
 
     def channel(self, url: str) -> Channel:

@@ -10,7 +10,6 @@ Invariants:
 
 from __future__ import annotations
 
-import os
 import socket
 from collections.abc import Callable, Iterable
 from concurrent.futures import Future, wait
@@ -20,6 +19,7 @@ from math import inf
 
 from revstore.common import native
 from revstore.common.detached import run_detached
+from revstore.common.fork import on_fork
 from revstore.common.native import monotonic
 
 LOOKUP_TIMEOUT_S = 10.0
@@ -40,8 +40,7 @@ class _Lookup:
 
 _lookups: dict[tuple[_Query, str], _Lookup] = {}
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_lookups.clear)  # A child has no lookup threads.
+on_fork(_lookups.clear)  # A child has no lookup threads.
 
 
 def normalize_ip(text: str) -> str:

@@ -13,6 +13,7 @@ from typing import Any, TypeVar
 
 from revstore.common import native
 from revstore.common.closing import warn_unclosed
+from revstore.common.fork import same_process
 from revstore.common.paths import AnyPath
 from revstore.deprecated.stores import old_embedded_store
 from revstore.embedded import jobs
@@ -116,7 +117,8 @@ class AsyncMemberConnection(AsyncConnection):
             keys_only=request.keys_only,
         )
         if (
-            self.shell.make_error is None
+            same_process[0]
+            and self.shell.make_error is None
             and (small_range := self.head.rows(query)) is not None
         ):
             yield decode_pairs(small_range)
@@ -248,7 +250,10 @@ class AsyncEmbeddedStore(AsyncStore):
         if revision:
             return await super().get(key, revision=revision)
         raw = key if type(key) is bytes and key else to_key(key)
-        row = FALLBACK if self._shell.make_error is not None else self._head.get(raw)
+        if same_process[0] and self._shell.make_error is None:
+            row = self._head.get(raw)
+        else:
+            row = FALLBACK
         if row is FALLBACK:
             row = await self._connection.run_job(self._head.fetch(raw))
         return None if row is None else decode_pair(raw, row)

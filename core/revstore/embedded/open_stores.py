@@ -13,6 +13,7 @@ import gc
 from typing import TYPE_CHECKING
 
 from revstore.common import logs, native
+from revstore.common.fork import notice_fork
 from revstore.embedded.promises import ThreadPromise
 from revstore.errors import LockedError
 
@@ -50,6 +51,7 @@ def add_advice(error: LockedError, new_store: EmbeddedShell) -> LockedError:
 
 def close_all() -> None:
     """Close any stores that are still open at exit."""
+    notice_fork()
     unclosed = list(stores)
     for store in unclosed:
         store.close_soon()

@@ -33,7 +33,7 @@ from weakref import ref
 
 from revstore.common import logs, native
 from revstore.common.clock import MonotonicClock
-from revstore.common.fork import guard_forks, make_immortal
+from revstore.common.fork import guard_forks, make_immortal, notice_fork
 from revstore.common.native import (
     SimpleQueue,
     Thread,
@@ -87,6 +87,7 @@ class EmbeddedShell:
         lock_deadline: float | None = 0.0,
     ) -> None:
         native.check_threads()
+        notice_fork()
         self.clock = MonotonicClock()
         self.settings = settings
         self.directory = os.path.realpath(settings.data_dir)
@@ -177,6 +178,7 @@ class EmbeddedShell:
 
         ``closing`` is not enough: it is also set when the handle is dropped.
         """
+        notice_fork()
         return not self._close_called and self.make_error in (None, _closed_error)
 
     @property
@@ -196,7 +198,7 @@ class EmbeddedShell:
         Raises:
             Unavailable: the store was opened before a fork.
         """
-        if self.make_error is _forked_error:
+        if self.forked:
             raise _forked_error()
         if get_ident() in self._own_threads:
             promise.finish(None)
@@ -208,11 +210,13 @@ class EmbeddedShell:
 
     def check_open(self) -> None:
         """Raise Unavailable or PoisonedError if the store no longer accepts jobs."""
+        notice_fork()
         if self.make_error is not None:
             raise self.make_error()
 
     def on_long_wait(self, promise: Promise) -> None:
         """See ``Producer``; in a forked child the store's thread does not exist."""
+        notice_fork()
         if self._exited:
             self._reject(promise)
         elif self.head is not None:
@@ -222,6 +226,7 @@ class EmbeddedShell:
     @property
     def forked(self) -> bool:
         """True in a child process that inherited the store."""
+        notice_fork()
         return self.make_error is _forked_error
 
     def after_fork_in_child(self) -> None:

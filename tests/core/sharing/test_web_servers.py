@@ -18,6 +18,11 @@ from tests.support.process import wait_for
 from tests.support.repository import REPOSITORY
 
 GUNICORN = "gunicorn -w4 -b 127.0.0.1:{port} --timeout 120 visit_counter:app"
+UWSGI = (
+    "uwsgi --http-socket 127.0.0.1:{port} --enable-threads --processes 4 --need-app "
+    "--module visit_counter:app"
+)
+RECYCLING = "--master --max-requests 15 --min-worker-lifetime 0"
 SERVERS = {
     "max-requests": f"{GUNICORN} --max-requests 30 --max-requests-jitter 10",
     "preload": f"{GUNICORN} --preload --max-requests 30",
@@ -27,8 +32,25 @@ SERVERS = {
     "uvicorn": "uvicorn --workers 4 --port {port} --timeout-worker-healthcheck 120 "
     "visit_counter:asgi_app",
     "flask": "flask --app visit_counter run --debug --port {port}",
+    "uwsgi": f"{UWSGI} {RECYCLING}",
+    "uwsgi-threads": f"{UWSGI} {RECYCLING} --threads 3",
+    "uwsgi-no-master": UWSGI,
+    "uwsgi-lazy": f"{UWSGI} {RECYCLING} --lazy-apps",
+    "uwsgi-hooks": f"{UWSGI} {RECYCLING} --py-call-osafterfork",
 }
 VISITS = 200
+
+
+def make_command(program, *arguments):
+    if program != "uwsgi":
+        return [sys.executable, "-m", program, *arguments]
+    # Debian names a link after each Python plugin, and pip installs beside Python.
+    uwsgi = shutil.which(f"uwsgi_python3{sys.version_info.minor}") or shutil.which(
+        "uwsgi", path=os.path.dirname(sys.executable)
+    )
+    if uwsgi is None:
+        pytest.skip("needs uWSGI for this Python (Debian: uwsgi-plugin-python3)")
+    return [uwsgi, "--virtualenv", sys.prefix, *arguments]
 
 
 def request(port, method):
@@ -46,13 +68,13 @@ def is_serving(port):
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
-@pytest.mark.sample("gevent-preload")
+@pytest.mark.sample("gevent-preload", "uwsgi")
 @pytest.mark.parametrize("name", SERVERS)
 def test_counter_is_exact(name, tmp_path):
     """No request fails, and each gets its own number."""
     shutil.copy(REPOSITORY / "examples" / "visit_counter.py", tmp_path)
     (port,) = free_ports(1)
-    command = [sys.executable, "-m", *SERVERS[name].format(port=port).split()]
+    command = make_command(*SERVERS[name].format(port=port).split())
     environment = os.environ | {"HOME": f"{tmp_path}", "XDG_RUNTIME_DIR": f"{tmp_path}"}
 
     def visit(number):

@@ -6,7 +6,6 @@ Watches and renewals that began there stay there if this process becomes the own
 
 from __future__ import annotations
 
-import os
 import secrets
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from functools import partial
@@ -16,6 +15,7 @@ from revstore.client.lease import LeaseRenewal
 from revstore.client.process_thread import UNPICKLED_MAX
 from revstore.client.watch import StreamFeed
 from revstore.common.closing import caller_location
+from revstore.common.fork import same_process
 from revstore.common.paths import AnyPath, absolute_path
 from revstore.embedded.aio import AsyncEmbeddedStore, AsyncMemberConnection
 from revstore.embedded.jobs import JobFactory
@@ -40,7 +40,7 @@ T = TypeVar("T")
 
 
 class AsyncSharedConnection(AsyncMemberConnection):
-    """Routes each call. A forked child gets a shell of its own at its first call."""
+    """Routes each call. After a fork or a full disk, the next call gets a new shell."""
 
     shell: SharedShell
 
@@ -49,7 +49,6 @@ class AsyncSharedConnection(AsyncMemberConnection):
         super().__init__(shell)
         self._token = token or secrets.token_hex(8)
         """The same in all copies that pickle has made."""
-        self._child_shells: dict[int, SharedShell] = {}
 
     @property
     def forked(self) -> bool:  # type: ignore[override]  # computed on each access
@@ -57,19 +56,18 @@ class AsyncSharedConnection(AsyncMemberConnection):
 
     def is_owner(self) -> bool:
         """Raises the errors of ``open_store``, ClosedError or PoisonedError."""
-        shell = self.shell
-        if shell.owned_head is not None:
+        if self.shell.owned_head is not None and same_process[0]:
             return True
-        if shell.forked:
+        while (shell := self.shell).needs_successor:
             self._rejoin(shell)
         self.shell.check_open()
         return False
 
-    def _rejoin(self, inherited: SharedShell) -> None:
-        shell = inherited.make_successor()
+    def _rejoin(self, old: SharedShell) -> None:
+        shell = old.make_successor()
         shell.set_owner(self)
         # Of several threads, one wins. A lock could deadlock in a signal handler.
-        winner = self._child_shells.setdefault(os.getpid(), shell)
+        winner = old.successor.setdefault(None, shell)
         if winner is not shell:
             shell.close_soon()
         shell.open(None)
@@ -257,7 +255,7 @@ class AsyncSharedStore(AsyncEmbeddedStore):
         # As in the base class, helper calls are inlined.
         shell = self._connection.shell
         head = shell.owned_head
-        if revision or head is None:
+        if revision or head is None or not same_process[0]:
             return await AsyncStore.get(self, key, revision=revision)
         raw = key if type(key) is bytes and key else to_key(key)
         row = FALLBACK if shell.make_error is not None else head.get(raw)

@@ -27,7 +27,7 @@ from revstore.common.native_loop import NativeLoop
 from revstore.common.shared_files import TRANSPORT, SharedFiles
 from revstore.embedded.lock_free_reads import HeadReader
 from revstore.embedded.promises import Promise, ThreadPromise
-from revstore.embedded.sharing import inherited_sockets
+from revstore.embedded.sharing import inherited_sockets, uwsgi_master
 from revstore.embedded.sharing.attachment import Attachment
 from revstore.embedded.sharing.gathering import Gathering
 from revstore.embedded.sharing.registration import Registration
@@ -80,6 +80,8 @@ class SharedShell(EmbeddedShell):
         self._jobs: WakingQueue = WakingQueue()
         self.owned_head: HeadReader | None = None
         """Set once this process is the owner; jobs may then be posted."""
+        self.successor: dict[None, SharedShell] = {}
+        """Holds the shell that replaces this one; ``setdefault`` is atomic."""
         self._files = SharedFiles(self.directory)
         self._transport = plugins.make_transport(TRANSPORT)
         self._registration = Registration(self._files, settings)
@@ -92,6 +94,7 @@ class SharedShell(EmbeddedShell):
         self._timer: asyncio.TimerHandle | None = None
         guard_forks(self)
         close_at_worker_exit()
+        uwsgi_master.leave_before_forks(self)
 
     def after_fork_in_child(self) -> None:
         """See ``Forkable``."""
@@ -99,8 +102,25 @@ class SharedShell(EmbeddedShell):
         self.owned_head = self._jobs.pipe = None
         inherited_sockets.release_all()
 
+    def leave_until_next_call(self) -> None:
+        """Close the store, and let this process join it again as a child would."""
+        if self.will_close or self.make_error is not None:
+            return
+        self.close_soon()
+        promise = ThreadPromise(self)
+        self.when_closed(promise)
+        promise.wait()
+        self.closing = False
+        self.owned_head = None
+        super().after_fork_in_child()
+
+    @property
+    def needs_successor(self) -> bool:
+        """True if this shell has ended, but the program may go on using the store."""
+        return self.forked
+
     def make_successor(self) -> SharedShell:
-        """Return a new shell for a forked child. Raises: ClosedError, or as above."""
+        """Return a new shell with the same settings. Raises: ClosedError, or as above."""
         if self.closing:
             raise ClosedError("the store is closed")
         timeout_s = self.attachment.timeout_s

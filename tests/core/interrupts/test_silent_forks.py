@@ -1,0 +1,80 @@
+"""A fork that runs none of Python's hooks, as in a server that is written in C."""
+
+import os
+
+import pytest
+
+from revstore.common import fork
+from tests.support.programs import run_python
+
+PROGRAM = """
+import ctypes, os, signal, sys
+from revstore.common import fork
+if sys.argv[3] == "pid":  # As on a system whose kernel cannot wipe a page.
+    fork.same_process = fork._PidFlag()
+    fork.same_process[0] = 1
+import revstore
+
+kind, expression = sys.argv[1:3]
+store = owner = revstore.open("data", shared=kind != "alone")
+if kind == "client":
+    store = revstore.connect("shared://data")
+store.put("key", "old")
+owner.sync()
+owner.get("key")
+
+# Python's switch interval must not pass in C, or the child would wait for a lost thread.
+sys.setswitchinterval(1000)
+reading, writing = os.pipe()
+if child := ctypes.PyDLL(None).fork():
+    store.put("key", "new")
+    os.write(writing, b".")
+    assert os.waitpid(child, 0)[1] == 0
+    assert store.get("key").value == b"new"
+    store.close()
+    owner.close()
+else:
+    signal.alarm(60)
+    os.read(reading, 1)
+    try:
+        print(eval(expression))
+    except revstore.errors.Unavailable as error:
+        print(error)
+"""
+FIRST_CALLS = {
+    "get": ("store.get('key').value", "b'new'"),
+    "range": ("[pair.value for pair in store.range()]", "[b'new']"),
+    "put": ("store.put('other', '').revision", "4"),
+    "watch": ("next(store.watch('key', start_revision=3)).key", "b'key'"),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.sample("get-*-page", "range-alone-pid", "put-shared-pid")
+@pytest.mark.parametrize("flag", ["page", "pid"])
+@pytest.mark.parametrize("kind", ["alone", "shared", "client"])
+@pytest.mark.parametrize("call", FIRST_CALLS)
+def test_first_call_notices_the_fork(tmp_path, call, kind, flag):
+    """The child gets a current answer, or an error if the store is not shared."""
+    expression, expected = FIRST_CALLS[call]
+    output = run_python("-c", PROGRAM, kind, expression, flag, cwd=tmp_path)
+    assert ("across a fork" if kind == "alone" else expected) in output
+
+
+@pytest.mark.slow
+@pytest.mark.sample("None-shared")
+@pytest.mark.parametrize("kind", ["alone", "shared", "client"])
+@pytest.mark.parametrize("expression", ["None", "store.close()"])
+def test_child_ends_without_touching_the_store(tmp_path, expression, kind):
+    assert (
+        run_python("-c", PROGRAM, kind, expression, "page", cwd=tmp_path).strip()
+        == "None"
+    )
+
+
+def test_pid_flag(monkeypatch):
+    flag = fork._PidFlag()
+    flag[0] = 1
+    assert flag[0]
+    monkeypatch.setattr(os, "getpid", lambda: -1)
+    assert not flag[0]
