@@ -6,13 +6,22 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from revstore.errors import RevstoreError
+from revstore.errors import RevstoreError, UsageError
 from revstore_bench import tables
-from revstore_bench.comparisons import WorkloadBenchmark
+from revstore_bench.aged import AgedBenchmark
+from revstore_bench.disks import LOCAL, Disk, describe
 from revstore_bench.results import Run
 from revstore_bench.runner import run_all
-from revstore_bench.subjects import backends_on_disk, parse_subject, parse_subjects
-from revstore_bench.verdict import COSTS, choose, find_winner
+from revstore_bench.subjects import (
+    CLUSTER,
+    EMBEDDED,
+    SERVER,
+    backends_on_disk,
+    parse_subject,
+    parse_subjects,
+)
+from revstore_bench.verdict import COSTS, choose, find_winner, is_reference
+from revstore_bench.volumes import Volumes
 from revstore_bench.workload import Workload
 
 LARGER_BATCHES = "backend-batch-limit=200000,backend-batch-interval=5s"
@@ -20,6 +29,11 @@ LARGER_BATCHES = "backend-batch-limit=200000,backend-batch-interval=5s"
 DEFAULT_QUOTA_BYTES = 2 << 30
 SPACE_AMPLIFICATION = 4
 """Bytes of quota needed per byte of user data."""
+STORES = {
+    EMBEDDED: "embedded stores",
+    SERVER: "servers",
+    CLUSTER: "three-member clusters",
+}
 
 
 class NoEvidenceError(RevstoreError):
@@ -37,6 +51,8 @@ def recommend(
     level: str,
     minutes: float,
     directory: Path | None,
+    disk: Disk = LOCAL,
+    volumes: Volumes | None = None,
 ) -> str:
     """Benchmark the backends; return a recommendation and a matching configuration.
 
@@ -46,7 +62,7 @@ def recommend(
     end = time.monotonic() + 60 * minutes
 
     def race(names: Sequence[str], left: float, share: float = 1) -> tuple[str, str]:
-        bench = WorkloadBenchmark(workload, level)
+        bench = AgedBenchmark(workload, level, disk, volumes)
         subjects = parse_subjects(names, level)
         if left <= 0:
             raise NoEvidenceError("no time was left; increase --minutes")
@@ -57,6 +73,8 @@ def recommend(
 
     # The backend matters most, so it may take the settings' time too.
     names = backends or backends_on_disk()
+    if all(map(is_reference, names)):
+        raise UsageError(f"{names[0]} is only for comparison; add another --backend")
     winner, evidence = race(names, minutes, 0.5 if workload.writes else 1)
     lines = [f"Backend: {parse_subject(winner).name}", evidence]
     if workload.writes:
@@ -75,6 +93,13 @@ def recommend(
     return "\n".join([*lines, "Server configuration:", "", config])
 
 
+def describe_setting(level: str, disk: Disk) -> str:
+    """Say what the advice is measured on, since it holds only for that."""
+    line = f"Measuring {STORES[level]} (--as), on {describe(str(disk))} (--disk)."
+    hint = "\nFor a rented volume, add --disk cloud, or give a --directory on it."
+    return line if disk.is_limited else line + hint
+
+
 def weigh(run: Run) -> tuple[str, str]:
     """Return the best subject of one comparison, and the evidence for it.
 
@@ -85,14 +110,16 @@ def weigh(run: Run) -> tuple[str, str]:
     table = ""
     if any(result.samples for result in results):
         table = tables.plain(tables.details(results[0].comparison, results))
+    if warning := run.machine.get("warning"):
+        table += f"warning: {warning}\n"
     if problems := [f"{r.subject}: {r.problem}" for r in results if r.problem]:
         raise NoEvidenceError(f"a candidate failed ({'; '.join(problems)})", table)
+    results = [result for result in results if not is_reference(result.subject)]
     verdict = find_winner(results)
     if verdict is None or not all(result.samples for result in results):
         raise NoEvidenceError("no round was completed", table)
     if (choice := choose(results)) is None:
         rounds = min(len(result.samples) for result in results)
-        warning = run.machine.get("warning")
         raise NoEvidenceError(
             f"{rounds} rounds showed neither a lead nor a tie; increase --minutes"
             + (f", or use a quieter machine: {warning}" if warning else ""),

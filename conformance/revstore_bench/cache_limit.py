@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import ctypes
 import os
-import tempfile
 from abc import ABC, abstractmethod
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, suppress
@@ -18,9 +17,9 @@ from random import Random
 
 import psutil
 
+from revstore_bench import cgroups
 from revstore_bench.processes import repeating
 
-CGROUPS = Path("/sys/fs/cgroup")
 LIMIT_FILES = ("memory.max", "memory.limit_in_bytes")
 """In versions 2 and 1 of cgroups."""
 INTERVAL_S = 0.05
@@ -51,21 +50,21 @@ def is_simulated() -> bool:
     return group is None
 
 
-def create_limit(size_bytes: int, directory: Path) -> CacheLimit:
+def create_limit(
+    size_bytes: int, directory: Path, volume_group: Path | None = None
+) -> CacheLimit:
     """Return the most realistic limit for a store in ``directory``."""
+    # In version 2 a process has one group: a new one would free it from its volume.
+    if volume_group and _limit_file(volume_group):
+        return CgroupLimit(size_bytes, volume_group, is_borrowed=True)
     if group := _create_cgroup():
         return CgroupLimit(size_bytes, group)
     return SimulatedLimit(size_bytes, directory)
 
 
 def _create_cgroup() -> Path | None:
-    """Create a group below this process's own, whose limits therefore still apply."""
-    with suppress(OSError, KeyError):
-        lines = Path("/proc/self/cgroup").read_text().splitlines()
-        paths = dict(line.split(":", 2)[1:] for line in lines)
-        controller = "memory" if "memory" in paths else ""
-        parent = CGROUPS / controller / paths[controller].lstrip("/")
-        group = Path(tempfile.mkdtemp(prefix="revstore-bench-", dir=parent))
+    with suppress(OSError):
+        group = cgroups.create("memory")
         if _limit_file(group):
             return group
         group.rmdir()
@@ -79,12 +78,13 @@ def _limit_file(group: Path) -> Path | None:
 class CgroupLimit(CacheLimit):
     """A cgroup limits all memory, so its limit follows the anonymous part."""
 
-    def __init__(self, size_bytes: int, group: Path) -> None:
+    def __init__(self, size_bytes: int, group: Path, is_borrowed: bool = False) -> None:
         super().__init__(size_bytes)
         self._group = group
+        self._is_borrowed = is_borrowed
 
     def enforced(self) -> AbstractContextManager[None]:
-        (self._group / "cgroup.procs").write_text(f"{os.getpid()}")
+        cgroups.add(self._group, os.getpid())
         self._adjust()
         return repeating(self._adjust, INTERVAL_S)
 
@@ -96,7 +96,10 @@ class CgroupLimit(CacheLimit):
             file.write_text(f"{anonymous + self.size_bytes}")
 
     def close(self) -> None:
-        self._group.rmdir()
+        if self._is_borrowed:
+            (self._group / "memory.max").write_text("max")
+        else:
+            cgroups.remove(self._group)
 
 
 class SimulatedLimit(CacheLimit):

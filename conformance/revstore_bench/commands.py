@@ -4,19 +4,23 @@ from __future__ import annotations
 
 from importlib import import_module
 from pathlib import Path
+from typing import Any
 
 import click
 from msgspec.structs import replace
 
 from revstore_bench import page, results, steady, suites, tables, verdict
-from revstore_bench.advise import NoEvidenceError, recommend
+from revstore_bench.advise import NoEvidenceError, describe_setting, recommend
+from revstore_bench.aged import AgedBenchmark
 from revstore_bench.comparisons import WorkloadBenchmark
+from revstore_bench.disks import parse_disk, parse_disks
 from revstore_bench.guide import write as write_guide
 from revstore_bench.plots import require_matplotlib
 from revstore_bench.record import record
 from revstore_bench.results import Run
 from revstore_bench.runner import print_comparison, run_all
-from revstore_bench.subjects import EMBEDDED, LEVELS, parse_subjects
+from revstore_bench.subjects import EMBEDDED, ETCD, LEVELS, SERVER, parse_subjects
+from revstore_bench.volumes import open_volumes
 from revstore_bench.workload import find_workload, find_workloads, to_toml
 
 SUITES = """activity against_release archive budget console disk_usage growth large
@@ -26,12 +30,36 @@ MEASURED_FIRST = ("ycsb-a", "ycsb-c", "kubernetes", "bulk-load", "range-100")
 """The workloads that say the most, for when there is no time for all."""
 EXISTING_FILE = click.Path(exists=True, path_type=Path)
 
-level = click.option(
-    "--as",
-    "level",
-    type=click.Choice(list(LEVELS)),
-    default=EMBEDDED,
-    help="Run the store in-process, as a server, or as a three-member cluster.",
+ADVICE_MINUTES = 2.0
+LONG_ADVICE_MINUTES = 8.0
+"""Servers and limited disks need rounds that outlast a flush."""
+DISK_HELP = """The disk's limits: local (none), cloud (3000iops,125MB/s) or your own in \
+that form. Limits need Linux and root."""
+
+
+class NameOrFile(click.Choice[str]):
+    """Offers its choices, and leaves it to the command to check other values."""
+
+    def convert(self, value: Any, *_: Any, **__: Any) -> str:
+        return str(value)
+
+    def get_metavar(self, *_: Any, **__: Any) -> str:
+        return "NAME|FILE"
+
+
+def level(default: str | None, otherwise: str = "") -> suites.Decorator:
+    text = "Run the store in-process, as a server, or as a three-member cluster."
+    kind = click.Choice(list(LEVELS))
+    text = f"{text} {otherwise}".strip()
+    return click.option("--as", "level", type=kind, default=default, help=text)
+
+
+disk_list = click.option(
+    "--disk",
+    "disk_names",
+    multiple=True,
+    default=["local"],
+    help=f"{DISK_HELP} Repeatable.",
 )
 guide = click.option(
     "--guide",
@@ -48,7 +76,8 @@ def bench() -> None:
 @bench.command()
 @click.argument("names", nargs=-1, required=True, metavar="BACKEND...")
 @click.option("--workload", "workloads", multiple=True, help="A name or a TOML file.")
-@level
+@level(EMBEDDED)
+@disk_list
 @suites.minutes(5.0)
 @suites.out()
 @suites.directory
@@ -56,11 +85,12 @@ def compare(
     names: tuple[str, ...],
     workloads: tuple[str, ...],
     level: str,
+    disk_names: tuple[str, ...],
     minutes: float,
     out: Path,
     directory: Path | None,
 ) -> None:
-    """Compare backends under the same workloads.
+    """Compare backends under the same workloads, on aged stores.
 
     BACKEND is any installed backend, optionally with settings
     (rocksdb:compression=none); raw-lmdb, raw-rocksdb, raw-sqlite and raw-file are
@@ -73,8 +103,16 @@ def compare(
         selected = [workload for workload in selected if not workload.is_embedded_only]
     if not workloads:
         selected.sort(key=lambda workload: workload.name not in MEASURED_FIRST)
-    entries = [(WorkloadBenchmark(workload, level), subjects) for workload in selected]
-    run = run_all(entries, minutes, directory, print_comparison, limit_minutes=minutes)
+    disks = parse_disks(disk_names)
+    with open_volumes(disks, directory) as volumes:
+        entries = [
+            (AgedBenchmark(workload, level, disk, volumes), subjects)
+            for workload in selected
+            for disk in disks
+        ]
+        run = run_all(
+            entries, minutes, directory, print_comparison, limit_minutes=minutes
+        )
     _conclude(run, out)
 
 
@@ -84,8 +122,14 @@ def compare(
     "--size", "sizes", multiple=True, default=steady.SIZES, help="Amount of data."
 )
 @click.option(
-    "--workload", "workloads", multiple=True, type=click.Choice(list(steady.WORKLOADS))
+    "--workload",
+    "workloads",
+    multiple=True,
+    type=NameOrFile(list(steady.WORKLOADS)),
+    help=f"A TOML file, or one of {', '.join(steady.WORKLOADS)}.",
 )
+@level(None, "By default, only workloads with watchers run on servers.")
+@disk_list
 @suites.minutes(60.0, "Approximate duration of the rounds; loading takes extra time.")
 @suites.patience
 @guide
@@ -95,23 +139,29 @@ def sweep(
     names: tuple[str, ...],
     sizes: tuple[str, ...],
     workloads: tuple[str, ...],
+    level: str | None,
+    disk_names: tuple[str, ...],
     minutes: float,
     patience: float,
     guide: Path | None,
     out: Path,
     directory: Path | None,
 ) -> None:
-    """Compare backends in steady state, by size and share of writes.
+    """Compare backends in steady state, by size, workload and disk.
 
     BACKEND is any installed backend that keeps its data on disk, optionally with
-    settings. --size and --workload are repeatable. It needs an idle machine.
+    settings; etcd needs --as server. --size and --workload are repeatable, and --size
+    replaces a workload's number of keys. It needs an idle machine.
     """
-    subjects = parse_subjects(names, EMBEDDED)
-    entries = steady.sweep(subjects, sizes, workloads)
+    subjects = parse_subjects(names, level or EMBEDDED)
+    disks = parse_disks(disk_names)
     if guide:
         require_matplotlib()
-    run = run_all(entries, minutes, directory, print_comparison, patience)
-    run.machine |= {f"options of {s.name}": s.describe_options() for s in subjects}
+    with open_volumes(disks, directory) as volumes:
+        entries = steady.sweep(subjects, sizes, workloads, level, disks, volumes)
+        run = run_all(entries, minutes, directory, print_comparison, patience)
+    backends = [subject for subject in subjects if subject.backend != ETCD]
+    run.machine |= {f"options of {s.name}": s.describe_options() for s in backends}
     _conclude(run, out)
     if guide:
         write_guide(run, guide)
@@ -202,16 +252,22 @@ def report(
 @click.option("--record", "endpoint", help="Derive the workload from a running server.")
 @click.option("--seconds", type=suites.DURATION, default=60.0, help="Time to record.")
 @click.option("--backend", "backends", multiple=True, help="Candidate (repeatable).")
-@level
-@suites.minutes(2.0)
+@level(None, "The default is server with --record, and otherwise embedded.")
+@click.option("--disk", "disk_name", default="local", help=DISK_HELP)
+@suites.minutes(
+    None,
+    f"Approximate total duration. The default is {ADVICE_MINUTES:g}, or "
+    f"{LONG_ADVICE_MINUTES:g} with servers or a limited disk.",
+)
 @suites.directory
 def advise(
     name: str | None,
     endpoint: str | None,
     seconds: float,
     backends: tuple[str, ...],
-    level: str,
-    minutes: float,
+    level: str | None,
+    disk_name: str,
+    minutes: float | None,
     directory: Path | None,
 ) -> None:
     """Recommend a backend and settings for a workload, and print the configuration.
@@ -221,16 +277,26 @@ def advise(
     """
     if (name is None) == (endpoint is None):
         raise click.UsageError("specify either --workload or --record")
-    if endpoint:
-        workload = record(endpoint, seconds)
-        click.echo(f"# recorded from {endpoint}\n{to_toml(workload)}")
-    else:
-        workload = find_workload(name or "")
-    try:
-        click.echo(recommend(workload, backends, level, minutes, directory), nl=False)
-    except NoEvidenceError as exc:
-        click.echo(exc.measurements, nl=False)
-        raise click.ClickException(f"no recommendation: {exc}") from exc
+    level = level or (SERVER if endpoint else EMBEDDED)
+    disk = parse_disk(disk_name)
+    if minutes is None:
+        is_quick = level == EMBEDDED and not disk.is_limited
+        minutes = ADVICE_MINUTES if is_quick else LONG_ADVICE_MINUTES
+    with open_volumes([disk], directory) as volumes:
+        if endpoint:
+            workload = record(endpoint, seconds)
+            click.echo(f"# recorded from {endpoint}\n{to_toml(workload)}")
+        else:
+            workload = find_workload(name or "")
+        click.echo(describe_setting(level, disk))
+        try:
+            text = recommend(
+                workload, backends, level, minutes, directory, disk, volumes
+            )
+        except NoEvidenceError as exc:
+            click.echo(exc.measurements, nl=False)
+            raise click.ClickException(f"no recommendation: {exc}") from exc
+    click.echo(text, nl=False)
 
 
 for _name in SUITES.split():

@@ -25,6 +25,7 @@ from revstore_bench.servers import BenchCluster, disk_mb
 from revstore_bench.steal import StealMonitor
 from revstore_bench.subjects import EMBEDDED, ETCD, LEVELS, Subject
 from revstore_bench.time_limit import TimeLimit
+from revstore_bench.timeline import Timeline
 from revstore_bench.verdict import IN_MEMORY, choose
 from revstore_bench.workload import Workload, to_toml
 
@@ -32,7 +33,6 @@ ROUNDS = 8
 """Planned number of rounds; enough to tolerate one outlier."""
 ROUNDS_MIN = 3
 """Rounds that run even when the time budget is exhausted."""
-SAMPLE_MIN_S = 0.1
 OPERATIONS_MAX = 20_000
 """Operations generated per round. Longer samples repeat them where possible."""
 MANY_CLIENTS = 100
@@ -47,6 +47,7 @@ class Benchmark(ABC):
 
     warmups = 0
     rounds_max = ROUNDS
+    sample_min_s = 0.1
     sample_max_s = 10.0
     """Once samples reach the maximum length, spare time goes to extra rounds."""
     weight = 1.0
@@ -60,6 +61,8 @@ class Benchmark(ABC):
         self.comparison = comparison
         self.clusters: dict[str, BenchCluster] = {}
         self.tasks: dict[str, Task] = {}
+        self.timelines: dict[str, Timeline] = {}
+        """The course of each subject's latest sample, if it was recorded."""
 
     def set_up(self, subject: Subject, directory: Path) -> None:
         """Start the subject's servers, if any, and load the initial data."""
@@ -70,7 +73,10 @@ class Benchmark(ABC):
             server = cluster.leader().port, cluster.pids, cluster.ca_file
         if self.workload:
             self.tasks[subject.name] = Task(subject, self.workload, directory, *server)
-            processes.run_in_process(fill, self.tasks[subject.name])
+            self.load_data(self.tasks[subject.name])
+
+    def load_data(self, task: Task) -> None:
+        processes.run_in_process(fill, task)
 
     def start_cluster(self, subject: Subject, path: Path, members: int) -> BenchCluster:
         return BenchCluster(subject, path, members, self.tls, self.flags)
@@ -186,7 +192,7 @@ def run_comparison(
             if number >= ROUNDS and available_s < bench.sample_max_s:
                 break
             limit.show(f"{bench.comparison.name}: round {max(0, number) + 1}")
-            sample_s = min(bench.sample_max_s, max(SAMPLE_MIN_S, available_s))
+            sample_s = min(bench.sample_max_s, max(bench.sample_min_s, available_s))
             active = active if number % 2 else active[::-1]  # Cancel out order effects.
             steal.start_round()
             samples = _run_round(bench, active, sample_s, results)
@@ -196,6 +202,8 @@ def run_comparison(
                 for name, sample in samples.items():
                     result = results[name]
                     (result.samples if accepted else result.disturbed).append(sample)
+                    if accepted and name in bench.timelines:
+                        result.timelines.append(bench.timelines[name])
                 if not accepted:
                     continue
             number += 1
@@ -280,6 +288,14 @@ class WorkloadBenchmark(Benchmark):
         super().set_up(subject, directory)
 
     def start_round(self, subjects: Sequence[Subject], seconds: float) -> None:
+        self.plan_round(seconds)
+        if self.takes_turns():
+            names = [subject.name for subject in subjects]
+            children = processes.run_in_turns(measure, [self.tasks[n] for n in names])
+            self._children = dict(zip(names, children, strict=True))
+
+    def plan_round(self, seconds: float) -> None:
+        """Give the round's operations to the tasks."""
         # All subjects run the same operations, so size the round for the slowest.
         rate = min(self._rates, default=0.0)
         self._rates = []
@@ -287,34 +303,43 @@ class WorkloadBenchmark(Benchmark):
         count = min(total if rate else 2 * self.workload.clients, OPERATIONS_MAX)
         repeat = 1 if UNREPEATABLE & set(self.workload.mix) else max(1, total // count)
         # At half the maximum rate, operations queue up only if the store stalls.
-        paced = min(int(rate / 2 * seconds * PACED_FRACTION), OPERATIONS_MAX)
+        paced = min(int(rate / 2 * self.paced_s(seconds)), OPERATIONS_MAX)
         operations = self._generator.take(count + paced)
-        tasks = [self.tasks[subject.name] for subject in subjects]
-        for task in tasks:
+        for task in self.tasks.values():
             task.operations = operations[:count]
             task.repeat = repeat
             task.paced = operations[count:]
             task.rate = rate / 2
-        if self.comparison.level == EMBEDDED:
-            names = [subject.name for subject in subjects]
-            children = processes.run_in_turns(measure, tasks)
-            self._children = dict(zip(names, children, strict=True))
+
+    def paced_s(self, seconds: float) -> float:
+        """Return the duration of this round's phase at a fixed rate."""
+        return seconds * PACED_FRACTION
+
+    def takes_turns(self) -> bool:
+        """Return True if this round's subjects run in alternating time slices."""
+        return self.comparison.level == EMBEDDED
 
     def sample(self, subject: Subject) -> Sample:
-        if cluster := self.clusters.get(subject.name):
-            task = self.tasks[subject.name]
-            if len(cluster.members) > 1:
-                leader = cluster.leader()
-                follower = next(m for m in cluster.members if m is not leader)
-                task.port = follower.port if self._use_follower else leader.port
-            (child,) = processes.run_in_turns(measure, [task], task.pids)
-            if self.workload.writes and self.workload.clients >= MANY_CLIENTS:
-                wait_for_flush(subject)
-        else:
+        task = self.tasks[subject.name]
+        self.choose_member(task)
+        if self.takes_turns():
             child = self._children[subject.name]
-        sample = child.result()
-        self._rates.append(calls_per_s(self.tasks[subject.name], sample))
+        else:
+            (child,) = processes.run_in_turns(measure, [task], task.pids)
+        is_crowded = task.port and self.workload.clients >= MANY_CLIENTS
+        if self.workload.writes and is_crowded and not task.waits_for_flush:
+            wait_for_flush(subject)
+        sample, self.timelines[subject.name] = child.result()
+        self._rates.append(calls_per_s(task, sample))
         return {**sample, "memory_mb": child.peak_mb}
+
+    def choose_member(self, task: Task) -> None:
+        """Point a task at its cluster's current leader, or at a follower."""
+        if len(task.pids) > 1:
+            cluster = self.clusters[task.subject.name]
+            leader = cluster.leader()
+            follower = next(m for m in cluster.members if m is not leader)
+            task.port = follower.port if self._use_follower else leader.port
 
     def tear_down(self, subject: Subject) -> Sample:
         task = self.tasks.pop(subject.name, None)

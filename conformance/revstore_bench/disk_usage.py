@@ -10,13 +10,14 @@ from pathlib import Path
 
 import revstore
 from revstore_bench.comparisons import Benchmark
-from revstore_bench.measure import Sample, percentiles
+from revstore_bench.measure import Sample
 from revstore_bench.processes import MeasurementError, repeating, timed_step
 from revstore_bench.results import Comparison
 from revstore_bench.runner import Entry
 from revstore_bench.servers import run_command
 from revstore_bench.subjects import SERVER, Subject
 from revstore_bench.suites import count_option, suite_command
+from revstore_bench.timeline import percentiles
 
 VALUE = b"v" * 100
 IDLE_S = 2.0

@@ -21,10 +21,11 @@ from revstore.proto import rpc_pb2
 from revstore_bench import chores, remote
 from revstore_bench.comparisons import LoadsBenchmark, wait_for_flush
 from revstore_bench.connection import TIMEOUT_S, Connection, LoadError
-from revstore_bench.measure import Sample, percentiles
+from revstore_bench.measure import Sample
 from revstore_bench.processes import Child
 from revstore_bench.results import Comparison
 from revstore_bench.subjects import SERVER, Subject
+from revstore_bench.timeline import percentiles
 
 OBJECT_BYTES = 2000
 NAMESPACES = 1000

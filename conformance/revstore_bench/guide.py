@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from importlib import resources
 from itertools import groupby
 from pathlib import Path
@@ -12,16 +12,21 @@ from urllib.parse import quote
 import click
 
 from revstore.errors import UsageError
-from revstore_bench import plots
-from revstore_bench.metrics import get_metric
+from revstore_bench import disks, plots
+from revstore_bench.answer import answer, release
+from revstore_bench.metrics import PER_PUT, get_metric
 from revstore_bench.results import Comparisons, Run
 from revstore_bench.runner import DISTURBED
-from revstore_bench.tables import Row, markdown, plain, winner_table
+from revstore_bench.tables import Row, machine_table, markdown, plain, winner_table
 from revstore_bench.verdict import COSTS, NOT_MEASURED, Choice, candidates, choose
 
 FLAWS = (DISTURBED, NOT_MEASURED)
 NO_VERDICT = "no verdict"
-FIGURES = ("rate", "cpu_us", "offered", "p50_us", "p99_us", *COSTS, "open_ms")
+FIGURES_OF_SPEED = ("rate", "cpu_us", "offered", "p50_us", "p99_us", "max_us")
+FIGURES_OF_COSTS = (*PER_PUT, *COSTS, "open_ms")
+MEDIAN_PERCENTILES = (
+    "These results have the median round's percentiles, and no plots over time."
+)
 
 
 def write(run: Run, path: Path) -> None:
@@ -45,8 +50,33 @@ def render(run: Run, folder: str) -> str:
     if flaws := list(_flaws(run)):
         advice = "repeat the run on an idle machine, with enough --minutes"
         raise UsageError("\n  ".join([f"no guide was written; {advice}:", *flaws]))
-    comparisons = run.comparisons()
-    sizes = list(dict.fromkeys(comparison.size for comparison, _ in comparisons))
+    decisions = []
+    changes = []
+    figures = []
+    for disk, each in run.by_disk().items():
+        heading = f"### On {disks.describe(disk)}{release(each)}\n\n"
+        comparisons = each.comparisons()
+        sizes = list(dict.fromkeys(comparison.size for comparison, _ in comparisons))
+        decisions.append(heading + _decisions(comparisons, sizes))
+        plan = plots.plan(each).items()
+        images = [f"![{title}]({folder}/{name})" for name, (title, _) in plan]
+        if parts := [*filter(None, ["\n".join(_turning_points(comparisons))]), *images]:
+            changes.append(heading + "\n\n".join(parts) + "\n")
+        tables = [_figures(comparisons, size) for size in sizes]
+        has_timelines = any(result.timelines for result in each.results)
+        notes = [] if has_timelines else [f"{MEDIAN_PERCENTILES}\n"]
+        figures.append(heading + "\n".join([*notes, *tables]))
+    template = (resources.files(__package__) / "guide.md.in").read_text()
+    return Template(template).substitute(
+        answer=answer(run),
+        decisions="\n".join(decisions),
+        changes="\n".join(changes),
+        figures="\n".join(figures),
+        machine=markdown(machine_table(run)),
+    )
+
+
+def _decisions(comparisons: Comparisons, sizes: Sequence[str]) -> str:
     decisions: dict[str, dict[str, str]] = {}
     for comparison, results in comparisons:
         cells = decisions.setdefault(comparison.workload_title, {})
@@ -54,14 +84,7 @@ def render(run: Run, folder: str) -> str:
         cells[comparison.size] = _describe(choice) if choice else NO_VERDICT
     table: list[Row] = [["workload", *(size or "choice" for size in sizes)]]
     table += [[t, *(c.get(s, "-") for s in sizes)] for t, c in decisions.items()]
-    images = [f"\n![{plot[0]}]({folder}/{n})" for n, plot in plots.plan(run).items()]
-    template = (resources.files(__package__) / "guide.md.in").read_text()
-    return Template(template).substitute(
-        decisions=markdown(table),
-        changes="\n".join([*_turning_points(comparisons), *images]),
-        figures="\n".join(_figures(comparisons, size) for size in sizes),
-        machine=markdown([["property", "value"], *run.machine.items()]),
-    )
+    return markdown(table)
 
 
 def _flaws(run: Run) -> Iterator[str]:
@@ -103,10 +126,11 @@ def _turning_points(comparisons: Comparisons) -> Iterator[str]:
 
 
 def _figures(comparisons: Comparisons, size: str) -> str:
-    rows: list[Row] = [["workload", "backend", *(get_metric(m).title for m in FIGURES)]]
+    metrics = (*FIGURES_OF_SPEED, *FIGURES_OF_COSTS)
+    rows: list[Row] = [["workload", "backend", *(get_metric(m).title for m in metrics)]]
     for comparison, results in comparisons:
         for result in results if comparison.size == size else ():
             title = comparison.workload_title if result is results[0] else ""
-            cells = [result.format(m) for m in FIGURES]
+            cells = [result.format(m) for m in metrics]
             rows.append([title, f"`{result.subject}`", *cells])
-    return f"### {size or 'All workloads'}\n\n{markdown(rows)}"
+    return f"#### {size or 'All workloads'}\n\n{markdown(rows)}"

@@ -17,16 +17,23 @@ from statistics import median
 import psutil
 
 from revstore.common.platform import sync_file
+from revstore.version import revstore_version
+from revstore_bench import devices
 
-LIBRARIES = ("revstore", "lmdb", "rocksdict")
+LIBRARIES = ("lmdb", "rocksdict")
 NOISE_MAX = 0.15
 BUSY_MAX = 0.3
+WRITES_PER_S_MAX = 100
 """Results from a noisier or busier machine carry a warning."""
+OBSERVED_S = 0.3
 
 
 def describe(directory: Path) -> dict[str, str]:
     """Return the machine details needed to interpret the results."""
-    busy = psutil.cpu_percent(interval=0.3) / 100
+    device = devices.find_device(directory)
+    earlier = devices.written(device).requests if device else 0
+    busy = psutil.cpu_percent(interval=OBSERVED_S) / 100
+    writes = (devices.written(device).requests - earlier) / OBSERVED_S if device else 0
     # Noise: how much slower the 75th percentile of a fixed task is than its best time.
     times = sorted(timeit.repeat("sum(range(100_000))", number=1, repeat=60))
     noise = times[len(times) * 3 // 4] / times[0] - 1
@@ -38,6 +45,8 @@ def describe(directory: Path) -> dict[str, str]:
         "system": f"{platform.system()} {platform.release()}, {_file_system(directory)}",
         "synced write of 4 KB": f"{sync_us(directory):.0f} us",
         "python": platform.python_version(),
+        # The metadata of an editable installation can be out of date.
+        "revstore": revstore_version(),
         **{name: versions.get(name, "not installed") for name in LIBRARIES},
         "noise": f"{noise:.0%}",
         "busy with other work": f"{busy:.0%}",
@@ -45,13 +54,21 @@ def describe(directory: Path) -> dict[str, str]:
     if shutil.which("etcd"):
         output = subprocess.check_output(["etcd", "--version"], text=True)
         details["etcd"] = output.splitlines()[0].rpartition(" ")[2]
+    warnings = []
     if busy > BUSY_MAX:
-        details["warning"] = f"other work uses {busy:.0%} of this machine's processors"
+        warnings.append(f"other work uses {busy:.0%} of this machine's processors")
     elif noise > NOISE_MAX:
-        details["warning"] = (
+        warnings.append(
             f"the speed of this machine varies by {noise:.0%}, so trust the ratios "
             "more than the rates"
         )
+    if writes > WRITES_PER_S_MAX:
+        warnings.append(
+            f"other programs write to this disk {writes:,.0f} times a second, which "
+            "the disk writes per put include"
+        )
+    if warnings:
+        details["warning"] = "; ".join(warnings)
     return details
 
 

@@ -24,14 +24,17 @@ from typing import Any
 import msgspec
 import psutil
 
-from revstore import Store
 from revstore.errors import CompactedError
 from revstore.replica.settings import FLUSH_INTERVAL_S
-from revstore_bench import remote
+from revstore_bench import cgroups, chores, devices, remote, timeline
+from revstore_bench.devices import Traffic
+from revstore_bench.disks import LOCAL, Disk
 from revstore_bench.engines import RAW_ENGINES, Call, Revstore, open_engine
 from revstore_bench.operations import Generator, Operation
-from revstore_bench.processes import MeasurementError, cpu_s, end_turn
-from revstore_bench.subjects import Subject
+from revstore_bench.processes import MeasurementError, cpu_s, end_turn, wait_until_idle
+from revstore_bench.subjects import DURABLE, Subject
+from revstore_bench.timeline import Progress, Timeline, percentiles
+from revstore_bench.volumes import Volume
 from revstore_bench.workload import WRITES, Workload
 
 FILL_TRANSACTIONS = 500
@@ -41,9 +44,6 @@ TURN_S = 0.015
 TURN_CALLS_MIN = 4
 SPIN_S = 0.0002
 """How much sleep() typically overshoots."""
-QUANTILES = {"p50_us": 0.5, "p99_us": 0.99, "p999_us": 0.999, "max_us": 1.0}
-TAIL_MIN = 5
-"""A high percentile needs this many latencies above it; otherwise it is an outlier."""
 STEADY_SETTINGS = {"scrub_interval_s": 0}
 """Hashes and scrubs read the whole store, at intervals that are longer than a run."""
 FLUSH_WAIT_S = FLUSH_INTERVAL_S + 0.5
@@ -71,6 +71,13 @@ class Task(msgspec.Struct):
     token: str = ""
     is_steady: bool = False
     """Compact the history while writing, and count all background work."""
+    waits_for_flush: bool = False
+    """End a server's sample only when its deferred writes are on disk."""
+    counts_writes: bool = False
+    """Count the device's writes. No other subject may run meanwhile."""
+    disk: Disk = LOCAL
+    volumes: Sequence[Volume] = ()
+    """One for each member, if any disk of the run has limits."""
 
     @property
     def stays_open(self) -> bool:
@@ -110,9 +117,10 @@ class EmbeddedDriver:
             calls.append(call if fraction is None else partial(_delay, call, fraction))
         return calls
 
-    def run(self, calls: Sequence[Call]) -> None:
+    def run(self, calls: Sequence[Call]) -> Progress:
         for call in calls:
             call()
+        return [(time.perf_counter(), len(calls))]
 
     def pace(self, calls: Sequence[Call], rate: float) -> list[float]:
         """Run the calls at a fixed rate; return the latencies in microseconds."""
@@ -140,6 +148,12 @@ class EmbeddedDriver:
 
     def revision(self) -> int | None:
         return None if self.store is None else self.store.revision
+
+    def compact(self) -> None:
+        """Remove all history from the backend. Raw engines keep none."""
+        if self.store is not None:
+            with suppress(CompactedError):  # Nothing was written since the last time.
+                self.store.compact(physical=True)
 
     def sync(self) -> None:
         """Flush to the backend. Raw engines write through."""
@@ -179,6 +193,9 @@ class ServerDriver(remote.Clients):
     def revision(self) -> int:
         return remote.get_revision(self.callers[0])
 
+    def compact(self) -> None:
+        chores.compact(self.callers[0])
+
     def sync(self) -> None:
         """Do nothing: a server flushes on its own schedule."""
 
@@ -188,6 +205,8 @@ _open_drivers: dict[Path, Any] = {}
 
 def open_driver(task: Task) -> Any:
     if task.directory not in _open_drivers:
+        if task.volumes and not task.port:
+            cgroups.add(task.volumes[0].group, os.getpid())
         kind = ServerDriver if task.port else EmbeddedDriver
         _open_drivers[task.directory] = kind(task)
     return _open_drivers[task.directory]
@@ -216,7 +235,7 @@ def fill(task: Task) -> None:
     close_driver(task)
 
 
-def measure(task: Task) -> Sample:
+def measure(task: Task) -> tuple[Sample, Timeline]:
     if task.workload.cold:
         drop_page_cache(task.directory)
     driver = open_driver(task)
@@ -228,80 +247,115 @@ def measure(task: Task) -> Sample:
     driver.sync()
     first_revision = driver.revision()
     usage = Usage(task.pids)
+    device = devices.find_device(task.directory) if task.counts_writes else None
+    earlier = devices.written(device) if device else Traffic()
     driver.waiting_s = 0.0
-    elapsed = _time_calls(task, driver, calls)
+
     keys = sum(operation.keys for operation in task.operations) * task.repeat
-    sample: Sample = {"rate": keys / elapsed, "cpu_us": usage.cpu_s() * 1e6 / keys}
+    throttled = [volume.written() for volume in task.volumes]
+    elapsed, progress = _time_calls(task, driver, calls)
+    sample: Sample = {"cpu_us": usage.cpu_s() * 1e6 / keys}
+    if task.disk.is_limited:
+        _wait_for_flush(task)
+        # Writes that a store defers must not escape the limit.
+        elapsed = max(elapsed, _throttled_s(task, throttled))
+    sample["rate"] = keys / elapsed
     if driver.open_ms and not task.stays_open:
         sample["open_ms"] = driver.open_ms
-    if paced:
-        sample |= percentiles(driver.pace(paced, task.rate))
 
-    def total(count: Callable[[Operation], int]) -> int:
-        unpaced = sum(map(count, task.operations)) * task.repeat
-        return unpaced + sum(map(count, task.paced))
+    latencies = driver.pace(paced, task.rate) if paced else []
+    sample |= percentiles(latencies) if paced else {}
+    if paced or not task.disk.is_limited:
+        _wait_for_flush(task)
 
     if first_revision is not None:
-        writes = total(lambda operation: operation.kind in WRITES)
+        writes = _total(task, lambda operation: operation.kind in WRITES)
         if (revisions := driver.revision() - first_revision) != writes:
             raise MeasurementError(f"{writes} writes created {revisions} revisions")
-    if task.is_steady:
-        time.sleep(FLUSH_WAIT_S if task.port else 0)
-        if task.stays_open:
-            driver.sync()
+    if task.stays_open:
+        driver.sync()
+    if task.is_steady or task.waits_for_flush:
         # Background threads catch up during the paced phase, so it counts too.
         used_s = usage.cpu_s() - driver.waiting_s
-        sample["cpu_us"] = used_s * 1e6 / total(lambda operation: operation.keys)
+        sample["cpu_us"] = used_s * 1e6 / _total(task, lambda each: each.keys)
     end_turn()
     if not task.workload.crash and not task.stays_open:
         close_driver(task)
-    stored = total(lambda operation: sum(len(k) + len(v) for k, v in operation.pairs))
+
+    stored = _total(task, lambda each: sum(len(k) + len(v) for k, v in each.pairs))
     if stored and (written := usage.written_bytes()):
         sample["written"] = written / stored
-    return sample
+    if device:
+        sample |= _per_put(task, devices.written(device) - earlier)
+    return sample, Timeline(
+        timeline.rate_steps(progress, keys / len(calls) / task.repeat),
+        timeline.latency_steps(latencies, task.rate),
+        timeline.histogram(latencies),
+    )
 
 
-def percentiles(latencies: list[float]) -> Sample:
-    """Return the ``QUANTILES`` that this many latencies support."""
-    ordered = sorted(latencies)
-    count = len(latencies)
+def _total(task: Task, count: Callable[[Operation], int]) -> int:
+    unpaced = sum(map(count, task.operations)) * task.repeat
+    return unpaced + sum(map(count, task.paced))
+
+
+def _wait_for_flush(task: Task) -> None:
+    if task.waits_for_flush:
+        wait_until_flushed(task)
+
+
+def wait_until_flushed(task: Task) -> None:
+    """Wait until the servers have written all that they deferred."""
+    time.sleep(task.subject.flush_interval_s)
+    wait_until_idle(task.pids)
+
+
+def _throttled_s(task: Task, earlier: Sequence[Traffic]) -> float:
+    """Return the time that the busiest member's disk needs for its new writes."""
+    pairs = zip(task.volumes, earlier, strict=True)
+    traffic = [volume.written() - before for volume, before in pairs]
+    is_writing = any(operation.kind in WRITES for operation in task.operations)
+    is_durable = task.subject.durability == DURABLE
+    if is_writing and is_durable and not all(each.requests for each in traffic):
+        raise MeasurementError("its writes did not pass the disk's limit")
+    return max(map(task.disk.seconds_for, traffic))
+
+
+def _per_put(task: Task, traffic: Traffic) -> Sample:
+    """Divide the device's writes among the members and the keys written."""
+    puts = _total(task, lambda each: each.keys if each.kind in WRITES else 0)
+    if not (copies := puts * max(1, len(task.pids))):
+        return {}
     return {
-        name: ordered[min(int(quantile * count), count - 1)]
-        for name, quantile in QUANTILES.items()
-        if is_supported(quantile, count)
+        "disk_writes": traffic.requests / copies,
+        "disk_kb": traffic.size_bytes / copies / 1e3,
     }
 
 
-def is_supported(quantile: float, count: int) -> bool:
-    """Return True if ``count`` latencies are enough to estimate a quantile."""
-    return quantile in (0.5, 1.0) or round(count * (1 - quantile), 6) >= TAIL_MIN
-
-
-def _time_calls(task: Task, driver: Any, calls: Sequence[Any]) -> float:
-    """Run the calls flat out; return the elapsed seconds, excluding pauses."""
+def _time_calls(
+    task: Task, driver: Any, calls: Sequence[Any]
+) -> tuple[float, Progress]:
+    """Run the calls flat out; return the seconds and the progress, without pauses."""
     # The paced rate is half of the slowest subject's throughput.
     size = len(calls) if task.port else max(TURN_CALLS_MIN, int(2 * task.rate * TURN_S))
     turns = [calls[first : first + size] for first in range(0, len(calls), size)]
     load = task.workload
+    progress = Progress()
+    done = 0
     start = time.perf_counter()
     with ThreadPoolExecutor(1) as pool:
         # An open scan needs the history that a compaction would remove.
         compacts = task.is_steady and load.writes and not (task.port or load.held_range)
-        compaction = pool.submit(compact, driver.store) if compacts else None
+        compaction = pool.submit(driver.compact) if compacts else None
         for turn in turns * task.repeat:
             start += 0 if task.is_steady else end_turn()
-            driver.run(turn)
+            progress += [(now - start, done + count) for now, count in driver.run(turn)]
+            done += len(turn)
         if compaction:
             compaction.result()
     if load.writes:
         driver.sync()
-    return time.perf_counter() - start
-
-
-def compact(store: Store) -> None:
-    """Remove all history from the backend."""
-    with suppress(CompactedError):  # Nothing was written since the last time.
-        store.compact(physical=True)
+    return time.perf_counter() - start, progress
 
 
 def shrink(task: Task) -> bool:

@@ -32,6 +32,8 @@ METRICS = {
     "disk_mb": Metric("disk usage", "MB"),
     "shrunk_mb": Metric("disk usage after deleting half and defragmenting", "MB"),
     "written": Metric("write amplification", "x"),
+    "disk_writes": Metric("disk writes per put", ""),
+    "disk_kb": Metric("bytes written per put", "kB"),
     "open_ms": Metric("time to open", "ms"),
     "seconds": Metric("duration", "s"),
     "elections": Metric("leader changes", "terms"),
@@ -45,6 +47,16 @@ BURSTY: dict[str, Callable[[list[float]], float]] = {
 }
 """In steady state, a few rounds pay for the others' background work, such as the merges
 of an LSM tree. A median would hide it, so these metrics are averaged."""
+PER_PUT = ("disk_writes", "disk_kb")
+"""Reports show these for every workload, as "-" if they were not counted."""
+OVERALL: dict[str, Callable[[list[float]], float]] = {
+    "max_us": max,
+    "lag_max_s": max,
+    "memory_mb during load": max,
+    "elections": sum,
+    **dict.fromkeys(PER_PUT, fmean),
+}
+"""Metrics whose name promises something other than a typical round."""
 
 
 def get_metric(name: str) -> Metric:
@@ -66,4 +78,4 @@ def format_metric(metric: str, value: float | None) -> str:
         text = f"{round(value, 3 - len(str(int(value)))):,.0f}"
     else:
         text = f"{value:.3g}"
-    return text + (unit if unit in ("/s", "x") else f" {unit}")
+    return text + (unit if unit in ("", "/s", "x") else f" {unit}")

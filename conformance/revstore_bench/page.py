@@ -3,22 +3,21 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from html import escape
 from importlib import resources
 from itertools import groupby
 from math import inf
-from statistics import median
 from string import Template
 from urllib.parse import quote
 
 from revstore.errors import UsageError
-from revstore_bench import plots, verdict
+from revstore_bench import disks, plots, verdict
 from revstore_bench.metrics import get_metric
-from revstore_bench.results import Comparison, Result, Run, subject_names
-from revstore_bench.statistics import paired_ratio
+from revstore_bench.results import Comparison, Comparisons, Result, Run, subject_names
+from revstore_bench.statistics import mean_ratio, paired_ratio
 from revstore_bench.subjects import CLUSTER, EMBEDDED, SERVER
-from revstore_bench.tables import Row, changes_table, details
+from revstore_bench.tables import Row, changes_table, details, machine_table
 from revstore_bench.verdict import ANY_BACKEND, NOT_MEASURED, candidates
 
 COLORS = ("#1668b8", "#c2491d", "#2c8a4b", "#8a3fa0", "#a07a00", "#5b6770")
@@ -33,6 +32,8 @@ LEVELS = {
 LEGEND = """Longer bars are better, and the lines on them are 98% confidence intervals.
 Gray bars are for comparison only. YCSB is the Yahoo! Cloud Serving Benchmark.
 Click a row to see all metrics."""
+OVER_TIME = """A stall is a dip on the left, or a peak on the right. All stores make the
+same calls, so a faster one has a shorter line on the left."""
 
 
 def render(run: Run, old: Run | None = None) -> str:
@@ -43,31 +44,40 @@ def render(run: Run, old: Run | None = None) -> str:
         name: COLORS[number % len(COLORS)] if name in colored else GRAY
         for number, name in enumerate(names)
     }
-    levels = {level: title for level, title in LEVELS.items() if run.comparisons(level)}
+    sections = {
+        f"{title}, on {disks.describe(disk)}": each.comparisons(level)
+        for disk, each in run.by_disk().items()
+        for level, title in LEVELS.items()
+        if each.comparisons(level)
+    }
     parts = []
-    for level, heading in levels.items():
-        parts += [f"<h2>{heading}</h2>", _overview(run, level, colors)]
-    parts += [_plots(run), _machine(run)]
+    for heading, comparisons in sections.items():
+        parts += [f"<h2>{heading}</h2>", _overview(comparisons, colors)]
+    parts += [_images(plots.summaries(run).values()), _machine(run)]
     if old is not None:
         parts += ["<h2>Changes since the baseline</h2>"]
         parts += [_table(changes_table(old, run))]
     parts += ["<h2>Measurements</h2>", f"<p class=dim>{LEGEND}</p>"]
-    for level, heading in levels.items():
+    for heading, comparisons in sections.items():
         parts += [f"<h3>{heading}</h3>"]
-        parts += [_comparison_details(*e, colors) for e in run.comparisons(level)]
+        parts += [_comparison_details(*each, colors) for each in comparisons]
+    timed = [each for _, each in run.comparisons() if any(r.timelines for r in each)]
+    if timed:
+        parts += ["<h2>Over time</h2>", f"<p class=dim>{OVER_TIME}</p>"]
+        parts += [_images(map(plots.over_time, timed))]
     text = (resources.files(__package__) / "page.html").read_text()
-    machine = _table([["", "machine"], *run.machine.items()])
+    machine = _table(machine_table(run))
     return Template(text).substitute(body="\n".join(parts), machine=machine)
 
 
-def _plots(run: Run) -> str:
+def _images(wanted: Iterable[plots.Plot]) -> str:
     try:
-        images = plots.draw(run)
+        images = [(plot[0], quote(plots.to_svg(plot))) for plot in wanted]
     except UsageError as exc:  # The page is useful without them.
         return f"<p class=note>{escape(str(exc))}</p>"
     return "".join(
-        f"<img alt='{title}' src='data:image/svg+xml,{quote(images[name])}'>"
-        for name, (title, _) in plots.plan(run).items()
+        f"<img alt='{escape(title)}' src='data:image/svg+xml,{image}'>"
+        for title, image in images
     )
 
 
@@ -84,10 +94,10 @@ def _machine(run: Run) -> str:
     )
 
 
-def _overview(run: Run, level: str, colors: dict[str, str]) -> str:
+def _overview(comparisons: Comparisons, colors: dict[str, str]) -> str:
     """Render one card per backend, listing the workloads it wins."""
     cards = []
-    for name, verdicts in verdict.recommendations(run.comparisons(level)).items():
+    for name, verdicts in verdict.recommendations(comparisons).items():
         heading = "Equally fast" if name == ANY_BACKEND else f"Fastest: {name}"
         verdicts.sort(key=lambda v: _natural_order(v.comparison))
         workloads = groupby(verdicts, lambda v: v.comparison.workload_title)
@@ -147,19 +157,17 @@ def _comparison_details(
 
 
 def _bars(results: Sequence[Result], metric: str, colors: dict[str, str]) -> str:
-    """Render a bar for each median, and its interval if there are enough rounds."""
+    """Render a bar for each figure, and its interval if there are enough rounds."""
     power = 1 if get_metric(metric).higher_is_better else -1
-    lengths = {}
-    for result in results:
-        values = [value**power for value in result.values(metric) if value > 0]
-        interval = paired_ratio(values, [1.0] * len(values))
-        ends = [interval.low, interval.high] if interval and interval.high < inf else []
-        lengths[result.subject] = [median(values), *ends]
+    lengths = {
+        r.subject: [n**power for n in _with_interval(r, metric)] for r in results
+    }
     longest = max(map(max, lengths.values()), default=1.0)
     bars = []
     for result in results:
         name = result.subject
         width, *ends = (100 * length / longest for length in lengths[name])
+        ends.sort()
         style = f"left:{ends[0]:.1f}%;right:{100 - ends[1]:.1f}%" if ends else ""
         line = style and f"<u style='{style}'></u>"
         bars.append(
@@ -168,6 +176,22 @@ def _bars(results: Sequence[Result], metric: str, colors: dict[str, str]) -> str
             f"<b>{result.format(metric)}</b></div>"
         )
     return "".join(bars)
+
+
+def _with_interval(result: Result, metric: str) -> list[float]:
+    """Return the reported figure, and the ends of its interval if it has one."""
+    figure = result.overall(metric)
+    assert figure
+    if figure != result.typical(metric):
+        return [figure]  # The interval is that of a typical round.
+    # The mean of rates is that of the times per call.
+    power = -1 if get_metric(metric).higher_is_better else 1
+    costs = [value**power for value in result.values(metric) if value > 0]
+    estimate = mean_ratio if result.comparison.is_bursty(metric) else paired_ratio
+    interval = estimate(costs, [1.0] * len(costs))
+    if not interval or interval.high == inf:
+        return [figure]
+    return [figure, interval.low**power, interval.high**power]
 
 
 def _badge(results: Sequence[Result], colors: dict[str, str]) -> str:

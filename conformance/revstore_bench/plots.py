@@ -1,27 +1,34 @@
-"""Draws the guide's plots as SVG."""
+"""Draws the plots of the guide and of the HTML page as SVG."""
 
 from __future__ import annotations
 
 import io
+import re
 from collections.abc import Callable, Sequence
 from functools import partial
 from importlib.util import find_spec
+from itertools import accumulate
 from math import inf, nan
+from textwrap import fill
 from typing import Any
 
 from revstore.common.extras import install_hint
 from revstore.errors import UsageError
 from revstore_bench.metrics import get_metric
 from revstore_bench.results import Comparisons, Result, Run, subject_names
-from revstore_bench.verdict import COSTS, candidates, lead_over
+from revstore_bench.subjects import EMBEDDED
+from revstore_bench.timeline import INTERVAL_S, Steps
+from revstore_bench.verdict import COSTS, candidates, is_reference, lead_over
 
-WRITE_SHARE = "writes-"
-"""Prefix of the sweep's workloads that differ only in their percentage of writes."""
+WRITE_SHARE = re.compile(r"writes-(\d+) ")
+"""Matches the sweep's workloads that differ only in their percentage of writes."""
 STYLE: Any = {"svg.hashsalt": "revstore", "svg.fonttype": "none", "axes.grid": True}
 STYLE |= {"grid.alpha": 0.3, "text.parse_math": False}
 
 Series = dict[str, Sequence[Result]]
 """The results at each position of the horizontal axis."""
+Plot = tuple[str, Callable[[Any], None]]
+"""A title, and a function that draws on a figure."""
 
 
 def require_matplotlib() -> None:
@@ -33,17 +40,51 @@ def by_write_share(comparisons: Comparisons) -> dict[str, Series]:
     """Group the workloads that differ in their write share by size and percentage."""
     sizes: dict[str, Series] = {}
     for comparison, results in comparisons:
-        if comparison.size and comparison.name.startswith(WRITE_SHARE):
-            share = comparison.name.split()[0].removeprefix(WRITE_SHARE)
-            sizes.setdefault(comparison.size, {})[share] = results
+        if comparison.size and (share := WRITE_SHARE.match(comparison.name)):
+            level = "" if comparison.level == EMBEDDED else f" ({comparison.level})"
+            sizes.setdefault(comparison.size + level, {})[share[1]] = results
     return {
         size: {share: shares[share] for share in sorted(shares, key=int)}
         for size, shares in sizes.items()
     }
 
 
-def plan(run: Run) -> dict[str, tuple[str, Callable[[Any], None]]]:
-    """Return the title and the drawing function of each plot, by file name."""
+def plan(run: Run) -> dict[str, Plot]:
+    """Return the guide's plots, by file name."""
+    plots = summaries(run)
+    for disk, each in run.by_disk().items():
+        for level, results in _longest_stalls(each.comparisons()).items():
+            plots[_file_name(disk, f"{level}-over-time.svg")] = over_time(results)
+    return plots
+
+
+def summaries(run: Run) -> dict[str, Plot]:
+    """Return the plots that span the workloads of a sweep, by file name."""
+    return {
+        _file_name(disk, name): (f"{title}, at {disk}" if disk else title, plot)
+        for disk, each in run.by_disk().items()
+        for name, (title, plot) in _summaries_of_disk(each).items()
+    }
+
+
+def _file_name(disk: str, name: str) -> str:
+    return "-".join([*re.findall(r"\w+", disk.replace(",", "").lower()), name])
+
+
+def _longest_stalls(comparisons: Comparisons) -> Series:
+    """Return, for each level, the comparison with the slowest call."""
+    timed = [results for _, results in comparisons if any(r.timelines for r in results)]
+    timed.sort(key=lambda results: max(r.overall("max_us") or 0 for r in results))
+    return {results[0].comparison.level: results for results in timed}
+
+
+def over_time(results: Sequence[Result]) -> Plot:
+    """Plot the rounds of one comparison end to end, in a row for each subject."""
+    timed = [result for result in results if result.timelines]
+    return f"Over time: {results[0].comparison.title}", partial(_timelines, timed)
+
+
+def _summaries_of_disk(run: Run) -> dict[str, Plot]:
     comparisons = [
         (c, results)
         for c, results in run.comparisons()
@@ -52,32 +93,69 @@ def plan(run: Run) -> dict[str, tuple[str, Callable[[Any], None]]]:
     sizes = by_write_share(comparisons)
     writes = {size: shares["100"] for size, shares in sizes.items() if "100" in shares}
     costs = [(get_metric(m).title, m, "", writes) for m in (*COSTS, "p99_us") if writes]
-    plots: dict[str, tuple[str, Callable[[Any], None]]] = {}
+    plots: dict[str, Plot] = {}
     if rates := [(size, "rate", "% of keys written", s) for size, s in sizes.items()]:
         plots["writes.svg"] = "Throughput by write share", partial(_lines, rates)
     if costs:
         plots["costs.svg"] = "The cost of overwrites", partial(_lines, costs)
-    if comparisons and all(len(results) > 1 for _, results in comparisons):
+    if comparisons and all(len(candidates(results)) > 1 for _, results in comparisons):
         plots["leads.svg"] = "Leads, with intervals", partial(_leads, comparisons)
     return plots
 
 
 def draw(run: Run) -> dict[str, str]:
     """Return the text of each plot, by file name."""
-    images = {}
-    for name, (title, plot) in plan(run).items():
-        require_matplotlib()
-        from matplotlib import rc_context
-        from matplotlib.figure import Figure
+    return {name: to_svg(plot) for name, plot in plan(run).items()}
 
-        with rc_context(STYLE), io.StringIO() as file:
-            plot(figure := Figure(figsize=(10, 3.4), layout="constrained"))
-            figure.suptitle(title)
-            handles, labels = figure.axes[0].get_legend_handles_labels()
+
+def to_svg(plot: Plot) -> str:
+    require_matplotlib()
+    from matplotlib import rc_context
+    from matplotlib.figure import Figure
+
+    title, draw_on = plot
+    with rc_context(STYLE), io.StringIO() as file:
+        draw_on(figure := Figure(figsize=(10, 3.4), layout="constrained"))
+        figure.suptitle(title)
+        handles, labels = figure.axes[0].get_legend_handles_labels()
+        if handles:
             figure.legend(handles, labels, loc="outside lower center", ncols=4)
-            figure.savefig(file, format="svg", metadata={"Date": None, "Creator": None})
-            images[name] = file.getvalue()
-    return images
+        figure.savefig(file, format="svg", metadata={"Date": None, "Creator": None})
+        return file.getvalue()
+
+
+def _timelines(results: Sequence[Result], figure: Any) -> None:
+    figure.set_figheight(1.3 + 1.3 * len(results))
+    grid = figure.subplots(len(results), 2, squeeze=False, sharex="col", sharey="col")
+    colors = (f"C{number}" for number in range(len(results)))
+    for result, (rates, latencies) in zip(results, grid, strict=True):
+        color = "0.45" if is_reference(result.subject) else next(colors)
+        _steps(rates, [each.rates for each in result.timelines], 1, color)
+        _steps(latencies, [each.slowest_us for each in result.timelines], 1e-3, color)
+        rates.set_ylabel(fill(result.subject, 18))
+    rates, latencies = grid[0]
+    rates.set_title("throughput at full speed, /s")
+    rates.set_ylim(bottom=0)
+    rates.yaxis.set_major_formatter("{x:,.0f}")
+    latencies.set_title(f"slowest call in each {INTERVAL_S} s at a fixed rate, ms")
+    if any(each.slowest_us for result in results for each in result.timelines):
+        latencies.set_yscale("log")
+        low, high = latencies.get_ylim()
+        # A hundredfold range has at least two labels.
+        latencies.set_ylim(min(low, high / 100), high)
+        latencies.yaxis.set_major_formatter("{x:,g}")
+    for axes in grid[-1]:
+        axes.set_xlim(left=0)
+        axes.set_xlabel("seconds measured; the ticks at the top end a round")
+
+
+def _steps(axes: Any, rounds: Sequence[Steps], scale: float, color: str) -> None:
+    if steps := [step for each in rounds for step in each]:
+        edges = list(accumulate((seconds for seconds, _ in steps), initial=0.0))
+        values = [value * scale for _, value in steps]
+        axes.stairs(values, edges, baseline=None, color=color, linewidth=1)
+        ends = [edges[count] for count in accumulate(map(len, rounds))]
+        axes.vlines(ends, 0.94, 1, "0.4", lw=0.6, transform=axes.get_xaxis_transform())
 
 
 def _lines(panels: Sequence[tuple[str, str, str, Series]], figure: Any) -> None:
@@ -85,7 +163,7 @@ def _lines(panels: Sequence[tuple[str, str, str, Series]], figure: Any) -> None:
     names = subject_names([r for *_, s in panels for at in s.values() for r in at])
     grid = figure.subplots(1, len(panels), squeeze=False)[0]
     for axes, (title, metric, label, series) in zip(grid, panels, strict=True):
-        points = [{r.subject: r.typical(metric) for r in at} for at in series.values()]
+        points = [{r.subject: r.overall(metric) for r in at} for at in series.values()]
         for name in names:
             values = [point.get(name) or nan for point in points]
             axes.semilogy(list(series), values, "o-", label=name)

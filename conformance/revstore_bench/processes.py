@@ -15,12 +15,16 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager, suppress
 from multiprocessing.connection import Connection as Pipe
+from pathlib import Path
 from threading import Event
 from typing import Any, Self
 
 import psutil
 
 MEMORY_POLL_S = 0.05
+IDLE_POLL_S = 0.04
+IDLE_POLLS = 5
+IDLE_TIMEOUT_S = 60.0
 
 _parent: Pipe | None = None
 """The pipe to the parent; only set in a child."""
@@ -186,6 +190,23 @@ def repeating(action: Callable[[], object], interval_s: float) -> Iterator[None]
         finally:
             stop.set()
     thread.result()
+
+
+def wait_until_idle(pids: Sequence[int]) -> None:
+    """Wait until no thread of these processes runs or waits for a disk, on Linux."""
+    deadline = time.monotonic() + IDLE_TIMEOUT_S
+    idle_polls = 0
+    while idle_polls < IDLE_POLLS and time.monotonic() < deadline:
+        idle_polls = 0 if any(map(_is_busy, pids)) else idle_polls + 1
+        time.sleep(IDLE_POLL_S)
+
+
+def _is_busy(pid: int) -> bool:
+    for file in Path(f"/proc/{pid}/task").glob("*/stat"):
+        with suppress(OSError):  # The thread has ended.
+            if file.read_text().rpartition(")")[2].split()[0] in ("R", "D"):
+                return True
+    return False
 
 
 def cpu_s(pid: int) -> float:

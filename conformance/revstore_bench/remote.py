@@ -13,6 +13,7 @@ from google.protobuf.message import Message
 from revstore.proto import rpc_pb2
 from revstore_bench.connection import TIMEOUT_S, Connection, LoadError
 from revstore_bench.operations import Operation
+from revstore_bench.timeline import Progress
 
 PUT = "/etcdserverpb.KV/Put"
 RANGE = "/etcdserverpb.KV/Range"
@@ -138,8 +139,9 @@ class Clients:
         for caller in self.callers:
             caller.close()
 
-    def run(self, requests: Sequence[Request]) -> None:
+    def run(self, requests: Sequence[Request]) -> Progress:
         """Send the requests in a closed loop, with one in flight per client."""
+        progress = Progress()
         queue = iter(requests)
         for number, request in enumerate(islice(queue, self._clients)):
             self.callers[number % len(self.callers)].start(request)
@@ -152,13 +154,15 @@ class Clients:
                 for request in islice(queue, finished):
                     caller.start(request)
                 caller.flush()
+            progress.append((time.perf_counter(), len(requests) - remaining))
+        return progress
 
     def pace(self, requests: Sequence[Request], rate: float) -> list[float]:
-        """Send the requests at a fixed rate; return the latencies in microseconds."""
+        """Send the requests at a fixed rate; return their latencies in microseconds."""
         first = time.perf_counter()
         sent = 0
-        latencies: list[float] = []
-        while len(latencies) < len(requests):
+        calls: list[tuple[float, float]] = []
+        while len(calls) < len(requests):
             now = time.perf_counter()
             while sent < len(requests) and (due := first + sent / rate) <= now:
                 self.callers[sent % len(self.callers)].start(requests[sent], due)
@@ -168,8 +172,8 @@ class Clients:
             for caller in self._ready(wait if sent < len(requests) else TIMEOUT_S):
                 finished = caller.wait_finished()
                 now = time.perf_counter()
-                latencies += [(now - due) * 1e6 for due in finished]
-        return latencies
+                calls += [(due, now) for due in finished]
+        return [(end - due) * 1e6 for due, end in sorted(calls)]
 
     def _flush(self) -> None:
         for caller in self.callers:

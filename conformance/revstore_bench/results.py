@@ -13,7 +13,8 @@ from revstore.common.extras import arrow_obstacle, install_hint
 from revstore.common.file_kinds import wrong_kind
 from revstore.common.quantities import parse_size
 from revstore.errors import UsageError
-from revstore_bench.metrics import BURSTY, format_metric
+from revstore_bench.metrics import BURSTY, OVERALL, format_metric
+from revstore_bench.timeline import QUANTILES, Timeline, pooled_quantile
 
 COLUMNS = dict.fromkeys(("contest", "level", "subject", "durability"), "string")
 COLUMNS |= {"round": "int32", "metric": "string", "value": "float64"}
@@ -31,10 +32,24 @@ class Comparison(msgspec.Struct, frozen=True):
     """The workload as TOML, if there is one."""
     size: str = ""
     """The amount of data, if the stores are in steady state; see ``steady``."""
+    disk: str = ""
+    """The limits of the disk in words, if it had any."""
+
+    def on_disk(self, limits: str) -> Comparison:
+        """Return the same comparison on a disk with these limits."""
+        suffix = f" at {limits}" if limits else ""
+        name = self.name + suffix
+        title = self.title + suffix
+        return msgspec.structs.replace(self, name=name, title=title, disk=limits)
 
     @property
     def workload_title(self) -> str:
-        return self.title.removesuffix(f", {self.size}")
+        title = self.title.removesuffix(f" at {self.disk}")
+        return title.removesuffix(f", {self.size}")
+
+    def is_bursty(self, metric: str) -> bool:
+        """Return True if the rounds of a metric are averaged; see ``BURSTY``."""
+        return metric in BURSTY and bool(self.size or self.disk)
 
     @property
     def size_bytes(self) -> int:
@@ -53,6 +68,8 @@ class Result(msgspec.Struct):
     """The error that cut the measurements short, if any."""
     disturbed: list[dict[str, float]] = []
     """Samples of rounds that were repeated because of steal time. They do not count."""
+    timelines: list[Timeline] = []
+    """One for each sample, if the benchmark records them."""
 
     @property
     def key(self) -> tuple[str, str, str]:
@@ -64,11 +81,23 @@ class Result(msgspec.Struct):
     def typical(self, metric: str) -> float | None:
         """Return the median of the rounds, or the mean of a bursty metric."""
         values = self.values(metric)
-        average = BURSTY.get(metric, median) if self.comparison.size else median
+        average = BURSTY[metric] if self.comparison.is_bursty(metric) else median
         return average(values) if values else None
 
+    def overall(self, metric: str) -> float | None:
+        """Return the figure to report: a maximum or a percentile covers all rounds."""
+        values = self.values(metric)
+        combine = OVERALL.get(metric) or OVERALL.get(metric.partition(" during ")[0])
+        if combine and values:
+            return combine(values)
+        if metric in QUANTILES and (highest := self.values("max_us")):
+            # The histogram rounds up.
+            pooled = pooled_quantile(self.timelines, QUANTILES[metric])
+            return min(pooled, max(highest)) if pooled else self.typical(metric)
+        return self.typical(metric)
+
     def format(self, metric: str) -> str:
-        return format_metric(metric, self.typical(metric))
+        return format_metric(metric, self.overall(metric))
 
 
 Comparisons = Sequence[tuple[Comparison, Sequence[Result]]]
@@ -79,6 +108,19 @@ class Run(msgspec.Struct):
 
     machine: dict[str, str]
     results: list[Result] = []
+    machines: dict[str, dict[str, str]] = {}
+    """If files were merged, the description that goes with each disk's results."""
+
+    def by_disk(self) -> dict[str, Run]:
+        """Split the run by the limits of the disk, beginning with none."""
+        disks = dict.fromkeys(result.comparison.disk for result in self.results)
+        return {
+            disk: Run(
+                self.machines.get(disk, self.machine),
+                [result for result in self.results if result.comparison.disk == disk],
+            )
+            for disk in sorted(disks, key=bool)
+        }
 
     def comparisons(self, level: str | None = None) -> Comparisons:
         """Group the results by comparison, smallest store first, or of one level."""
@@ -99,7 +141,7 @@ def save(run: Run, path: Path) -> None:
         for item in sample.items()
     ]
     named = [dict(zip(COLUMNS, row, strict=True)) for row in rows]
-    # Metadata: the machine, the workloads, errors, and the disturbed samples.
+    # Metadata: the machine, the workloads, errors, timelines and disturbed samples.
     without_samples = [msgspec.structs.replace(r, samples=[]) for r in run.results]
     metadata = msgspec.json.encode(Run(run.machine, without_samples))
     schema = arrow.schema(COLUMNS, {"revstore_bench": metadata})
@@ -114,13 +156,28 @@ def load(paths: Iterable[Path]) -> Run:
     If files share a comparison, the last one wins: subjects are only comparable when
     they were measured together.
     """
-    merged = Run({})
-    for run in map(_load, paths):
-        comparisons = {result.key[:2] for result in run.results}
-        kept = [r for r in merged.results if r.key[:2] not in comparisons]
-        # Keep the later files' warnings.
-        merged = Run(run.machine | merged.machine, kept + run.results)
+    runs = list(map(_load, paths))
+    newest = {result.key[:2]: run for run in runs for result in run.results}
+    merged = Run(_describe_all(runs))
+    sources: dict[str, list[Run]] = {}
+    for run in runs:
+        for result in run.results:
+            if newest[result.key[:2]] is run:
+                merged.results.append(result)
+                sources.setdefault(result.comparison.disk, []).append(run)
+    merged.machines = {disk: _describe_all(each) for disk, each in sources.items()}
     return merged
+
+
+def _describe_all(runs: Sequence[Run]) -> dict[str, str]:
+    """Return the first run's machine, with all runs' warnings and releases."""
+    machine: dict[str, str] = {}
+    for run in runs:
+        machine |= {k: v for k, v in run.machine.items() if k not in machine}
+    for key, separator in (("revstore", " and "), ("warning", "; ")):
+        if texts := dict.fromkeys(r.machine[key] for r in runs if key in r.machine):
+            machine[key] = separator.join(texts)
+    return machine
 
 
 def _load(path: Path) -> Run:

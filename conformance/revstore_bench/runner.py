@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 import signal
 import tempfile
@@ -12,6 +13,7 @@ from pathlib import Path
 
 import click
 
+from revstore.errors import UsageError
 from revstore_bench import host
 from revstore_bench.comparisons import ROUNDS_MIN, Benchmark, run_comparison
 from revstore_bench.results import Comparison, Result, Run
@@ -44,6 +46,9 @@ def run_all(
     With ``limit_minutes``, each comparison takes the time that a verdict needs, and
     those that do not fit are left out.
     """
+    names = [(bench.comparison.level, bench.comparison.name) for bench, _ in entries]
+    if repeated := [name for level, name in names if names.count((level, name)) > 1]:
+        raise UsageError(f"two workloads are named {repeated[0]!r}; rename one")
     # Leave some time for the last round and the report.
     end = time.monotonic() + 60 * minutes * 0.96
     signal.signal(signal.SIGTERM, signal.default_int_handler)
@@ -60,7 +65,7 @@ def run_all(
         try:
             for done, (bench, subjects) in enumerate(entries):
                 first = len(run.results)
-                root = Path(path, bench.comparison.name)
+                root = Path(path, re.sub(r"[^\w-]", "-", bench.comparison.name))
                 share = bench.weight / sum(later.weight for later, _ in entries[done:])
                 seconds = (end - time.monotonic()) * share
                 if limit_minutes < inf:
@@ -103,6 +108,9 @@ def print_comparison(comparison: Comparison, results: Sequence[Result]) -> None:
         value = result.format(metric) if result.values(metric) else ""
         cells.append(f"{result.subject} {value or result.problem or 'no result'}")
     click.echo(f"{comparison.title}\n    {'   '.join(cells)}")
+    if comparison.workload and any(result.samples for result in results):
+        costs = [f"{result.subject} {_disk_writes(result)}" for result in results]
+        click.echo(f"    disk writes per put: {'   '.join(costs)}")
     verdict = find_winner(results)
     if verdict and len(results) > 1:
         click.echo(f"    {verdict.text}")
@@ -112,3 +120,9 @@ def print_comparison(comparison: Comparison, results: Sequence[Result]) -> None:
         click.echo(
             f"    rounds repeated because of other load or steal time: {repeated}"
         )
+
+
+def _disk_writes(result: Result) -> str:
+    if not result.values("disk_writes"):
+        return "-"
+    return f"{result.format('disk_writes')} ({result.format('disk_kb')})"

@@ -16,10 +16,12 @@ from google.protobuf.message import Message
 
 from revstore.proto import rpc_pb2
 from revstore.server.self_signed import self_signed_pair
+from revstore_bench import cgroups
 from revstore_bench.connection import TIMEOUT_S, Connection, LoadError
 from revstore_bench.processes import MeasurementError
 from revstore_bench.remote import PUT, put_all, put_op
 from revstore_bench.subjects import ETCD, REVSTORE, Subject
+from revstore_bench.volumes import Volume
 
 STATUS = "/etcdserverpb.Maintenance/Status"
 MEMBER_ADD = "/etcdserverpb.Cluster/MemberAdd"
@@ -59,8 +61,16 @@ def free_port() -> int:
 class BenchServer:
     """A server process that can be killed and restarted."""
 
-    def __init__(self, command: list[str], port: int, ca_file: str, log: Path) -> None:
+    def __init__(
+        self,
+        command: list[str],
+        port: int,
+        ca_file: str,
+        log: Path,
+        group: Path | None = None,
+    ) -> None:
         self._command = command
+        self._launcher = cgroups.launcher(group) if group else []
         self.port = port
         self._ca_file = ca_file
         self._log = log
@@ -71,7 +81,10 @@ class BenchServer:
         with self._log.open("ab") as out:
             # A separate session shields the server from Ctrl-C, so we can stop it.
             self._process = subprocess.Popen(
-                self._command, stdout=out, stderr=out, start_new_session=True
+                [*self._launcher, *self._command],
+                stdout=out,
+                stderr=out,
+                start_new_session=True,
             )
         self.pid = self._process.pid
 
@@ -152,7 +165,10 @@ class BenchCluster:
         tls: bool = False,
         flags: Sequence[str] = (),
         more_client_urls: Sequence[str] = (),
+        volumes: Sequence[Volume] = (),
     ) -> None:
+        """Start the members, each on its own of the ``volumes`` if there are any."""
+        self._groups = {f"m{n}": volume.group for n, volume in enumerate(volumes)}
         self._more_client_urls = more_client_urls
         directory.mkdir(parents=True, exist_ok=True)
         self.directory = directory
@@ -188,7 +204,10 @@ class BenchCluster:
             f"--initial-cluster={','.join(map('='.join, peers.items()))}",
             f"--initial-cluster-state={state}",
         ]
-        return BenchServer(command, port, self.ca_file, self.directory / f"{name}.log")
+        group = self._groups.get(name)
+        return BenchServer(
+            command, port, self.ca_file, self.directory / f"{name}.log", group
+        )
 
     def spawn_learner(self) -> tuple[int, BenchServer]:
         """Add a learner and start it, without tracking it; also return its ID."""

@@ -1,8 +1,7 @@
 """Measures backends in steady state, at several sizes.
 
-A new store flatters its engine: an LSM tree has no levels to merge yet, and a B+tree has
-no scattered free pages. So a store is first overwritten and compacted, and then serves
-one workload after another.
+An aged store stays open for all rounds of a workload, with its caches and its backlog,
+and then serves the next workload.
 """
 
 from __future__ import annotations
@@ -11,7 +10,9 @@ import shutil
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
+from itertools import product
 from pathlib import Path
+from typing import Any
 
 import psutil
 from msgspec.structs import replace
@@ -19,23 +20,31 @@ from msgspec.structs import replace
 from revstore.common.quantities import parse_size
 from revstore.errors import UsageError
 from revstore_bench import cache_limit, measure
+from revstore_bench.aged import PACED_EVERY, AgedBenchmark, age
 from revstore_bench.cache_limit import CacheLimit
-from revstore_bench.comparisons import PACED_FRACTION, WorkloadBenchmark, calls_per_s
+from revstore_bench.comparisons import PACED_FRACTION, calls_per_s
+from revstore_bench.disks import LOCAL, Disk
 from revstore_bench.measure import Sample, Task
-from revstore_bench.operations import SEED, Generator, largest_batch
+from revstore_bench.operations import SEED, Generator
 from revstore_bench.processes import Child, MeasurementError, run_in_process
 from revstore_bench.runner import Entry
 from revstore_bench.servers import disk_mb, require_disk
-from revstore_bench.subjects import EMBEDDED, SERVER, Subject, backends_on_disk
-from revstore_bench.workload import Workload, builtin_workloads
+from revstore_bench.subjects import (
+    CLUSTER,
+    EMBEDDED,
+    ETCD,
+    LEVELS,
+    SERVER,
+    Subject,
+    backends_on_disk,
+)
+from revstore_bench.timeline import Timeline
+from revstore_bench.volumes import Volume, Volumes
+from revstore_bench.workload import Workload, builtin_workloads, find_workload
 
 WORKLOADS = builtin_workloads("sweep.toml")
 SIZES = ("20MB", "200MB", "2GB")
 SIZE_MIN = 1_000_000
-OVERWRITES = 2
-"""How often every key is overwritten on average, before a store is measured."""
-COMPACTIONS = 40
-"""The number of compactions meanwhile."""
 DISK_PER_BYTE = 4
 """The free space that each subject needs for a byte of data."""
 DISK_MIN = 1_000_000_000
@@ -44,8 +53,6 @@ CALLS_MAX = 150_000
 COLD_CALLS = 1000
 PACED_MIN = 500
 """Enough calls for a 99th percentile."""
-PACED_EVERY = 3
-"""One round in this many has a paced phase that spans a flush."""
 WRITES_WEIGHT = 3
 """A round ends with a flush, so one with writes must outlast the flush interval."""
 IDLE_PERCENT = 10
@@ -59,26 +66,71 @@ SMALL_CACHE_SIZE_MIN = 1_000_000_000
 
 
 def sweep(
-    subjects: Sequence[Subject], sizes: Sequence[str], names: Sequence[str]
+    subjects: Sequence[Subject],
+    sizes: Sequence[str],
+    names: Sequence[str],
+    level: str | None = None,
+    disks: Sequence[Disk] = (LOCAL,),
+    volumes: Volumes | None = None,
 ) -> list[Entry]:
-    """Return a comparison for each size and each named workload, or for all."""
-    if others := {subject.backend for subject in subjects} - {*backends_on_disk()}:
+    """Return a comparison for each size, disk and named workload, or for all.
+
+    Without a ``level``, a workload with watchers runs on servers, and others embedded.
+    """
+    backends = {subject.backend for subject in subjects}
+    if others := backends - {ETCD, *backends_on_disk()}:
         raise UsageError(f"{min(others)} is no backend on disk; use 'bench compare'")
+    # A shared store is also opened embedded, which etcd's or a cluster's cannot be.
+    can_share = level != CLUSTER and ETCD not in backends
+    loads = _select(names, level)
     entries: list[Entry] = []
+    used = set()
     for size_bytes in sorted(set(map(_parse_size, sizes))):
-        stores: dict[int, Stores] = {}
-        for name, load in WORKLOADS.items():
-            is_limited = name.startswith(SMALL_CACHE)
-            if is_limited and (size_bytes < SMALL_CACHE_SIZE_MIN or not psutil.LINUX):
+        shared: dict[int, Stores] = {}
+        for load, disk in product(loads, disks):
+            is_small = _has_small_cache(load)
+            if is_small and (size_bytes < SMALL_CACHE_SIZE_MIN or not psutil.LINUX):
                 continue
-            if name in names or not names:
-                keys = size_bytes // (load.key_bytes + load.value_bytes)
-                shared = stores.setdefault(load.value_bytes, Stores(size_bytes))
-                kind = SmallCacheBenchmark if is_limited else SteadyBenchmark
-                entries.append((kind(replace(load, keys=keys), shared), subjects))
-    if skipped := set(names) - {e[0].comparison.name.split()[0] for e in entries}:
+            stores = Stores(size_bytes)
+            # A file may have other keys, or leases.
+            if can_share and load in WORKLOADS.values():
+                stores = shared.setdefault(load.value_bytes, stores)
+            kind = SmallCacheBenchmark if is_small else SteadyBenchmark
+            bench = kind(_resize(load, size_bytes), stores, level, disk, volumes)
+            entries.append((bench, subjects))
+            used.add(load.name)
+    if names and (skipped := {load.name for load in loads} - used):
         raise UsageError(f"{min(skipped)} needs Linux, and a --size of at least 1GB")
     return entries
+
+
+def _select(names: Sequence[str], level: str | None) -> list[Workload]:
+    """Return the built-in workloads in their own order, and then those of files."""
+    is_remote = level in (SERVER, CLUSTER)
+    named = [find_workload(name, WORKLOADS) for name in dict.fromkeys(names)]
+    if is_remote and (unfit := list(filter(_is_embedded_only, named))):
+        raise UsageError(f"workload {unfit[0].name} requires --as embedded")
+    built_in = [
+        load
+        for load in WORKLOADS.values()
+        if (load in named or not names) and not (is_remote and _is_embedded_only(load))
+    ]
+    return built_in + [load for load in named if load not in built_in]
+
+
+def _has_small_cache(load: Workload) -> bool:
+    return load.name.startswith(SMALL_CACHE) and load in WORKLOADS.values()
+
+
+def _is_embedded_only(load: Workload) -> bool:
+    return load.is_embedded_only or _has_small_cache(load)
+
+
+def _resize(load: Workload, size_bytes: int) -> Workload:
+    keys = size_bytes // (load.key_bytes + load.value_bytes)
+    if keys < load.batch:
+        raise UsageError(f"workload {load.name} needs a larger --size for its values")
+    return replace(load, keys=keys)
 
 
 def _parse_size(text: str) -> int:
@@ -96,42 +148,67 @@ class Stores:
         self.size_bytes = size_bytes
         self.size = f"{size_bytes / unit:g} {name}"
         self.settled: dict[str, Path] = {}
+        self.volumes: dict[str, list[Volume]] = {}
         self.generator: Generator | None = None
         self.last_user: object = None
 
 
-class SteadyBenchmark(WorkloadBenchmark):
-    """Runs a workload on settled stores: embedded, or as servers if it has watchers."""
+class SteadyBenchmark(AgedBenchmark):
+    """Runs a workload on stores that stay open, and that other workloads may share."""
 
     warmups = 3
-    flags = ("--quota-backend-bytes=-1", "--scrub-interval=0")
 
-    def __init__(self, workload: Workload, stores: Stores) -> None:
-        super().__init__(workload, SERVER if workload.watchers else EMBEDDED)
+    def __init__(
+        self,
+        workload: Workload,
+        stores: Stores,
+        level: str | None = None,
+        disk: Disk = LOCAL,
+        volumes: Volumes | None = None,
+    ) -> None:
+        is_served = workload.watchers and not workload.is_embedded_only
+        usual_level = SERVER if is_served else EMBEDDED
+        super().__init__(workload, level or usual_level, disk, volumes)
         size = stores.size
         name = f"{workload.name} {size}"
-        title = f"{workload.title}, {size}"
-        self.comparison = replace(self.comparison, name=name, title=title, size=size)
+        remark = "" if level in (None, usual_level) else f" ({level})"
+        title = f"{workload.title or workload.name}{remark}, {size}"
+        comparison = replace(self.comparison, name=name, title=title, size=size)
+        self.comparison = comparison.on_disk(str(disk))
         self._spans_flush = workload.writes and not workload.crash
         self.weight = WRITES_WEIGHT if self._spans_flush else 1
         self.sample_max_s = 1.5 * self.weight
         self.rounds_max = 100
         self._stores = stores
         stores.last_user = self
-        self._rounds = 0
+        self.member_volumes = stores.volumes
         self._offered = 0.0
 
-    def set_up(self, subject: Subject, directory: Path) -> None:
+    def prepare_store(self, subject: Subject, directory: Path) -> None:
         stores = self._stores
-        load = self.workload
         self._generator.follow(stores.generator or self._generator)
         stores.generator = self._generator
         if subject.name not in stores.settled:
-            # Beside the comparison's directory, which is deleted when it ends.
-            name = f"{stores.size_bytes}-{load.value_bytes}-{directory.name}"
-            self._settle(subject, directory.parents[1] / name)
-        path = stores.settled[subject.name]
-        task = Task(subject, load, path / MEMBER, is_steady=True)
+            members = max(1, LEVELS[self.comparison.level])
+            size = DISK_PER_BYTE * stores.size_bytes * members + DISK_MIN
+            require_disk(directory.parents[1], size)
+        if subject.backend == ETCD or self.comparison.level == CLUSTER:
+            super().prepare_store(subject, directory)
+        else:
+            self._reuse_store(subject, directory)
+        self.tasks[subject.name].is_steady = True
+
+    def _reuse_store(self, subject: Subject, directory: Path) -> None:
+        settled = self._stores.settled
+        # Beside the comparison's directory, which is deleted when it ends.
+        new = directory.parents[1] / f"store-{directory.parent.name}-{directory.name}"
+        path = settled.get(subject.name, new)
+        volumes = self.member_volumes[subject.name]
+        task = Task(subject, self.workload, path / MEMBER, is_steady=True)
+        task.volumes = volumes
+        if subject.name not in settled:
+            run_in_process(age, task)
+            settled[subject.name] = path
         self.tasks[subject.name] = task
         run_in_process(drop_history, replace(task, workload=Workload(mix={"put": 1})))
         if self.comparison.level == SERVER:
@@ -139,27 +216,23 @@ class SteadyBenchmark(WorkloadBenchmark):
             task.port = cluster.leader().port
             task.pids = cluster.pids
 
-    def _settle(self, subject: Subject, path: Path) -> None:
-        require_disk(path.parent, DISK_PER_BYTE * self._stores.size_bytes + DISK_MIN)
-        shutil.rmtree(path, ignore_errors=True)
-        keys = self.workload.keys
-        value_bytes = self.workload.value_bytes
-        load = Workload(mix={"put": 1}, keys=keys, value_bytes=value_bytes)
-        load = replace(load, batch=largest_batch(load))
-        run_in_process(settle, Task(subject, load, path / MEMBER, is_steady=True))
-        self._stores.settled[subject.name] = path
+    def server_flags(self, subject: Subject) -> list[str]:
+        no_scrubs = [] if subject.backend == ETCD else ["--scrub-interval=0"]
+        return [*super().server_flags(subject), *no_scrubs]
 
-    def start_round(self, subjects: Sequence[Subject], seconds: float) -> None:
+    def takes_turns(self) -> bool:
+        return False
+
+    def plan_round(self, seconds: float) -> None:
         rate = min(self._rates, default=0.0)
         self._rates = []
-        self._rounds += 1
-        if self._rounds <= self.warmups + 1:
+        number = self.round_number
+        if number <= 0:
             self._offered = rate / 2
         # Repeated calls would find their keys in a cache, so all are different.
         count = min(int(rate * seconds * (1 - PACED_FRACTION)), CALLS_MAX)
         count = COLD_CALLS if self.workload.cold else max(count, 100)
         paced_s = seconds * PACED_FRACTION
-        number = self._rounds - self.warmups - 1
         if self._spans_flush:
             paced_s = 0 if number % PACED_EVERY else measure.FLUSH_WAIT_S
         is_paced = paced_s and number >= 0
@@ -172,11 +245,12 @@ class SteadyBenchmark(WorkloadBenchmark):
 
     def sample(self, subject: Subject) -> Sample:
         task = self.tasks[subject.name]
+        self.choose_member(task)
         if subject.name not in self._children:
             self._children[subject.name] = Child(task.pids)
         child = self._children[subject.name]
         try:
-            sample = self._measure(child, task)
+            sample, self.timelines[subject.name] = self._measure(child, task)
         finally:
             if not task.stays_open:
                 self._children.pop(subject.name).close()
@@ -185,13 +259,14 @@ class SteadyBenchmark(WorkloadBenchmark):
         sample["memory_mb"] = child.peak_mb if self.workload.cold else child.latest_mb
         return {**sample, "offered": task.rate, "disk_mb": disk_mb(task.directory)}
 
-    def _measure(self, child: Child, task: Task) -> Sample:
+    def _measure(self, child: Child, task: Task) -> tuple[Sample, Timeline]:
         if not self.workload.cold:
             measure.fill_page_cache(task.directory)
-        sample: Sample = child.run(measure.measure, task)
-        return sample
+        measured: tuple[Sample, Timeline] = child.run(measure.measure, task)
+        return measured
 
     def tear_down(self, subject: Subject) -> Sample:
+        self.limit_disk(subject, LOCAL)
         if child := self._children.pop(subject.name, None):
             child.close()
         self.tasks.pop(subject.name, None)
@@ -204,27 +279,28 @@ class SteadyBenchmark(WorkloadBenchmark):
 class SmallCacheBenchmark(SteadyBenchmark):
     """Runs a workload on stores whose data does not fit into their cache."""
 
-    def __init__(self, workload: Workload, stores: Stores) -> None:
+    def __init__(self, workload: Workload, *arguments: Any) -> None:
         if cache_limit.is_simulated():
             workload = replace(workload, title=f"{workload.title} (simulated)")
-        super().__init__(workload, stores)
+        super().__init__(workload, *arguments)
         self._limits: dict[str, CacheLimit] = {}
 
-    def set_up(self, subject: Subject, directory: Path) -> None:
+    def prepare_store(self, subject: Subject, directory: Path) -> None:
         size = self._stores.size_bytes // DATA_PER_CACHE - _own_cache_bytes(subject)
         if size <= 0:
             raise MeasurementError("its own cache exceeds a quarter of the data")
-        super().set_up(subject, directory)
+        super().prepare_store(subject, directory)
         task = self.tasks[subject.name]
-        limit = cache_limit.create_limit(size, task.directory)
+        group = task.volumes[0].group if task.volumes else None
+        limit = cache_limit.create_limit(size, task.directory, group)
         self._limits[subject.name] = limit
         child = self._children[subject.name] = Child()
         child.run(partial(fill_small_cache, limit), task)
 
-    def _measure(self, child: Child, task: Task) -> Sample:
-        limit = self._limits[task.subject.name]
-        sample: Sample = child.run(partial(measure_within, limit), task)
-        return sample
+    def _measure(self, child: Child, task: Task) -> tuple[Sample, Timeline]:
+        within_limit = partial(measure_within, self._limits[task.subject.name])
+        measured: tuple[Sample, Timeline] = child.run(within_limit, task)
+        return measured
 
     def tear_down(self, subject: Subject) -> Sample:
         super().tear_down(subject)
@@ -256,27 +332,14 @@ def fill_small_cache(limit: CacheLimit, task: Task) -> None:
     raise MeasurementError("too little was read from disk; is --directory in memory?")
 
 
-def measure_within(limit: CacheLimit, task: Task) -> Sample:
+def measure_within(limit: CacheLimit, task: Task) -> tuple[Sample, Timeline]:
     with limit.enforced():
         return measure.measure(task)
 
 
 def drop_history(task: Task) -> None:
     """Recover and compact what the last workload left, and let the engine catch up."""
-    measure.compact(measure.open_driver(task).store)
+    measure.open_driver(task).compact()
     while psutil.Process().cpu_percent(interval=0.5) > IDLE_PERCENT:
         pass
-    measure.close_driver(task)
-
-
-def settle(task: Task) -> None:
-    """Fill a store, and overwrite random keys while compacting its history."""
-    measure.fill(task)
-    driver = measure.open_driver(task)
-    load = task.workload
-    generator = Generator(load)
-    for _ in range(COMPACTIONS):
-        count = OVERWRITES * load.keys // load.batch // COMPACTIONS + 1
-        driver.run(driver.prepare(generator.take(count)))
-        measure.compact(driver.store)
     measure.close_driver(task)

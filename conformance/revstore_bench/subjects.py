@@ -15,9 +15,11 @@ from revstore.errors import UsageError
 from revstore.plugin.kinds import Kind
 from revstore.plugin.manager import PluginManager
 from revstore.plugin.options import OptionText
+from revstore.replica.settings import FLUSH_INTERVAL_S
 
 RAW = ("raw-lmdb", "raw-rocksdb", "raw-sqlite", "raw-file")
 ETCD = "etcd"
+ETCD_FLUSH_INTERVAL_S = 0.1
 REVSTORE = (sys.executable, "-m", "revstore")
 EMBEDDED = "embedded"
 SERVER = "server"
@@ -52,6 +54,13 @@ class Subject(msgspec.Struct, frozen=True):
     def durability(self) -> str:
         relaxed = self.options.get("wal.unsafe_no_fsync", "false") != "false"
         return RELAXED if relaxed else DURABLE
+
+    @property
+    def flush_interval_s(self) -> float:
+        """The longest time for which the store defers a write to its backend."""
+        if self.backend == ETCD:
+            return ETCD_FLUSH_INTERVAL_S
+        return float(self.arguments().get("flush_interval_s", FLUSH_INTERVAL_S))
 
     def _sections(self) -> dict[str, dict[str, str]]:
         """Split the options into the server, WAL and backend config sections."""

@@ -41,7 +41,9 @@ def out(default: str = "results.parquet") -> Decorator:
     return click.option("--out", type=NEW_FILE, default=default, help=text)
 
 
-def minutes(default: float, text: str = "Approximate total duration.") -> Decorator:
+def minutes(
+    default: float | None, text: str = "Approximate total duration."
+) -> Decorator:
     kind = click.FloatRange(min=0, min_open=True)
     return click.option("--minutes", type=kind, default=default, help=text)
 

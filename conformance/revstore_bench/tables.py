@@ -8,9 +8,10 @@ from math import inf
 
 import msgspec
 
-from revstore_bench.metrics import METRICS, format_metric, get_metric
+from revstore_bench.metrics import METRICS, PER_PUT, format_metric, get_metric
 from revstore_bench.results import Comparison, Comparisons, Result, Run, subject_names
 from revstore_bench.statistics import Ratio, paired_ratio, unpaired_ratio
+from revstore_bench.timeline import QUANTILES
 from revstore_bench.verdict import find_winner
 
 KEY_METRICS = re.compile(r"rate|p99_us|cpu_|generator_us|seconds|lag|\S+ during")
@@ -36,29 +37,42 @@ def winner_table(comparisons: Comparisons) -> list[Row]:
     names = subject_names([result for _, results in comparisons for result in results])
     rows: list[Row] = [["workload", *names, "verdict"]]
     for comparison, results in comparisons:
-        cells = _medians(results, comparison.decided_by, names)
+        cells = _figures(results, comparison.decided_by, names)
         verdict = find_winner(results)
         text = verdict.text if verdict else "no results"
         rows.append([comparison.title, *cells, text])
     return rows
 
 
-def _medians(results: Sequence[Result], metric: str, names: list[str]) -> list[str]:
-    medians = {result.subject: result.typical(metric) for result in results}
-    return [format_metric(metric, medians.get(name)) for name in names]
+def _figures(results: Sequence[Result], metric: str, names: list[str]) -> list[str]:
+    figures = {result.subject: result.overall(metric) for result in results}
+    return [format_metric(metric, figures.get(name)) for name in names]
 
 
-def metric_names(results: Sequence[Result]) -> list[str]:
+def metric_names(results: Sequence[Result], always: Sequence[str] = ()) -> list[str]:
     """Return the names of all metrics in the results, in the order of ``METRICS``."""
     names = {metric for r in results for sample in r.samples for metric in sample}
+    # All rounds together may have enough calls for a percentile that none has alone.
+    names |= {name for name in QUANTILES if any(r.overall(name) for r in results)}
+    names |= set(always)
     order = list(METRICS)
     return sorted(names, key=lambda name: (order.index(name.split()[0]), name))
 
 
 def details(comparison: Comparison, results: Sequence[Result]) -> list[Row]:
-    names = metric_names(results)
+    names = metric_names(results, PER_PUT if comparison.workload else ())
     rows = [[get_metric(m).title, *(r.format(m) for r in results)] for m in names]
     return [[comparison.title, *(result.subject for result in results)], *rows]
+
+
+def machine_table(run: Run) -> list[Row]:
+    """Describe the machine; in a column for each disk, if their runs differ."""
+    machines = {disk: each.machine for disk, each in run.by_disk().items()}
+    if all(machine == run.machine for machine in machines.values()):
+        return [["property", "value"], *run.machine.items()]
+    names = dict.fromkeys(name for machine in machines.values() for name in machine)
+    rows = [[name, *(m.get(name, "-") for m in machines.values())] for name in names]
+    return [["property", *(disk or "local disk" for disk in machines)], *rows]
 
 
 def changes_table(old: Run, new: Run) -> list[Row]:
@@ -122,19 +136,19 @@ class Target(msgspec.Struct, frozen=True):
         return f"{sign} {bound:g} x"
 
     def status(self, results: Sequence[Result], comparisons: Comparisons = ()) -> str:
-        ratio = subject_ratio(results, self.metric)
-        medians = {result.subject: result.typical(self.metric) for result in results}
-        value = ratio.value if ratio and not self.subject else medians.get(self.subject)
-        unit = self._baseline_median(comparisons) if self.baseline else 1.0
+        figures = {result.subject: result.overall(self.metric) for result in results}
+        ratio = _reported_ratio(results, self.metric)
+        value = figures.get(self.subject) if self.subject else ratio
+        unit = self._baseline_figure(comparisons) if self.baseline else 1.0
         if value is None or not unit:
             return "NO RESULT"
         return "yes" if self.at_least <= value / unit <= self.at_most else "NO"
 
-    def _baseline_median(self, comparisons: Comparisons) -> float | None:
+    def _baseline_figure(self, comparisons: Comparisons) -> float | None:
         for comparison, results in comparisons:
             for result in results:
                 if comparison.name == self.baseline and result.subject == self.subject:
-                    return result.typical(self.metric)
+                    return result.overall(self.metric)
         return None
 
 
@@ -153,9 +167,9 @@ def target_table(comparisons: Comparisons, targets: Sequence[Target]) -> list[Ro
                 if not matching and not KEY_METRICS.match(metric):
                     continue
                 title += f": {get_metric(metric).title}"
-            ratio = subject_ratio(results, metric)
-            ratio_text = f"{ratio.value:.2f} x" if ratio else ""
-            cells = [title, *_medians(results, metric, names), ratio_text]
+            ratio = _reported_ratio(results, metric)
+            ratio_text = f"{ratio:.2f} x" if ratio else ""
+            cells = [title, *_figures(results, metric, names), ratio_text]
             checks = [[t.text(), t.status(results, comparisons)] for t in matching]
             rows += [cells + check for check in checks or [["", ""]]]
         for result in results:
@@ -163,6 +177,15 @@ def target_table(comparisons: Comparisons, targets: Sequence[Target]) -> list[Ro
                 title = f"{result.subject}: {result.problem[:80]}"
                 rows.append([title, *[""] * (len(names) + 2), "NO RESULT"])
     return rows
+
+
+def _reported_ratio(results: Sequence[Result], metric: str) -> float | None:
+    """Return the first subject's ratio to the second, as the figures shown imply it."""
+    if all(result.overall(metric) == result.typical(metric) for result in results[:2]):
+        ratio = subject_ratio(results, metric)
+        return ratio.value if ratio else None
+    first, second, *_ = [*(result.overall(metric) for result in results), None]
+    return first / second if first and second else None
 
 
 def subject_ratio(results: Sequence[Result], metric: str) -> Ratio | None:

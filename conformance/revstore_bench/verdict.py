@@ -8,7 +8,7 @@ from math import inf
 
 import msgspec
 
-from revstore_bench.metrics import BURSTY, get_metric
+from revstore_bench.metrics import get_metric
 from revstore_bench.results import Comparison, Comparisons, Result, Run
 from revstore_bench.statistics import Ratio, mean_ratio, paired_ratio
 from revstore_bench.subjects import DURABLE
@@ -88,9 +88,9 @@ def find_winner(results: Sequence[Result]) -> Verdict | None:
     elif not has_enough_rounds:
         text = "too few rounds to tell them apart; increase --minutes"
     elif lead is None:
-        text = f"{_join(winners)} are tied: no lead of {LEAD_MIN - 1:.0%} or more"
+        text = f"{join(winners)} are tied: no lead of {LEAD_MIN - 1:.0%} or more"
     elif len(winners) > 1:
-        text = f"{_join(winners)} are tied for first place"
+        text = f"{join(winners)} are tied for first place"
     else:
         text = f"{best.subject} is {lead.value:.2f} times {better}"
         text += f" (98% confidence: {lead.low:.2f} to {lead.high:.2f})"
@@ -173,7 +173,7 @@ def _trade_offs(ranked: Sequence[Result], winners: Sequence[str]) -> list[str]:
                 and (theirs := other.typical(metric))
                 and ours >= TRADE_OFF_MIN * theirs
             ]
-            needs = f"{winner.subject} needs {_join(factors)} of {other.subject}"
+            needs = f"{winner.subject} needs {join(factors)} of {other.subject}"
             sentences += [needs] if factors else []
     return sentences
 
@@ -227,9 +227,9 @@ def lead_over(best: Result, other: Result, *, metric: str = "") -> Ratio | None:
         [s[metric] ** power if s.get(metric) else 0 for s in r.samples]
         for r in (other, best)
     )
-    is_bursty = best.comparison.size and metric in BURSTY
+    is_bursty = best.comparison.is_bursty(metric)
     return (mean_ratio if is_bursty else paired_ratio)(theirs, ours)
 
 
-def _join(names: Sequence[str]) -> str:
+def join(names: Sequence[str]) -> str:
     return " and ".join([", ".join(names[:-1]), names[-1]] if names[1:] else names)

@@ -93,8 +93,8 @@ def builtin_workloads(file: str = "workloads.toml") -> dict[str, Workload]:
     }
 
 
-def find_workload(text: str) -> Workload:
-    """Look up a built-in workload by name, or load one from a TOML file."""
+def find_workload(text: str, known: Mapping[str, Workload] | None = None) -> Workload:
+    """Look up a built-in or ``known`` workload, or load one from a TOML file."""
     path = Path(text)
     if path.suffix.lower() == ".toml":
         try:
@@ -102,7 +102,7 @@ def find_workload(text: str) -> Workload:
         except ConfigError as exc:
             raise UsageError(f"cannot read workload: {exc}") from exc
         return _convert({"name": path.stem, **fields}, text)
-    known = builtin_workloads()
+    known = known or builtin_workloads()
     names = {name.lower(): name for name in known}
     if text.lower() not in names:
         raise UsageError(f"{_unknown('workload', text, known)}, or a .toml file")
@@ -111,7 +111,8 @@ def find_workload(text: str) -> Workload:
 
 def find_workloads(names: Sequence[str]) -> list[Workload]:
     """Look up workloads, defaulting to all the built-in ones."""
-    return [find_workload(name) for name in names] or list(builtin_workloads().values())
+    named = [find_workload(name) for name in dict.fromkeys(names)]
+    return named or list(builtin_workloads().values())
 
 
 def to_toml(workload: Workload) -> str:

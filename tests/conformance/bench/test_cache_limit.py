@@ -9,7 +9,7 @@ from random import Random
 import psutil
 import pytest
 
-from revstore_bench import cache_limit, steady
+from revstore_bench import cache_limit, cgroups, steady
 from revstore_bench.measure import drop_page_cache
 from revstore_bench.processes import run_in_process
 from revstore_bench.runner import run_all
@@ -67,7 +67,7 @@ def test_three_of_four_reads_miss(file, create, monkeypatch):
 def test_a_simulated_limit_is_labelled(file, monkeypatch):
     """A backend whose own cache is too large is not measured."""
     monkeypatch.setattr("revstore_bench.host.describe", lambda directory: {})
-    monkeypatch.setattr(cache_limit, "CGROUPS", file.parent / "absent")
+    monkeypatch.setattr(cgroups, "MEMBERSHIPS", file.parent / "absent")
     monkeypatch.setattr(steady, "SMALL_CACHE_SIZE_MIN", 0)
     subjects = [Subject(name, name) for name in ("lmdb", "rocksdb")]
     ((bench, _),) = entries = steady.sweep(subjects, ["2MB"], ["small-cache"])

@@ -9,10 +9,12 @@ import pytest
 
 from revstore.cli.main import main
 from revstore.errors import UsageError
+from revstore_bench.answer import answer
+from revstore_bench.disks import CLOUD
 from revstore_bench.guide import render, write
 from revstore_bench.page import render as render_html
 from revstore_bench.plots import plan
-from revstore_bench.results import Comparison, Result, Run, save
+from revstore_bench.results import Comparison, Result, Run, load, save
 from revstore_bench.runner import DISTURBED
 from revstore_bench.statistics import mean_ratio
 from revstore_bench.verdict import NOT_MEASURED, choose, contradiction_report
@@ -215,3 +217,60 @@ def test_a_second_run_can_contradict_a_verdict(before, now, contradicts):
     old, new = (Run({}, steady(lmdb=rate, rocksdb=100)) for rate in (before, now))
     assert f"contradicted: {contradicts} of 1" in contradiction_report(old, new)
     assert "contradicted: 0 of 0" in contradiction_report(old, Run({}))
+
+
+def on_cloud(**rates):
+    """A short sweep of a later release on a limited disk."""
+    results = [r for share in (50, 100) for r in steady(share, **rates)]
+    for result in results:
+        result.comparison = result.comparison.on_disk(str(CLOUD))
+    return Run({"revstore": "9.0", "processor": "two"}, results)
+
+
+@pytest.mark.parametrize(
+    ("lmdb", "rocksdb", "sentence"),
+    [
+        (
+            100,
+            400,
+            "choose `rocksdb`** (revstore 9.0).\nOf 2 comparisons, it leads in 2, by a factor of 4.0.",
+        ),
+        (
+            300,
+            100,
+            "choose `lmdb`** (revstore 9.0).\nOf 2 comparisons, it leads in 2, by a factor of 3.0.",
+        ),
+        (100, 100, "choose `rocksdb`** (revstore 9.0).\nOf 2 comparisons, it ties at"),
+    ],
+)
+def test_guide_opens_with_the_answer_for_each_disk(lmdb, rocksdb, sentence, tmp_path):
+    """It follows the results, and each disk keeps its own release and machine."""
+    old = sweep()
+    old.machine["revstore"] = "1.0"
+    files = [tmp_path / "cloud.parquet", tmp_path / "local.parquet"]
+    save(on_cloud(lmdb=lmdb, rocksdb=rocksdb), files[0])
+    save(old, files[1])
+    page = render(load(files), "plots")
+    _, local, cloud, heading, *_ = page.split("\n\n")
+    assert local.splitlines() == [
+        "**On a local disk without limits, the workload decides** (revstore 1.0).",
+        'Choose `lmdb` for these workloads: "0 % writes"; "5 % writes" with 20 MB; '
+        '"50 % writes" with 20 MB.',
+        'Choose `rocksdb` for these workloads: "100 % writes"; "5 % writes" with 2 GB; '
+        '"50 % writes" with 2 GB.',
+    ]
+    assert cloud.startswith(f"**On a disk limited to {CLOUD}, {sentence}")
+    assert ("`network-disk` selects it" in cloud) == (rocksdb >= lmdb)
+    assert heading.startswith("## ")
+    assert "| processor | one | two |" in page
+    assert page.count("| 100 % writes | ") == 2 + 3
+    assert len(set(re.findall(r"\(plots/(.*)\)", page))) == 6
+
+
+def test_guide_admits_what_it_does_not_know():
+    """Undecided comparisons are no answer, and neither is a disk that was left out."""
+    run = Run({}, steady(lmdb=300, rocksdb=100))
+    del run.results[0].samples[3:]
+    assert "no backend is ahead" in answer(run)
+    assert "no such disk" in answer(run)
+    assert "no such disk" not in answer(on_cloud(lmdb=1, rocksdb=2))

@@ -1,13 +1,19 @@
 """The profiles follow the published sweep, as docs/profiles.md says."""
 
+from pathlib import Path
+
 import pytest
 
 from revstore.config.profiles import PROFILES
+from revstore_bench.answer import NETWORK_PROFILE, answer
+from revstore_bench.guide import render
+from revstore_bench.plots import plan
 from revstore_bench.results import load
 from revstore_bench.verdict import TIE_BREAK_MIN, choose, lead_over
 from tests.support.repository import REPOSITORY
 
 SWEEP = REPOSITORY / "docs/runs/backends.parquet"
+CLOUD_SWEEP = REPOSITORY / "docs/runs/backends-cloud.parquet"
 SIZES = ("20 MB", "200 MB", "2 GB")
 EVIDENCE = {
     "read-heavy": (("writes-0", "writes-1", "writes-5", "ranges"), SIZES),
@@ -23,6 +29,28 @@ EVIDENCE = {
 @pytest.fixture(scope="module")
 def results():
     return {c.name: results for c, results in load([SWEEP]).comparisons()}
+
+
+def test_every_profile_has_evidence():
+    """A new profile needs a measurement."""
+    assert set(PROFILES) == {*EVIDENCE, NETWORK_PROFILE}
+
+
+@pytest.mark.skipif(
+    not CLOUD_SWEEP.exists(), reason="needs the sweep on a limited disk"
+)
+def test_network_disk_uses_the_backend_that_the_guide_chooses_there():
+    """The guide says this only if that backend wins most comparisons."""
+    assert f"`{NETWORK_PROFILE}` selects it" in answer(load([CLOUD_SWEEP]))
+
+
+@pytest.mark.slow
+def test_published_guide_is_generated_from_the_published_results():
+    """Its text is neither edited nor out of date."""
+    run = load(filter(Path.exists, [SWEEP, CLOUD_SWEEP]))
+    page = REPOSITORY / "docs/choosing-a-backend.md"
+    assert page.read_text() == render(run, page.stem)
+    assert {path.name for path in page.with_suffix("").iterdir()} == set(plan(run))
 
 
 @pytest.mark.parametrize("profile", EVIDENCE)

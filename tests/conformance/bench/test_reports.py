@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 
 from revstore_bench.advise import NoEvidenceError, weigh
-from revstore_bench.measure import is_supported
 from revstore_bench.page import render as render_html
 from revstore_bench.results import Comparison, Result, Run, load, save
 from revstore_bench.subjects import parse_subject
 from revstore_bench.tables import calibration_report, changes_table
+from revstore_bench.timeline import is_supported
 from revstore_bench.verdict import find_winner, summary
 
 NOISE = (0.98, 1.0, 1.01, 0.99, 1.0, 1.02, 1.0, 0.99)

@@ -6,15 +6,17 @@ from pathlib import Path
 
 import pytest
 
-import revstore
 from revstore.cli.main import main
 from revstore.replica.settings import FLUSH_INTERVAL_S
 from revstore_bench import measure, steady, steal
+from revstore_bench.guide import render
 from revstore_bench.measure import Task
 from revstore_bench.operations import Generator
+from revstore_bench.results import Run
 from revstore_bench.runner import run_all
 from revstore_bench.subjects import Subject
 from revstore_bench.workload import Workload
+from tests.conformance.bench.runner import LMDB
 
 METRICS = {"rate", "cpu_us", "offered", "p50_us", "p99_us", "memory_mb", "disk_mb"}
 
@@ -76,21 +78,34 @@ def test_a_round_pays_for_the_flush_of_its_paced_writes(tmp_path, monkeypatch):
         measure.close_driver(task)
 
 
+@pytest.mark.slow
+@pytest.mark.sample("writes-often-*")
+@pytest.mark.parametrize(
+    ("name", "level"),
+    [("writes-often", None), ("small-cache", "server"), ("my shop", "cluster")],
+)
+def test_a_file_is_swept(name, level, tmp_path, monkeypatch):
+    """It has a store of its own, with its keys and leases, whatever its name is."""
+    monkeypatch.setattr("revstore_bench.host.describe", lambda directory: {})
+    file = tmp_path / f"{name}.toml"
+    sizes = "key_bytes = 9000\nvalue_bytes = 1000\nleases = 2\nkey_order = 'time'"
+    file.write_text(f"{sizes}\nmix = {{ update = 1, renew = 1 }}")
+    entries = steady.sweep([LMDB], ["1MB"], [str(file), "writes-0"], level)
+    (builtin, _), (bench, _) = entries
+    assert bench._stores is not builtin._stores
+    assert (type(bench), bench.workload.keys) == (steady.SteadyBenchmark, 100)
+    monkeypatch.setattr(steady, "PACED_MIN", 10)
+    bench.warmups, bench.rounds_max, bench.sample_max_s = 1, 1, 0.1
+    monkeypatch.setattr(measure, "FLUSH_WAIT_S", 0.01)
+    run = run_all(entries[1:], 0.01, tmp_path)
+    (result,) = run.results
+    # An update of a missing key writes nothing, which would be a problem.
+    assert (result.problem, result.comparison.level) == ("", level or "embedded")
+    assert f"| {name}" in render(Run({}, [result]), "plots")
+
+
 def stores(directory):
     return len(list(directory.glob(f"*/*/{steady.MEMBER}")))
-
-
-@pytest.mark.slow
-def test_a_settled_store_is_overwritten_and_compacted(tmp_path):
-    """Keys have been written three times on average, and no history is left."""
-    load = Workload(mix={"put": 1}, keys=2000, batch=10)
-    steady.settle(Task(Subject("lmdb", "lmdb"), load, tmp_path, is_steady=True))
-    with revstore.open(tmp_path) as store:
-        versions = [item.version for item in store.range()]
-        assert len(versions) == 2000
-        assert sum(versions) >= 3 * 2000
-        with pytest.raises(revstore.errors.CompactedError):
-            store.get("any", revision=store.revision - 1)
 
 
 @pytest.mark.parametrize(
@@ -99,6 +114,11 @@ def test_a_settled_store_is_overwritten_and_compacted(tmp_path):
         ("lmdb memory", "memory is no backend on disk"),
         ("raw-lmdb", "raw-lmdb is no backend on disk"),
         ("lmdb --size 20MB --workload small-cache", "at least 1GB"),
+        ("lmdb --workload writes-10", "did you mean 'writes-1"),
+        ("lmdb --workload absent.toml", "cannot read workload"),
+        ("lmdb --as server --workload cold", "requires --as embedded"),
+        ("lmdb --as cluster --workload small-cache", "requires --as embedded"),
+        ("lmdb etcd", "etcd "),
         ("lmdb --size 2", "give at least 1MB"),
         ("lmdb --size large", "give at least 1MB"),
     ],

@@ -1,0 +1,131 @@
+"""Every comparison for users runs on aged stores of the right kind."""
+
+from contextlib import closing
+
+import pytest
+
+import revstore
+from revstore.cli.main import main
+from revstore_bench import advise, commands, devices, measure
+from revstore_bench.aged import OVERWRITES, AgedBenchmark, age
+from revstore_bench.disks import CLOUD, LOCAL
+from revstore_bench.measure import Task
+from revstore_bench.operations import Generator
+from revstore_bench.results import Result, Run
+from revstore_bench.servers import BenchCluster
+from revstore_bench.subjects import LEVELS, parse_subject
+from revstore_bench.tables import details
+from revstore_bench.workload import Workload
+from tests.conformance.bench.runner import LMDB
+from tests.support.etcd import needs_etcd
+
+QUEUE = Workload(mix={"insert": 1, "take": 1}, keys=300, key_bytes=50, key_order="time")
+
+
+def check_aged(store):
+    items = list(store.range(prefix="/"))
+    assert [item.key for item in items] == list(map(Generator(QUEUE).key, range(300)))
+    assert sum(item.version for item in items) >= (1 + OVERWRITES) * 300
+    with pytest.raises(revstore.errors.CompactedError):
+        store.get("any", revision=store.revision - 1)
+
+
+@pytest.mark.slow
+def test_an_embedded_store_is_aged(tmp_path):
+    """It holds the workload's keys, overwritten, and no history."""
+    age(Task(LMDB, QUEUE, tmp_path))
+    with revstore.open(tmp_path) as store:
+        check_aged(store)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["rocksdb", pytest.param("etcd", marks=needs_etcd)])
+def test_a_server_is_aged(name, tmp_path):
+    """The same holds through the API."""
+    with closing(BenchCluster(subject := parse_subject(name), tmp_path)) as cluster:
+        age(Task(subject, QUEUE, tmp_path, cluster.members[0].port))
+        with revstore.connect(cluster.members[0].url) as store:
+            check_aged(store)
+
+
+@pytest.mark.parametrize("decided_by", ["rate", "p99_us"])
+@pytest.mark.parametrize("disk", [LOCAL, CLOUD], ids=["local", "cloud"])
+@pytest.mark.parametrize("level", LEVELS)
+def test_any_three_rounds_have_all_figures(
+    level, disk, decided_by, tmp_path, monkeypatch
+):
+    """Disk writes are counted with one store running, and so is a limit enforced."""
+    monkeypatch.setattr("revstore_bench.processes.run_in_turns", lambda *_: [None])
+    load = Workload(mix={"put": 1}, keys=10, decided_by=decided_by)
+    bench = AgedBenchmark(load, level, disk, volumes=object())
+    task = bench.tasks["lmdb"] = Task(LMDB, load, tmp_path)
+    counted, paced = [], []
+    for _ in range(9):
+        bench._rates = [100]
+        bench.start_round([LMDB], 1)
+        assert not (bench.takes_turns() and (task.counts_writes or disk.is_limited))
+        counted.append(task.counts_writes)
+        paced.append(bool(task.paced))
+    for first in range(7):
+        assert any(counted[first : first + 3])
+        assert any(paced[first : first + 3])
+    assert all(paced) == (decided_by != "rate")
+
+
+@pytest.mark.parametrize(
+    ("mix", "device", "expected"),
+    [
+        ({"put": 1}, "8:0", ["2", "8 kB"]),
+        ({"put": 1}, None, ["-", "-"]),
+        ({"get": 1}, "8:0", ["-", "-"]),
+    ],
+)
+def test_disk_writes_are_per_key_or_absent(
+    mix, device, expected, tmp_path, monkeypatch
+):
+    """The table has both rows in any case."""
+    readings = [devices.Traffic(130, 170_000), devices.Traffic(100, 50_000)]
+    monkeypatch.setattr(devices, "find_device", lambda directory: device)
+    monkeypatch.setattr(devices, "written", lambda device: readings.pop())
+    load = Workload(mix=mix, keys=10**6, batch=3)
+    task = Task(LMDB, load, tmp_path, counts_writes=True)
+    task.operations = Generator(load).take(5)
+    sample, _ = measure.measure(task)
+    comparison = AgedBenchmark(load, "embedded").comparison
+    rows = dict(details(comparison, [Result(comparison, "lmdb", "", [sample])]))
+    assert [rows["disk writes per put"], rows["bytes written per put"]] == expected
+
+
+@pytest.mark.parametrize("rates", [(100, 200), (100, 100), (100, None)])
+@pytest.mark.parametrize(
+    ("arguments", "level"),
+    [
+        ("--record http://127.0.0.1:1", "server"),
+        ("--record http://127.0.0.1:1 --as embedded", "embedded"),
+        ("--record http://127.0.0.1:1 --as cluster", "cluster"),
+        ("--workload queue", "embedded"),
+    ],
+)
+def test_advice_names_its_conditions(arguments, level, rates, monkeypatch, capsys):
+    """A server's load runs on servers, and any outcome carries the machine's warning."""
+    measured = []
+
+    def run_all(entries, *_, **__):
+        ((bench, subjects),) = entries
+        measured.append((type(bench), bench.comparison.level))
+        results = [
+            Result(
+                bench.comparison, s.name, "synced", [{"rate": rate}] * 8 * bool(rate)
+            )
+            for s, rate in zip(subjects, rates, strict=True)
+        ]
+        return Run({"warning": "the machine is busy"}, results)
+
+    monkeypatch.setattr(advise, "run_all", run_all)
+    monkeypatch.setattr(commands, "record", lambda endpoint, seconds: QUEUE)
+    command = f"bench advise --backend lmdb --backend rocksdb {arguments}"
+    assert main(command.split()) == (0 if all(rates) else 1)
+    output = capsys.readouterr().out
+    assert set(measured) == {(AgedBenchmark, level)}
+    assert f"Measuring {advise.STORES[level]}" in output
+    assert "warning: the machine is busy" in output
