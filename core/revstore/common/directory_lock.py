@@ -7,6 +7,7 @@ close the inherited file. The pid in the file is only used for error messages.
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from pathlib import Path
 
 from revstore.common import native
@@ -15,10 +16,41 @@ from revstore.common.platform import check_platform, try_lock, unlock
 from revstore.errors import LockedError
 
 _PID_BYTES_MAX = 20
+_IN_USE_ATTEMPTS = 20
+_IN_USE_RETRY_S = 0.005
 
 _held_locks: set[tuple[int, int]] = set()
 """The device and inode of each file this process has locked. Comparing pids is not
 enough, because processes in different containers can have the same pid."""
+
+
+class InUseLock:
+    """A shared lock on a directory itself, until ``release``.
+
+    systemd-tmpfiles deletes old files in /tmp and elsewhere, but skips such a directory
+    and all below it. No data depends on this lock, so a failure to get it is ignored.
+    """
+
+    _handle = -1
+
+    def acquire(self, directory: Path) -> None:
+        guard_forks(self)
+        with suppress(OSError):
+            with no_fork:
+                self._handle = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
+            # The cleaner locks a directory while it looks inside.
+            for _ in range(_IN_USE_ATTEMPTS):
+                if try_lock(self._handle, shared=True):
+                    return
+                native.sleep(_IN_USE_RETRY_S)
+
+    def release(self) -> None:
+        """Idempotent. In a forked child, the parent keeps the lock."""
+        # ``pop`` is atomic, so only one thread closes the descriptor.
+        if (handle := vars(self).pop("_handle", -1)) >= 0:
+            os.close(handle)
+
+    after_fork_in_child = release
 
 
 class DirectoryLock:
@@ -36,12 +68,14 @@ class DirectoryLock:
         self._file = file
         self._acquired = False
         self._handle = -1
+        self._in_use = InUseLock()
         self._release_mutex = native.Lock()
         is_new = not file.exists()
         guard_forks(self)
         try:
             while not self._acquire():
                 self.release()
+            self._in_use.acquire(file.parent)
         except LockedError:
             self.release()
             raise
@@ -84,6 +118,7 @@ class DirectoryLock:
 
     def release(self, *, remove: bool = False) -> None:
         """Release the lock, optionally deleting the file. Idempotent."""
+        self._in_use.release()
         with self._release_mutex:
             handle, self._handle = self._handle, -1
         if handle < 0:

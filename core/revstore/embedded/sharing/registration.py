@@ -15,6 +15,7 @@ from typing import Any
 import msgspec
 
 from revstore.common import native
+from revstore.common.directory_lock import InUseLock
 from revstore.common.fork import guard_forks, no_fork
 from revstore.common.platform import make_durable, try_lock
 from revstore.common.shared_files import SharedFiles
@@ -35,9 +36,12 @@ class Registration:
     def __init__(self, files: SharedFiles, settings: MemberSettings) -> None:
         """Raises ConfigError for another user or other settings, or StorageError."""
         self._files = files
+        self._in_use = InUseLock()
+        """Also covers the time between two owners."""
         ours = _describe(settings)
         try:
             make_durable(files.folder)
+            self._in_use.acquire(files.directory)
             _check_user(files)
             # The socket gives full access, and not every system checks its own mode.
             files.folder.chmod(0o700)
@@ -93,6 +97,8 @@ class Registration:
 
     def close(self) -> None:
         """Leave. In a forked child, the parent stays registered."""
+        if hasattr(self, "_in_use"):
+            self._in_use.release()
         if hasattr(self, "_file"):
             self._file.close()
 
