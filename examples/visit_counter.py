@@ -3,6 +3,7 @@
 gunicorn --workers 4 visit_counter:app
 flask --app visit_counter run --debug
 uvicorn --workers 4 visit_counter:asgi_app
+uwsgi --http-socket :8000 --master --processes 4 --enable-threads -w visit_counter:app
 """
 
 from collections.abc import AsyncGenerator
@@ -14,7 +15,7 @@ from flask import Flask
 import revstore
 from revstore.codecs import Json
 
-store = revstore.open("visits", shared=True, codec=Json(int))
+store = revstore.open("visits", shared=True, profile="cache", codec=Json(int))
 
 
 def count_visit() -> dict[str, int]:

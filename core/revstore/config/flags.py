@@ -187,6 +187,7 @@ class ServerConfig:
             "network-disk",
             "kubernetes",
             "embedded",
+            "cache",
         ),
     )
 

@@ -62,4 +62,8 @@ PROFILES: dict[str, Profile] = {
             ("backend", "lmdb"): {"map_bytes": 64 * 1024**3},
         },
     ),
+    "cache": Profile(
+        "Caches, queues and locks: only the last seconds of history are kept.",
+        {"backend": "lmdb", "auto-compaction-retention": "10s"},
+    ),
 }
