@@ -17,6 +17,7 @@ RevstoreError
 ├── StorageError               the disk or an engine failed
 │   ├── CorruptionError        stored data failed verification
 │   │   └── DivergedError      the data is readable, but contradicts other members'
+│   ├── DiskFullError          a write was refused for lack of space; also an ApiError
 │   ├── PoisonedError          an earlier failure made the store reject requests
 │   ├── OutdatedError          the data is missing acknowledged entries
 │   ├── LockedError            another process has the data directory open
@@ -141,6 +142,10 @@ class JobLostError(RevstoreError):
 
 class StorageError(RevstoreError):
     """A read, write or sync failed."""
+
+
+class DiskFullError(ApiError, StorageError):
+    """An embedded store has refused a write, and changed nothing; it stays usable."""
 
 
 class CorruptionError(StorageError):
@@ -288,6 +293,10 @@ UNHEALTHY = _unavailable("unhealthy cluster")
 COMPACTED = _etcd(Code.OUT_OF_RANGE, "mvcc: required revision has been compacted")
 FUTURE_REV = _etcd(Code.OUT_OF_RANGE, "mvcc: required revision is a future revision")
 NO_SPACE = _etcd(Code.RESOURCE_EXHAUSTED, "mvcc: database space exceeded")
+DISK_FULL = ApiError(
+    Code.RESOURCE_EXHAUSTED,
+    "revstore: No space left on device, apart from a reserve for compaction",
+)
 LEASE_NOT_FOUND = _etcd(Code.NOT_FOUND, "requested lease not found")
 LEASE_TTL_TOO_LARGE = _etcd(Code.OUT_OF_RANGE, "too large lease TTL")
 WATCH_CANCELED = _etcd(Code.CANCELLED, "watch canceled")

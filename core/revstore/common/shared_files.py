@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from pathlib import Path
 from urllib.parse import quote, unquote_to_bytes
 
@@ -45,6 +46,18 @@ class SharedFiles:
                 return not try_lock(file.fileno())
         except OSError:
             return False
+
+    def report_progress(self) -> None:
+        """Show the waiting processes that the owner is still starting, and not stuck."""
+        with suppress(OSError):
+            os.utime(self.settings)
+
+    def read_progress(self) -> int:
+        """Return a number that grows with each ``report_progress``."""
+        try:
+            return self.settings.stat().st_mtime_ns
+        except OSError:
+            return 0
 
     def describe_silence(self) -> str:
         """Return who should have answered a call that has timed out."""

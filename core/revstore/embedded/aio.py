@@ -97,7 +97,8 @@ class AsyncMemberConnection(AsyncConnection):
         try:
             return job.decode(await promise.wait())
         except ApiError as error:
-            raise typed_error(error, self.shell.settings) from None
+            typed = typed_error(error, self.shell.settings)
+            raise typed from typed.__cause__
 
     async def call(self, call: Call[T]) -> T:
         return await self.run_job(self._factory.job(call))

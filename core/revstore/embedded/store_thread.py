@@ -42,10 +42,10 @@ from revstore.common.native import (
     start_new_thread,
 )
 from revstore.embedded import open_stores
-from revstore.embedded.deadlines import Deadlines
 from revstore.embedded.jobs import JobFunction
 from revstore.embedded.lock_free_reads import HeadReader
 from revstore.embedded.promises import Promise
+from revstore.embedded.upkeep import Upkeep
 from revstore.errors import (
     ApiError,
     ClosedError,
@@ -279,6 +279,7 @@ class EmbeddedShell:
         done(result)
         if self.head is not None:
             self.head.refresh()  # Old views would keep compacted rows in the backend.
+            self._upkeep.on_worker_done()
 
     # ----- the store's thread
 
@@ -351,7 +352,7 @@ class EmbeddedShell:
 
             check_no_green_threads()
         self.head = HeadReader(member.replica)
-        self._deadlines = Deadlines(member.replica, self._was_closed())
+        self._upkeep = Upkeep(member, self._was_closed())
         return member.replica
 
     def _was_closed(self) -> bool:
@@ -363,7 +364,7 @@ class EmbeddedShell:
         assert self._member is not None
         replica = self._member.replica
         if error is None:
-            self._deadlines.start(self._on_ready)
+            self._upkeep.start(self._on_ready)
         elif not replica.stopped:
             interval = replica.settings.heartbeat_s
             self.schedule(partial(replica.read, self._on_first_read), interval)
@@ -380,7 +381,9 @@ class EmbeddedShell:
             return False
         if self._opening is not None:
             return True  # The caller was interrupted; the next start replays the log.
-        return self._jobs.empty() and not self._worker_tasks and not replica.busy()
+        if not self._jobs.empty() or self._worker_tasks or replica.busy():
+            return False
+        return self._upkeep.wind_down()
 
     def _run_once(self, replica: Replica) -> None:
         """Deliver results, wait for jobs or a timer, and process them."""
@@ -408,7 +411,7 @@ class EmbeddedShell:
         if now >= self._next_tick:
             self._next_tick = now + replica.settings.heartbeat_s
             replica.tick()
-            self._deadlines.tick()
+            self._upkeep.tick()
             assert self.head is not None
             self.head.refresh()
         until = (

@@ -98,7 +98,8 @@ class MemberConnection(Connection):
         try:
             return job.decode(promise.wait())
         except ApiError as error:
-            raise typed_error(error, self.shell.settings) from None
+            typed = typed_error(error, self.shell.settings)
+            raise typed from typed.__cause__
 
     def call(self, call: Call[T]) -> T:
         return self.run_job(self._factory.job(call))

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+import os
 from collections.abc import Mapping
 
 from revstore import errors
@@ -16,6 +18,10 @@ _ADVICE: Mapping[ApiError, tuple[type[ApiError], str]] = {
     ),
     errors.DUPLICATE_KEY: (ApiError, "a transaction can change each key only once"),
     errors.LEASE_EXIST: (ApiError, "omit lease_id to have one assigned"),
+    errors.DISK_FULL: (
+        errors.DiskFullError,
+        "free up space, or delete keys and compact",
+    ),
     # The advice for a LimitError ends with the name of the setting.
     errors.REQUEST_TOO_LARGE: (LimitError, "split it, or raise max_request_bytes"),
     errors.TOO_MANY_OPS: (LimitError, "split it, or raise max_txn_ops"),
@@ -31,4 +37,8 @@ def typed_error(error: ApiError, limits: object = None) -> ApiError:
     if error_type is LimitError:
         limit = getattr(limits, advice.split()[-1], None)
         advice += " on the server" if limit is None else f" (currently {limit})"
-    return error_type(error.code, error.message, advice)
+    typed = error_type(error.code, error.message, advice)
+    if error_type is errors.DiskFullError:
+        # Programs recognize a full disk by the cause, as after a write that has failed.
+        typed.__cause__ = OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+    return typed

@@ -53,7 +53,8 @@ class Compaction:
         self._interval_s = REVISION_INTERVAL_S if self._by_revision else sample_s
         self._next_sample = now + self._interval_s
         self._next_compaction = now + self._retention
-        self._samples: deque[tuple[float, int]] = deque()
+        self.samples: deque[tuple[float, int]] = deque()
+        """Times on the replica's clock, oldest first, with the revision at each."""
         self._last_target = 0
         self._started_at: float | None = None
         self._run_removed = 0
@@ -111,6 +112,11 @@ class Compaction:
             "finished scheduled compaction", revision=store.compact_revision, **fields
         )
 
+    def catch_up(self) -> None:
+        """Take a sample, and compact what has aged, without waiting for the period."""
+        self._next_sample = self._next_compaction = now = self._replica.clock.now()
+        self.tick(now)
+
     def tick(self, now: float) -> None:
         """On the leader, propose an auto-compaction if one is due."""
         replica = self._replica
@@ -136,10 +142,20 @@ class Compaction:
         """Return the revision to compact to, or 0 if there is nothing to do yet."""
         if self._by_revision:
             return max(revision - int(self._retention), 0)
-        self._samples.append((now, revision))
+        self._add_sample(now, revision)
         target = 0
         if now >= self._next_compaction:
             self._next_compaction = now + self._period_s
-            while self._samples and self._samples[0][0] <= now - self._retention:
-                target = self._samples.popleft()[1]
+            while self.samples and self.samples[0][0] <= now - self._retention:
+                target = self.samples.popleft()[1]
         return target
+
+    def _add_sample(self, now: float, revision: int) -> None:
+        samples = self.samples
+        known = samples[-1][1] if samples else self._replica.store.compact_revision
+        if revision <= known:
+            return
+        # However often ``catch_up`` is called, an interval has at most two samples.
+        if len(samples) > 1 and now - samples[-2][0] < self._interval_s:
+            samples.pop()
+        samples.append((now, revision))

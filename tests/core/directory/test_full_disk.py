@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import subprocess
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import partial
+from math import inf
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 import revstore
-from revstore.errors import RevstoreError, StorageError
+from revstore.embedded.disk_guard import DiskGuard
+from revstore.errors import DiskFullError, PoisonedError, RevstoreError, StorageError
 from tests.support.faults.tmpfs import mount_tmpfs
 
 pytestmark = pytest.mark.slow
@@ -46,6 +49,13 @@ def error_from(call: Callable[[], object]) -> RevstoreError | None:
     return None
 
 
+@pytest.fixture
+def unguarded(monkeypatch):
+    """The disk fills between the guard's look and the write."""
+    monkeypatch.setattr(DiskGuard, "_measure_room", lambda _: inf)
+
+
+@pytest.mark.usefixtures("unguarded")
 @pytest.mark.parametrize("backend", ENGINES)
 def test_full_disk(disk: Path, backend: str) -> None:
     """Errors name the cause, reads work or fail cleanly, and no data is lost."""
@@ -77,3 +87,51 @@ def test_full_disk(disk: Path, backend: str) -> None:
         newest = store.get(f"k{(len(written) - 1) % 50}")
         assert newest is not None
         assert newest.value == written[-1]
+
+
+def write_until_error(store, value=VALUE):
+    """Return the error, and the revision of the last acknowledged write."""
+    revision = 0
+    for number in range(PUTS_MAX):
+        try:
+            revision = store.put(f"k{number % 20}", value).revision
+        except RevstoreError as error:
+            return error, revision
+    pytest.fail("the disk has not filled")
+
+
+@pytest.mark.parametrize("shared", [False, True])
+@pytest.mark.parametrize("reopens", [False, True])
+def test_store_that_has_filled_its_disk_can_be_compacted(disk, shared, reopens):
+    options = {"shared": shared, "wal_options": LOG, "snapshot_bytes": 2 << 20}
+    store = revstore.open(disk / "data", **options)
+    for _ in range(3):
+        error, revision = write_until_error(store)
+        assert isinstance(error, DiskFullError)
+        assert error.__cause__ is not None
+        assert store.revision == revision > 0
+        if reopens:
+            store.close()
+            store = revstore.open(disk / "data", **options)
+        store.compact(physical=True)
+    store.close()
+
+
+@pytest.mark.usefixtures("unguarded")
+def test_shared_store_recovers(disk):
+    """Its owner fails. The others keep their watches, and none has to reopen it."""
+    options = {"shared": True, "wal_options": LOG}
+    with (
+        revstore.open(disk / "data", **options) as owner,
+        revstore.open(disk / "data", **options) as other,
+        other.watch("news") as watcher,
+    ):
+        owner.put("kept", "")
+        with suppress(OSError):
+            (disk / "filler").write_bytes(bytes(24 << 20))
+        error, revision = write_until_error(owner)
+        assert isinstance(error, PoisonedError)
+        (disk / "filler").unlink()
+        assert owner.put("news", "").revision > revision
+        assert other.get("kept") is not None
+        assert next(watcher).key == b"news"

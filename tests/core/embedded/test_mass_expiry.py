@@ -1,7 +1,9 @@
 """``open`` returns only once all expired keys are deleted, however many there are."""
 
 import time
+from concurrent.futures import ThreadPoolExecutor
 from random import Random
+from threading import Event
 from types import SimpleNamespace
 
 import pytest
@@ -87,3 +89,27 @@ def test_timeouts_do_not_end_the_wait(tmp_path, clock, monkeypatch, keys_min):
     )
     with revstore.open(tmp_path, heartbeat_s=0.001, flush_interval_s=0.01) as store:
         assert [pair.key for pair in store.range()] == lasting
+
+
+@pytest.mark.slow
+def test_other_processes_wait_while_keys_are_deleted(tmp_path, clock, monkeypatch):
+    """The deletions take longer than ``call_timeout_s``, in many short steps."""
+    fill(tmp_path, Random(5), 0)
+    clock.now += 11 * HOUR
+    for name, value in {"KEYS_MIN": 5, "TXN_KEYS": 8, "BATCH_TXNS": 1}.items():
+        monkeypatch.setattr(mass_expiry, name, value)
+    step, has_begun = mass_expiry.MassExpiry.step, Event()
+
+    def slow_step(expiry):
+        has_begun.set()
+        expiry._replica.schedule(lambda: step(expiry), 0.07)
+
+    monkeypatch.setattr(mass_expiry.MassExpiry, "step", slow_step)
+    with ThreadPoolExecutor() as pool:
+        owner = pool.submit(revstore.open, tmp_path, shared=True)
+        has_begun.wait()
+        try:
+            with revstore.open(tmp_path, shared=True, call_timeout_s=3) as store:
+                assert store.count() == 0
+        finally:
+            owner.result().close()

@@ -95,7 +95,8 @@ class AsyncSharedConnection(AsyncMemberConnection):
             else:
                 response = await _run(shell, partial(shell.attachment.call, call))
         except ApiError as error:
-            raise typed_error(error, shell.settings) from None
+            typed = typed_error(error, shell.settings)
+            raise typed from typed.__cause__
         return call.decode(response)
 
     async def put_all(self, items: list[tuple[bytes, bytes, int]]) -> int:
@@ -268,7 +269,7 @@ class AsyncSharedStore(AsyncEmbeddedStore):
 
     @property
     def is_owner(self) -> bool:
-        """True if this process runs the store. It then does until it closes it."""
+        """True if this process runs the store. It does until it closes or fails."""
         return self._connection.is_owner()
 
     @property

@@ -53,6 +53,8 @@ class Attachment:
         self.timeout_s = timeout_s
         self.obstacle = ""
         """Why this process has failed to become the owner, if it has."""
+        self.has_streams = False
+        """True once a watch or a lease's renewal has depended on this object."""
         self._files = files
         self._transport = transport
         self._options = CallOptions(timeout_s=timeout_s)
@@ -216,6 +218,7 @@ class Attachment:
         return await self._client().renewer.renew_once(lease_id, self._options)
 
     def keep(self, lease_id: int, ttl_s: int, alive_at: float) -> LeaseRenewal:
+        self.has_streams = True
         return self._client().renewer.keep(lease_id, ttl_s, alive_at)
 
     def watch(self, request: rpc_pb2.WatchCreateRequest) -> StreamFeed:
@@ -223,6 +226,7 @@ class Attachment:
             with suppress(errors.RevstoreError):  # The reader gets it too.
                 await feed.started()
 
+        self.has_streams = True
         feed = StreamFeed(self._client().streams[False], request, self.timeout_s)
         task = asyncio.create_task(wait_until_started())
         self._starting_watches.add(task)

@@ -10,6 +10,7 @@ import msgspec
 
 from revstore.api.service import build_table
 from revstore.common.shared_files import SharedFiles
+from revstore.embedded.retention import RESUME_S
 from revstore.embedded.sharing.methods import REVISIONS, SYNC
 from revstore.errors import ApiError, ConfigError
 from revstore.interfaces.transport import (
@@ -27,8 +28,6 @@ from revstore.replica.replica import Replica
 
 DRAIN_S = 8.0
 """How long a closing owner lets calls finish; less than ``EXIT_WAIT_S``."""
-RESUME_S = 0.5
-"""After a takeover, the time for watches to resume before anything is compacted."""
 REQUEST_BYTES_MAX = 1 << 30
 """The member checks its own limit, so that all processes get the same error."""
 NEVER_S = 1e9

@@ -8,6 +8,8 @@ Invariants:
    member stops.
 3. While it owns the store, the thread runs an event loop for the socket. Each
    iteration of ``EmbeddedShell`` is then one callback, a *turn*.
+4. A shell never owns the store twice. If it fails on a full disk, the next call in its
+   process starts a successor, as in a forked child.
 """
 
 from __future__ import annotations
@@ -25,6 +27,7 @@ from revstore.common.directory_lock import DirectoryLock
 from revstore.common.fork import guard_forks
 from revstore.common.native_loop import NativeLoop
 from revstore.common.shared_files import TRANSPORT, SharedFiles
+from revstore.embedded import disk_guard
 from revstore.embedded.lock_free_reads import HeadReader
 from revstore.embedded.promises import Promise, ThreadPromise
 from revstore.embedded.sharing import inherited_sockets, uwsgi_master
@@ -86,6 +89,7 @@ class SharedShell(EmbeddedShell):
         self._transport = plugins.make_transport(TRANSPORT)
         self._registration = Registration(self._files, settings)
         self.attachment = Attachment(self._files, self._transport, call_timeout_s)
+        self._ran_out_of_space = False
         self._ownership: DirectoryLock | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
         self._has_turn = False
@@ -117,7 +121,7 @@ class SharedShell(EmbeddedShell):
     @property
     def needs_successor(self) -> bool:
         """True if this shell has ended, but the program may go on using the store."""
-        return self.forked
+        return self.forked or self._ran_out_of_space
 
     def make_successor(self) -> SharedShell:
         """Return a new shell with the same settings. Raises: ClosedError, or as above."""
@@ -161,6 +165,7 @@ class SharedShell(EmbeddedShell):
         lock_deadline = inf if self._lock_deadline is None else self._lock_deadline
         deadline = max(lock_deadline, self.clock.now() + patience_s)
         next_attempt = -inf
+        progress = self._files.read_progress()
         while not self.will_close:
             self._registration.check_in_place()
             if self.clock.now() >= next_attempt and self._try_lock():
@@ -168,12 +173,19 @@ class SharedShell(EmbeddedShell):
                     return replica
                 next_attempt = self.clock.now() + RETRY_S
             if self._opening is not None:
+                previous, progress = progress, self._files.read_progress()
+                if progress > previous:
+                    deadline = max(deadline, self.clock.now() + patience_s)
                 self._try_attach(self._opening, deadline)
             native.finish_closes()
             native.sleep(POLL_S)
         raise ClosedError("the store is closed")
 
     def _try_lock(self) -> bool:
+        # An owner would probably fail, and this process would lose its streams with it.
+        if self.attachment.has_streams and disk_guard.is_full(self.settings):
+            self.attachment.obstacle = "the disk is full"
+            return False
         try:
             self._ownership = DirectoryLock(self._files.owner)
         except LockedError:
@@ -237,7 +249,7 @@ class SharedShell(EmbeddedShell):
         loop.add_reader(pipe.reading, self._on_wake, pipe)
         self._replica.read(self._on_first_read)
         self._request_turn()
-        await self._is_ready.wait()
+        await self._wait_until_ready()
         if self._is_leaving.is_set():
             return
         await self._service.start(self._transport)
@@ -247,6 +259,16 @@ class SharedShell(EmbeddedShell):
         self._request_turn()
         await self._watch_files()
         await self._service.stop()
+
+    async def _wait_until_ready(self) -> None:
+        """Report progress meanwhile, since many expired keys can take long to delete."""
+        while not self._is_ready.is_set():
+            applied = self._replica.applied
+            with suppress(TimeoutError):
+                async with asyncio.timeout(FILE_CHECK_S):
+                    await self._is_ready.wait()
+            if self._replica.applied > applied and not self._is_ready.is_set():
+                self._files.report_progress()
 
     async def _watch_files(self) -> None:
         """Until the owner leaves, react to files that were deleted or moved."""
@@ -338,9 +360,18 @@ class SharedShell(EmbeddedShell):
         else:
             super()._fail(error)
 
+    def _close_member(self) -> None:
+        failure = self._member and self._member.replica.failure
+        if failure and self._opening is None and not self.closing:
+            self._ran_out_of_space = disk_guard.explains(failure, self.settings)
+        if self._ran_out_of_space:
+            self.owned_head = None
+        super()._close_member()
+
     def _shut_down(self) -> None:
         self._release_ownership()
-        self._begin_closing()
+        if not self._ran_out_of_space:
+            self._begin_closing()
         assert self.make_error is not None
         self.attachment.close(self.make_error)
         self._registration.close()

@@ -6,6 +6,7 @@
         revstore.json      the manifest: format number, plugins, directory ID
         lock               locked by the process that has the directory open
         open               exists while the directory is open; see ``open_marker``
+        retention          an embedded store's clock for auto-compaction
         member/manifest.spare   see ``manifest``
         member/wal/        the write-ahead log, unless ``wal-dir`` is set
         member/<backend>/  the backend's files

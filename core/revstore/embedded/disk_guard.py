@@ -1,0 +1,99 @@
+"""Refuses writes before a store has filled its disk, so that it can still be compacted.
+
+A compaction needs room too: for its log entry, and for the pages that it rewrites. Unlike
+the quota, the guard raises no alarm, so writes resume as soon as there is room.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+from math import inf
+from pathlib import Path
+
+from revstore import errors
+from revstore.errors import CorruptionError, StorageError
+from revstore.replica.quota_and_defrag import OnRejected
+from revstore.replica.replica import Replica
+from revstore.replica.settings import MemberSettings
+from revstore.replica.startup.datadir import MEMBER
+
+RESERVE_BYTES_MAX = 32 << 20
+"""The log's next segment comes out of the reserve too. That is never larger than the
+data, so a small store works on a small disk."""
+REUSABLE_SHARE = 0.75
+"""Not all free pages can be used: a large value needs adjacent ones."""
+FLUSH_GROWTH = 2
+"""A row takes up to this many times its size in half-empty pages."""
+FULL_BYTES = 1 << 20
+"""With less free space than this, a disk counts as full."""
+
+
+class DiskGuard:
+    """Adds the disk's free space to a replica's check of the quota."""
+
+    def __init__(self, replica: Replica) -> None:
+        self._replica = replica
+        self._room_bytes: float | None = None
+        self._is_over_quota = False
+        """The reason for the latest refusal."""
+        if replica.backend.capabilities.persistent:
+            replica.has_space = self._has_space
+            replica.reject_over_quota = self._reject
+
+    def forget_room(self) -> None:
+        """Let the next write measure the disk again."""
+        self._room_bytes = None
+
+    def _has_space(self, size: int) -> bool:
+        replica = self._replica
+        self._is_over_quota = not replica.space.has_space(size)
+        if self._is_over_quota:
+            return False
+        if self._room_bytes is None:
+            self._room_bytes = self._measure_room()
+        growth = FLUSH_GROWTH * (replica.store.unflushed_bytes() + size)
+        return growth <= self._room_bytes
+
+    def _reject(self, fail: OnRejected) -> None:
+        if self._is_over_quota:
+            self._replica.space.reject(fail)
+        else:
+            fail(errors.DISK_FULL.fresh())
+
+    def _measure_room(self) -> float:
+        backend, settings = self._replica.backend, self._replica.settings
+        stats = backend.stats()
+        room = _free_bytes(settings.data_dir / MEMBER / settings.backend.name)
+        if backend.capabilities.reuses_space:
+            room += REUSABLE_SHARE * (stats.size_bytes - stats.size_in_use_bytes)
+        return room - min(stats.size_in_use_bytes, RESERVE_BYTES_MAX)
+
+
+def is_full(settings: MemberSettings) -> bool:
+    """Return whether the disk of the backend or of the log is full."""
+    member = settings.data_dir / MEMBER
+    places = member / settings.backend.name, settings.wal_dir or member / "wal"
+    return min(map(_free_bytes, places)) < FULL_BYTES
+
+
+def explains(failure: BaseException, settings: MemberSettings) -> bool:
+    """Return whether a store has failed for lack of disk space."""
+    if isinstance(failure, CorruptionError):
+        return False
+    # Engines pass on only the system's text, or report a short write as an I/O error.
+    texts = [os.strerror(code) for code in (errno.ENOSPC, errno.EDQUOT)]
+    if any(text in f"{failure}" for text in texts):
+        return True
+    return isinstance(failure, StorageError | OSError) and is_full(settings)
+
+
+def _free_bytes(path: Path) -> float:
+    """Return infinity if the file system does not tell."""
+    try:
+        status = os.statvfs(path)
+    except OSError:
+        return inf
+    # Root may use the blocks that are reserved for it.
+    blocks = status.f_bavail if os.geteuid() else status.f_bfree
+    return blocks * status.f_frsize if status.f_blocks else inf
