@@ -20,6 +20,7 @@ def is_locked(directory):
 
 @pytest.mark.parametrize("shared", [False, True])
 def test_directories_are_locked_while_open(tmp_path, shared):
+    """That includes a log outside the data directory."""
     data, log = tmp_path / "data", tmp_path / "log"
     with revstore.open(data, shared=shared, wal_dir=log):
         assert is_locked(data)
@@ -40,6 +41,7 @@ def test_another_programs_lock_is_no_obstacle(tmp_path):
 @pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("systemd-tmpfiles"), reason="needs systemd")
 def test_systemd_leaves_an_open_store_alone(tmp_path):
+    """It deletes a file beside the store, but none inside."""
     area, rules = tmp_path / "area", tmp_path / "rules.conf"
     rules.write_text(f"d {area} - - - 0\n")  # Every file is old enough.
     with revstore.open(area / "data") as store:

@@ -103,6 +103,7 @@ def write_until_error(store, value=VALUE):
 @pytest.mark.parametrize("shared", [False, True])
 @pytest.mark.parametrize("reopens", [False, True])
 def test_store_that_has_filled_its_disk_can_be_compacted(disk, shared, reopens):
+    """The refused write changes nothing, and the space is used again."""
     options = {"shared": shared, "wal_options": LOG, "snapshot_bytes": 2 << 20}
     store = revstore.open(disk / "data", **options)
     for _ in range(3):

@@ -46,6 +46,7 @@ def test_retention_counts_the_time_between_runs(tmp_path, clock, shared):
 
 @pytest.mark.slow
 def test_retention_survives_handovers(tmp_path, clock):
+    """No owner lives for the retention period."""
     options = {"shared": True, "auto_compaction_retention": HOUR}
     store = revstore.open(tmp_path, **options)
     first = store.put("key", "").revision
@@ -59,6 +60,7 @@ def test_retention_survives_handovers(tmp_path, clock):
 
 
 def test_revision_mode_needs_no_five_minutes(tmp_path, clock):
+    """A short program compacts when it closes the store."""
     options = {"auto_compaction_mode": "revision", "auto_compaction_retention": 3}
     with revstore.open(tmp_path, **options) as store:
         for _ in range(9):
@@ -98,6 +100,7 @@ def use_queue(store, run):
 @pytest.mark.slow
 @pytest.mark.parametrize("use", [use_cache, use_queue])
 def test_cache_profile_levels_off_with_short_runs(tmp_path, clock, use):
+    """Each run is much shorter than the retention."""
     sizes = []
     for run in range(15):
         with revstore.open(tmp_path, profile="cache") as store:
@@ -114,6 +117,7 @@ def test_cache_profile_levels_off_with_short_runs(tmp_path, clock, use):
 def test_one_warning_about_history(
     tmp_path, monkeypatch, caplog, keys, options, warnings
 ):
+    """Live data and auto-compaction give no reason for one."""
     monkeypatch.setattr(history_warning, "HISTORY_BYTES_MIN", 20_000)
     with revstore.open(tmp_path, **options) as store:
         for number in range(100):

@@ -47,6 +47,7 @@ def fill(path, random, lasting_share, **options):
 @pytest.mark.parametrize("shared", [False, True])
 @pytest.mark.parametrize("lasting_share", [0, 0.05, 0.3])
 def test_only_expired_keys_go(tmp_path, clock, small_passes, lasting_share, shared):
+    """Other keys lie between them, or have replaced them."""
     lasting = fill(tmp_path, Random(1), lasting_share)
     clock.now += 11 * HOUR
     with revstore.open(tmp_path, shared=shared) as store:
@@ -69,6 +70,7 @@ def test_keys_go_in_key_order(tmp_path, clock, small_passes, monkeypatch):
 
 
 def test_refused_deletions_are_left_to_the_leases(tmp_path, clock, small_passes):
+    """The transactions exceed the size limit."""
     lasting = fill(tmp_path, Random(3), 0.05)
     clock.now += 11 * HOUR
     with revstore.open(tmp_path, max_request_bytes=50) as store:

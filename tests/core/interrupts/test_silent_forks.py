@@ -66,6 +66,7 @@ def test_first_call_notices_the_fork(tmp_path, call, kind, flag):
 @pytest.mark.parametrize("kind", ["alone", "shared", "client"])
 @pytest.mark.parametrize("expression", ["None", "store.close()"])
 def test_child_ends_without_touching_the_store(tmp_path, expression, kind):
+    """It does not wait for its parent's threads, and the parent's store still works."""
     assert (
         run_python("-c", PROGRAM, kind, expression, "page", cwd=tmp_path).strip()
         == "None"
@@ -73,6 +74,7 @@ def test_child_ends_without_touching_the_store(tmp_path, expression, kind):
 
 
 def test_pid_flag(monkeypatch):
+    """Like the page, it reads as 0 in another process."""
     flag = fork._PidFlag()
     flag[0] = 1
     assert flag[0]

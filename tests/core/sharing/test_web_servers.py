@@ -33,9 +33,9 @@ SERVERS = {
     "visit_counter:asgi_app",
     "flask": "flask --app visit_counter run --debug --port {port}",
     "uwsgi": f"{UWSGI} {RECYCLING}",
-    "uwsgi-threads": f"{UWSGI} {RECYCLING} --threads 3",
+    "uwsgi-threads": f"{UWSGI} --master --threads 3",
     "uwsgi-no-master": UWSGI,
-    "uwsgi-lazy": f"{UWSGI} {RECYCLING} --lazy-apps",
+    "uwsgi-lazy": f"{UWSGI} --master --lazy-apps",
     "uwsgi-hooks": f"{UWSGI} {RECYCLING} --py-call-osafterfork",
 }
 VISITS = 200
