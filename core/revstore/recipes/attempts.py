@@ -11,6 +11,7 @@ Under the queue's name, for the job with the number N::
     .parked/N          the ``Attempts`` of a dead job that was too large to move; it
                        stays in ``items``, under a claim without a lease
 
+Idle workers may also have a leased key each under ``.idle/``.
 Releases up to 0.4 know the first three, so their workers also respect a back-off.
 """
 
@@ -50,6 +51,8 @@ class Attempts(msgspec.Struct, frozen=True):
     running: bool = False
     """True from a claim until its failure is recorded. Without a claim, it means that
     the worker has died."""
+    explicit_backoff: bool = False
+    """True if the worker that recorded the failure was given a ``backoff_s``."""
 
     @classmethod
     def decode(cls, pair: KeyValue | None) -> Attempts:
@@ -76,6 +79,8 @@ class JobPolicy:
 
     max_attempts: int | None = None
     backoff_s: float = 1.0
+    is_explicit: bool = False
+    """True if the program has chosen ``backoff_s``."""
 
     def is_exhausted(self, attempts: Attempts) -> bool:
         return self.max_attempts is not None and attempts.count >= self.max_attempts

@@ -1,6 +1,7 @@
 """Attempts, back-off and dead jobs."""
 
 from contextlib import suppress
+from unittest.mock import patch
 
 import pytest
 
@@ -55,6 +56,27 @@ def test_a_waiting_worker_gets_the_job_after_its_back_off(revstore_store):
     for _ in range(2):
         queue.take().put_back()
     assert queue.take().attempts == 3
+
+
+@pytest.mark.slow
+def test_jobs_waits_for_a_default_back_off(revstore_store):
+    """A program of release 0.4 drains its queue, although a job fails twice."""
+    queue, attempts = Queue(revstore_store, "jobs"), []
+    queue.put("")
+    for job in queue.jobs(timeout_s=0):
+        attempts.append(job.attempts)
+        job.put_back() if job.attempts < 3 else job.done()
+    assert (attempts, queue.count()) == ([1, 2, 3], 0)
+
+
+@pytest.mark.parametrize(("failing", "draining"), [(600, None), (None, 600)])
+def test_jobs_ends_during_a_chosen_back_off(revstore_store, failing, draining):
+    """Either worker's choice counts."""
+    queue = Queue(revstore_store, "jobs", backoff_s=failing)
+    queue.put("")
+    with patch.object(JobPolicy, "delay_s", return_value=600):
+        queue.take().put_back()
+    assert list(Queue(revstore_store, "jobs", backoff_s=draining).jobs(0)) == []
 
 
 @pytest.mark.parametrize("limit", [None, 1])

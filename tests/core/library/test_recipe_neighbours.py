@@ -66,6 +66,17 @@ with revstore.connect(sys.argv[1]) as store:
     queue.put("free")
     queue.take()
 """
+WORKER = """
+import sys, revstore
+from revstore.recipes import Queue
+
+with revstore.connect(sys.argv[1]) as store:
+    queue = Queue(store, "jobs", ttl_s=600, backoff_s=600)
+    for job in queue.jobs(0):
+        job.put_back() if job.value == b"bad" else job.done()
+        print(job.value.decode(), job.attempts)
+    queue.put("from 0.5")
+"""
 
 
 @contextmanager
@@ -138,6 +149,31 @@ def test_beside_release_0_4(server_urls, tmp_path):
         assert not Lock(store, "old").acquire(0)
         assert [job.value for job in queue.jobs(0)] == [b"free"]
         assert store.count(prefix=f"jobs/claims/{3:016}") == 0
+        for lease in store.leases():
+            store.revoke(lease)
+
+
+def test_beside_release_0_5(server_urls, tmp_path, monkeypatch):
+    """Both count the same attempts, and a bookmark follows what the old worker does."""
+    monkeypatch.setattr("revstore.recipes.sync.search.FEW_CLAIMS", 0)
+    monkeypatch.setattr("revstore.recipes.sync.search.REVISIONS_PER_CLAIM", 1000)
+    monkeypatch.delenv("REVSTORE_PREVIOUS", raising=False)
+    *environment, _ = release("e396f682", tmp_path)
+    url = server_urls["http"]
+    with revstore.connect(url) as store:
+        store.delete(prefix="")
+        queue = Queue(store, "jobs", ttl_s=600, backoff_s=600)
+        for value in ("bad", "bad", "good"):
+            queue.put(value)
+        for job in queue.jobs(0):
+            job.put_back()
+        for number in (2, 3):
+            store.delete(f"jobs/claims/{number:016}")  # The back-off ends.
+        output = run_program(*environment, sys.executable, "-c", WORKER, url)
+        assert output == "bad 3\ngood 3\n"
+        store.delete(f"jobs/claims/{2:016}")
+        taken = {(job.value, job.attempts) for job in queue.jobs(0)}
+        assert taken == {(b"bad", 4), (b"from 0.5", 1)}
         for lease in store.leases():
             store.revoke(lease)
 

@@ -8,6 +8,8 @@ from contextlib import suppress
 from traceback import format_exception_only
 from typing import Generic, Self
 
+from msgspec.structs import replace
+
 from revstore import errors
 from revstore.errors import (
     JobLostError,
@@ -184,6 +186,7 @@ async def record_failure(
         except errors.LimitError:
             await store.txn([*guard, unchanged], park)
         return
+    attempts = replace(attempts, explicit_backoff=policy.is_explicit)
     record = Put(keys.attempts, attempts.encode())
 
     def back_off(lease_id: int) -> calls.Call[TxnResult]:

@@ -2,40 +2,32 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator
 from contextlib import suppress
 from typing import Generic, overload
 
 from msgspec.structs import replace
 
 from revstore import errors
-from revstore.common import logs
-from revstore.common.prefixes import prefix_end
-from revstore.errors import (
-    ClosedError,
-    CodecError,
-    OutcomeUnknown,
-    UsageError,
-)
+from revstore.errors import ClosedError, CodecError, UsageError
 from revstore.library.aio.store import AsyncBaseStore
-from revstore.library.arguments import deadline_after, time_left, to_number
+from revstore.library.arguments import deadline_after, to_number
+from revstore.library.ttl_leases import is_ttl_lease
 from revstore.library.txn import Compare, Delete, Get, Operation, Put
-from revstore.library.values import KeyValue, V, W, WatchCanceled
-from revstore.recipes.aio.access import (
-    claim_lease,
-    plain_store,
-    raise_unless_compacted,
-    write_once,
-)
-from revstore.recipes.aio.job import AsyncJob, describe_error, record_failure
+from revstore.library.values import KeyValue, V, W
+from revstore.recipes.aio.access import plain_store, write_once
+from revstore.recipes.aio.claimer import AsyncClaimer
+from revstore.recipes.aio.idle_worker import AsyncIdleWorker
+from revstore.recipes.aio.job import AsyncJob
+from revstore.recipes.aio.search import AsyncSearch
 from revstore.recipes.attempts import ATTEMPTS, Attempts, DeadJob, JobKeys, JobPolicy
-
-LOG = logs.get(__name__)
+from revstore.recipes.queue_hints import hints_for
 
 BACKOFF_MAX_S = 365 * 86400
 CANDIDATES = 16
 """The free jobs that a worker reads at a time, however long the queue is."""
-ABANDONED = "the worker died, or lost its claim"
+RETRY_CHECK_S = 1.0
+"""``jobs`` checks this often whether another worker has done the retry it waits for."""
 
 
 class AsyncQueue(Generic[V, W]):
@@ -48,8 +40,8 @@ class AsyncQueue(Generic[V, W]):
     Values go through the store's codec, if any. If a worker dies or pauses for longer
     than ``ttl_s`` (at least 2 seconds by default), another worker can claim its job.
 
-    A failed job is retried at once, and then after ``backoff_s``, which doubles up to
-    six times. After ``max_attempts``, if given, it moves to ``dead_jobs``.
+    A failed job is retried at once, and then after ``backoff_s`` (by default 1), which
+    doubles up to six times. After ``max_attempts``, if given, it moves to ``dead_jobs``.
     """
 
     def __init__(
@@ -59,7 +51,7 @@ class AsyncQueue(Generic[V, W]):
         *,
         ttl_s: int = 10,
         max_attempts: int | None = None,
-        backoff_s: float = 1.0,
+        backoff_s: float | None = None,
     ) -> None:
         self._store = plain_store(self, store)
         self._converter = store._converter
@@ -67,12 +59,15 @@ class AsyncQueue(Generic[V, W]):
         self._ttl_s = to_number(ttl_s, "ttl_s", 1)
         if max_attempts is not None:
             max_attempts = to_number(max_attempts, "max_attempts", 1)
-        if not (isinstance(backoff_s, int | float) and 0 < backoff_s <= BACKOFF_MAX_S):
+        if backoff_s is None:
+            self._policy = JobPolicy(max_attempts)
+        elif isinstance(backoff_s, int | float) and 0 < backoff_s <= BACKOFF_MAX_S:
+            self._policy = JobPolicy(max_attempts, backoff_s, is_explicit=True)
+        else:
             raise UsageError(
                 "backoff_s must be a positive number of seconds up to a year, "
                 f"got {backoff_s!r}"
             )
-        self._policy = JobPolicy(max_attempts, backoff_s)
 
     async def put(self, value: W) -> None:
         """Append a job. After OutcomeUnknown, it was appended once or not at all."""
@@ -90,10 +85,51 @@ class AsyncQueue(Generic[V, W]):
                 return
 
     async def jobs(self, timeout_s: float | None = None) -> AsyncIterator[AsyncJob[V]]:
-        """Yield jobs until the store is closed or none arrives within ``timeout_s``."""
+        """Yield jobs until the store is closed or none arrives within ``timeout_s``.
+
+        Without an explicit ``backoff_s``, it also waits for the retries of failed jobs
+        that it can decode.
+        """
+        wait_s = timeout_s
         with suppress(ClosedError):
-            while (job := await self.take(timeout_s)) is not None:
-                yield job
+            while True:
+                if (job := await self.take(wait_s)) is not None:
+                    yield job
+                    wait_s = timeout_s
+                elif await self._has_default_back_off():
+                    wait_s = RETRY_CHECK_S
+                else:
+                    return
+
+    async def _has_default_back_off(self) -> bool:
+        """Return whether a job is held up only by a back-off that no program has set."""
+        if self._policy.is_explicit:
+            return False
+        while True:
+            rows = self._store.range(prefix=f"{self._name}/claims/")
+            with suppress(errors.CompactedError):  # Between two pages.
+                async with rows:
+                    async for record in rows:
+                        if await self._is_default_back_off(record):
+                            return True
+                return False
+
+    async def _is_default_back_off(self, record: KeyValue) -> bool:
+        if not record.key.endswith(ATTEMPTS):
+            return False
+        attempts = Attempts.decode(record)
+        if attempts.running or attempts.explicit_backoff:
+            return False
+        keys = JobKeys(record.key.removesuffix(ATTEMPTS))
+        item, claim = await self._store.get_many([keys.item, keys.claim])
+        # A back-off that has just ended counts. A claim by release 0.4 does not.
+        if item is None or (claim is not None and not is_ttl_lease(claim.lease)):
+            return False
+        try:
+            self._converter.load(item)
+        except CodecError:
+            return False
+        return True
 
     @overload
     async def take(self, timeout_s: None = None) -> AsyncJob[V]: ...
@@ -105,93 +141,14 @@ class AsyncQueue(Generic[V, W]):
         A job that the codec cannot decode is logged, and counts as a failed attempt.
         """
         deadline = deadline_after(timeout_s)
-        while True:
-            try:
-                async with self._store.watch(prefix=f"{self._name}/") as watcher:
-                    while True:
-                        job = await self._claim_next()
-                        if job or await watcher.next_batch(time_left(deadline)) is None:
-                            return job
-            except WatchCanceled as canceled:
-                raise_unless_compacted(canceled)
-            except errors.CompactedError:
-                continue  # Between two pages of a range.
-
-    async def _claim_next(self) -> AsyncJob[V] | None:
-        rows = self._store.range(prefix=f"{self._name}/claims/", keys_only=True)
-        claims = {pair.key async for pair in rows}
-        records = sorted(
-            (key for key in claims if key.endswith(ATTEMPTS)), reverse=True
-        )
-        start = f"{self._name}/items/".encode()
-        end = prefix_end(start)
-        limit = len(claims) + CANDIDATES
-        while True:
-            rows = self._store.range(start=start, end=end, limit=limit, keys_only=True)
-            page = [item.key async for item in rows]
-            for keys in map(JobKeys, page):
-                while records and records[-1] <= keys.attempts:
-                    if (record := records.pop()) != keys.attempts:
-                        await self._remove_orphan(record)
-                if keys.claim not in claims and (job := await self._try_job(keys)):
-                    return job
-            if len(page) < limit:
-                break
-            start = page[-1] + b"\0"
-        for record in records:
-            await self._remove_orphan(record)
-        return None
-
-    async def _remove_orphan(self, record: bytes) -> None:
-        """Workers of release 0.4 finish a job without deleting its attempts."""
-        is_gone = Compare.version(JobKeys(record.removesuffix(ATTEMPTS)).item, "=", 0)
-        with suppress(OutcomeUnknown):
-            await self._store.txn([is_gone], [Delete(record)])
-
-    async def _try_job(self, keys: JobKeys) -> AsyncJob[V] | None:
-        """Claim a job, after recording any failure that no worker has recorded."""
-        while True:
-            wanted = (keys.item, keys.claim, keys.attempts)
-            item, claim, record = await self._store.get_many(wanted)
-            if item is None or claim is not None:
-                return None
-            unchanged = [
-                Compare.mod(keys.item, "=", item.mod_revision),
-                Compare.mod(keys.claim, "=", 0),
-                Compare.mod(keys.attempts, "=", record.mod_revision if record else 0),
-            ]
-            attempts = Attempts.decode(record)
-            if attempts.running:
-                failed = attempts.failed(ABANDONED)
-            else:
-                try:
-                    decoded = self._converter.load(item)
-                except CodecError as error:
-                    LOG.warn(f"skipping a job: {error}")
-                    failed = attempts.started().failed(describe_error(error))
-                else:
-                    return await self._claim(decoded, attempts.started(), unchanged)
-            with suppress(OutcomeUnknown):  # The next read shows the outcome.
-                await record_failure(self._store, keys, failed, self._policy, unchanged)
-
-    async def _claim(
-        self, item: KeyValue[V], attempts: Attempts, unchanged: Sequence[Compare]
-    ) -> AsyncJob[V] | None:
-        keys = JobKeys(item.key)
-        # Don't renew the lease yet: the claim must expire if the caller is interrupted.
-        lease = await claim_lease(self._store, self._ttl_s)
-        job = AsyncJob(self._store, item, keys.claim, lease, attempts, self._policy)
-        # The attempt is counted first, because the job may kill its worker.
-        writes = [Put(keys.claim, b"", lease), Put(keys.attempts, attempts.encode())]
-        claimed = False
-        try:
-            claimed = (await write_once(self._store, unchanged, writes)).succeeded
-        except OutcomeUnknown:
-            claimed = (await self._store.txn([job.holds])).succeeded
-        finally:
-            if not claimed:
-                await job._release()
-        return job if claimed else None
+        hints = hints_for(self._store._connection, self._name)
+        claimer = AsyncClaimer(self._store, self._converter, self._ttl_s, self._policy)
+        search = AsyncSearch(self._store, self._name, hints, claimer, CANDIDATES)
+        job = await search.claim_next()
+        if job is None:
+            worker = AsyncIdleWorker(self._store, self._name, hints, search)
+            job = await worker.wait(deadline)
+        return job or await search.claim_overlooked()
 
     async def count(self) -> int:
         """Return the number of jobs that wait, run or back off."""
@@ -249,4 +206,6 @@ class AsyncQueue(Generic[V, W]):
     async def _remove_dead(self, job: DeadJob[V], *writes: Operation) -> bool:
         unchanged = Compare.mod(job.item.key, "=", job.item.mod_revision)
         remove = Delete(prefix=job.item.key)
+        # The next ``take`` must see a retried job, wherever it is in the queue.
+        hints_for(self._store._connection, self._name).note_stale()
         return (await write_once(self._store, [unchanged], [remove, *writes])).succeeded

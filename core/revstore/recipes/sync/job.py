@@ -9,6 +9,8 @@ from contextlib import suppress
 from traceback import format_exception_only
 from typing import Generic, Self
 
+from msgspec.structs import replace
+
 from revstore import errors
 from revstore.errors import (
     JobLostError,
@@ -183,6 +185,7 @@ def record_failure(
         except errors.LimitError:
             store.txn([*guard, unchanged], park)
         return
+    attempts = replace(attempts, explicit_backoff=policy.is_explicit)
     record = Put(keys.attempts, attempts.encode())
 
     def back_off(lease_id: int) -> calls.Call[TxnResult]:
