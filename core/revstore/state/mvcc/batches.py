@@ -9,11 +9,9 @@ Invariants:
 from __future__ import annotations
 
 from array import array
-from bisect import bisect_left
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import accumulate, chain, compress, pairwise, starmap
-from operator import add
 from typing import TypeVar
 
 import google_crc32c
@@ -138,13 +136,23 @@ def read_batch(
     for more_keys, more_values in parts:
         keys += more_keys
         values += more_values
-        size += sum(map(len, more_keys)) + sum(map(len, more_values))
+        size += _total_size(more_keys) + _total_size(more_values)
         if size >= bytes_max:
-            sizes = list(accumulate(map(add, map(len, keys), map(len, values))))
-            count = bisect_left(sizes, bytes_max) + 1
-            del keys[count:], values[count:]
+            # Drop the rows after the one that has reached the limit.
+            while len(keys) > 1 and size - len(keys[-1]) - len(values[-1]) >= bytes_max:
+                size -= len(keys.pop()) + len(values.pop())
             break
     return _with_resume(RowBatch(Column.of(keys), Column.of(values)), rows, bytes_max)
+
+
+def _total_size(items: list[bytes]) -> int:
+    """Return the sum of the lengths.
+
+    Kernel: ``checks_kernel.total_size`` (tests/system/kernels/compare_history.py).
+    """
+    if CHECKS.code is not None:
+        return CHECKS.code.total_size(items)
+    return sum(map(len, items))
 
 
 def read_in_place(

@@ -1,4 +1,4 @@
-from collections.abc import Iterable
+from collections.abc import Sequence
 from typing import TypeAlias, type_check_only
 
 from revstore.interfaces.backend import Pair
@@ -47,7 +47,8 @@ def read_batch(
 def find_checksums(
     column: Column, seeds: list[int], data: memoryview, trees: list[object]
 ) -> bytes | str: ...
-def pack(items: Iterable[bytes]) -> _ColumnFields: ...
+def pack(items: Sequence[bytes]) -> _ColumnFields: ...
+def total_size(items: Sequence[bytes]) -> int: ...
 def sum_checksums(batch: RowBatch, seed: int, mask: int) -> int: ...
 def extend_crc(batch: RowBatch, crc: int) -> int: ...
 
@@ -61,5 +62,6 @@ class Code:
     read_batch = staticmethod(read_batch)
     find_checksums = staticmethod(find_checksums)
     pack = staticmethod(pack)
+    total_size = staticmethod(total_size)
     sum_checksums = staticmethod(sum_checksums)
     extend_crc = staticmethod(extend_crc)

@@ -9,15 +9,15 @@ from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
 from revstore.common.spans cimport (
     Span, Writer, blank, borrow, bytes_of, compare, crc32c, equals, finish, is_missing,
-    little_endian, missing, put_little_endian, span_of, written_since,
+    little_endian, missing, put_little_endian, put_span, span_of, written_since,
 )
 from revstore.common.trees cimport (
     DOUBT, FIND_KEYS_MAX, FOUND, PLACE_BYTES, Outcome, TreeCalls, calls_of,
     has_declined, reason_of,
 )
 from revstore.state.mvcc.columns cimport (
-    ColumnWriter, Items, add_item, column_fields, empty_column, free_column, item,
-    items_of,
+    DATA_BYTES_MAX, OFFSET_BYTES, ColumnWriter, Items, add_item, column_fields,
+    empty_column, free_column, item, items_of,
 )
 from revstore.state.mvcc.runs cimport (
     CHECKSUM_BYTES, Row, Run, advance, begin, is_below, is_intact, length, row_at,
@@ -353,13 +353,31 @@ def pack(items):
 
     Python: ``batches.Column.of``.
     """
-    cdef ColumnWriter column = empty_column()
-    try:
-        for data in items:
-            add_item(&column, span_of(<bytes?>data))
-        return column_fields(&column)
-    finally:
-        free_column(&column)
+    cdef Writer ends, rows
+    cdef size_t size = total_size(items)
+    cdef size_t end = 0
+    if size > DATA_BYTES_MAX:
+        raise MemoryError
+    # With exact sizes, nothing is copied twice, and no memory is touched in vain.
+    offsets = blank((len(items) + 1) * OFFSET_BYTES, &ends)
+    data = blank(size, &rows)
+    put_little_endian(&ends, 0, OFFSET_BYTES)
+    for each in items:
+        row = span_of(<bytes?>each)
+        put_span(&rows, row)
+        end += row.size
+        put_little_endian(&ends, end, OFFSET_BYTES)
+    finish(&ends)
+    finish(&rows)
+    return offsets, data
+
+
+def total_size(items):
+    """Python: ``batches._total_size``."""
+    cdef size_t size = 0
+    for each in items:
+        size += span_of(<bytes?>each).size
+    return size
 
 
 def sum_checksums(batch, uint32_t seed, uint32_t mask):
