@@ -35,15 +35,20 @@ BACKENDS = [("lmdb", {"engine": "0.9"}), ("memory", {}), ("lmdb", {"engine": "1.
 NAMES = (CHANGES, *JOINED)
 
 
-def write(store, rng, keys, revisions):
-    """Write small and large revisions; the first keys get many versions."""
+def write(store, rng, keys, revisions, may_repeat=True):
+    """Write small and large revisions; the first keys get many versions.
+
+    With ``may_repeat``, a revision may delete a key that it has put.
+    """
     for _ in range(revisions):
         txn = store.begin()
         pool = rng.choice((keys[:2], keys))
         for key in rng.choices(pool, k=rng.choice((1, 1, 1, 2, 2, 12))):
+            is_first = all(event.key != key for event in changes_of(store))
             if rng.random() < (0.02 if key == keys[0] else 0.2):
-                txn.delete_key(key)
-            elif all(event.key != key for event in changes_of(store)):
+                if is_first or may_repeat:
+                    txn.delete_key(key)
+            elif is_first:
                 txn.put(key, rng.randbytes(rng.choice((0, 9, 9, 9, 200, 200, 5000))))
         txn.commit()
 
@@ -171,19 +176,24 @@ def compare(seed):
         closing(PLUGINS.make_backend(kind, Path(path), KEYSPACES, options)) as engine,
         closing(Store(engine)) as store,
     ):
-        write(store, rng, keys, rng.choice((30, 150)) if seed else 60)
+        # A repeated key keeps the hash from scanning, which it does only in memory.
+        may_repeat = kind != "memory" or rng.random() < 0.3
+        write(store, rng, keys, rng.choice((30, 150)) if seed else 60, may_repeat)
         if rng.random() < 0.5:
             compact(store, rng.randint(1, store.revision))
         store.flush()
         write(store, rng, keys, 8)
         stored = contents(engine, NAMES)
+        expected = {"long_key"} if len(keys) > 40 else set()
+        if kind == "memory" and may_repeat:
+            expected.add("unusual")
         for _ in range(ROUNDS if seed else 2):
             reads = choose_reads(store, rng, keys, stored)
             declined = kernels.declines.copy()
             intact, reference = zip(*(both_ways(engine, r) for r in reads), strict=True)
             assert intact == reference
             reasons = {reason for _, reason in kernels.declines - declined}
-            assert reasons <= ({"long_key"} if len(keys) > 40 else set())
+            assert reasons <= expected
             compare_damaged(engine, rng, stored, reads, intact)
             cases += 2 * len(reads)
     return cases

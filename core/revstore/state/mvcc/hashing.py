@@ -10,7 +10,7 @@ key and row of every change that meets these conditions, in log order:
 Invariants:
 
 1. Memory is bounded, because the log records the revision at which each row was
-   replaced.
+   replaced. ``scan_hash`` takes more, up to a limit.
 2. If no key is live at R, etcd does not apply the "newest change" rule: all changes
    that survived compaction are included. This module does the same, in a second pass.
 3. Rows are read in jobs, off the loop. Each has a read view of its own, so the store may
@@ -40,6 +40,7 @@ from revstore.state.mvcc.checked_view import CheckedView, checked_view
 from revstore.state.mvcc.layers import Layers
 from revstore.state.mvcc.log_pages import PAGES, LogPage, LogReader
 from revstore.state.mvcc.records import decode_key
+from revstore.state.mvcc.scan_hash import ScanHash, start_scan_hash
 from revstore.state.mvcc.tables import ROW_KEYSPACES, split_log_key
 
 _BUCKET = b"key"
@@ -108,6 +109,8 @@ class _HashPass:
         self._reader = LogReader()
         self._position: Position = (0, 0)
         self._running = RunningHash()
+        self._may_scan = True
+        self._scan: ScanHash | None = None
 
     def run(self, open_view: OpenView, rows: int) -> Steps[RunningHash]:
         if self._events:
@@ -135,6 +138,29 @@ class _HashPass:
         self._rule = self._rule._replace(unflushed=next_changes)
 
     def _add_flushed(self, view: CheckedView, rows: int) -> None:
+        if self._may_scan:
+            self._may_scan = False
+            crc = self._running.crc
+            self._scan = start_scan_hash(view, crc, self._rule, self._flushed)
+        if self._scan is None:
+            self._add_page(view, rows)
+        else:
+            self._continue_scan(self._scan, view, rows)
+
+    def _continue_scan(self, scan: ScanHash, view: CheckedView, rows: int) -> None:
+        scan.step(view, rows)
+        if not scan.is_done:
+            return
+        self._scan = None
+        if not scan.has_declined:
+            self._running = RunningHash(scan.sums.crc, scan.sums.has_live_row)
+            self._position = self._flushed + 1, 0
+
+    def _add_page(self, view: CheckedView, rows: int) -> None:
+        """Hash the next changes, whose rows are looked up.
+
+        Kernel: ``sums_kernel.RowSums`` (tests/system/kernels/compare_history.py).
+        """
         read = self._reader.read
         page, self._position = read(view, self._position, self._flushed, rows)
         self._running = hash_page(self._running, page, self._rule)
