@@ -100,7 +100,7 @@ class AgedBenchmark(WorkloadBenchmark):
         super().start_round(subjects, seconds)
         for task in self.tasks.values():
             # Paced puts share fewer syncs, so theirs is another figure.
-            is_pure = not task.paced or self._needs_latencies
+            is_pure = not task.paced or self.needs_latencies
             task.counts_writes = is_pure and not self.takes_turns()
 
     @property
@@ -109,7 +109,8 @@ class AgedBenchmark(WorkloadBenchmark):
         return self._rounds - self.warmups - 1
 
     @property
-    def _needs_latencies(self) -> bool:
+    def needs_latencies(self) -> bool:
+        """True if the verdict may depend on them, so that every round is paced."""
         return self.workload.decided_by != "rate"
 
     @property
@@ -118,7 +119,7 @@ class AgedBenchmark(WorkloadBenchmark):
         return self.workload.writes and self.round_number % PACED_EVERY == 1
 
     def paced_s(self, seconds: float) -> float:
-        if self._needs_latencies or not self.workload.writes:
+        if self.needs_latencies or not self.workload.writes:
             return super().paced_s(seconds)
         if self._disk.is_limited:
             return 0 if self.round_number % PACED_EVERY else FLUSH_WAIT_S

@@ -26,8 +26,9 @@ import psutil
 
 from revstore.errors import CompactedError
 from revstore.replica.settings import FLUSH_INTERVAL_S
-from revstore_bench import cgroups, chores, devices, remote, timeline
+from revstore_bench import cgroups, chores, remote, timeline
 from revstore_bench.devices import Traffic
+from revstore_bench.disk_meter import DiskMeter
 from revstore_bench.disks import LOCAL, Disk
 from revstore_bench.engines import RAW_ENGINES, Call, Revstore, open_engine
 from revstore_bench.operations import Generator, Operation
@@ -247,18 +248,16 @@ def measure(task: Task) -> tuple[Sample, Timeline]:
     driver.sync()
     first_revision = driver.revision()
     usage = Usage(task.pids)
-    device = devices.find_device(task.directory) if task.counts_writes else None
-    earlier = devices.written(device) if device else Traffic()
+    meter = DiskMeter(task.directory, task.volumes)
     driver.waiting_s = 0.0
 
     keys = sum(operation.keys for operation in task.operations) * task.repeat
-    throttled = [volume.written() for volume in task.volumes]
     elapsed, progress = _time_calls(task, driver, calls)
     sample: Sample = {"cpu_us": usage.cpu_s() * 1e6 / keys}
     if task.disk.is_limited:
         _wait_for_flush(task)
         # Writes that a store defers must not escape the limit.
-        elapsed = max(elapsed, _throttled_s(task, throttled))
+        elapsed = max(elapsed, _throttled_s(task, meter.by_member()))
     sample["rate"] = keys / elapsed
     if driver.open_ms and not task.stays_open:
         sample["open_ms"] = driver.open_ms
@@ -285,8 +284,8 @@ def measure(task: Task) -> tuple[Sample, Timeline]:
     stored = _total(task, lambda each: sum(len(k) + len(v) for k, v in each.pairs))
     if stored and (written := usage.written_bytes()):
         sample["written"] = written / stored
-    if device:
-        sample |= _per_put(task, devices.written(device) - earlier)
+    if task.counts_writes:
+        sample |= _per_put(task, meter, usage)
     return sample, Timeline(
         timeline.rate_steps(progress, keys / len(calls) / task.repeat),
         timeline.latency_steps(latencies, task.rate),
@@ -310,10 +309,8 @@ def wait_until_flushed(task: Task) -> None:
     wait_until_idle(task.pids)
 
 
-def _throttled_s(task: Task, earlier: Sequence[Traffic]) -> float:
+def _throttled_s(task: Task, traffic: Sequence[Traffic]) -> float:
     """Return the time that the busiest member's disk needs for its new writes."""
-    pairs = zip(task.volumes, earlier, strict=True)
-    traffic = [volume.written() - before for volume, before in pairs]
     is_writing = any(operation.kind in WRITES for operation in task.operations)
     is_durable = task.subject.durability == DURABLE
     if is_writing and is_durable and not all(each.requests for each in traffic):
@@ -321,11 +318,13 @@ def _throttled_s(task: Task, earlier: Sequence[Traffic]) -> float:
     return max(map(task.disk.seconds_for, traffic))
 
 
-def _per_put(task: Task, traffic: Traffic) -> Sample:
+def _per_put(task: Task, meter: DiskMeter, usage: Usage) -> Sample:
     """Divide the device's writes among the members and the keys written."""
-    puts = _total(task, lambda each: each.keys if each.kind in WRITES else 0)
-    if not (copies := puts * max(1, len(task.pids))):
+    members = max(1, len(task.pids))
+    syncs = members * _total(task, lambda each: each.kind in WRITES)
+    if not syncs or not (traffic := meter.at_device(syncs, usage.dirtied_bytes())):
         return {}
+    copies = members * _total(task, lambda each: each.keys * (each.kind in WRITES))
     return {
         "disk_writes": traffic.requests / copies,
         "disk_kb": traffic.size_bytes / copies / 1e3,
@@ -387,6 +386,10 @@ class Usage:
     def cpu_s(self) -> float:
         total = sum(map(cpu_s, self._pids)) if self._pids else time.process_time()
         return total - self._base_cpu_s
+
+    def dirtied_bytes(self) -> int:
+        """Return the size of the pages that the processes changed, or 0 if unknown."""
+        return self._written()[0] - self._base_written[0]
 
     def written_bytes(self) -> float:
         """Return the number of bytes written to disk, or 0 if unknown."""

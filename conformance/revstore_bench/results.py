@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import zlib
+from base64 import b64decode, b64encode
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 from statistics import median
@@ -18,6 +20,8 @@ from revstore_bench.timeline import QUANTILES, Timeline, pooled_quantile
 
 COLUMNS = dict.fromkeys(("contest", "level", "subject", "durability"), "string")
 COLUMNS |= {"round": "int32", "metric": "string", "value": "float64"}
+RUN_KEY = b"revstore_bench"
+TIMELINES_KEY = b"revstore_bench_timelines"
 
 
 class Comparison(msgspec.Struct, frozen=True):
@@ -141,10 +145,15 @@ def save(run: Run, path: Path) -> None:
         for item in sample.items()
     ]
     named = [dict(zip(COLUMNS, row, strict=True)) for row in rows]
-    # Metadata: the machine, the workloads, errors, timelines and disturbed samples.
-    without_samples = [msgspec.structs.replace(r, samples=[]) for r in run.results]
-    metadata = msgspec.json.encode(Run(run.machine, without_samples))
-    schema = arrow.schema(COLUMNS, {"revstore_bench": metadata})
+    # Metadata: the machine, the workloads, errors, and the disturbed samples.
+    bare = [msgspec.structs.replace(r, samples=[], timelines=[]) for r in run.results]
+    timelines = msgspec.json.encode([result.timelines for result in run.results])
+    metadata = {
+        RUN_KEY: msgspec.json.encode(Run(run.machine, bare)),
+        # Parquet compresses no metadata, and expects text.
+        TIMELINES_KEY: b64encode(zlib.compress(timelines)),
+    }
+    schema = arrow.schema(COLUMNS, metadata)
     path.parent.mkdir(parents=True, exist_ok=True)
     table = arrow.Table.from_pylist(named, schema)
     parquet.write_table(table, path, compression="zstd")
@@ -184,8 +193,13 @@ def _load(path: Path) -> Run:
     _, parquet = _arrow()
     try:
         table = parquet.read_table(path)
-        run = msgspec.json.decode(table.schema.metadata[b"revstore_bench"], type=Run)
-    except (OSError, ValueError, KeyError, TypeError) as exc:
+        run = msgspec.json.decode(table.schema.metadata[RUN_KEY], type=Run)
+        if packed := table.schema.metadata.get(TIMELINES_KEY):
+            text = zlib.decompress(b64decode(packed))
+            timelines = msgspec.json.decode(text, type=list[list[Timeline]])
+            for result, each in zip(run.results, timelines, strict=True):
+                result.timelines = each
+    except (OSError, ValueError, KeyError, TypeError, zlib.error) as exc:
         raise UsageError(wrong_kind(path, "a benchmark result file")) from exc
     by_name = {result.key: result for result in run.results}
     for row in table.to_pylist():

@@ -234,7 +234,8 @@ class SteadyBenchmark(AgedBenchmark):
         count = COLD_CALLS if self.workload.cold else max(count, 100)
         paced_s = seconds * PACED_FRACTION
         if self._spans_flush:
-            paced_s = 0 if number % PACED_EVERY else measure.FLUSH_WAIT_S
+            is_skipped = number % PACED_EVERY and not self.needs_latencies
+            paced_s = 0 if is_skipped else measure.FLUSH_WAIT_S
         is_paced = paced_s and number >= 0
         paced = max(int(self._offered * paced_s), PACED_MIN) if is_paced else 0
         operations = self._generator.take(count + paced)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import tomllib
 from collections.abc import Collection, Mapping, Sequence
 from difflib import get_close_matches
@@ -101,7 +102,9 @@ def find_workload(text: str, known: Mapping[str, Workload] | None = None) -> Wor
             fields = parse_toml(read_text(path, comments=True), text)
         except ConfigError as exc:
             raise UsageError(f"cannot read workload: {exc}") from exc
-        return _convert({"name": path.stem, **fields}, text)
+        # Results are UTF-8, and a file's name need not be.
+        name = os.fsencode(path.stem).decode(errors="replace")
+        return _convert({"name": name, **fields}, text)
     known = known or builtin_workloads()
     names = {name.lower(): name for name in known}
     if text.lower() not in names:

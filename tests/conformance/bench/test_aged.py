@@ -73,18 +73,20 @@ def test_any_three_rounds_have_all_figures(
 
 
 @pytest.mark.parametrize(
-    ("mix", "device", "expected"),
+    ("mix", "device", "size", "expected"),
     [
-        ({"put": 1}, "8:0", ["2", "8 kB"]),
-        ({"put": 1}, None, ["-", "-"]),
-        ({"get": 1}, "8:0", ["-", "-"]),
+        ({"put": 1}, "8:0", 120_000, ["2", "8 kB"]),
+        ({"put": 1}, "8:0", 10**9, ["-", "-"]),
+        ({"put": 1}, None, 120_000, ["-", "-"]),
+        ({"get": 1}, "8:0", 120_000, ["-", "-"]),
     ],
 )
 def test_disk_writes_are_per_key_or_absent(
-    mix, device, expected, tmp_path, monkeypatch
+    mix, device, size, expected, tmp_path, monkeypatch
 ):
-    """The table has both rows in any case."""
-    readings = [devices.Traffic(130, 170_000), devices.Traffic(100, 50_000)]
+    """The table has both rows in any case, but not with another program's writes."""
+    monkeypatch.setattr(measure.Usage, "dirtied_bytes", lambda _: 100_000)
+    readings = [devices.Traffic(130, 50_000 + size), devices.Traffic(100, 50_000)]
     monkeypatch.setattr(devices, "find_device", lambda directory: device)
     monkeypatch.setattr(devices, "written", lambda device: readings.pop())
     load = Workload(mix=mix, keys=10**6, batch=3)

@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from revstore_bench import comparisons, fixed_rate, measure, vs_etcd
+from revstore_bench import comparisons, fixed_rate, timeline, vs_etcd
 from revstore_bench.lagging_watchers import LaggingWatchersBenchmark
 from revstore_bench.many_rows import ManyRowsBenchmark
 from revstore_bench.results import Run
@@ -30,7 +30,7 @@ def test_every_target_is_measured(bench, tmp_path, monkeypatch):
     monkeypatch.setenv("PATH", str(TOOLS), prepend=os.pathsep)
     monkeypatch.setattr(comparisons, "FLUSH_WAIT_S", 0)
     monkeypatch.setattr(fixed_rate, "WRITES_MIN", 5)
-    monkeypatch.setattr(measure, "TAIL_MIN", 0)
+    monkeypatch.setattr(timeline, "TAIL_MIN", 0)
     bench.rounds_max = 1
     run = Run({})
     subjects = LMDB, Subject(ETCD, ETCD)

@@ -239,7 +239,6 @@ def test_each_member_is_limited_after_ageing(
     assert not result.problem
     assert result.comparison.disk == "200 IOPS"
     assert max(result.values("rate")) <= disk.iops
-    assert result.overall("disk_kb") > 0
     applied = [(aged, pids) for each, aged, pids in seen if each == disk]
     assert len(applied) == max(1, LEVELS[level])
     assert all(aged > 0 for aged, _ in applied)
@@ -247,22 +246,13 @@ def test_each_member_is_limited_after_ageing(
     assert seen[-1][0] == LOCAL
 
 
-class CountingVolume:
-    def __init__(self, requests):
-        self.requests = requests
-
-    def written(self):
-        return Traffic(self.requests, 0)
-
-
 def test_the_busiest_member_bounds_the_rate():
     """Deferred writes take their time, and a member that escaped its limit is an error."""
     put = measure.Operation("put", pairs=((b"k", b"v"),))
     task = measure.Task(LMDB, PUTS, Path(), operations=[put], disk=CLOUD)
-    task.volumes = [CountingVolume(4000), CountingVolume(7000)]
-    assert measure._throttled_s(task, [Traffic(1000), Traffic(1000)]) == 2
+    assert measure._throttled_s(task, [Traffic(3000), Traffic(6000)]) == 2
     with pytest.raises(measure.MeasurementError, match="did not pass"):
-        measure._throttled_s(task, [Traffic(4000), Traffic(1000)])
+        measure._throttled_s(task, [Traffic(0), Traffic(6000)])
 
 
 @pytest.mark.slow

@@ -1,5 +1,6 @@
 """Short sweeps over real stores."""
 
+import os
 import subprocess
 import sys
 from pathlib import Path
@@ -102,6 +103,17 @@ def test_a_file_is_swept(name, level, tmp_path, monkeypatch):
     # An update of a missing key writes nothing, which would be a problem.
     assert (result.problem, result.comparison.level) == ("", level or "embedded")
     assert f"| {name}" in render(Run({}, [result]), "plots")
+
+
+def test_any_file_name_can_be_saved(tmp_path):
+    """A name that is not UTF-8 would otherwise lose the results, after the run."""
+    file = tmp_path / os.fsdecode(b"caf\xe9.toml")
+    try:
+        file.write_text("mix = { get = 1 }")
+    except OSError:
+        pytest.skip("the file system requires UTF-8")
+    ((bench, _),) = steady.sweep([LMDB], ["1MB"], [str(file)])
+    assert bench.comparison.name.encode().startswith(b"caf")
 
 
 def stores(directory):
