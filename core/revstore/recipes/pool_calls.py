@@ -46,6 +46,16 @@ def is_call(caller: object) -> TypeGuard[Future[Any] | asyncio.Future[Any]]:
     return isinstance(caller, Future | asyncio.Future)
 
 
+def has_returned(caller: object, asking: object) -> bool:
+    """Return True if the caller was a pool's call, and ``asking`` can tell it is over."""
+    if isinstance(caller, ThreadContext):
+        # A block knows only its thread, which may be idle or have gone on to ``asking``.
+        caller = narrow(caller)
+        if caller is None or caller is asking:
+            return True
+    return is_call(caller) and caller.done()
+
+
 def awaiting_task(caller: object) -> asyncio.Task[Any] | None:
     """Return the task that awaits a pool's call, if it can be found."""
     if isinstance(caller, Future):

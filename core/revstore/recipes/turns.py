@@ -170,8 +170,12 @@ class Turns(Generic[H]):
 
     def is_behind_a_pool(self, waiter: Turn[H]) -> bool:
         """Return whether a thread pool's call has another turn."""
-        others = (turn for turn in tuple(self._active) if turn is not waiter)
-        return any(pool_calls.is_call(turn.caller) for turn in others)
+        for turn in self._suspects(waiter):
+            if pool_calls.is_call(turn.caller):
+                return True
+            if pool_calls.narrow(turn.caller) is not turn.caller:
+                return True
+        return False
 
     def unattended_holder(self, waiter: Turn[H]) -> Turn[H] | None:
         """Return a turn that the code behind ``waiter`` itself may have to release.
@@ -179,13 +183,18 @@ class Turns(Generic[H]):
         That is one that a thread pool's call has left behind, unless another task is
         known to be responsible for it.
         """
-        for turn in tuple(self._active):
-            if turn.is_held and pool_calls.is_call(turn.caller) and turn.caller.done():
+        for turn in self._suspects(waiter):
+            if turn.is_held and pool_calls.has_returned(turn.caller, waiter.caller):
                 if turn.task is None or turn.task.done():
                     return turn
                 if turn.task is pool_calls.awaiting_task(waiter.caller):
                     return turn
         return None
+
+    def _suspects(self, waiter: Turn[H]) -> list[Turn[H]]:
+        """One block always waits for another, as two of FastAPI's dependencies must."""
+        others = (turn for turn in tuple(self._active) if turn is not waiter)
+        return [turn for turn in others if not (turn.in_block and waiter.in_block)]
 
     def open_block(self, caller: object) -> Block[H]:
         block: Block[H] = Block(caller)

@@ -161,7 +161,10 @@ def test_hand_over_in_a_pool_whose_threads_have_had_blocks(revstore_store):
 
 @hands_over
 @pytest.mark.parametrize("in_pool", [*POOLS, None])
-async def test_reacquiring_through_a_pool_raises(revstore_store, in_pool, monkeypatch):
+@pytest.mark.parametrize("in_block", [False, True])
+async def test_reacquiring_through_a_pool_raises(
+    revstore_store, in_pool, in_block, monkeypatch
+):
     """Release 0.5 waited for ever."""
     monkeypatch.setattr(sync_lock, "UNATTENDED_CHECK_S", 0.001)
     lock = Lock(revstore_store, "job")
@@ -171,11 +174,11 @@ async def test_reacquiring_through_a_pool_raises(revstore_store, in_pool, monkey
             return pool.submit(work).result()
 
         in_pool = in_pool or submit
-        assert await in_pool(lock.acquire)
+        assert await in_pool(lock.__enter__ if in_block else lock.acquire)
         with pytest.raises(UsageError, match="already holding"):
             await in_pool(lock.acquire)
         assert revstore_store.count() == 1
-        await in_pool(lock.release)
+        await in_pool(lock.__exit__ if in_block else lock.release)
     assert revstore_store.count() == 0
 
 
