@@ -147,7 +147,8 @@ class LoopThread:
     @property
     def forked(self) -> bool:
         """True in a child process that inherited this object."""
-        notice_fork()
+        if not self._forked:  # A destructor may ask after the globals are gone.
+            notice_fork()
         return self._forked
 
     @property

@@ -82,6 +82,11 @@ def notice_fork() -> None:
         _after_fork_in_child()
 
 
+def runs_hooks() -> bool:
+    """Return whether this thread is in a fork for which Python's hooks have run."""
+    return _is_owned(no_fork)
+
+
 def make_immortal(target: object) -> None:
     """Prevent an object from being destroyed.
 

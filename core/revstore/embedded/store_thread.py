@@ -178,7 +178,6 @@ class EmbeddedShell:
 
         ``closing`` is not enough: it is also set when the handle is dropped.
         """
-        notice_fork()
         return not self._close_called and self.make_error in (None, _closed_error)
 
     @property

@@ -36,7 +36,8 @@ SERVERS = {
     "uwsgi-threads": f"{UWSGI} --master --threads 3",
     "uwsgi-no-master": UWSGI,
     "uwsgi-lazy": f"{UWSGI} --master --lazy-apps",
-    "uwsgi-hooks": f"{UWSGI} {RECYCLING} --py-call-osafterfork",
+    "uwsgi-child-hooks": f"{UWSGI} {RECYCLING} --py-call-osafterfork",
+    "uwsgi-all-hooks": f"{UWSGI} {RECYCLING} --py-call-uwsgi-fork-hooks",
 }
 VISITS = 200
 
@@ -70,7 +71,7 @@ def is_serving(port):
 @pytest.mark.timeout(300)
 @pytest.mark.sample("gevent-preload", "uwsgi")
 @pytest.mark.parametrize("name", SERVERS)
-def test_counter_is_exact(name, tmp_path):
+def test_counter_is_exact(name, tmp_path, capfd):
     """No request fails, and each gets its own number."""
     shutil.copy(REPOSITORY / "examples" / "visit_counter.py", tmp_path)
     (port,) = free_ports(1)
@@ -93,6 +94,8 @@ def test_counter_is_exact(name, tmp_path):
                 counts = sorted(pool.map(visit, range(VISITS)))
         finally:
             os.killpg(server.pid, signal.SIGKILL)
+    if name.startswith("uwsgi"):  # Its workers tear their modules down at the end.
+        assert "Exception ignored" not in capfd.readouterr().err
     assert counts == list(range(1, VISITS + 1))
     with revstore.open(tmp_path / "visits", timeout_s=60) as store:
         assert store.get("count").value == b"%d" % VISITS

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 from weakref import WeakSet
 
 from revstore.common import logs, native
-from revstore.common.fork import make_immortal
+from revstore.common.fork import make_immortal, runs_hooks
 
 if TYPE_CHECKING:
     from revstore.embedded.sharing.shell import SharedShell
@@ -52,8 +52,11 @@ def _warn_of_threads() -> None:
 @cache
 def _install_hook(master_pid: int) -> None:
     def before_fork() -> None:
-        # If Python code forks, it holds the GIL, and runs the hooks or another program.
-        if os.getpid() == master_pid and sys._getframe().f_back is None:
+        if os.getpid() != master_pid:
+            return
+        # Such forks hold the GIL, and possibly locks that closing a store would need.
+        is_from_python = sys._getframe().f_back is not None
+        if not is_from_python and not runs_hooks():
             _leave_all()
 
     hook = ctypes.CFUNCTYPE(None)(before_fork)
