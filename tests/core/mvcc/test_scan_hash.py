@@ -8,7 +8,6 @@ import google_crc32c
 import pytest
 
 from revstore.common import kernels
-from revstore.common.steps import finish
 from revstore.errors import CorruptionError
 from revstore.state.mvcc import scan_hash
 from revstore.state.mvcc.checked_view import CheckedView
@@ -90,20 +89,17 @@ def test_rows_may_move_during_the_scans(store, seed):
     write(store, rng, 3)
     expected = by_lookups(store)
     steps = store.hash_kv_steps(0, rows=6)
-
-    def with_writes():
-        while True:
-            try:
-                job = next(steps)
-            except StopIteration as end:
-                return end.value
+    while True:
+        try:
             with without_lookups():
-                yield job
-            write(store, rng, 2)
-            store.compaction_step()
-            store.flush()
-
-    assert finish(with_writes()) == expected
+                next(steps)
+        except StopIteration as end:
+            result = end.value
+            break
+        write(store, rng, 2)
+        store.compaction_step()
+        store.flush()
+    assert result == expected
 
 
 def test_too_many_rows_are_looked_up(store):
