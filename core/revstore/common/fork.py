@@ -117,6 +117,12 @@ def _after_fork_in_child() -> None:
         same_process[0] = 1
 
 
+def _allow_forks() -> None:
+    # A server written in C may call only the child's hooks, or call them twice.
+    if runs_hooks():
+        no_fork.release()
+
+
 def _is_owned(lock: native.RLock) -> bool:
     return bool(lock._is_owned())  # type: ignore[attr-defined]  # not in the stubs
 
@@ -140,10 +146,8 @@ on_fork(native.in_hub.clear)
 
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_after_fork_in_child)
-    # Register these separately, because servers written in C may only call the child's
-    # hooks.
     os.register_at_fork(
         before=no_fork.acquire,
         after_in_parent=no_fork.release,
-        after_in_child=no_fork.release,
+        after_in_child=_allow_forks,
     )
