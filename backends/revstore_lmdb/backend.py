@@ -129,7 +129,9 @@ class LmdbBackend(Backend):
         self._whole_reads = 0
         self._copy_numbers = count(1)
         self._rewrite: Rewrite | None = None
-        self._passes = Passes(directory, self.stats, self._begin_pass)
+        self._passes = Passes(
+            directory, self.stats, self._merge_lists, self._spare_view
+        )
         self.views = Views()
         self._write_lock = native.RLock()
         self._lock = DirectoryLock(directory / LOCK_FILE)
@@ -258,9 +260,9 @@ class LmdbBackend(Backend):
                 duration_s = native.perf_counter() - started_at
                 if rows >= LARGE_BATCH_ROWS:
                     self._release_pages()
-            if self._passes.record_commit(rows, duration_s):
+            if self._passes.record_commit(rows, duration_s) and self._pages is not None:
                 with self._writing((), Durability.ORDERED):
-                    self._passes.advance(self._quota_bytes)
+                    self._passes.advance(self._pages, self._quota_bytes)
 
     def write_sorted(self, parts: Sequence[SortedRows], durability: Durability) -> None:
         """See ``Backend.write_sorted``."""
@@ -327,12 +329,13 @@ class LmdbBackend(Backend):
             self.guard.mark_suspect()
             raise
 
-    def _begin_pass(self) -> Snapshot | None:
-        if len(self.views.all()) >= self._options.readers_max:
-            return None
-        merge_free_lists(self._env, next(iter(self._spaces.values())))
+    def _merge_lists(self, free_bytes: int) -> None:
+        merge_free_lists(self._env, next(iter(self._spaces.values())), free_bytes)
         self.guard.remember()
-        return self.snapshot()
+
+    def _spare_view(self) -> Snapshot | None:
+        is_full = len(self.views.all()) >= self._options.readers_max
+        return None if is_full else self.snapshot()
 
     def _release_pages(self) -> None:
         """Let the next batch reuse the pages that the last one replaced.

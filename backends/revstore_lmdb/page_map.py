@@ -11,11 +11,12 @@ Offsets are in bytes from the start of the file; pointers are relative to a page
 from __future__ import annotations
 
 import ctypes
+import sys
 from bisect import bisect
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from struct import Struct
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal
 
 import lmdb
 from lmdb import CorruptedError
@@ -250,15 +251,8 @@ class PageMap:
 
     def _freed_by(self, meta: Meta) -> bytes:
         """Return the pages that the newest commit freed: a count, then descending."""
-        number = meta.free.root
-        if number == NO_PAGE:
-            return b""
-        for _ in range(min(meta.free.depth, DEPTH_MAX) - 1):
-            origin, pointers = self.open_page(number, BRANCH)
-            number = self.child(origin + pointers[-1])
-        origin, pointers = self.open_page(number, LEAF)
-        node = origin + pointers[-1]
-        if self.key(node) != NUMBER.pack(meta.transaction):
+        node = self._free_list_node(meta, -1)
+        if node is None or self.key(node) != NUMBER.pack(meta.transaction):
             return b""
         size, flags, key_bytes = _read_node(self.data, node)
         start = node + NODE_BYTES + key_bytes
@@ -268,6 +262,28 @@ class PageMap:
         self._check_number((start + size - 1) // self._page_bytes)
         record: bytes = self._source[start : start + size - size % NUMBER_BYTES]
         return record
+
+    def free_since(self) -> tuple[int, int]:
+        """Return the commit of the oldest list of free pages, and the newest commit.
+
+        No write may be running.
+        """
+        newest = self._metas()[0]
+        node = self._free_list_node(newest, 0)
+        if node is None:
+            return newest.transaction, newest.transaction
+        return int.from_bytes(self.key(node), sys.byteorder), newest.transaction
+
+    def _free_list_node(self, meta: Meta, end: Literal[0, -1]) -> int | None:
+        """Return the first or the last node of the free list, unless that is empty."""
+        number = meta.free.root
+        if number == NO_PAGE:
+            return None
+        for _ in range(min(meta.free.depth, DEPTH_MAX) - 1):
+            origin, pointers = self.open_page(number, BRANCH)
+            number = self.child(origin + pointers[end])
+        origin, pointers = self.open_page(number, LEAF)
+        return origin + pointers[end]
 
     def _metas(self) -> list[Meta]:
         """Return both meta pages, newest first."""

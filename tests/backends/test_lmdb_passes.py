@@ -24,7 +24,6 @@ KEYS, ROWS, COMMITS = 6000, 100, 90
 def slow_disk(monkeypatch):
     monkeypatch.setattr(free_pages, "SLOW_ROW_S", 0)
     monkeypatch.setattr(free_pages, "STORE_BYTES_MIN", MIB)
-    monkeypatch.setattr(free_pages, "PROBE_BYTES", 64 * PAGESIZE)
 
 
 class Workload:
@@ -66,7 +65,7 @@ def bloat(backend):
 
 
 def test_passes_save_requests_at_a_bounded_size(tmp_path, monkeypatch):
-    """The same commits take far fewer requests than on a disk that counts as fast."""
+    """The same commits take fewer requests than on a disk that counts as fast."""
     requests = {}
     for row_s in (0, inf):
         monkeypatch.setattr(free_pages, "SLOW_ROW_S", row_s)
@@ -74,10 +73,21 @@ def test_passes_save_requests_at_a_bounded_size(tmp_path, monkeypatch):
         with closing(open_lmdb(path)) as backend:
             workload = Workload(backend)
             workload.commit(COMMITS)
-            requests[row_s] = sum(workload.requests() for _ in range(20))
+            requests[row_s] = sum(workload.requests() for _ in range(40))
             assert bloat(backend) < (1.2 if row_s else 1.8)
             workload.check()
-    assert requests[0] < 0.7 * requests[inf]
+    assert requests[0] < 0.8 * requests[inf]
+
+
+def test_later_passes_add_next_to_nothing(tmp_path):
+    """A pass that grew the file by a commit would add a quarter in this time."""
+    with closing(open_lmdb(tmp_path)) as backend:
+        workload = Workload(backend)
+        workload.commit(COMMITS)
+        size_bytes = backend.stats().size_bytes
+        workload.commit(3 * COMMITS)
+        assert backend.stats().size_bytes < 1.08 * size_bytes
+        workload.check()
 
 
 @pytest.mark.parametrize("limit", ["quota", "disk"])

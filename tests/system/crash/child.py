@@ -121,7 +121,6 @@ def run_plan(plan: Plan, pipe: FrameWriter) -> None:
         free_pages.SLOW_ROWS_MIN = free_pages.SLOW_ROW_S = (
             free_pages.STORE_BYTES_MIN
         ) = 0
-        free_pages.PROBE_BYTES = 32 * 1024
     countdown = Countdown()
     countdown.start(plan.kill_in_open)
     store = revstore.open(
