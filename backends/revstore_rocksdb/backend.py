@@ -25,7 +25,6 @@ from traceback import clear_frames
 from typing import Any
 
 import rocksdict
-from msgspec.structs import replace
 
 from revstore.errors import PoisonedError, StorageError, UsageError
 from revstore.interfaces.backend import (
@@ -49,6 +48,7 @@ from revstore.interfaces.backend_tools import (
 from revstore.interfaces.plugin_tools import damaged, native
 from revstore_rocksdb import compaction, sizes
 from revstore_rocksdb.batches import Translator
+from revstore_rocksdb.compression import Compression
 from revstore_rocksdb.cursors import Cursors
 from revstore_rocksdb.cutoff import Cutoff
 from revstore_rocksdb.engine import (
@@ -122,15 +122,14 @@ class RocksdbBackend(Backend):
         self._writes = 0
         """Number of batches written; protected by ``_view_lock``."""
         self._cleanup = Cleanup()
+        self._compression = Compression(options)
         with ExitStack() as on_error:
             # RocksDB's own lock does not cover the validation.
             self._lock = DirectoryLock(directory / LOCK_FILE)
             on_error.callback(self._lock.release)
             check_threads(directory)
             self._is_inherited = validate(directory, options)
-            if self._is_inherited and options.compression_last == "auto":
-                self._options = replace(options, compression_last="zstd")
-            self._db = open_database(directory, self._options)
+            self._db = open_database(directory, options)
             on_error.callback(self._abandon)
             with suppress(OSError):
                 (directory / TABLE_FILE).unlink()
@@ -193,14 +192,15 @@ class RocksdbBackend(Backend):
             ):
                 super().write_sorted(parts, durability)  # It checks each row.
                 return
-            self._prepare(part.size_bytes for part in parts)
+            self._prepare((part.size_bytes for part in parts), is_load=True)
             self._write(partial(self._translator.add_parts, parts), durability)
 
-    def _prepare(self, row_sizes: Iterable[int]) -> None:
+    def _prepare(self, row_sizes: Iterable[int], *, is_load: bool = False) -> None:
         """Prepare a batch that puts rows of these sizes."""
         self._cutoff.before_write(row_sizes)
         with self._writing("a write"):
             self._journal.before_write()
+            self._compression.adapt(self._db, is_load=is_load)
             self._cover_gaps()
 
     def _cover_gaps(self) -> None:
@@ -241,7 +241,8 @@ class RocksdbBackend(Backend):
         try:
             markers = [(marker(journal.batch), None), (marker(journal.batch + 1), b"")]
             rows = chain(markers, sorted_rows(batch, self._prefixes))
-            emptied = write_table(self._db, path, rows, engine_options(self._options))
+            options = engine_options(self._compression.options)
+            emptied = write_table(self._db, path, rows, options)
             # Otherwise ingestion would flush the memtable while it holds the GIL.
             journal.flush()
             with self._view_lock:
@@ -407,7 +408,7 @@ class RocksdbBackend(Backend):
 
     def set_quota(self, size_bytes: int) -> None:
         """See ``Backend.set_quota``; overwritten rows count until they are merged."""
-        self._cutoff.quota_bytes = size_bytes
+        self._cutoff.quota_bytes = self._compression.quota_bytes = size_bytes
         buffer_bytes = max(size_bytes // BUFFERS_PER_QUOTA, BUFFER_BYTES_MIN)
         if buffer_bytes >= self._options.write_buffer_bytes:
             return
@@ -447,12 +448,14 @@ class RocksdbBackend(Backend):
         with ExitStack() as at_end:
             with self._maintaining("defragmented"):
                 self._cutoff.before_merge()
+                self._compression.adapt(self._db)
                 if compaction.needs_steps(self._db):
                     at_end.callback(self._widen_merges)
                     compaction.narrow_merges(self._db)
                 bounds = compaction.plan(self._db, self.directory)
             for first, end in pairwise((None, *bounds, None)):
                 with self._maintaining("defragmented"):
+                    self._compression.adapt(self._db)
                     compaction.merge(self._db, self.directory, first, end)
                 yield
 

@@ -168,18 +168,23 @@ def _paced_options(directory: Path) -> rocksdict.Options:
     return engine
 
 
+def block_bytes(options: RocksdbOptions) -> int:
+    """Return the block size that suits the compression."""
+    uses_zstd = "zstd" in (options.compression, options.compression_last)
+    return ZSTD_BLOCK_BYTES if uses_zstd else BLOCK_BYTES
+
+
 def engine_options(
     options: RocksdbOptions, base: rocksdict.Options | None = None
 ) -> rocksdict.Options:
     """Return the driver's options, on top of ``base`` or of its defaults."""
     table = rocksdict.BlockBasedOptions()
-    uses_zstd = "zstd" in (options.compression, options.compression_last)
-    block_bytes = ZSTD_BLOCK_BYTES if uses_zstd else BLOCK_BYTES
-    table.set_block_size(block_bytes)
+    table.set_block_size(block_bytes(options))
     # This cache is not split into 1 MB shards. Those cannot hold the filter
     # of a large table, which would then be read from disk for every get.
+    # It has a fixed number of slots, so it is sized for the smaller blocks.
     cache = rocksdict.Cache.new_hyper_clock_cache(
-        options.block_cache_bytes, block_bytes
+        options.block_cache_bytes, ZSTD_BLOCK_BYTES
     )
     table.set_block_cache(cache)
     table.set_cache_index_and_filter_blocks(True)

@@ -44,8 +44,8 @@ class RocksdbOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Compression for all but the last level."""
     compression_last: Literal["auto", "none", "lz4", "zstd"] = "auto"
     """Compression for the last level, which holds most of the data. zstd takes less
-    space, and lz4 half the CPU time. auto is lz4, or zstd in a store created before
-    0.6.0, so that an upgrade does not make it grow."""
+    space, and lz4 half the CPU time. auto is lz4 until the tables take a quarter of the
+    quota, and zstd above that and in a restore."""
     bloom_bits: int = 10
     """Bits per key in Bloom filters; 0 disables them."""
     background_jobs: int = 2

@@ -103,3 +103,41 @@ def test_inherited_store_is_held_to_its_old_measure(
                 store.put("a", "b")
             store.sync()
     assert caplog.text.count(WARNING) == warnings
+
+
+def hex_rows(count):
+    """Return text that zstd halves, and lz4 does not shrink."""
+    random = Random(1)
+    return [(b"%06d" % n, random.randbytes(1000).hex().encode()) for n in range(count)]
+
+
+@pytest.mark.parametrize(
+    ("quota_bytes", "options", "share"),
+    [
+        (0, {}, 1.0),
+        (9_000_000, {}, 1.0),
+        (7_000_000, {}, 0.55),
+        (7_000_000, {"compression_last": "lz4"}, 1.0),
+    ],
+)
+def test_compression_follows_the_quota(tmp_path, quota_bytes, options, share):
+    """zstd is used from a quarter of the quota on, unless an option says otherwise."""
+    with closing(open_rocksdb(tmp_path, **options)) as backend:
+        if quota_bytes:
+            backend.set_quota(quota_bytes)
+        write_pairs(backend, "rows", hex_rows(1000))
+        list(backend.compact())
+        size = backend.stats().size_in_use_bytes
+    assert size / 2_000_000 == pytest.approx(share, abs=0.07)
+
+
+@pytest.mark.slow
+def test_restored_store_is_as_small_as_with_earlier_releases(tmp_path):
+    """It fits a quota that zstd needs, without a defragmentation."""
+    with revstore.open(tmp_path / "source") as store:
+        for key, value in hex_rows(1000):
+            store.put(key, value)
+        store.backup(tmp_path / "backup")
+    revstore.restore(tmp_path / "backup", tmp_path / "copy", backend="rocksdb")
+    with revstore.open(tmp_path / "copy", quota_bytes=1_500_000) as store:
+        store.put("a", "b")

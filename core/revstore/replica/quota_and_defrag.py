@@ -79,7 +79,8 @@ class Space:
         LOG.warn(
             "the database exceeds its quota, and stays writable only because it keeps "
             "an earlier release's lower estimate; raise --quota-backend-bytes or delete "
-            "data, since a defragmentation can raise the estimate to the real size",
+            "data, since a compaction or a defragmentation can raise the estimate to the "
+            "real size",
             size_in_use_bytes=self.flushed_bytes,
             estimate_bytes=self._counted_bytes,
             quota_bytes=quota,
