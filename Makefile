@@ -113,12 +113,13 @@ large: $(STAMP) ## operate stores of 1 GB and 10 GB; needs 35 GB of disk (ARGS="
 RUNS := docs/runs
 LONG ?= 105
 
-bench-docs: $(STAMP) ## rerun the benchmarks for docs/choosing-a-backend.md; needs an idle machine (LONG=minutes)
+bench-docs: $(STAMP) ## rerun the benchmarks for docs/choosing-a-backend.md; needs root and an idle machine (LONG=minutes)
 	$(BIN)/revstore bench sweep lmdb rocksdb --minutes $(LONG) --out $(RUNS)/backends.parquet $(ARGS)
+	$(BIN)/revstore bench sweep lmdb rocksdb --disk cloud --size 200MB --workload writes-20 --workload writes-100 --workload kubernetes --minutes 4 --patience 0.5 --out $(RUNS)/backends-cloud.parquet $(ARGS)
 	$(MAKE) choose
 
 choose: $(STAMP) ## generate docs/choosing-a-backend.md from the results in docs/runs
-	$(BIN)/revstore bench report $(RUNS)/backends.parquet --guide docs/choosing-a-backend.md
+	$(BIN)/revstore bench report $(RUNS)/backends.parquet $(RUNS)/backends-cloud.parquet --guide docs/choosing-a-backend.md
 
 soak: $(STAMP) ## run every full sweep, earlier releases' library tests, the Kubernetes tests and the fuzzers
 	$(MAKE) -j2 soak-tests soak-fuzz
