@@ -130,7 +130,7 @@ def test_client_page_names() -> None:
 
 def test_locks_page() -> None:
     """The election runs, and a former holder's write fails whoever holds the lock."""
-    _, example, election = examples("locks")
+    *_, example, election = examples("locks")
     exec(election, {})
     names: dict[str, Any] = {}
     exec(example, names)
