@@ -25,6 +25,8 @@ CROWDED_S = 30.0
 """The line costs writes, so workers stop joining it when no jobs arrive."""
 STANDBY_S = 1.0
 """Workers in line look for a job this often, since the first may be paused or dead."""
+LOST_RACES_MAX = 4
+"""After this many, a worker assumes that it is not the only first, and joins again."""
 PLACE_TTL_S = 10
 """A place is not renewed, so the line dissolves while the queue is empty."""
 
@@ -49,11 +51,19 @@ class AsyncIdleWorker(Generic[V]):
             try:
                 if clock() < self._hints.crowded_until:
                     job = await self._wait_in_line(deadline)
-                job = job or await self._search.wait(deadline)
+                job = job or await self._watch_queue(deadline)
             finally:
                 await self._leave_line()
             if job is None and self._search.was_beaten:
                 self._hints.crowded_until = clock() + CROWDED_S
+        return job
+
+    async def _watch_queue(self, deadline: float | None) -> AsyncJob[V] | None:
+        """The first in line keeps its place when a passing worker takes a job."""
+        for _ in range(1 if self._place is None else LOST_RACES_MAX):
+            job = await self._search.wait(deadline)
+            if not self._search.was_beaten:
+                break
         return job
 
     async def _wait_in_line(self, deadline: float | None) -> AsyncJob[V] | None:

@@ -26,6 +26,8 @@ CROWDED_S = 30.0
 """The line costs writes, so workers stop joining it when no jobs arrive."""
 STANDBY_S = 1.0
 """Workers in line look for a job this often, since the first may be paused or dead."""
+LOST_RACES_MAX = 4
+"""After this many, a worker assumes that it is not the only first, and joins again."""
 PLACE_TTL_S = 10
 """A place is not renewed, so the line dissolves while the queue is empty."""
 
@@ -50,11 +52,19 @@ class IdleWorker(Generic[V]):
             try:
                 if clock() < self._hints.crowded_until:
                     job = self._wait_in_line(deadline)
-                job = job or self._search.wait(deadline)
+                job = job or self._watch_queue(deadline)
             finally:
                 self._leave_line()
             if job is None and self._search.was_beaten:
                 self._hints.crowded_until = clock() + CROWDED_S
+        return job
+
+    def _watch_queue(self, deadline: float | None) -> Job[V] | None:
+        """The first in line keeps its place when a passing worker takes a job."""
+        for _ in range(1 if self._place is None else LOST_RACES_MAX):
+            job = self._search.wait(deadline)
+            if not self._search.was_beaten:
+                break
         return job
 
     def _wait_in_line(self, deadline: float | None) -> Job[V] | None:
