@@ -31,6 +31,7 @@ EXCEPTIONS = {
             "it edits the format number 1 in a file that now has a later one"
         ),
         "tests/embedded/test_waits.py": "it imports a private module that has moved",
+        "tests/interrupts/test_late_wakeups.py": "it patches a private name that has moved",
         "tests/client/test_lifecycle.py::test_fork": (
             "a client works in a forked child, where it raised an error"
         ),
