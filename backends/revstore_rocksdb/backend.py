@@ -129,7 +129,7 @@ class RocksdbBackend(Backend):
             on_error.callback(self._lock.release)
             check_threads(directory)
             self._is_inherited = validate(directory, options)
-            self._db = open_database(directory, options)
+            self._db = open_database(directory, self._compression.options)
             on_error.callback(self._abandon)
             with suppress(OSError):
                 (directory / TABLE_FILE).unlink()

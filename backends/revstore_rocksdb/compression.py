@@ -7,6 +7,8 @@ zstd, kept within its quota then still fits after a restore or on a new member.
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 import rocksdict
 from msgspec.structs import replace
 
@@ -26,6 +28,9 @@ class Compression:
         self._has_loaded = False
         self.options = options
         """The backend's options, with the current choice."""
+        # Opening can start a merge, before the quota is known.
+        if options.compression_last == "auto":
+            self.options = replace(options, compression_last="zstd")
 
     def adapt(self, db: rocksdict.Rdict, *, is_load: bool = False) -> None:
         """Call this before tables are written. Driver errors propagate."""
@@ -45,7 +50,9 @@ class Compression:
             if is_load and options.compression == "lz4":
                 options = replace(options, compression="zstd")
         if options != self.options:
-            db.set_options(_mutable_options(options))
+            # They take effect even if a full disk keeps RocksDB from saving them.
+            with suppress(Exception):
+                db.set_options(_mutable_options(options))
             self.options = options
 
 

@@ -9,6 +9,8 @@ from msgspec.structs import replace
 import revstore
 from revstore.errors import ApiError
 from revstore.interfaces.backend import Durability
+from revstore.offline.defragment import defragment
+from revstore.plugin.manager import PluginManager
 from revstore_conformance.backend.harness import write_pairs
 from tests.backends.rocksdb_support import open_rocksdb
 from tests.support.stores import released_data
@@ -140,4 +142,15 @@ def test_restored_store_is_as_small_as_with_earlier_releases(tmp_path):
         store.backup(tmp_path / "backup")
     revstore.restore(tmp_path / "backup", tmp_path / "copy", backend="rocksdb")
     with revstore.open(tmp_path / "copy", quota_bytes=1_500_000) as store:
+        store.put("a", "b")
+
+
+@pytest.mark.slow
+def test_offline_defragmentation_keeps_a_store_within_its_quota(tmp_path):
+    """It does not know the quota, so it must not choose the faster compression."""
+    with revstore.open(tmp_path, backend="rocksdb", quota_bytes=5_000_000) as store:
+        for key, value in hex_rows(1000):
+            store.put(key, value)
+    defragment(tmp_path, PluginManager())
+    with revstore.open(tmp_path, quota_bytes=1_500_000) as store:
         store.put("a", "b")

@@ -39,6 +39,8 @@ def defragment(
         if backend.capabilities.persistent and not read_applied_index(backend):
             raise empty_backend_error(path)
         before = backend.stats().size_bytes
+        # The member's quota is unknown here, and it may allow no more than this.
+        backend.set_quota(before)
         store = Store(backend, StoreOptions(compaction_hashes=False))
         while store.compaction_pending():
             if not store.compaction_step():
