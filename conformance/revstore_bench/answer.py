@@ -13,7 +13,7 @@ from revstore_bench.verdict import Choice, candidates, choose, join
 NETWORK_PROFILE = "network-disk"
 NO_LIMITED_DISK = (
     "A rented volume limits the requests per second, which can reverse this answer.\n"
-    "These results include no such disk; `--disk cloud` measures one."
+    "These results were measured without added limits; `--disk cloud` adds them."
 )
 
 Wins = Sequence[tuple[Comparison, Choice]]

@@ -68,7 +68,7 @@ def parse_disk(text: str) -> Disk:
 def _parse_limits(text: str) -> Disk:
     limits: dict[str, int] = {}
     # Accept the form in which results name a disk: "3,000 IOPS and 125 MB/s".
-    plain = re.sub(r"(?<=\d),(?=\d{3}\b|\d{3}[a-z])", "", text, flags=re.IGNORECASE)
+    plain = re.sub(r"\d[\d,]*", _without_separators, text)
     for part in map(str.strip, re.split(r",| and ", plain)):
         if part.lower().endswith("iops"):
             name = "iops"
@@ -85,6 +85,11 @@ def _parse_limits(text: str) -> Disk:
     return Disk(**limits)
 
 
+def _without_separators(number: re.Match[str]) -> str:
+    is_grouped = re.fullmatch(r"\d{1,3}(,\d{3})+", number[0])
+    return number[0].replace(",", "") if is_grouped else number[0]
+
+
 def describe(limits: str) -> str:
     """Name a disk in a sentence, given its limits in words."""
-    return f"a disk limited to {limits}" if limits else "a local disk without limits"
+    return f"a disk limited to {limits}" if limits else "a disk without added limits"

@@ -179,11 +179,15 @@ def load(paths: Iterable[Path]) -> Run:
 
 
 def _describe_all(runs: Sequence[Run]) -> dict[str, str]:
-    """Return the first run's machine, with all runs' warnings and releases."""
+    """Return the first run's machine, with all runs' processors, releases and warnings."""
     machine: dict[str, str] = {}
     for run in runs:
         machine |= {k: v for k, v in run.machine.items() if k not in machine}
-    for key, separator in (("revstore", " and "), ("warning", "; ")):
+    for key, separator in (
+        ("processor", " and "),
+        ("revstore", " and "),
+        ("warning", "; "),
+    ):
         if texts := dict.fromkeys(r.machine[key] for r in runs if key in r.machine):
             machine[key] = separator.join(texts)
     return machine

@@ -7,6 +7,7 @@ touched it. Only the limits come later.
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
 import tempfile
@@ -67,8 +68,10 @@ class Volume(msgspec.Struct, frozen=True):
         return Traffic(int(requests.get("Write", 0)), int(sizes.get("Write", 0)))
 
     def _rows(self, name: str) -> list[list[str]]:
-        rows = map(str.split, (self.group / name).read_text().splitlines())
-        return [fields for device, *fields in rows if device == self.device]
+        text = (self.group / name).read_text()
+        # Some kernels end no line after a device that has no counters.
+        rows = re.findall(r"(\d+:\d+) +(?!\d+:)(\S.*)", text)
+        return [fields.split() for device, fields in rows if device == self.device]
 
 
 class Volumes:

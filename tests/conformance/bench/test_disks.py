@@ -46,6 +46,7 @@ def test_a_disk_is_parsed_as_it_is_printed(iops, bytes_per_s):
     [
         *("", "gp9", "3000", "0iops", "-5iops", "3.000iops", "10iops,20iops"),
         *("125MB", "125Mb/s", "125M/s", "1B/s", "local,cloud", "3000iops,"),
+        "3000,125MB/s",
     ],
 )
 def test_an_unclear_disk_is_refused(text):
@@ -121,7 +122,7 @@ def version_2(tmp_path):
         "cgroup.type": "domain",
         "cgroup.procs": f"{os.getpid()}\n",
         "memory.max": "max",
-        "io.stat": "8:0 rbytes=1 wbytes=2 rios=3 wios=4\n8:16 wbytes=9 wios=9\n7:0 \n",
+        "io.stat": "7:1 8:0 wbytes=2 rios=3 wios=4\n8:16 wbytes=9 wios=9\n7:0 \n",
     }
     for name, text in files.items():
         (tmp_path / name).write_text(text)
@@ -136,7 +137,8 @@ def test_version_2_has_its_own_files(version_2):
         line = f"8:0 riops={iops} wiops={iops} rbps={rate} wbps={rate}"
         assert (version_2 / "io.max").read_text() == line
     assert volume.written() == Traffic(4, 2)
-    assert Volume(version_2, "7:0").written() == Traffic()
+    for idle in ("7:0", "7:1"):
+        assert Volume(version_2, idle).written() == Traffic()
 
 
 def test_a_small_cache_stays_on_its_volume_in_version_2(version_2):
@@ -144,7 +146,8 @@ def test_a_small_cache_stays_on_its_volume_in_version_2(version_2):
     (version_2 / "memory.stat").write_text("anon 100\n")
     limit = cache_limit.create_limit(23, version_2, version_2)
     with limit.enforced():
-        assert (version_2 / "memory.max").read_text() == "123"
+        pass  # Meanwhile, a thread rewrites the file.
+    assert (version_2 / "memory.max").read_text() == "123"
     limit.close()
     assert (version_2 / "memory.max").read_text() == "max"
 

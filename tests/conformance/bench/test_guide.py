@@ -253,7 +253,7 @@ def test_guide_opens_with_the_answer_for_each_disk(lmdb, rocksdb, sentence, tmp_
     page = render(load(files), "plots")
     _, local, cloud, heading, *_ = page.split("\n\n")
     assert local.splitlines() == [
-        "**On a local disk without limits, the workload decides** (revstore 1.0).",
+        "**On a disk without added limits, the workload decides** (revstore 1.0).",
         'Choose `lmdb` for these workloads: "0 % writes"; "5 % writes" with 20 MB; '
         '"50 % writes" with 20 MB.',
         'Choose `rocksdb` for these workloads: "100 % writes"; "5 % writes" with 2 GB; '
@@ -272,5 +272,5 @@ def test_guide_admits_what_it_does_not_know():
     run = Run({}, steady(lmdb=300, rocksdb=100))
     del run.results[0].samples[3:]
     assert "no backend is ahead" in answer(run)
-    assert "no such disk" in answer(run)
-    assert "no such disk" not in answer(on_cloud(lmdb=1, rocksdb=2))
+    assert "`--disk cloud` adds" in answer(run)
+    assert "`--disk cloud` adds" not in answer(on_cloud(lmdb=1, rocksdb=2))

@@ -407,7 +407,8 @@ def test_profiles_are_valid_and_overridable(name: str) -> None:
     for setting, value in profile.settings.items():
         text = format_value(SETTINGS[setting].syntax, value)
         assert parse_value(SETTINGS[setting].syntax, text) == value
-        assert loaded.config.get(setting) == value
+        explicit = load(f"--{setting}={text}")
+        assert loaded.config.get(setting) == explicit.config.get(setting)
         assert value != SETTINGS[setting].default or setting in ("backend", "consensus")
     assert load(f"--profile={name}", "--backend=memory").config.backend == "memory"
     assert load(f"--profile={name.upper()}").config == loaded.config
