@@ -15,7 +15,7 @@ import click
 from revstore import KeyValue
 from revstore.cli import output
 from revstore.errors import RevstoreError, UsageError
-from revstore.recipes import AsyncElection
+from revstore.recipes import AsyncElection, AsyncHeldLock
 from revstore_ctl.commands.session import Session, command
 from revstore_ctl.commands.values import decode, pair_fields, ttl_seconds
 
@@ -77,17 +77,18 @@ class _Holder:
         self._name = name
         self._election = AsyncElection(session.client, name, ttl_s=ttl_s)
         self._signals = _catch_signals()
+        self._held: AsyncHeldLock | None = None
 
     async def run(self, value: str, program: Sequence[str]) -> int:
         """Hold the lock for ``program``, or until a signal; return the exit code."""
         try:
-            campaign = self._election.campaign(os.fsencode(value))
-            if await _first(campaign, self._signals.get()) is not campaign:
+            await _first(self._campaign(value), self._signals.get())
+            if self._held is None:
                 # A script must not conclude that it held the lock.
                 output.error(f"interrupted while waiting for {self._name}")
                 return output.FAILURE
             pair = await self._election.leader()
-            if pair is None or pair.create_revision != self._election.fence:
+            if pair is None or pair.create_revision != self._held.fence:
                 raise self._lost_error()
             if program:
                 return await self._run_program(pair, program)
@@ -95,9 +96,13 @@ class _Holder:
             await _first(self._fail_when_lost(pair), self._signals.get())
             return output.OK
         finally:
-            # If the cluster is unreachable, the lease expires by itself.
-            with suppress(RevstoreError):
-                await self._election.release()
+            if self._held is not None:
+                # If the cluster is unreachable, the lease expires by itself.
+                with suppress(RevstoreError):
+                    await self._held.release()
+
+    async def _campaign(self, value: str) -> None:
+        self._held = await self._election.lead(os.fsencode(value))
 
     async def _run_program(self, pair: KeyValue, program: Sequence[str]) -> int:
         variables = {
@@ -134,6 +139,7 @@ class _Holder:
         raise self._lost_error()
 
     async def _wait_deleted(self, pair: KeyValue) -> None:
+        assert self._held is not None
         client, since = self._session.client, pair.mod_revision + 1
         while True:
             # A watch that was canceled, for example by compaction, proves nothing.
@@ -144,14 +150,15 @@ class _Holder:
                     return
             await asyncio.sleep(LOSS_POLL_S)
             with suppress(RevstoreError):
-                result = await client.txn([self._election.holds])
+                result = await client.txn([self._held.holds])
                 if not result.succeeded:
                     return
                 since = result.revision + 1
 
     async def _wait_expired(self) -> None:
         """Wait until renewals have failed for too long, which no watch can report."""
-        while not self._election.lost:  # noqa: ASYNC110 - the lock has no event
+        assert self._held is not None
+        while not self._held.lost:  # noqa: ASYNC110 - the lock has no event
             await asyncio.sleep(LOSS_POLL_S)
 
     def _lost_error(self) -> RevstoreError:
@@ -198,15 +205,13 @@ def _catch_signals() -> asyncio.Queue[int]:
     return received
 
 
-async def _first(*awaitables: Awaitable[Any]) -> Awaitable[Any]:
-    """Return the one that finishes first, or raise its error; cancel the others."""
-    tasks = {asyncio.ensure_future(item): item for item in awaitables}
+async def _first(*awaitables: Awaitable[Any]) -> None:
+    """Wait for the first to finish, and raise its error; cancel the others."""
+    tasks = [asyncio.ensure_future(item) for item in awaitables]
     try:
         done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
     finally:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
-    winner = next(task for task in tasks if task in done)
-    winner.result()
-    return tasks[winner]
+    next(task for task in tasks if task in done).result()
