@@ -1,7 +1,5 @@
 """The profiles follow the published sweep, as docs/profiles.md says."""
 
-from pathlib import Path
-
 import pytest
 
 from revstore.config.profiles import PROFILES
@@ -37,9 +35,6 @@ def test_every_profile_has_evidence():
     assert set(PROFILES) == {*EVIDENCE, NETWORK_PROFILE, "cache"}
 
 
-@pytest.mark.skipif(
-    not CLOUD_SWEEP.exists(), reason="needs the sweep on a limited disk"
-)
 def test_network_disk_uses_the_backend_that_the_guide_chooses_there():
     """It has a lead in overwrites, and not just a tie."""
     by_name = {c.name: results for c, results in load([CLOUD_SWEEP]).comparisons()}
@@ -51,7 +46,7 @@ def test_network_disk_uses_the_backend_that_the_guide_chooses_there():
 @pytest.mark.slow
 def test_published_guide_is_generated_from_the_published_results():
     """Its text is neither edited nor out of date."""
-    run = load(filter(Path.exists, [SWEEP, CLOUD_SWEEP]))
+    run = load([SWEEP, CLOUD_SWEEP])
     page = REPOSITORY / "docs/choosing-a-backend.md"
     assert page.read_text() == render(run, page.stem)
     assert {path.name for path in page.with_suffix("").iterdir()} == set(plan(run))
