@@ -100,14 +100,19 @@ def use_queue(store, run):
 @pytest.mark.slow
 @pytest.mark.parametrize("use", [use_cache, use_queue])
 def test_cache_profile_levels_off_with_short_runs(tmp_path, clock, use):
-    """Each run is much shorter than the retention."""
+    """Each run is much shorter than the retention.
+
+    The retention covers three runs. One more has not expired, one is being written, and
+    one may be half compacted.
+    """
     sizes = []
     for run in range(15):
         with revstore.open(tmp_path, profile="cache") as store:
             use(store, run)
+            store.sync()
             sizes.append(store.run(lambda replica: replica.store.size_in_use_bytes))
         clock.now += 4
-    assert max(sizes[10:]) <= 1.2 * max(sizes[:5])
+    assert max(sizes) <= 6 * sizes[0]
 
 
 @pytest.mark.parametrize(
