@@ -33,7 +33,7 @@ from revstore.plugin.manager import PluginManager
 from revstore.replica.settings import MemberSettings
 from revstore.replica.startup.manifest import has_data, read_manifest
 from revstore.replica.startup.stopped_member import NO_OPTIONS, SourceOptions
-from revstore.server.server import member_settings
+from revstore.server.member_settings import member_settings
 
 _RESTORE_HELP = """\
 Usage: revstore restore FILE|URL --data-dir DIRECTORY [SERVE FLAGS]

@@ -15,7 +15,8 @@ from revstore.errors import Unavailable, UsageError
 from revstore.plugin.manager import PluginManager
 from revstore.replica.auto_membership.surveyor import remove_surplus
 from revstore.server.auto_membership import make_messenger
-from revstore.server.server import member_settings, peer_settings
+from revstore.server.member_settings import member_settings
+from revstore.server.server import peer_settings
 
 
 def _duration(text: str) -> float:

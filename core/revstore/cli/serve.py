@@ -80,7 +80,8 @@ def serve(arguments: tuple[str, ...]) -> int:
 
 def _run_server(loaded: LoadedConfig) -> int:
     from revstore.discovery import with_discovered_members
-    from revstore.server.server import member_settings, run
+    from revstore.server.member_settings import member_settings
+    from revstore.server.server import run
 
     if problems := plugin_problems(loaded, PluginManager()):
         raise ConfigProblems(problems)

@@ -9,7 +9,7 @@ from revstore.config import load_config
 from revstore.offline.member_files import inspect_manifest
 from revstore.replica.settings import MemberSettings
 from revstore.replica.startup.stopped_member import SourceOptions
-from revstore.server.server import member_settings
+from revstore.server.member_settings import member_settings
 
 Flags = Mapping[str, str | list[str]]
 

@@ -4,7 +4,7 @@ Flags, environment variables, file keys, help text and ``docs/configuration.md``
 generated from ``ServerConfig``. Names match etcd's flags. Durations are in seconds,
 except for ``heartbeat_interval`` and ``election_timeout`` (milliseconds, as in etcd).
 Flags that have no effect in revstore are listed in ``unsupported``.
-A flag reaches the replica only if ``server.server.member_settings`` passes it on.
+A flag reaches the replica only if ``server.member_settings`` passes it on.
 """
 
 from __future__ import annotations

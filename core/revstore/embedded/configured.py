@@ -17,7 +17,7 @@ from revstore.config.builder import DEFAULT_ORIGIN
 from revstore.config.load import LoadedConfig, load_config
 from revstore.errors import ConfigError
 from revstore.plugin.kinds import Kind
-from revstore.server.server import member_settings
+from revstore.server.member_settings import member_settings
 
 LOG = logs.get(__name__)
 

@@ -9,7 +9,6 @@ from typing import Any, Generic, TypeVar
 import msgspec
 
 from revstore.api.kv import Txns
-from revstore.backup.save import save_steps
 from revstore.common.paths import AnyPath, absolute_path
 from revstore.embedded.promises import Promise
 from revstore.embedded.services import LocalCall, unary_handlers
@@ -110,6 +109,8 @@ def renew(lease_id: int) -> Job[int]:
 
 def backup(path: AnyPath) -> Job[int]:
     """Save a backup incrementally on the flush thread."""
+    from revstore.backup.save import save_steps  # Most programs never need it.
+
     target = absolute_path(path)
 
     def begin(replica: Replica, promise: Promise) -> None:

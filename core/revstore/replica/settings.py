@@ -1,6 +1,6 @@
 """Member settings.
 
-A server fills them from its flags (``server.server.member_settings``). Most are also
+A server fills them from its flags (``server.member_settings``). Most are also
 keywords of ``revstore.open``, which ``embedded.options`` lists for type checkers.
 """
 

@@ -13,7 +13,8 @@ from revstore.interfaces.peers import PeerHandler, PeerOptions
 from revstore.plugin.manager import PluginManager
 from revstore.replica.peers.peering import NO_CLUSTER, PeerSettings
 from revstore.replica.startup.bootstrap import initial_member_id, initial_members
-from revstore.server.server import member_settings, peer_settings
+from revstore.server.member_settings import member_settings
+from revstore.server.server import peer_settings
 
 MARGIN_S = 0.5
 """Added to the longest pause between a peer's attempts to connect."""

@@ -17,7 +17,8 @@ from revstore.config.load import load_config
 from revstore.config.parser import parse_flags
 from revstore.config.plugins import plugin_problems
 from revstore.errors import ConfigError, RevstoreError, StorageError
-from revstore.server.server import member_settings, peer_settings
+from revstore.server.member_settings import member_settings
+from revstore.server.server import peer_settings
 from revstore_bench.subjects import parse_subjects
 from revstore_conformance.checks import run_check
 from revstore_conformance.harness import find

@@ -11,8 +11,9 @@ from revstore.errors import ConfigError
 from revstore.interfaces.transport import TransportCapabilities
 from revstore.plugin.manager import PluginManager
 from revstore.server.client_sockets import groups_calls, make_listeners
+from revstore.server.member_settings import member_settings
 from revstore.server.security_warnings import security_warnings
-from revstore.server.server import member_settings, peer_settings
+from revstore.server.server import peer_settings
 from revstore.server.tls_settings import client_tls, peer_tls
 
 TLS = ["--peer-cert-file=c", "--peer-key-file=k"]

@@ -11,7 +11,7 @@ from revstore.common.url_secrets import split_url
 from revstore.config import load_config, parse_flags
 from revstore.errors import ConfigError, RevstoreError
 from revstore.redaction import redact
-from revstore.server.server import member_settings
+from revstore.server.member_settings import member_settings
 from revstore_archive.times import format_time, now_us, parse_time
 from tests.plugins.archive.support import SECRET_KEY, s3_url
 from tests.support.stores.archives import run

@@ -11,7 +11,7 @@ from revstore.config import load_config, parse_flags
 from revstore.errors import ConfigError, RevstoreError
 from revstore.replica.startup.manifest import has_data
 from revstore.server.initial_restore import Source
-from revstore.server.server import member_settings
+from revstore.server.member_settings import member_settings
 from revstore_archive.keys import new_key
 from revstore_archive.options import open_archive
 from revstore_archive.times import format_time, now_us

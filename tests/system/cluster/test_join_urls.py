@@ -12,7 +12,7 @@ import pytest
 from revstore.errors import ConfigError, TransportError
 from revstore.proto import rpc_pb2
 from revstore.server.join import request_membership
-from revstore.server.server import member_settings
+from revstore.server.member_settings import member_settings
 from tests.support.config import load
 from tests.support.dns import FakeDns
 
