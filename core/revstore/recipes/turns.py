@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from typing import Any, Generic, TypeVar
 from weakref import WeakKeyDictionary, WeakSet, ref
 
-from revstore.common.fork import guard_forks
+from revstore.common.fork import guard_forks, notice_fork
 from revstore.errors import UsageError
 from revstore.recipes import pool_calls
 
@@ -106,6 +106,7 @@ class Turns(Generic[H]):
 
     def maybe_end(self, turn: Turn[H]) -> bool:
         """Return False if the turn has ended already, or is the parent process's."""
+        notice_fork()
         try:
             self._active.remove(turn)
         except ValueError:
@@ -119,6 +120,7 @@ class Turns(Generic[H]):
 
     def own(self, caller: object) -> Turn[H] | None:
         """Return the turn that the caller has begun."""
+        notice_fork()
         for turn in self._active[::-1]:
             if turn.caller is caller:
                 return turn
@@ -197,6 +199,7 @@ class Turns(Generic[H]):
         return [turn for turn in others if not (turn.in_block and waiter.in_block)]
 
     def open_block(self, caller: object) -> Block[H]:
+        notice_fork()
         block: Block[H] = Block(caller)
         self._blocks.append(block)
         others = [pair for pair in _principals.get() if pair[0]() not in (None, self)]
