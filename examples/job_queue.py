@@ -29,7 +29,7 @@ def open_store(location: str) -> revstore.TypedStore[Task]:
     """Open a directory, or connect to a server."""
     if "://" in location:
         return revstore.connect(location, codec=Json(Task))
-    return revstore.open(location, shared=True, profile="cache", codec=Json(Task))
+    return revstore.open(location, shared="process", profile="cache", codec=Json(Task))
 
 
 def work(queue: Queue[Task, Task], idle_s: float) -> int:

@@ -15,7 +15,7 @@ from flask import Flask
 import revstore
 from revstore.codecs import Json
 
-store = revstore.open("visits", shared=True, profile="cache", codec=Json(int))
+store = revstore.open("visits", shared="process", profile="cache", codec=Json(int))
 
 
 def count_visit() -> dict[str, int]:

@@ -10,7 +10,7 @@ from revstore.common.closing import Closing
 
 PROGRAM = """
 import os, sys, revstore
-store = revstore.open(sys.argv[1], shared=True, **eval(sys.argv[2]))
+store = revstore.open(sys.argv[1], **{"shared": True, **eval(sys.argv[2])})
 for line in sys.stdin:
     print(repr(eval(line)), flush=True)
 """

@@ -7,6 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 from urllib.parse import quote, unquote_to_bytes
 
+from revstore.common.fork import no_fork
 from revstore.common.paths import AnyPath
 from revstore.common.platform import try_lock
 
@@ -14,6 +15,16 @@ SHARED_SCHEME = "shared://"
 SOCKET_NAME = "revstore.socket"
 TRANSPORT = "tcp"
 """The plugin whose protocol the Unix socket speaks."""
+
+
+def is_locked(path: Path) -> bool:
+    """Return whether a process holds an exclusive lock on a file. Raises: OSError."""
+    try:
+        # A child that is forked meanwhile would keep this probe's lock.
+        with no_fork, path.open("rb", buffering=0) as file:
+            return not try_lock(file.fileno(), shared=True)
+    except FileNotFoundError:
+        return False
 
 
 class SharedFiles:
@@ -26,6 +37,10 @@ class SharedFiles:
         """Every process that has the store open holds a shared lock on it."""
         self.owner = self.folder / "owner"
         """The owner holds an exclusive lock on it, and writes its pid there."""
+        self.process = self.folder / "process"
+        """An owner process holds an exclusive lock on it, from before its start."""
+        self.clients = self.folder / "clients"
+        self.log = self.folder / "owner.log"
         self.leases = self.folder / "leases"
         self.reopened = self.folder / "reopened"
         """Exists from the first process's arrival until an owner serves the store."""

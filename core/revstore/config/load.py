@@ -41,6 +41,7 @@ RESERVED_VARIABLES = frozenset(
         "REVSTORE_BUILD_CACHE",
         "REVSTORE_KERNELS",
         "REVSTORE_PLUGINS",
+        "REVSTORE_PYTHON",
         "REVSTORE_TRACE_PLUGINS",
     }
 )

@@ -22,7 +22,7 @@ from revstore.embedded.jobs import Job, JobFactory
 from revstore.embedded.lock_free_reads import FALLBACK, HeadReader
 from revstore.embedded.loop_promises import LoopPromise
 from revstore.embedded.range_feed import RangeFeed
-from revstore.embedded.rows import decode_pair, decode_pairs
+from revstore.embedded.rows import decode_found, decode_pair, decode_pairs
 from revstore.embedded.store_thread import EmbeddedShell
 from revstore.errors import ApiError, RevstoreError
 from revstore.library.aio.connection import AsyncConnection, AsyncFeed, AsyncRenewal
@@ -39,6 +39,8 @@ T = TypeVar("T")
 
 DECODE_BATCH_ROWS = 128
 """Kept small so that the first pair is available quickly."""
+KEYS_AT_ONCE_MAX = 256
+"""More keys are read in batches, so that they hold up no event loop and no write."""
 
 
 class AsyncMemberConnection(AsyncConnection):
@@ -105,6 +107,15 @@ class AsyncMemberConnection(AsyncConnection):
 
     async def put_all(self, items: list[tuple[bytes, bytes, int]]) -> int:
         return await self.run_job(self._factory.put_all(items))
+
+    async def get_at_once(self, keys: list[bytes]) -> list[KeyValue | None] | None:
+        if not 0 < len(keys) <= KEYS_AT_ONCE_MAX:
+            return None
+        is_usable = same_process[0] and self.shell.make_error is None
+        rows = self.head.get_many(keys) if is_usable else None
+        if rows is None:
+            rows = await self.run_job(self.head.fetch_many(keys))
+        return decode_found(rows)
 
     async def read(
         self, request: rpc_pb2.RangeRequest

@@ -76,6 +76,26 @@ class HeadReader:
             return FALLBACK
         return row
 
+    def get_many(self, keys: list[bytes]) -> list[bytes | None] | None:
+        """Return what ``get`` would for each key, or None if it would fall back."""
+        replica, layers = self._replica, self._layers
+        sequence = replica.apply_sequence
+        rows = list(map(layers.unflushed, keys))
+        views = self._views.get(get_ident())
+        if views is None or views[0] is not layers.snapshot:
+            return None
+        flushed = [key for key, row in zip(keys, rows, strict=True) if row is MISSING]
+        try:
+            stored = views[1].get_many(CURRENT, flushed)
+        except StorageError:
+            return None
+        if sequence & 1 or replica.apply_sequence != sequence:
+            return None
+        if len(stored) == len(rows):
+            return stored
+        found = iter(stored)
+        return [next(found) if row is MISSING else row for row in rows]
+
     def rows(self, query: RangeQuery) -> list[bytes] | None:
         """Return the live rows of a small range, or None.
 
@@ -114,6 +134,12 @@ class HeadReader:
         """Return a job that reads a key and refreshes this thread's read view."""
         return self.with_fresh_view(
             lambda replica, promise: promise.resolve(replica.store.get(key))
+        )
+
+    def fetch_many(self, keys: list[bytes]) -> Job[list[bytes | None]]:
+        """Like ``fetch``, for several keys."""
+        return self.with_fresh_view(
+            lambda replica, promise: promise.resolve(list(map(replica.store.get, keys)))
         )
 
     def with_fresh_view(self, read: JobFunction) -> Job[Any]:

@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from revstore.embedded.sharing.aio import AsyncSharedStore
 
 T = TypeVar("T")
+Sharing = bool | Literal["process"]
 
 
 @overload
@@ -26,7 +27,7 @@ def open_store(
     path: AnyPath | None = None,
     *,
     codec: Codec[T],
-    shared: bool = False,
+    shared: Sharing = False,
     **options: Unpack[OpenOptions],
 ) -> AsyncOpening[AsyncTypedStore[T]]: ...
 @overload
@@ -34,7 +35,7 @@ def open_store(
     path: AnyPath | None = None,
     *,
     codec: None = None,
-    shared: Literal[True],
+    shared: Literal[True, "process"],
     **options: Unpack[OpenOptions],
 ) -> AsyncOpening[AsyncSharedStore]: ...
 @overload
@@ -42,7 +43,7 @@ def open_store(
     path: AnyPath | None = None,
     *,
     codec: None = None,
-    shared: bool = False,
+    shared: Sharing = False,
     profile: str | None = None,
     config: AnyPath | None = None,
     backend: str | None = None,
@@ -58,7 +59,7 @@ def open_store(
     path: AnyPath | None = None,
     *,
     codec: Codec[Any] | None = None,
-    shared: bool = False,
+    shared: Sharing = False,
     **options: Any,
 ) -> AsyncOpening[Any]:
     """Open or create a store in a directory. Pass ":memory:" for a temporary store.
@@ -69,9 +70,10 @@ def open_store(
     process has the directory open. ``wal``, ``consensus``, ``backend_options``,
     ``wal_options`` and ``plugins`` configure the corresponding components.
 
-    With ``shared=True``, any number of processes on this machine can have the directory
-    open, if all pass the same settings. ``call_timeout_s`` limits their wait for the
-    process that runs the store.
+    With ``shared``, any number of processes on this machine can have the directory open,
+    if all pass the same settings. With True, one of them runs the store. With "process",
+    a separate process does, which starts and ends by itself. ``call_timeout_s`` limits
+    their wait for it.
 
     ``profile`` and ``config`` (a TOML or etcd YAML file) work as in ``revstore serve``.
     Arguments override both. Without a ``path``, the file's ``data-dir`` is opened.
@@ -91,12 +93,15 @@ def open_store(
 async def _open(
     path: AnyPath | None,
     codec: Codec[Any] | None,
-    shared: bool,
+    shared: Sharing,
     options: Mapping[str, Any],
 ) -> AsyncBaseStore[Any, Any]:
     if codec is not None:
         check_codec(codec)
-    store = await (_open_shared if shared else _open_alone)(path, options)
+    if shared:
+        store = await _open_shared(path, {**options, "shared": shared})
+    else:
+        store = await _open_alone(path, options)
     return store if codec is None else store.with_codec(codec)
 
 

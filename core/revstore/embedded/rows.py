@@ -26,6 +26,15 @@ def decode_pair(key: bytes, row: bytes) -> KeyValue:
     )
 
 
+def decode_found(rows: Sequence[bytes | None]) -> list[KeyValue | None]:
+    """Like ``decode_pairs``, where None stands for a missing key."""
+    pairs = decode_pairs([row for row in rows if row is not None])
+    if len(pairs) == len(rows):
+        return list(pairs)
+    found = iter(pairs)
+    return [None if row is None else next(found) for row in rows]
+
+
 def decode_pairs(rows: Sequence[bytes]) -> list[KeyValue]:
     """Decode stored rows; faster than calling ``decode_pair`` on each."""
     # Reusing one message avoids allocating an arena per row.

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from revstore.common import logs
 from revstore.common.closing import caller_location
 from revstore.common.paths import AnyPath, absolute_path
 from revstore.embedded.defaults import DURABLE, TEMPORARY
@@ -26,6 +27,9 @@ if TYPE_CHECKING:
     from revstore.embedded.configured import Configuration
     from revstore.embedded.sharing.shell import SharedShell
 
+LOG = logs.get(__name__)
+
+PROCESS = "process"
 MEMORY = ":memory:"
 """Special path for a store that is deleted on close. Its WAL still uses files."""
 ENDPOINT = re.compile(r"://|^[^/]+:\d+$")
@@ -49,7 +53,7 @@ def make_shell(
     """Create the shell without starting it. Accepts the same arguments as ``open``."""
     deadline = deadline_after(timeout_s)
     if "call_timeout_s" in options:
-        raise UsageError("call_timeout_s needs shared=True")
+        raise UsageError('call_timeout_s needs shared=True or "process"')
     temporary = path == MEMORY
     settings = _checked_settings(path, options)
     if temporary:
@@ -63,14 +67,18 @@ def make_shell(
 def make_shared_shell(
     path: AnyPath | None,
     *,
+    shared: object = True,
     plugins: PluginManager | None = None,
     timeout_s: float | None = 0.0,
     call_timeout_s: float | None = 10.0,
     **options: Any,
 ) -> SharedShell:
-    """Like ``make_shell``, for ``shared=True``."""
+    """Like ``make_shell``, for a shared store."""
+    from revstore.embedded.sharing.client_shell import ClientShell
     from revstore.embedded.sharing.shell import SharedShell
 
+    if isinstance(shared, str) and shared != PROCESS:  # Any true value has worked.
+        LOG.warn(f'shared={shared!r} counts as True; did you mean "{PROCESS}"?')
     deadline = deadline_after(timeout_s)
     if deadline_after(call_timeout_s, "call_timeout_s") is None:
         call_timeout_s = None
@@ -79,7 +87,8 @@ def make_shared_shell(
     if path == MEMORY:
         raise UsageError(f'"{MEMORY}" cannot be shared; pass a directory')
     settings = _checked_settings(path, options)
-    return SharedShell(settings, plugins, caller_location(), deadline, call_timeout_s)
+    shell_type = ClientShell if shared == PROCESS else SharedShell
+    return shell_type(settings, plugins, caller_location(), deadline, call_timeout_s)
 
 
 def _checked_settings(
@@ -164,7 +173,7 @@ def make_settings(
 def _configuration(profile: str | None, file: AnyPath | None) -> Configuration | None:
     if profile is None and file is None:
         return None
-    # Most programs never need the server's modules.
+    # Most programs never need the modules that read a configuration.
     from revstore.embedded.configured import Configuration
 
     return Configuration(profile, file)

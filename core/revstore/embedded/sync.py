@@ -23,7 +23,7 @@ from revstore.embedded.jobs import Job, JobFactory
 from revstore.embedded.lock_free_reads import FALLBACK, HeadReader
 from revstore.embedded.promises import ThreadPromise
 from revstore.embedded.range_feed import RangeFeed
-from revstore.embedded.rows import decode_pair, decode_pairs
+from revstore.embedded.rows import decode_found, decode_pair, decode_pairs
 from revstore.embedded.store_thread import EmbeddedShell
 from revstore.errors import ApiError, RevstoreError
 from revstore.library.api_errors import typed_error
@@ -40,6 +40,8 @@ T = TypeVar("T")
 
 DECODE_BATCH_ROWS = 128
 """Kept small so that the first pair is available quickly."""
+KEYS_AT_ONCE_MAX = 256
+"""More keys are read in batches, so that they hold up no event loop and no write."""
 
 
 class MemberConnection(Connection):
@@ -106,6 +108,15 @@ class MemberConnection(Connection):
 
     def put_all(self, items: list[tuple[bytes, bytes, int]]) -> int:
         return self.run_job(self._factory.put_all(items))
+
+    def get_at_once(self, keys: list[bytes]) -> list[KeyValue | None] | None:
+        if not 0 < len(keys) <= KEYS_AT_ONCE_MAX:
+            return None
+        is_usable = same_process[0] and self.shell.make_error is None
+        rows = self.head.get_many(keys) if is_usable else None
+        if rows is None:
+            rows = self.run_job(self.head.fetch_many(keys))
+        return decode_found(rows)
 
     def read(self, request: rpc_pb2.RangeRequest) -> Iterator[Sequence[KeyValue]]:
         query = RangeQuery(

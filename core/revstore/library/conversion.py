@@ -27,6 +27,12 @@ class Converter(Generic[T]):
         """Decode a pair's value. Raises: CodecError."""
         return pair  # type: ignore[return-value]  # T is bytes here
 
+    def load_all(self, pairs: list[KeyValue | None]) -> list[KeyValue[T] | None]:
+        """Apply ``load`` to each pair that exists."""
+        if self.codec is None:
+            return pairs  # type: ignore[return-value]  # T is bytes here
+        return [None if pair is None else self.load(pair) for pair in pairs]
+
     def pair(self, pair: kv_pb2.KeyValue) -> KeyValue[T]:
         """Convert a pair from protobuf and decode its value. Raises: CodecError."""
         return self.load(make_pair(pair))

@@ -19,7 +19,8 @@ from tests.support.library import serve
 from tests.support.sharer import Sharer
 
 KINDS = product(
-    ("embedded", "owner", "attached", "http", "tcp", "etcd"), ("sync", "asyncio")
+    ("embedded", "owner", "attached", "process", "http", "tcp", "etcd"),
+    ("sync", "asyncio"),
 )
 
 
@@ -48,6 +49,14 @@ def owned_path(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
         yield path
 
 
+@pytest.fixture(scope="session")
+def served_path(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+    """The directory of a shared store whose owner process keeps running."""
+    path = tmp_path_factory.mktemp("process") / "data"
+    with revstore.open(path, shared="process"):
+        yield path
+
+
 @pytest.fixture(params=list(KINDS), ids="-".join)
 def open_store(request: pytest.FixtureRequest, tmp_path: Path) -> Open:
     """Return a function that opens the same store each time."""
@@ -60,6 +69,10 @@ def open_store(request: pytest.FixtureRequest, tmp_path: Path) -> Open:
     elif kind == "attached":
         opener = partial(
             module.open, request.getfixturevalue("owned_path"), shared=True
+        )
+    elif kind == "process":
+        opener = partial(
+            module.open, request.getfixturevalue("served_path"), shared="process"
         )
     elif kind == "etcd":
         opener = partial(module.connect, request.getfixturevalue("etcd_url"))

@@ -27,8 +27,9 @@ WORK_BYTES = (0, 1000, 30_000, 100_000)
 
 
 class Trial:
-    def __init__(self, root, seed):
+    def __init__(self, root, seed, shared):
         self.root = root
+        self._shared = shared
         self.running = {}
         self.kills = []
         """The times just before and just after each."""
@@ -41,7 +42,7 @@ class Trial:
     def fill(self):
         while len(self.running) < PROCESSES:
             name = f"p{next(self._numbers)}"
-            arguments = self.root, name, self._seed
+            arguments = self.root, name, self._seed, self._shared
             process = self._context.Process(
                 target=worker.run, args=arguments, name=name
             )
@@ -50,9 +51,14 @@ class Trial:
 
     def owner(self):
         """Return the process that holds the lock; it may still be opening the store."""
-        with suppress(OSError, ValueError):
-            return self.running.get(int((self.root / "data/shared/owner").read_text()))
+        with suppress(OSError, ValueError, psutil.NoSuchProcess):
+            pid = int((self.root / "data/shared/owner").read_text())
+            return self.running.get(pid) or self.owner_process(pid)
         return None
+
+    def owner_process(self, pid):
+        process = psutil.Process(pid)
+        return process if f"{self.root}/data" in process.cmdline() else None
 
     def strike(self, fault, random):
         owner = wait_for(self.owner, "an owner")
@@ -61,7 +67,7 @@ class Trial:
         if "freeze" in fault:
             os.kill(owner.pid, signal.SIGSTOP)
             self.await_timeout(owner, random.uniform(0.1, 1))
-            assert self.owner() is owner
+            assert self.owner() == owner
         if fault == "freeze":
             os.kill(owner.pid, signal.SIGCONT)
         elif fault == "exit":
@@ -72,6 +78,14 @@ class Trial:
             owner.kill()
             self.reap(owner, -signal.SIGKILL)
             self.kills.append((before, time.monotonic()))
+        if self._shared == "process":
+            self.end_a_client(random)
+
+    def end_a_client(self, random):
+        """It may be the one that is starting the next owner."""
+        client = random.choice(list(self.running.values()))
+        client.kill()
+        self.reap(client, -signal.SIGKILL)
 
     def recorded_bytes(self):
         return sum(path.stat().st_size for path in self.root.glob("*.record"))
@@ -82,9 +96,19 @@ class Trial:
             revstore.connect(f"shared://{self.root}/data", connect_timeout_s=timeout_s)
 
     def reap(self, process, exit_code):
+        if process.pid not in self.running:
+            wait_for(lambda: has_ended(process), "the owner's end")
+            return
         process.join()
         assert process.exitcode == exit_code
         del self.running[process.pid]
+
+
+def has_ended(process):
+    with suppress(psutil.NoSuchProcess):
+        # Its sockets stay open until its last thread has ended.
+        return process.status() == psutil.STATUS_ZOMBIE and process.num_threads() == 1
+    return True
 
 
 def read_record(path):
@@ -99,7 +123,8 @@ def read_record(path):
 
 @pytest.mark.slow
 @pytest.mark.timeout(3600)
-def test_history_is_linearizable(tmp_path, long_run, monkeypatch):
+@pytest.mark.parametrize("shared", [True, "process"])
+def test_history_is_linearizable(tmp_path, long_run, monkeypatch, shared):
     """No write is lost or doubled, no watch has a gap, and only a kill fails a call."""
     # Another test may have started the fork server, in another directory.
     monkeypatch.syspath_prepend(REPOSITORY)
@@ -108,7 +133,7 @@ def test_history_is_linearizable(tmp_path, long_run, monkeypatch):
     random = Random(seed)
     faults = list(FAULTS) * (50 if long_run else 3)
     random.shuffle(faults)
-    trial = Trial(tmp_path, seed)
+    trial = Trial(tmp_path, seed, shared)
     try:
         for fault in faults:
             trial.fill()
@@ -116,7 +141,9 @@ def test_history_is_linearizable(tmp_path, long_run, monkeypatch):
         survivors = list(trial.running.values())
         paths = [tmp_path / f"{process.name}.record" for process in survivors]
         wait_for(lambda: all(read_record(p)["start"] for p in paths), "the watches")
-        with revstore.open(tmp_path / "data", shared=True, call_timeout_s=120) as store:
+        with revstore.open(
+            tmp_path / "data", shared=shared, call_timeout_s=120
+        ) as store:
             store.put(worker.END_KEY, "")
             for process in survivors:
                 trial.reap(process, 0)
@@ -124,6 +151,7 @@ def test_history_is_linearizable(tmp_path, long_run, monkeypatch):
     finally:
         for process in trial.running.values():
             process.kill()
+    assert trial.owner() is None
     records = [read_record(path) for path in tmp_path.glob("*.record")]
     check_calls(records, history)
     for record in filter(None, records):

@@ -69,11 +69,15 @@ def is_serving(port):
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
-@pytest.mark.sample("gevent-preload", "uwsgi")
+@pytest.mark.sample("gevent-preload-True", "gevent-preload-process", "uwsgi-process")
+@pytest.mark.parametrize("shared", [True, "process"])
 @pytest.mark.parametrize("name", SERVERS)
-def test_counter_is_exact(name, tmp_path, capfd):
-    """No request fails, and each gets its own number."""
-    shutil.copy(REPOSITORY / "examples" / "visit_counter.py", tmp_path)
+def test_counter_is_exact(name, shared, tmp_path, capfd):
+    """No request fails, each gets its own number, and no owner stays behind."""
+    example = (REPOSITORY / "examples" / "visit_counter.py").read_text()
+    assert 'shared="process"' in example
+    program = example.replace('shared="process"', f"shared={shared!r}")
+    (tmp_path / "visit_counter.py").write_text(program)
     (port,) = free_ports(1)
     command = make_command(*SERVERS[name].format(port=port).split())
     environment = os.environ | {"HOME": f"{tmp_path}", "XDG_RUNTIME_DIR": f"{tmp_path}"}

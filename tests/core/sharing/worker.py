@@ -28,7 +28,7 @@ PAUSE_S = 0.03
 LEASE_TTL_S = 10
 
 
-def run(root, name, seed):
+def run(root, name, seed, shared):
     """Work until SIGTERM, or until the watch has seen ``END_KEY``."""
     file = os.open(root / f"{name}.record", os.O_WRONLY | os.O_CREAT | os.O_APPEND)
     signals = []
@@ -39,7 +39,7 @@ def run(root, name, seed):
 
     random = Random(f"{seed}/{name}")
     requests = Requests(name, random, 8, 4, time.monotonic)
-    with revstore.open(root / "data", shared=True, call_timeout_s=120) as store:
+    with revstore.open(root / "data", shared=shared, call_timeout_s=120) as store:
         lease = store.lease(LEASE_TTL_S, keep=True)
         with store.watch(prefix="k/") as watcher:
             record("start", watcher.revision)

@@ -104,6 +104,9 @@ class AsyncSharedConnection(AsyncMemberConnection):
             return await super().put_all(items)
         return await AsyncConnection.put_all(self, items)
 
+    async def get_at_once(self, keys: list[bytes]) -> list[KeyValue | None] | None:
+        return await super().get_at_once(keys) if self.is_owner() else None
+
     def read(self, request: rpc_pb2.RangeRequest) -> AsyncIterator[Sequence[KeyValue]]:
         if self.is_owner():
             return super().read(request)
@@ -146,7 +149,8 @@ class AsyncSharedConnection(AsyncMemberConnection):
         shell = self.shell
         if shell.closing:
             raise ClosedError("the store is closed")
-        return _unpickle, (self._token, shell.settings, shell.attachment.timeout_s)
+        timeout_s = shell.attachment.timeout_s
+        return _unpickle, (self._token, shell.settings, timeout_s, type(shell))
 
     def __repr__(self) -> str:
         shell = self.shell
@@ -163,11 +167,14 @@ _unpickled: dict[str, AsyncSharedConnection] = {}
 
 
 def _unpickle(
-    token: str, settings: MemberSettings, timeout_s: float | None
+    token: str,
+    settings: MemberSettings,
+    timeout_s: float | None,
+    shell_type: type[SharedShell] = SharedShell,
 ) -> AsyncSharedConnection:
     connection = _unpickled.pop(token, None)
     if connection is None or connection.shell.closing:
-        shell = SharedShell(settings, None, caller_location(), 0.0, timeout_s)
+        shell = shell_type(settings, None, caller_location(), 0.0, timeout_s)
         connection = AsyncSharedConnection(shell, token)
         shell.open(None)
     _unpickled[token] = connection
@@ -221,11 +228,13 @@ class AsyncAttachedRenewal(AsyncRenewal):
         self, shell: SharedShell, lease_id: int, ttl_s: int, alive_at: float
     ) -> None:
         self._shell = shell
+        self._lease_id = lease_id
         self._inner: LeaseRenewal
 
         def create() -> None:
             self._inner = shell.attachment.keep(lease_id, ttl_s, alive_at)
 
+        shell.keep_lease(lease_id)
         shell.attachment.call_soon(create)
 
     @property
@@ -241,11 +250,12 @@ class AsyncAttachedRenewal(AsyncRenewal):
             return f"{exc}"
 
     def stop(self) -> None:
+        self._shell.release_lease(self._lease_id)
         self._shell.attachment.call_soon(lambda: self._inner.stop())
 
 
 class AsyncSharedStore(AsyncEmbeddedStore):
-    """A store that several processes have open, from ``open(path, shared=True)``."""
+    """A store that several processes have open, from ``open(path, shared=...)``."""
 
     _connection: AsyncSharedConnection
 

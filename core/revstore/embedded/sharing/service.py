@@ -11,6 +11,7 @@ import msgspec
 from revstore.api.service import build_table
 from revstore.common.shared_files import SharedFiles
 from revstore.embedded.retention import RESUME_S
+from revstore.embedded.sharing.client_files import kept_leases
 from revstore.embedded.sharing.methods import REVISIONS, SYNC
 from revstore.errors import ApiError, ConfigError
 from revstore.interfaces.transport import (
@@ -79,6 +80,12 @@ class OwnerService:
         """Answer the calls that have started, and refuse the others."""
         self._report_progress()
         await asyncio.gather(*(server.drain(DRAIN_S) for server in self._servers))
+
+    def renew_kept_leases(self) -> None:
+        """A client that holds its GIL cannot renew them itself."""
+        with suppress(OSError):  # The next check tries again.
+            for lease_id in kept_leases(self._files):
+                self._replica.lessor.renew(lease_id)
 
     def check_compaction(self) -> None:
         """Move idle watches past a compaction, or they could not resume after it."""

@@ -78,7 +78,6 @@ class SharedShell(EmbeddedShell):
         call_timeout_s: float | None,
     ) -> None:
         """Raises the errors of ``Registration``, or PluginError."""
-        plugins = plugins or PluginManager()
         super().__init__(settings, plugins, opened_at, lock_deadline)
         self._jobs: WakingQueue = WakingQueue()
         self.owned_head: HeadReader | None = None
@@ -86,10 +85,12 @@ class SharedShell(EmbeddedShell):
         self.successor: dict[None, SharedShell] = {}
         """Holds the shell that replaces this one; ``setdefault`` is atomic."""
         self._files = SharedFiles(self.directory)
-        self._transport = plugins.make_transport(TRANSPORT)
+        self._transport = (plugins or PluginManager()).make_transport(TRANSPORT)
         self._registration = Registration(self._files, settings)
         self.attachment = Attachment(self._files, self._transport, call_timeout_s)
         self._ran_out_of_space = False
+        self._next_attempt = -inf
+        """The earliest time for another takeover."""
         self._ownership: DirectoryLock | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
         self._has_turn = False
@@ -128,7 +129,13 @@ class SharedShell(EmbeddedShell):
         if self.closing:
             raise ClosedError("the store is closed")
         timeout_s = self.attachment.timeout_s
-        return SharedShell(self.settings, self._plugins, self.opened_at, 0.0, timeout_s)
+        return type(self)(self.settings, self._plugins, self.opened_at, 0.0, timeout_s)
+
+    def keep_lease(self, lease_id: int) -> None:
+        """Called on an application thread, as the attachment starts renewing a lease."""
+
+    def release_lease(self, lease_id: int) -> None:
+        """The opposite of ``keep_lease``."""
 
     # ----- calling the owner, from application threads
 
@@ -164,22 +171,25 @@ class SharedShell(EmbeddedShell):
         patience_s = self.attachment.timeout_s or inf
         lock_deadline = inf if self._lock_deadline is None else self._lock_deadline
         deadline = max(lock_deadline, self.clock.now() + patience_s)
-        next_attempt = -inf
         progress = self._files.read_progress()
         while not self.will_close:
             self._registration.check_in_place()
-            if self.clock.now() >= next_attempt and self._try_lock():
-                if (replica := self._try_open()) is not None:
-                    return replica
-                next_attempt = self.clock.now() + RETRY_S
+            is_due = self.clock.now() >= self._next_attempt
+            if is_due and (replica := self._try_take_over()) is not None:
+                return replica
             if self._opening is not None:
                 previous, progress = progress, self._files.read_progress()
-                if progress > previous:
+                if progress > previous or self._is_starting_owner:
                     deadline = max(deadline, self.clock.now() + patience_s)
                 self._try_attach(self._opening, deadline)
             native.finish_closes()
             native.sleep(POLL_S)
         raise ClosedError("the store is closed")
+
+    @property
+    def _is_starting_owner(self) -> bool:
+        """True while another process opens the store for this one, which may take long."""
+        return False
 
     def _try_lock(self) -> bool:
         # An owner would probably fail, and this process would lose its streams with it.
@@ -194,7 +204,9 @@ class SharedShell(EmbeddedShell):
             self._note_obstacle(exc)
         return self._ownership is not None
 
-    def _try_open(self) -> Replica | None:
+    def _try_take_over(self) -> Replica | None:
+        if not self._try_lock():
+            return None
         try:
             return super()._open_member()
         except RevstoreError as exc:
@@ -202,6 +214,7 @@ class SharedShell(EmbeddedShell):
                 raise
             self._note_obstacle(exc)
             self._release_ownership()
+            self._next_attempt = self.clock.now() + RETRY_S
             return None
 
     def _was_closed(self) -> bool:
@@ -230,7 +243,7 @@ class SharedShell(EmbeddedShell):
 
     def _drive(self, replica: Replica) -> None:
         self._replica = replica
-        self._service = OwnerService(replica, self._files, self._opening is None)
+        self._service = OwnerService(replica, self._files, not self._was_closed())
         self._is_ready = asyncio.Event()
         self._is_leaving = asyncio.Event()
         loop = self._loop = NativeLoop()
@@ -271,7 +284,7 @@ class SharedShell(EmbeddedShell):
                 self._files.report_progress()
 
     async def _watch_files(self) -> None:
-        """Until the owner leaves, react to files that were deleted or moved."""
+        """Until the owner leaves, react to deleted files and to the clients' leases."""
         while not self._is_leaving.is_set():
             with suppress(TimeoutError):
                 async with asyncio.timeout(FILE_CHECK_S):
@@ -283,6 +296,7 @@ class SharedShell(EmbeddedShell):
                 self._fail(error)
                 return
             await self._service.restore_socket(self._transport)
+            self._service.renew_kept_leases()
 
     def _on_ready(self) -> None:
         self._is_ready.set()
@@ -372,7 +386,10 @@ class SharedShell(EmbeddedShell):
         self._release_ownership()
         if not self._ran_out_of_space:
             self._begin_closing()
+        self._leave()
+        super()._shut_down()
+
+    def _leave(self) -> None:
         assert self.make_error is not None
         self.attachment.close(self.make_error)
         self._registration.close()
-        super()._shut_down()

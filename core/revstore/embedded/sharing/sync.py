@@ -105,6 +105,9 @@ class SharedConnection(MemberConnection):
             return super().put_all(items)
         return Connection.put_all(self, items)
 
+    def get_at_once(self, keys: list[bytes]) -> list[KeyValue | None] | None:
+        return super().get_at_once(keys) if self.is_owner() else None
+
     def read(self, request: rpc_pb2.RangeRequest) -> Iterator[Sequence[KeyValue]]:
         if self.is_owner():
             return super().read(request)
@@ -147,7 +150,8 @@ class SharedConnection(MemberConnection):
         shell = self.shell
         if shell.closing:
             raise ClosedError("the store is closed")
-        return _unpickle, (self._token, shell.settings, shell.attachment.timeout_s)
+        timeout_s = shell.attachment.timeout_s
+        return _unpickle, (self._token, shell.settings, timeout_s, type(shell))
 
     def __repr__(self) -> str:
         shell = self.shell
@@ -164,11 +168,14 @@ _unpickled: dict[str, SharedConnection] = {}
 
 
 def _unpickle(
-    token: str, settings: MemberSettings, timeout_s: float | None
+    token: str,
+    settings: MemberSettings,
+    timeout_s: float | None,
+    shell_type: type[SharedShell] = SharedShell,
 ) -> SharedConnection:
     connection = _unpickled.pop(token, None)
     if connection is None or connection.shell.closing:
-        shell = SharedShell(settings, None, caller_location(), 0.0, timeout_s)
+        shell = shell_type(settings, None, caller_location(), 0.0, timeout_s)
         connection = SharedConnection(shell, token)
         shell.open(None)
     _unpickled[token] = connection
@@ -220,11 +227,13 @@ class AttachedRenewal(Renewal):
         self, shell: SharedShell, lease_id: int, ttl_s: int, alive_at: float
     ) -> None:
         self._shell = shell
+        self._lease_id = lease_id
         self._inner: LeaseRenewal
 
         def create() -> None:
             self._inner = shell.attachment.keep(lease_id, ttl_s, alive_at)
 
+        shell.keep_lease(lease_id)
         shell.attachment.call_soon(create)
 
     @property
@@ -240,11 +249,12 @@ class AttachedRenewal(Renewal):
             return f"{exc}"
 
     def stop(self) -> None:
+        self._shell.release_lease(self._lease_id)
         self._shell.attachment.call_soon(lambda: self._inner.stop())
 
 
 class SharedStore(EmbeddedStore):
-    """A store that several processes have open, from ``open(path, shared=True)``."""
+    """A store that several processes have open, from ``open(path, shared=...)``."""
 
     _connection: SharedConnection
 

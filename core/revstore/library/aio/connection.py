@@ -105,6 +105,10 @@ class AsyncConnection(ABC):
         """Put (key, value, 0) tuples in one transaction; return its revision."""
         return await self.call(calls.put_all(items, 0))
 
+    async def get_at_once(self, keys: list[bytes]) -> list[KeyValue | None] | None:
+        """Return the keys' current pairs, or None if that takes ordinary calls."""
+        return None
+
     async def read(
         self, request: rpc_pb2.RangeRequest
     ) -> AsyncIterator[Sequence[KeyValue]]:

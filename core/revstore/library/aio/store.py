@@ -85,6 +85,8 @@ class AsyncView(Generic[V]):
         raw_keys = list(map(to_key, keys))
         revision = to_number(revision or self._revision, "revision")
         if not revision:
+            if (pairs := await self._connection.get_at_once(raw_keys)) is not None:
+                return self._converter.load_all(pairs)
             for _ in range(COMPACTION_RETRIES):
                 with suppress(errors.CompactedError):  # Between two batches.
                     return await self._get_in_batches(raw_keys, 0)

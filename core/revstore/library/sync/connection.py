@@ -104,6 +104,10 @@ class Connection(ABC):
         """Put (key, value, 0) tuples in one transaction; return its revision."""
         return self.call(calls.put_all(items, 0))
 
+    def get_at_once(self, keys: list[bytes]) -> list[KeyValue | None] | None:
+        """Return the keys' current pairs, or None if that takes ordinary calls."""
+        return None
+
     def read(self, request: rpc_pb2.RangeRequest) -> Iterator[Sequence[KeyValue]]:
         """Yield the pairs in a range in blocks, all read at the same revision."""
         for page in calls.paginate(request):

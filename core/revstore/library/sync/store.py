@@ -86,6 +86,8 @@ class View(Generic[V]):
         raw_keys = list(map(to_key, keys))
         revision = to_number(revision or self._revision, "revision")
         if not revision:
+            if (pairs := self._connection.get_at_once(raw_keys)) is not None:
+                return self._converter.load_all(pairs)
             for _ in range(COMPACTION_RETRIES):
                 with suppress(errors.CompactedError):  # Between two batches.
                     return self._get_in_batches(raw_keys, 0)

@@ -1,0 +1,113 @@
+"""The shell of ``shared="process"``: it never owns the store, but sees to it that one does."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from revstore.common import native
+from revstore.common.shared_files import SharedFiles, is_locked
+from revstore.embedded.open_stores import EXIT_WAIT_S
+from revstore.embedded.sharing.client_files import ClientFile, live_clients
+from revstore.embedded.sharing.launch import Launch, launch
+from revstore.embedded.sharing.shell import RETRY_S, SharedShell
+from revstore.errors import RevstoreError, StorageError, Unavailable, UsageError
+from revstore.plugin.manager import PluginManager
+from revstore.replica.settings import MemberSettings
+
+RETRY_MAX_S = 4.0
+"""The pause after a failed start doubles up to this, since each one loads Python."""
+EXIT_POLL_S = 0.005
+
+
+class ClientShell(SharedShell):
+    """Where a ``SharedShell`` would take over, this one starts an owner process."""
+
+    def __init__(
+        self,
+        settings: MemberSettings,
+        plugins: PluginManager | None,
+        opened_at: str,
+        lock_deadline: float | None,
+        call_timeout_s: float | None,
+    ) -> None:
+        """Raises the errors of ``SharedShell``, or UsageError."""
+        if plugins is not None:
+            raise UsageError(
+                'with shared="process", the store runs in another process, which loads '
+                "only installed plugins; leave out plugins=, or pass shared=True"
+            )
+        # An owner that is about to end would still hold us to its settings.
+        _outwait_abandoned_owner(SharedFiles(settings.data_dir))
+        super().__init__(settings, None, opened_at, lock_deadline, call_timeout_s)
+        self._launch: Launch | None = None
+        self._retry_s = RETRY_S
+        try:
+            self._file: ClientFile | None = ClientFile(self._files)
+        except OSError as exc:
+            self._registration.close()
+            raise StorageError(f"data directory {self.directory}: {exc}") from exc
+
+    def keep_lease(self, lease_id: int) -> None:
+        if (file := self._file) is not None:
+            file.keep(lease_id)
+
+    def release_lease(self, lease_id: int) -> None:
+        if (file := self._file) is not None:
+            file.release(lease_id)
+
+    @property
+    def _is_starting_owner(self) -> bool:
+        return self._launch is not None
+
+    def _try_take_over(self) -> None:
+        try:
+            if self._launch is None:
+                self._launch = launch(self._files, self.settings, self._lock_wait_s())
+            elif self._launch.is_done():
+                self._finish_launch(self._launch)
+        except RevstoreError as exc:
+            self._on_failed_start(exc)
+        except OSError as exc:
+            self._on_failed_start(StorageError(f"cannot start the owner: {exc}"))
+
+    def _on_failed_start(self, error: RevstoreError) -> None:
+        """Raise the error in ``open``, unless the process was merely killed."""
+        may_pass = isinstance(error, Unavailable) and self._retry_s < RETRY_MAX_S
+        if self._opening is not None and not may_pass:
+            raise error
+        self._note_obstacle(error)
+        self._next_attempt = self.clock.now() + self._retry_s
+        self._retry_s = min(2 * self._retry_s, RETRY_MAX_S)
+
+    def _finish_launch(self, done: Launch) -> None:
+        self._launch = None
+        done.close()
+        if error := done.error():
+            raise error
+        self.attachment.obstacle = ""
+        self._retry_s = RETRY_S
+
+    def _lock_wait_s(self) -> float | None:
+        if self._lock_deadline is None:
+            return None
+        now: float = self.clock.now()
+        return max(self._lock_deadline - now, 0.0)
+
+    def _leave(self) -> None:
+        """The last client waits for the owner, so that the directory is free afterwards."""
+        super()._leave()
+        file, self._file = self._file, None
+        if file is not None:
+            file.leave()
+        if self._launch is not None:
+            self._launch.close()
+        _outwait_abandoned_owner(self._files)
+
+
+def _outwait_abandoned_owner(files: SharedFiles) -> None:
+    deadline = native.monotonic() + EXIT_WAIT_S
+    with suppress(OSError):
+        while is_locked(files.process) and native.monotonic() < deadline:
+            if any(live_clients(files)):
+                return
+            native.sleep(EXIT_POLL_S)

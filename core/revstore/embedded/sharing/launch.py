@@ -1,0 +1,192 @@
+"""Starts the owner process of ``shared="process"``, and hears how its start went.
+
+The process gets three descriptors: the request as stdin, a pipe for its report as stderr,
+and the lock on ``SharedFiles.process``. It closes the pipe once the store is served.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import pickle
+import signal
+import sys
+from collections.abc import Mapping
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from revstore.common import native
+from revstore.common.fork import guard_forks, no_fork
+from revstore.common.platform import try_lock
+from revstore.common.shared_files import SharedFiles, is_locked
+from revstore.errors import ConfigError, RevstoreError, Unavailable
+from revstore.replica.settings import MemberSettings
+from revstore.version import __version__
+
+PYTHON_VARIABLE = "REVSTORE_PYTHON"
+ADVICE = (
+    f"set {PYTHON_VARIABLE} to a Python interpreter that has revstore installed, or "
+    "open the store with shared=True"
+)
+ERROR_MARK = b"\0"
+"""In the report, it separates any other output from a pickled error."""
+LOCK_HANDLE = 3
+READ_BYTES = 1 << 16
+OUTPUT_CHARACTERS_MAX = 2000
+
+# The fork leaves the caller no child to reap or to kill. Servers keep their listening
+# sockets inheritable, so all other descriptors are closed.
+BOOTSTRAP = f"""\
+import os, pickle, sys
+if os.fork():
+    os._exit(0)
+for handle in map(int, os.listdir("/dev/fd")):
+    if handle > {LOCK_HANDLE}:
+        os.closerange(handle, handle + 1)
+sys.path[:] = pickle.load(sys.stdin.buffer) or sys.path
+from revstore.embedded.sharing.owner_process import main
+main()"""
+
+
+class Launch:
+    """An owner process that is starting."""
+
+    def __init__(self, python: str, report: int) -> None:
+        self._python = python
+        self._report = report
+        self._output = b""
+        guard_forks(self)
+
+    def is_done(self) -> bool:
+        """Return True once the process has started or ended; then call ``error``."""
+        with suppress(BlockingIOError):
+            while data := os.read(self._report, READ_BYTES):
+                self._output += data
+            return True
+        return False
+
+    def error(self) -> RevstoreError | None:
+        output, mark, pickled = self._output.partition(ERROR_MARK)
+        if mark:
+            error: RevstoreError | None = pickle.loads(pickled)
+            return error
+        text = output.decode(errors="replace").strip()[-OUTPUT_CHARACTERS_MAX:]
+        if not text:
+            return Unavailable("the store's owner process ended while it was starting")
+        return ConfigError(f"{self._python} cannot run the owner; {ADVICE}:\n{text}")
+
+    def close(self) -> None:
+        report, self._report = self._report, -1
+        if report >= 0:
+            os.close(report)
+
+    after_fork_in_child = close
+
+
+def launch(
+    files: SharedFiles, settings: MemberSettings, timeout_s: float | None
+) -> Launch | None:
+    """Start an owner, unless there is one. ``timeout_s`` is that of ``open``.
+
+    Raises:
+        ConfigError: there is no Python to run it.
+        OSError: the system is short of something.
+    """
+    if is_locked(files.process) or is_locked(files.owner):
+        return None
+    python = _find_python()
+    # By name, because the package may have been upgraded since this process started.
+    request = {
+        "settings": msgspec.structs.asdict(settings),
+        "timeout_s": timeout_s,
+        "release": __version__,
+    }
+    # A child that is forked meanwhile would keep the lock and the pipes open.
+    with no_fork, ExitStack() as stack:
+        lock = os.open(files.process, os.O_RDWR | os.O_CREAT, 0o600)
+        stack.callback(os.close, lock)
+        if not try_lock(lock):
+            return None
+        stdin = _pipe_with(_search_path(), request)
+        stack.callback(os.close, stdin)
+        report, stderr = os.pipe()
+        stack.callback(os.close, stderr)
+        os.set_blocking(report, False)
+        started = Launch(python, report)
+        try:
+            pid = _spawn(python, files, {0: stdin, 2: stderr, LOCK_HANDLE: lock})
+        except BaseException:
+            started.close()
+            raise
+    with suppress(ChildProcessError):  # The application may reap any child.
+        native.original("os", "waitpid")(pid, 0)
+    return started
+
+
+def _find_python() -> str:
+    if chosen := os.environ.get(PYTHON_VARIABLE):
+        if _is_program(chosen):
+            return chosen
+        raise ConfigError(f"{chosen} is not the path of a program; {ADVICE}")
+    # In uWSGI, ``sys.executable`` is the server.
+    name = f"python{sys.version_info.major}.{sys.version_info.minor}"
+    candidates = [f"{prefix}/bin/{name}" for prefix in (sys.prefix, sys.base_prefix)]
+    if Path(sys.executable or "").name.lower().startswith("python"):
+        candidates.insert(0, sys.executable)
+    if not getattr(sys, "frozen", False):
+        for candidate in filter(_is_program, candidates):
+            return candidate
+    raise ConfigError(f'shared="process" finds no Python to start; {ADVICE}')
+
+
+def _is_program(path: str) -> bool:
+    return Path(path).is_file() and os.access(path, os.X_OK)
+
+
+def _search_path() -> list[str]:
+    """Return where the owner finds revstore and its plugins; empty for its own path."""
+    return [] if os.environ.get(PYTHON_VARIABLE) else list(map(str, sys.path))
+
+
+def _pipe_with(*items: Any) -> int:
+    """Return a pipe from which the items can be unpickled. Arguments would show secrets."""
+    data = b"".join(map(pickle.dumps, items))
+    reading, writing = os.pipe()
+    try:
+        os.set_blocking(writing, False)
+        if os.write(writing, data) < len(data):
+            os.close(reading)
+            raise ConfigError("the settings and sys.path are too long for a pipe")
+    finally:
+        os.close(writing)
+    return reading
+
+
+def _spawn(python: str, files: SharedFiles, handles: Mapping[int, int]) -> int:
+    """Unlike ``subprocess``, this works on a native thread under gevent."""
+    environment = dict(os.environ)
+    if getattr(sys, "frozen", False):  # PyInstaller points it to the bundle.
+        environment["LD_LIBRARY_PATH"] = environment.get("LD_LIBRARY_PATH_ORIG", "")
+    with ExitStack() as stack:
+        actions: list[tuple[Any, ...]] = []
+        for target, handle in handles.items():
+            # In a program that has closed stdin, a source may be another one's target.
+            copy = fcntl.fcntl(handle, fcntl.F_DUPFD_CLOEXEC, LOCK_HANDLE + 1)
+            stack.callback(os.close, copy)
+            actions.append((os.POSIX_SPAWN_DUP2, copy, target))
+        actions.append((os.POSIX_SPAWN_OPEN, 1, os.devnull, os.O_WRONLY, 0))
+        # The last arguments only name the process in ``ps``.
+        command = [python, "-P", "-c", BOOTSTRAP, "revstore-owner", files.directory]
+        pid: int = native.original("os", "posix_spawn")(
+            python,
+            command,
+            environment,
+            file_actions=actions,
+            setsid=True,
+            setsigmask=(),
+            setsigdef=(signal.SIGTERM, signal.SIGCHLD),
+        )
+    return pid

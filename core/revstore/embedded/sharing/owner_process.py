@@ -1,0 +1,108 @@
+"""The owner process of ``shared="process"``: a shared store with no application.
+
+It stays while a client of the release that started it is alive. After an upgrade it
+therefore ends with the last old client, and the new ones start their own.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import pickle
+import signal
+import sys
+from contextlib import suppress
+from typing import NoReturn
+
+from revstore.common import logs, native, open_file_limit
+from revstore.common.shared_files import SharedFiles
+from revstore.embedded.promises import ThreadPromise
+from revstore.embedded.sharing.client_files import live_clients
+from revstore.embedded.sharing.launch import ERROR_MARK
+from revstore.embedded.sharing.shell import SharedShell
+from revstore.errors import ClosedError, ConfigError, RevstoreError, StorageError
+from revstore.library.arguments import deadline_after
+from revstore.replica.settings import MemberSettings
+
+LOG = logs.get(__name__)
+
+ROTATION = logs.Rotation(maxsize=1, maxbackups=1)
+RETRY_S = 1.0
+
+
+def main() -> NoReturn:
+    """Serve the store that stdin describes; ``launch`` has the protocol."""
+    request = pickle.load(sys.stdin.buffer)
+    _discard(sys.stdin.fileno())
+    open_file_limit.raise_limit()
+    settings = MemberSettings(**request["settings"])
+    files = SharedFiles(settings.data_dir)
+    try:
+        log = logs.setup("warn", "console", [f"{files.log}"], ROTATION)
+    except ConfigError:  # The disk may be full, and a compaction needs an owner.
+        log = logs.setup("warn", "console", [os.devnull])
+    with log:
+        try:
+            shell = _open(settings, request["timeout_s"], files, request["release"])
+        except ClosedError:
+            _report(None)
+        except Exception as exc:
+            _report(exc if isinstance(exc, RevstoreError) else StorageError(f"{exc!r}"))
+        else:
+            _report(None)
+            if shell.owned_head is None:
+                shell.close_soon()  # A process with ``shared=True`` was faster.
+            _wait_until_closed(shell)
+    # The clients wait for this process to end, and it has nothing left to write.
+    os._exit(0)
+
+
+def _open(
+    settings: MemberSettings, timeout_s: float | None, files: SharedFiles, release: str
+) -> SharedShell:
+    shell = SharedShell(settings, None, __name__, deadline_after(timeout_s), None)
+    signal.signal(signal.SIGTERM, lambda *_: shell.close_soon())
+    opening = ThreadPromise(shell)
+    shell.open(opening)
+    native.Thread(
+        target=_close_after_clients, args=(shell, files, release), daemon=True
+    ).start()
+    opening.wait()
+    return shell
+
+
+def _close_after_clients(shell: SharedShell, files: SharedFiles, release: str) -> None:
+    while True:
+        try:
+            if not _outlive_a_client(files, release):
+                break
+        except OSError as exc:  # A lack of descriptors may pass.
+            LOG.warn("cannot look for clients", error=f"{exc}")
+            native.sleep(RETRY_S)
+    shell.close_soon()
+
+
+def _outlive_a_client(files: SharedFiles, release: str) -> bool:
+    """Wait until some client has left; return False if there is none."""
+    for file in live_clients(files, release):
+        fcntl.flock(file, fcntl.LOCK_SH)
+        return True
+    return False
+
+
+def _report(error: RevstoreError | None) -> None:
+    with suppress(BrokenPipeError):  # The process that has started this one is gone.
+        os.write(sys.stderr.fileno(), ERROR_MARK + pickle.dumps(error))
+    _discard(sys.stderr.fileno())
+
+
+def _discard(handle: int) -> None:
+    null = os.open(os.devnull, os.O_RDWR)
+    os.dup2(null, handle)
+    os.close(null)
+
+
+def _wait_until_closed(shell: SharedShell) -> None:
+    closed = ThreadPromise(shell)
+    shell.when_closed(closed)
+    closed.wait()
