@@ -139,6 +139,7 @@ class AsyncNode:
         node = cls(asyncio.get_running_loop(), mode)
         node._files = RepairFiles.of(settings)
         random_source = random or SystemRandom()
+        had_data = has_data(settings.data_dir)
         try:
             plugins = plugins or PluginManager()
             consensus = plugins.find("consensus", settings.consensus.name)
@@ -174,7 +175,7 @@ class AsyncNode:
         try:
             if on_opened is not None:
                 on_opened(node)
-            await node._start(peers, random_source)
+            await node._start(peers, random_source, had_data)
         except BaseException as exc:
             await node.close()
             if isinstance(exc, Unavailable) and node.replica.damage is not None:
@@ -182,7 +183,9 @@ class AsyncNode:
             raise
         return node
 
-    async def _start(self, peers: PeerSettings | None, random: Random) -> None:
+    async def _start(
+        self, peers: PeerSettings | None, random: Random, had_data: bool
+    ) -> None:
         replica = self.replica
         if replica.settings.listener_flags:  # Most servers never need these modules.
             from revstore.backup.feed import start_listeners
@@ -202,7 +205,8 @@ class AsyncNode:
             migration_check = MigrationCheck(replica, self.peering)
         self._tick()
         await self._wait_until_ready()
-        if replica.settings.initial_corrupt_check:
+        # As in etcd, a new member skips this: all its data has just come from a peer.
+        if replica.settings.initial_corrupt_check and had_data:
             await self._check_corruption()
         if migration_check is not None:
             await migration_check.run()

@@ -44,13 +44,15 @@ async def test_open_publishes_attributes(tmp_path: Path, consensus: str) -> None
 
 
 async def test_initial_corruption_check(tmp_path: Path) -> None:
-    """A failed check raises and releases the lock; a single member always passes."""
+    """A failed check raises and releases the lock; a single member always passes.
+
+    The first start has no data to check.
+    """
     settings = MemberSettings(data_dir=tmp_path, initial_corrupt_check=True)
-    with (
-        patch.object(Corruption, "check_at_start", lambda _, done: done("it differs")),
-        pytest.raises(CorruptionError, match="it differs"),
-    ):
-        await AsyncNode.open(settings)
+    with patch.object(Corruption, "check_at_start", lambda _, done: done("it differs")):
+        await (await AsyncNode.open(settings)).close()
+        with pytest.raises(CorruptionError, match="it differs"):
+            await AsyncNode.open(settings)
     node = await AsyncNode.open(settings)
     await node.close()
     assert node.replica.applied > 0
