@@ -5,9 +5,9 @@ Invariants:
 1. Point reads use the snapshot; scans use an iterator created at the same time. Both
    see the same sequence number (``engine`` explains why both are needed). After
    ``release_rows``, point reads use the iterator too.
-2. All scans on a read view share that iterator. A scan that was interrupted by another
-   one seeks first. Scans keep no reference to the iterator between blocks, so that
-   closing the read view always releases the database.
+2. All scans on a read view share that iterator. A scan seeks first, unless the last one
+   has stopped at its start. Scans keep no reference to the iterator between blocks, so
+   that closing the read view always releases the database.
 3. Until the next write, a read view matches the latest data, so it can use multi-get,
    which RocksDB's snapshots lack. A multi-get that overlaps a write is discarded.
 4. An exhausted iterator's status is checked, because corruption also ends it, and so
@@ -73,7 +73,8 @@ class RocksdbSnapshot(Snapshot):
         self._prefixes = prefixes
         self._writes = writes
         """The backend's write count when this view was opened."""
-        self._cursor_owner: _Scan | None = None
+        self._cursor_at: bytes | None = None
+        """If set, the iterator is where a seek for this row would take it."""
         self.lock = native.RLock()
         """Held during a multi-get, which releases the GIL."""
         self.closed_reason = ""
@@ -94,7 +95,7 @@ class RocksdbSnapshot(Snapshot):
             raise self._translate_error(keyspace, exc) from exc
 
     def _get_by_seek(self, row: bytes) -> bytes | None:
-        self._cursor_owner = None
+        self._cursor_at = None
         cursors = self._cursors
         return cursors.limited.value() if cursors.seek(row, row + b"\0") else None
 
@@ -132,7 +133,7 @@ class RocksdbSnapshot(Snapshot):
     ) -> tuple[int, bytes | None]:
         """See ``Snapshot.count_some``."""
         first, end = self._bounds(keyspace, lo, hi)
-        self._cursor_owner = None
+        self._cursor_at = None
         try:
             count, resume = _count_rows(self._cursors, first, end, limit)
         except Exception as exc:
@@ -162,16 +163,15 @@ class RocksdbSnapshot(Snapshot):
 
     def _read_forward(self, scan: _Scan, rows_max: int) -> list[Pair]:
         cursors, stop = self._cursors, scan.stop
-        is_positioned = self._cursor_owner is scan
-        self._cursor_owner = None
+        is_positioned = self._cursor_at == scan.at
+        self._cursor_at = None
         if not is_positioned and not cursors.seek(scan.at, stop):
             scan.at = stop
             return []
         read = _read_pairs if SCAN.code is None else SCAN.code.read_pairs
         block, row = read(cursors.limited, stop, rows_max, BLOCK_BYTES_MAX)
         if row is not None and row < stop:
-            scan.at = row + b"\0"
-            self._cursor_owner = scan
+            scan.at = self._cursor_at = row + b"\0"
         elif row is not None or not cursors.has_given_up():
             scan.at = stop
         elif block:
@@ -180,7 +180,7 @@ class RocksdbSnapshot(Snapshot):
 
     def _read_reverse(self, scan: _Scan, rows_max: int) -> list[Pair]:
         cursors = self._cursors
-        self._cursor_owner = None
+        self._cursor_at = None
         if (cursor := cursors.seek_before(scan.at)) is None:
             scan.at = scan.stop
             return []
