@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import chain
 
 from revstore.config.flags import ServerConfig
-from revstore.config.formats import SCHEMES
+from revstore.config.formats import SCHEMES, TLS_SCHEMES
 from revstore.config.load import LoadedConfig
 from revstore.errors import ConfigError, PluginError
 from revstore.plugin.listeners import make_listeners
@@ -54,6 +55,10 @@ def _capability_problems(
     peer = manager.find("transport", config.peer_transport)
     if clustered and not peer.capabilities.peers:
         yield "peer-transport", f"transport {peer.name!r} does not support peers"
+    if clustered and not peer.capabilities.tls and (name := _peer_tls_setting(config)):
+        reason = "does not support TLS, so the members would talk in plaintext"
+        remedy = "choose another --peer-transport, or use no TLS between members"
+        yield name, f"transport {peer.name!r} {reason}; {remedy}"
     client = manager.find("transport", config.transport).capabilities
     if not client.clients:
         yield "transport", f"transport {config.transport!r} does not serve clients"
@@ -70,6 +75,16 @@ def _capability_problems(
         for url in config.get(name):
             if url.partition(":")[0] not in schemes:
                 yield name, f"{url!r} has an unsupported scheme; {hint}"
+
+
+def _peer_tls_setting(config: ServerConfig) -> str | None:
+    """Return a setting that asks for TLS between members."""
+    for name in ("peer-cert-file", "peer-auto-tls"):
+        if config.get(name):
+            return name
+    # A listen URL needs one of the above, but this member also dials the others.
+    urls = chain.from_iterable(config.initial_cluster.values())
+    return "initial-cluster" if any(u.startswith(TLS_SCHEMES) for u in urls) else None
 
 
 def _option_origin(loaded: LoadedConfig, kind: str, message: str) -> str:

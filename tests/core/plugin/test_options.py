@@ -210,3 +210,26 @@ def test_options_unsafe_with_etcd_are_judged_by_value(manager):
     assert peer_settings(off.config, manager, off.plugin_options["consensus"])
     with pytest.raises(ConfigError, match=r"raft\.lease_reads relies on"):
         peer_settings(off.config, manager, {"lease_reads": True})
+
+
+@pytest.mark.parametrize(
+    ("flags", "is_refused"),
+    [
+        ("", False),
+        ("--peer-cert-file={file} --peer-key-file={file}", True),
+        ("--peer-auto-tls", True),
+        ("--initial-cluster=default=http://localhost:2380,b=https://b:2380", True),
+        ("--peer-auto-tls --consensus=solo", False),
+    ],
+)
+def test_peer_tls_is_never_dropped(flags, is_refused, site, request):
+    """A transport without TLS is refused wherever the members would need it."""
+    declared = 'PluginManager().find("transport", "tcp").capabilities'
+    without_tls = f"msgspec.structs.replace({declared}, tls=False)"
+    site.plugin(
+        "bare", TRANSPORT.replace("wire", "bare").replace(declared, without_tls)
+    )
+    words = ["--peer-transport=bare", *flags.format(file=__file__).split()]
+    loaded = load_config(parse_flags(words), {})
+    problems = plugin_problems(loaded, request.getfixturevalue("manager"))
+    assert ["plaintext" in problem for problem in problems] == [True] * is_refused
