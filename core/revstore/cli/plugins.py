@@ -123,21 +123,35 @@ def doctor(name: str, as_json: bool) -> None:
     """Load and test one or all plugins; exit code 1 if a check fails.
 
     Checks the contract version and method signatures, that data can be written, and
-    that closing releases the directory.
+    that closing releases the directory. Without NAME, a plugin whose extra is not
+    installed is skipped.
     """
     manager = _manager()
     results, lines = [], []
+    broken = 0
     for report in _find_reports(manager, name) if name else manager.all():
         problem = diagnose(manager, report)
-        results.append({"name": report.name, "kind": report.kind, "problem": problem})
+        is_skipped = bool(problem) and not name and report.status == "driver missing"
+        broken += bool(problem) and not is_skipped
+        results.append(
+            {
+                "name": report.name,
+                "kind": report.kind,
+                "problem": problem,
+                "skipped": is_skipped,
+            }
+        )
         title = f"{report.kind} {report.name}"
-        lines.append(f"FAIL  {title}\n      {problem}" if problem else f"ok    {title}")
+        verdict = "skip" if is_skipped else "FAIL"
+        lines.append(
+            f"{verdict}  {title}\n      {problem}" if problem else f"ok    {title}"
+        )
     output.result(as_json, results, lines)
     if find_spec("pyarrow") is None:
         output.warn(f"clusters require pyarrow; run: {install_hint('arrow')}")
     elif obstacle := arrow_obstacle():
         output.warn(f"clusters cannot run here: {obstacle}")
-    if broken := sum(bool(result["problem"]) for result in results):
+    if broken:
         raise click.ClickException(f"{broken} of {len(results)} plugins cannot be used")
 
 

@@ -8,6 +8,8 @@ from contextlib import closing
 from pathlib import Path
 from random import Random
 
+from msgspec.structs import replace
+
 from revstore.errors import PluginError, RevstoreError
 from revstore.interfaces.backend import Backend, Durability, Snapshot, WriteBatch
 from revstore.interfaces.consensus import Consensus, ConsensusStart
@@ -36,6 +38,21 @@ class EmptyLog:
         return []
 
 
+class AbsentLog:
+    """Lets a plugin with an external log be instantiated without its service."""
+
+    cluster_id = 1
+
+    def call(self, work: object, done: object) -> None:
+        """Never completes."""
+
+    def save_snapshot(self) -> None:
+        """Does nothing."""
+
+    def load_snapshot(self) -> None:
+        """Does nothing."""
+
+
 def diagnose(manager: PluginManager, report: PluginReport) -> str:
     """Return the plugin's problem and how to fix it, or "" if it works."""
     if report.status not in ("ok", "driver missing"):
@@ -60,9 +77,7 @@ def _smoke_test(manager: PluginManager, report: PluginReport, directory: Path) -
             check_signatures(wal, Wal)
             wal.close()
     elif report.kind == "consensus":
-        conf_state = ConfState(voters=(1,))
-        start = ConsensusStart(1, HardState(), conf_state, 0, EmptyLog(), Random(0))
-        check_signatures(manager.make_consensus(report.name, start), Consensus)
+        _exercise_consensus(manager, report)
     elif report.kind == "transport":
         check_signatures(manager.make_transport(report.name), Transport)
 
@@ -85,6 +100,18 @@ def check_signatures(instance: object, interface: type) -> None:
                 f"{type(instance).__name__}.{name}{actual} must match "
                 f"the interface signature: {name}{expected}"
             )
+
+
+def _exercise_consensus(manager: PluginManager, report: PluginReport) -> None:
+    start = ConsensusStart(
+        1, HardState(), ConfState(voters=(1,)), 0, EmptyLog(), Random(0)
+    )
+    if manager.find("consensus", report.name).capabilities.external_log:
+        # Its driver is loaded only to connect, which needs the user's settings.
+        if report.status == "driver missing":
+            raise PluginError(report.detail)
+        start = replace(start, external_log=AbsentLog())
+    check_signatures(manager.make_consensus(report.name, start), Consensus)
 
 
 def _exercise_backend(manager: PluginManager, name: str, directory: Path) -> None:

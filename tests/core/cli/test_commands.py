@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import sys
+from importlib import metadata
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -176,7 +177,7 @@ def test_plugins_show(cli: Cli) -> None:
 
 
 def test_plugins_doctor(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A missing driver fails the check, and the output says which extra to install."""
+    """A broken driver fails the check, and the output says which extra to install."""
     monkeypatch.setitem(sys.modules, "lmdb", None)
     for name in [name for name in sys.modules if name.startswith("revstore_lmdb")]:
         monkeypatch.delitem(sys.modules, name)
@@ -190,6 +191,21 @@ def test_plugins_doctor(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
     problems = {report["name"]: report["problem"] for report in json.loads(out)}
     assert problems["memory"] == ""
     assert "pip install 'lmdb>=" in problems["lmdb"]
+
+
+def test_doctor_skips_what_is_not_installed(cli: Cli, monkeypatch: pytest.MonkeyPatch):
+    """A plugin with an external log needs no service, and fails only if asked for."""
+    assert cli.run("plugins doctor postgres")[:2] == (0, "ok    consensus postgres\n")
+    found = metadata.distributions
+    monkeypatch.setattr(
+        metadata,
+        "distributions",
+        lambda **query: [] if "psycopg" in query.get("name", "") else found(**query),
+    )
+    code, out, _ = cli.run("plugins doctor")
+    assert code == 0
+    assert "skip  consensus postgres\n" in out
+    assert cli.run("plugins doctor postgres")[0] == 1
 
 
 @pytest.fixture
