@@ -63,7 +63,7 @@ class SharedFiles:
             return False
 
     def report_progress(self) -> None:
-        """Show the waiting processes that the owner is still starting, and not stuck."""
+        """Show the waiting processes that the owner is starting or closing, and not stuck."""
         with suppress(OSError):
             os.utime(self.settings)
 

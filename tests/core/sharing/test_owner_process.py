@@ -2,10 +2,13 @@
 
 import os
 import pickle
+import shutil
 import signal
 import socket
+import subprocess
 import sys
 from contextlib import suppress
+from types import SimpleNamespace
 
 import psutil
 import pytest
@@ -13,7 +16,8 @@ import pytest
 import revstore
 from revstore import errors
 from revstore.common.shared_files import SharedFiles, is_locked
-from revstore.embedded.sharing import client_files, launch
+from revstore.embedded.settings import make_settings
+from revstore.embedded.sharing import client_files, client_shell, launch
 from revstore.plugin.manager import PluginManager
 from revstore.recipes import Lock, Queue
 from tests.core.sharing.opening import shared
@@ -21,6 +25,7 @@ from tests.support.process import wait_for
 from tests.support.sharer import Sharer
 
 pytestmark = pytest.mark.slow
+linux_only = pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
 
 
 def client(path, **options):
@@ -39,6 +44,15 @@ def wait_for_end(path):
     wait_for(lambda: not is_locked(SharedFiles(path).process), "the owner's end")
 
 
+def wait_for_no_children(sharer):
+    wait_for(lambda: not psutil.Process(sharer.pid).children(), "no children")
+
+
+def run_first_in_owner(monkeypatch, code):
+    program = launch.BOOTSTRAP.replace("main()", f"{code}\nmain()")
+    monkeypatch.setattr(launch, "BOOTSTRAP", program)
+
+
 def test_last_close_frees_the_directory(tmp_path):
     """Other settings, or no sharing at all, work at once."""
     with client(tmp_path) as store, pickle.loads(pickle.dumps(store)) as copy:
@@ -51,17 +65,67 @@ def test_last_close_frees_the_directory(tmp_path):
         assert store.count(prefix="") == 2
 
 
+SLOW_CLOSE = """
+from revstore.embedded.sharing.shell import SharedShell
+close = SharedShell._close_member
+SharedShell._close_member = lambda self: (open({gate!r}).read(), close(self))"""
+
+
+def test_last_close_outwaits_a_slow_owner(tmp_path, monkeypatch):
+    """The archive's last uploads may take minutes, and a container's end would stop them."""
+    files, gate = SharedFiles(tmp_path / "data"), tmp_path / "gate"
+    os.mkfifo(gate)
+    run_first_in_owner(monkeypatch, SLOW_CLOSE.format(gate=f"{gate}"))
+    clock = SimpleNamespace(now_s=0)
+
+    def sleep(_):
+        if not holder.closed:
+            progress = files.read_progress()
+            wait_for(lambda: files.read_progress() > progress, "a sign of life")
+            clock.now_s += client_shell.EXIT_WAIT_S / 2
+        if clock.now_s > client_shell.EXIT_WAIT_S:
+            holder.close()
+
+    with open(gate, "r+b", buffering=0) as holder, client(files.directory) as store:
+        native = SimpleNamespace(monotonic=lambda: clock.now_s, sleep=sleep)
+        monkeypatch.setattr(client_shell, "native", native)
+        store.close()
+        assert not is_locked(files.process)
+
+
 @pytest.mark.parametrize("end", [signal.SIGKILL, signal.SIGINT])
 def test_owner_survives_its_starter(tmp_path, end):
     """It is in no session of the application's, so a Ctrl-C does not reach it."""
     with other_client(tmp_path) as starter, client(tmp_path) as store:
         owner = owner_of(tmp_path)
         assert os.getsid(owner.pid) != os.getsid(starter.pid)
-        assert not psutil.Process(starter.pid).children()
+        wait_for_no_children(starter)
         os.kill(starter.pid, end)
         starter.kill()
         store.put("a", "1")
         assert owner_of(tmp_path) == owner
+
+
+@linux_only
+def test_first_process_of_a_container_keeps_no_zombie(tmp_path):
+    """It adopts every orphan, as does a process with PR_SET_CHILD_SUBREAPER."""
+    with other_client(tmp_path / "first") as app:
+        assert (
+            app.evaluate('__import__("ctypes").CDLL(None).prctl(36, 1, 0, 0, 0)') == 0
+        )
+        app.evaluate(f'revstore.open("{tmp_path}/second", shared="process").close()')
+        wait_for_no_children(app)
+
+
+def test_starting_owner_recreates_no_directory(tmp_path, monkeypatch):
+    """Its starter was killed, and a clean-up has deleted the directory."""
+    files = SharedFiles(tmp_path / "data")
+    files.folder.mkdir(parents=True)
+    run_first_in_owner(monkeypatch, "import shutil; shutil.rmtree(sys.argv[-1])")
+    started = launch.launch(files, make_settings(files.directory), 0)
+    wait_for(started.is_done, "the owner's report")
+    started.close()
+    assert not files.directory.exists()
 
 
 def test_owner_ends_after_a_killed_client(tmp_path):
@@ -113,22 +177,47 @@ def test_owner_inherits_no_pipe_or_socket(tmp_path):
     ],
 )
 def test_startup_errors_reach_the_caller(tmp_path, options, error):
+    """They keep their types, and leave the directory usable."""
     with pytest.raises(error, match=r"absent|installed plugins"):
         client(tmp_path, **options)
     client(tmp_path).close()
 
 
 def test_unshared_store_is_reported(tmp_path):
+    """The error says how to share it."""
     with revstore.open(tmp_path), pytest.raises(errors.LockedError, match="shared="):
         client(tmp_path)
 
 
 def test_python_is_found_beside_another_executable(tmp_path, monkeypatch):
+    """In uWSGI, ``sys.executable`` is the server."""
     monkeypatch.setattr(sys, "executable", "/usr/bin/uwsgi")
     client(tmp_path).close()
 
 
+@linux_only
+def test_long_search_path(tmp_path, monkeypatch):
+    """Nix and Bazel give each package an entry of its own."""
+    entries = [f"{tmp_path}/{number:0200}" for number in range(500)]
+    monkeypatch.setattr(sys, "path", sys.path + entries)
+    client(tmp_path).close()
+
+
+def test_owner_imports_only_what_its_starter_would(tmp_path):
+    """That one ignores the environment, and has left the directory that "." stood for."""
+    (tmp_path / "uploads").mkdir()
+    (tmp_path / "uploads/signal.py").write_text("raise SystemExit('wrong module')")
+    program = (
+        "import os, sys; sys.path.insert(0, '.'); import revstore; os.chdir('uploads');"
+        "revstore.open('data', shared='process').close()"
+    )
+    environment = {**os.environ, "PYTHONHOME": f"{tmp_path}"}
+    command = [sys.executable, "-I", "-c", program]
+    subprocess.run(command, cwd=tmp_path, env=environment, check=True)
+
+
 def test_frozen_program_is_told_what_to_set(tmp_path, monkeypatch):
+    """So is one whose chosen Python is absent, or lacks revstore."""
     monkeypatch.setattr(sys, "frozen", True, raising=False)
     without_revstore = tmp_path / "python"
     without_revstore.write_text(f'#!/bin/sh\nexec "{sys.executable}" -IS "$@"\n')
@@ -146,14 +235,31 @@ def test_old_owner_ends_with_the_old_clients(tmp_path, monkeypatch):
     with other_client(tmp_path) as old:
         first = owner_of(tmp_path)
         for module in (client_files, launch):
-            monkeypatch.setattr(module, "__version__", "99.0.0")
+            monkeypatch.setattr(module, "INSTALLATION", "99.0.0")
         with client(tmp_path) as new:
             old.exit()
             wait_for(lambda: has_other_owner(tmp_path, first), "another owner")
             new.put("a", "1")
 
 
+def test_owner_ends_with_the_clients_of_its_installation(tmp_path, monkeypatch):
+    """A deployment deletes the last one's files, and an owner imports some only later."""
+    data, old_files = tmp_path / "data", tmp_path / "old"
+    shutil.copytree(revstore.__path__[0], old_files / "revstore")
+    with monkeypatch.context() as patch:
+        patch.setenv("PYTHONPATH", f"{old_files}")
+        patch.chdir(old_files)
+        old = other_client(data)
+    with old, client(data) as new:
+        first = owner_of(data)
+        old.exit()
+        wait_for(lambda: has_other_owner(data, first), "another owner")
+        shutil.rmtree(old_files)
+        new.backup(tmp_path / "backup")
+
+
 def test_both_kinds_share_a_directory(tmp_path):
+    """Each kind attaches to the other's owner, and takes over from it."""
     with shared(tmp_path) as first, client(tmp_path) as second:
         second.put("a", "1")
         assert first.is_owner
@@ -192,6 +298,7 @@ def test_holder_keeps_its_claims_until_it_dies(tmp_path):
 
 
 def test_released_lease_is_no_longer_renewed(tmp_path):
+    """The next lease can use its slot."""
     files = SharedFiles(tmp_path)
     with client(tmp_path) as store:
         first, second = (store.lease(60, keep=True) for _ in range(2))

@@ -7,7 +7,7 @@ Invariants:
 
 1. A file appears in ``SharedFiles.clients`` only once it is locked. Anybody may therefore
    delete one that is not.
-2. Its name starts with the client's release.
+2. Its name starts with the client's ``INSTALLATION``.
 3. It is an array of lease IDs, in which 0 is a free slot.
 """
 
@@ -16,6 +16,7 @@ from __future__ import annotations
 import os
 import struct
 import tempfile
+import zlib
 from collections.abc import Iterator
 from contextlib import suppress
 from itertools import count
@@ -28,6 +29,8 @@ from revstore.common.shared_files import SharedFiles
 from revstore.version import __version__
 
 LEASE_ID = struct.Struct("q")
+INSTALLATION = f"{__version__}-{zlib.crc32(os.fsencode(os.path.realpath(__file__))):x}"
+"""The release and its location. A deployment may delete the previous one's files."""
 
 
 class ClientFile:
@@ -44,7 +47,7 @@ class ClientFile:
         files.clients.mkdir(exist_ok=True)
         with no_fork:
             self._handle, draft = tempfile.mkstemp(
-                prefix=f"{__version__}-", dir=files.folder
+                prefix=f"{INSTALLATION}-", dir=files.folder
             )
             guard_forks(self)
         self._path = files.clients / Path(draft).name
@@ -91,9 +94,9 @@ class ClientFile:
     after_fork_in_child = __del__ = _close
 
 
-def live_clients(files: SharedFiles, release: str = "") -> Iterator[BinaryIO]:
-    """Yield the file of each living client, or of one release's. Raises: OSError."""
-    for path in files.clients.glob(f"{release}-*" if release else "*"):
+def live_clients(files: SharedFiles, installation: str = "") -> Iterator[BinaryIO]:
+    """Yield the file of each living client, or of one installation's. Raises: OSError."""
+    for path in files.clients.glob(f"{installation}-*" if installation else "*"):
         with suppress(FileNotFoundError), path.open("rb", buffering=0) as file:
             if try_lock(file.fileno(), shared=True):
                 path.unlink()

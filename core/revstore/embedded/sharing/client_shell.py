@@ -37,7 +37,7 @@ class ClientShell(SharedShell):
                 "only installed plugins; leave out plugins=, or pass shared=True"
             )
         # An owner that is about to end would still hold us to its settings.
-        _outwait_abandoned_owner(SharedFiles(settings.data_dir))
+        _outwait_abandoned_owner(SharedFiles(settings.data_dir), is_patient=False)
         super().__init__(settings, None, opened_at, lock_deadline, call_timeout_s)
         self._launch: Launch | None = None
         self._retry_s = RETRY_S
@@ -101,13 +101,18 @@ class ClientShell(SharedShell):
             file.leave()
         if self._launch is not None:
             self._launch.close()
-        _outwait_abandoned_owner(self._files)
+        _outwait_abandoned_owner(self._files, is_patient=True)
 
 
-def _outwait_abandoned_owner(files: SharedFiles) -> None:
+def _outwait_abandoned_owner(files: SharedFiles, *, is_patient: bool) -> None:
+    """With ``is_patient``, each sign of progress restarts the time limit."""
     deadline = native.monotonic() + EXIT_WAIT_S
+    progress = files.read_progress()
     with suppress(OSError):
         while is_locked(files.process) and native.monotonic() < deadline:
             if any(live_clients(files)):
                 return
             native.sleep(EXIT_POLL_S)
+            previous, progress = progress, files.read_progress()
+            if is_patient and progress > previous:
+                deadline = native.monotonic() + EXIT_WAIT_S

@@ -22,9 +22,9 @@ from revstore.common import native
 from revstore.common.fork import guard_forks, no_fork
 from revstore.common.platform import try_lock
 from revstore.common.shared_files import SharedFiles, is_locked
+from revstore.embedded.sharing.client_files import INSTALLATION
 from revstore.errors import ConfigError, RevstoreError, Unavailable
 from revstore.replica.settings import MemberSettings
-from revstore.version import __version__
 
 PYTHON_VARIABLE = "REVSTORE_PYTHON"
 ADVICE = (
@@ -102,7 +102,7 @@ def launch(
     request = {
         "settings": msgspec.structs.asdict(settings),
         "timeout_s": timeout_s,
-        "release": __version__,
+        "release": INSTALLATION,
     }
     # A child that is forked meanwhile would keep the lock and the pipes open.
     with no_fork, ExitStack() as stack:
@@ -121,9 +121,16 @@ def launch(
         except BaseException:
             started.close()
             raise
-    with suppress(ChildProcessError):  # The application may reap any child.
-        native.original("os", "waitpid")(pid, 0)
+    with suppress(RuntimeError):  # Without a thread, only a zombie is left.
+        native.Thread(target=_reap, args=(pid,), daemon=True).start()
     return started
+
+
+def _reap(pid: int) -> None:
+    """A container's first process also adopts the owner, which is in the child's group."""
+    for target in (pid, -pid):
+        with suppress(ChildProcessError):  # The application may reap any child.
+            native.original("os", "waitpid")(target, 0)
 
 
 def _find_python() -> str:
@@ -148,7 +155,18 @@ def _is_program(path: str) -> bool:
 
 def _search_path() -> list[str]:
     """Return where the owner finds revstore and its plugins; empty for its own path."""
-    return [] if os.environ.get(PYTHON_VARIABLE) else list(map(str, sys.path))
+    if os.environ.get(PYTHON_VARIABLE):
+        return []
+    # A relative entry keeps its meaning after a change of the working directory.
+    finders = sys.path_importer_cache
+    return [getattr(finders.get(entry), "path", entry) for entry in map(str, sys.path)]
+
+
+def _isolating_flags() -> list[str]:
+    """Return the options with which this Python has left out parts of its environment."""
+    if os.environ.get(PYTHON_VARIABLE):
+        return []
+    return ["-E"] * sys.flags.ignore_environment + ["-s"] * sys.flags.no_user_site
 
 
 def _pipe_with(*items: Any) -> int:
@@ -157,6 +175,8 @@ def _pipe_with(*items: Any) -> int:
     reading, writing = os.pipe()
     try:
         os.set_blocking(writing, False)
+        with suppress(AttributeError, OSError):  # Only Linux can, and up to 1 MiB.
+            fcntl.fcntl(writing, fcntl.F_SETPIPE_SZ, len(data))
         if os.write(writing, data) < len(data):
             os.close(reading)
             raise ConfigError("the settings and sys.path are too long for a pipe")
@@ -178,8 +198,8 @@ def _spawn(python: str, files: SharedFiles, handles: Mapping[int, int]) -> int:
             stack.callback(os.close, copy)
             actions.append((os.POSIX_SPAWN_DUP2, copy, target))
         actions.append((os.POSIX_SPAWN_OPEN, 1, os.devnull, os.O_WRONLY, 0))
-        # The last arguments only name the process in ``ps``.
-        command = [python, "-P", "-c", BOOTSTRAP, "revstore-owner", files.directory]
+        command = [python, *_isolating_flags(), "-P", "-c", BOOTSTRAP]
+        command += ["revstore-owner", f"{files.directory}"]  # Only for ``ps``.
         pid: int = native.original("os", "posix_spawn")(
             python,
             command,

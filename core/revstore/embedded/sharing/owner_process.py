@@ -1,7 +1,7 @@
 """The owner process of ``shared="process"``: a shared store with no application.
 
-It stays while a client of the release that started it is alive. After an upgrade it
-therefore ends with the last old client, and the new ones start their own.
+It stays while a client of the installation that started it is alive. After an upgrade
+it therefore ends with the last old client, and the new ones start their own.
 """
 
 from __future__ import annotations
@@ -28,6 +28,7 @@ LOG = logs.get(__name__)
 
 ROTATION = logs.Rotation(maxsize=1, maxbackups=1)
 RETRY_S = 1.0
+PROGRESS_S = 1.0
 
 
 def main() -> NoReturn:
@@ -52,29 +53,37 @@ def main() -> NoReturn:
             _report(None)
             if shell.owned_head is None:
                 shell.close_soon()  # A process with ``shared=True`` was faster.
-            _wait_until_closed(shell)
+            _wait_until_closed(shell, files)
     # The clients wait for this process to end, and it has nothing left to write.
     os._exit(0)
 
 
 def _open(
-    settings: MemberSettings, timeout_s: float | None, files: SharedFiles, release: str
+    settings: MemberSettings,
+    timeout_s: float | None,
+    files: SharedFiles,
+    installation: str,
 ) -> SharedShell:
+    # The directory may be gone too, and opening the store would create it again.
+    if not any(live_clients(files, installation)):
+        raise StorageError(f"{files.clients} no longer lists the owner's client")
     shell = SharedShell(settings, None, __name__, deadline_after(timeout_s), None)
     signal.signal(signal.SIGTERM, lambda *_: shell.close_soon())
     opening = ThreadPromise(shell)
     shell.open(opening)
     native.Thread(
-        target=_close_after_clients, args=(shell, files, release), daemon=True
+        target=_close_after_clients, args=(shell, files, installation), daemon=True
     ).start()
     opening.wait()
     return shell
 
 
-def _close_after_clients(shell: SharedShell, files: SharedFiles, release: str) -> None:
+def _close_after_clients(
+    shell: SharedShell, files: SharedFiles, installation: str
+) -> None:
     while True:
         try:
-            if not _outlive_a_client(files, release):
+            if not _outlive_a_client(files, installation):
                 break
         except OSError as exc:  # A lack of descriptors may pass.
             LOG.warn("cannot look for clients", error=f"{exc}")
@@ -82,9 +91,9 @@ def _close_after_clients(shell: SharedShell, files: SharedFiles, release: str) -
     shell.close_soon()
 
 
-def _outlive_a_client(files: SharedFiles, release: str) -> bool:
+def _outlive_a_client(files: SharedFiles, installation: str) -> bool:
     """Wait until some client has left; return False if there is none."""
-    for file in live_clients(files, release):
+    for file in live_clients(files, installation):
         fcntl.flock(file, fcntl.LOCK_SH)
         return True
     return False
@@ -102,7 +111,9 @@ def _discard(handle: int) -> None:
     os.close(null)
 
 
-def _wait_until_closed(shell: SharedShell) -> None:
+def _wait_until_closed(shell: SharedShell, files: SharedFiles) -> None:
     closed = ThreadPromise(shell)
     shell.when_closed(closed)
-    closed.wait()
+    while not closed.wait_done(PROGRESS_S):
+        if shell.closing:  # The archive's last uploads may take long.
+            files.report_progress()
