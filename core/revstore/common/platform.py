@@ -8,6 +8,7 @@ from __future__ import annotations
 import errno
 import os
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
@@ -144,3 +145,19 @@ def try_lock(handle: int, *, shared: bool = False) -> bool:
 def unlock(handle: int) -> None:
     """Release the lock, even if children have inherited the file. Raises: OSError."""
     fcntl.flock(handle, fcntl.LOCK_UN)
+
+
+def wait_for_shared_lock(handle: int) -> None:
+    """Block until no exclusive lock is left on an open file. Raises: OSError."""
+    fcntl.flock(handle, fcntl.LOCK_SH)
+
+
+def duplicate_above(handle: int, number: int) -> int:
+    """Like ``os.dup``, but the result is greater than ``number``. Raises: OSError."""
+    return fcntl.fcntl(handle, fcntl.F_DUPFD_CLOEXEC, number + 1)
+
+
+def resize_pipe(handle: int, size: int) -> None:
+    """Let an empty pipe hold ``size`` bytes. Only Linux can, and up to 1 MiB."""
+    with suppress(AttributeError, OSError):
+        fcntl.fcntl(handle, fcntl.F_SETPIPE_SZ, size)

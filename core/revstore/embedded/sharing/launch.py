@@ -6,7 +6,6 @@ and the lock on ``SharedFiles.process``. It closes the pipe once the store is se
 
 from __future__ import annotations
 
-import fcntl
 import os
 import pickle
 import signal
@@ -20,7 +19,7 @@ import msgspec
 
 from revstore.common import native
 from revstore.common.fork import guard_forks, no_fork
-from revstore.common.platform import try_lock
+from revstore.common.platform import duplicate_above, resize_pipe, try_lock
 from revstore.common.shared_files import SharedFiles, is_locked
 from revstore.embedded.sharing.client_files import INSTALLATION
 from revstore.errors import ConfigError, RevstoreError, Unavailable
@@ -175,8 +174,7 @@ def _pipe_with(*items: Any) -> int:
     reading, writing = os.pipe()
     try:
         os.set_blocking(writing, False)
-        with suppress(AttributeError, OSError):  # Only Linux can, and up to 1 MiB.
-            fcntl.fcntl(writing, fcntl.F_SETPIPE_SZ, len(data))
+        resize_pipe(writing, len(data))
         if os.write(writing, data) < len(data):
             os.close(reading)
             raise ConfigError("the settings and sys.path are too long for a pipe")
@@ -194,7 +192,7 @@ def _spawn(python: str, files: SharedFiles, handles: Mapping[int, int]) -> int:
         actions: list[tuple[Any, ...]] = []
         for target, handle in handles.items():
             # In a program that has closed stdin, a source may be another one's target.
-            copy = fcntl.fcntl(handle, fcntl.F_DUPFD_CLOEXEC, LOCK_HANDLE + 1)
+            copy = duplicate_above(handle, LOCK_HANDLE)
             stack.callback(os.close, copy)
             actions.append((os.POSIX_SPAWN_DUP2, copy, target))
         actions.append((os.POSIX_SPAWN_OPEN, 1, os.devnull, os.O_WRONLY, 0))

@@ -6,7 +6,6 @@ it therefore ends with the last old client, and the new ones start their own.
 
 from __future__ import annotations
 
-import fcntl
 import os
 import pickle
 import signal
@@ -15,6 +14,7 @@ from contextlib import suppress
 from typing import NoReturn
 
 from revstore.common import logs, native, open_file_limit
+from revstore.common.platform import wait_for_shared_lock
 from revstore.common.shared_files import SharedFiles
 from revstore.embedded.promises import ThreadPromise
 from revstore.embedded.sharing.client_files import live_clients
@@ -94,7 +94,7 @@ def _close_after_clients(
 def _outlive_a_client(files: SharedFiles, installation: str) -> bool:
     """Wait until some client has left; return False if there is none."""
     for file in live_clients(files, installation):
-        fcntl.flock(file, fcntl.LOCK_SH)
+        wait_for_shared_lock(file.fileno())
         return True
     return False
 
