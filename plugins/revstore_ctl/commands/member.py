@@ -81,11 +81,12 @@ async def add(
     """Add a member and print the flags to start it with."""
     urls = _urls(peer_urls)
     line = await _simple_line(session, "added as learner to" if learner else "added to")
-    added = await session.client.cluster.add(urls, is_learner=learner)
+    # Afterwards, there may be no majority to answer until the new member has started.
     members = await session.client.cluster.members()
+    added = await session.client.cluster.add(urls, is_learner=learner)
     initial_cluster = ",".join(
         f"{member.name or name}={url}"
-        for member in members
+        for member in sorted([*members, added], key=lambda member: member.id)
         if member.name or member.id == added.id
         for url in member.peer_urls
     )
