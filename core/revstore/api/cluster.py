@@ -42,7 +42,7 @@ def methods(replica: Replica) -> list[Method]:
 
 
 def _add(context: RequestContext, request: rpc_pb2.MemberAddRequest) -> None:
-    urls = _parse_urls(request.peerURLs)
+    urls = _parse_urls(context.replica, request.peerURLs)
     context.require_admin()
     _check_urls_unused(context.replica, urls, member_id=0)
 
@@ -69,7 +69,7 @@ def _remove(context: RequestContext, request: rpc_pb2.MemberRemoveRequest) -> No
 def _update(context: RequestContext, request: rpc_pb2.MemberUpdateRequest) -> None:
     context.require_admin()
     member = _find_member(context.replica, request.ID)
-    urls = _parse_urls(request.peerURLs)
+    urls = _parse_urls(context.replica, request.peerURLs)
     _check_urls_unused(context.replica, urls, member.ID)
     change = MemberChange(
         kind=MemberChangeKind.UPDATE, member_id=member.ID, peer_urls=urls
@@ -125,14 +125,17 @@ def _check_urls_unused(replica: Replica, urls: Sequence[str], member_id: int) ->
             raise errors.PEER_URL_EXIST.fresh()
 
 
-def _parse_urls(urls: Sequence[str]) -> tuple[str, ...]:
-    if not urls or not all(map(is_peer_url, urls)):
+def _parse_urls(replica: Replica, urls: Sequence[str]) -> tuple[str, ...]:
+    if not urls or not all(is_peer_url(url, replica.peer_schemes) for url in urls):
         raise errors.MEMBER_BAD_URLS.fresh()
     return tuple(sorted(urls))
 
 
-def is_peer_url(url: str) -> bool:
-    """Return True for ``http(s)://host:port`` with no path, or a Unix socket URL."""
+def is_peer_url(url: str, own_schemes: Sequence[str] = ()) -> bool:
+    """Return True for ``http(s)://host:port`` with no path, or a Unix socket URL.
+
+    One of the transport's ``own_schemes`` may stand for ``http``.
+    """
     if url != url.strip():
         return False
     try:
@@ -142,6 +145,6 @@ def is_peer_url(url: str) -> bool:
         return False
     if parts.scheme in ("unix", "unixs"):
         return bool(parts.netloc or parts.path)
-    if parts.scheme not in ("http", "https"):
+    if parts.scheme not in ("http", "https", *own_schemes):
         return False
     return bool(parts.hostname) and port is not None and not parts.path

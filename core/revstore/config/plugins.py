@@ -6,11 +6,15 @@ from collections.abc import Iterator
 from itertools import chain
 
 from revstore.config.flags import ServerConfig
-from revstore.config.formats import SCHEMES, TLS_SCHEMES
+from revstore.config.formats import SCHEMES
 from revstore.config.load import LoadedConfig
+from revstore.config.security import has_tls
 from revstore.errors import ConfigError, PluginError
 from revstore.plugin.listeners import make_listeners
 from revstore.plugin.manager import PluginManager
+
+CLIENT_URLS = ("listen-client-urls", "advertise-client-urls")
+PEER_URLS = ("listen-peer-urls", "initial-advertise-peer-urls")
 
 
 def plugin_problems(loaded: LoadedConfig, manager: PluginManager) -> list[str]:
@@ -64,16 +68,27 @@ def _capability_problems(
         yield "transport", f"transport {config.transport!r} does not serve clients"
     if config.cert_file and not client.tls:
         yield "cert-file", f"transport {config.transport!r} does not support TLS"
-    for name, extra_schemes in (
-        ("listen-client-urls", client.channel_schemes),
-        ("advertise-client-urls", client.channel_schemes),
-        ("listen-peer-urls", ()),
-        ("initial-advertise-peer-urls", ()),
-    ):
-        schemes = sorted({*SCHEMES, *extra_schemes})
-        hint = f"use one of {', '.join(schemes)}, or choose a different --transport"
+    yield from _scheme_problems(config, manager)
+
+
+def _scheme_problems(
+    config: ServerConfig, manager: PluginManager
+) -> Iterator[tuple[str, str]]:
+    """Any transport can listen for clients, but only the chosen one for peers."""
+    peer = manager.find("transport", config.peer_transport).capabilities
+    for name in (*CLIENT_URLS, *PEER_URLS):
         for url in config.get(name):
-            if url.partition(":")[0] not in schemes:
+            if (scheme := url.partition(":")[0]) in SCHEMES:
+                continue  # Most servers need not load the other transports.
+            if name in PEER_URLS:
+                transports = [peer]
+                remedy = "choose a different --peer-transport"
+            else:
+                transports = [t for t in manager.transport_capabilities() if t.clients]
+                remedy = "install a transport for it"
+            known = set(SCHEMES).union(*(each.channel_schemes for each in transports))
+            if scheme not in known:
+                hint = f"use one of {', '.join(sorted(known))}, or {remedy}"
                 yield name, f"{url!r} has an unsupported scheme; {hint}"
 
 
@@ -84,7 +99,7 @@ def _peer_tls_setting(config: ServerConfig) -> str | None:
             return name
     # A listen URL needs one of the above, but this member also dials the others.
     urls = chain.from_iterable(config.initial_cluster.values())
-    return "initial-cluster" if any(u.startswith(TLS_SCHEMES) for u in urls) else None
+    return "initial-cluster" if any(map(has_tls, urls)) else None
 
 
 def _option_origin(loaded: LoadedConfig, kind: str, message: str) -> str:

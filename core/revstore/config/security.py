@@ -5,13 +5,23 @@ from __future__ import annotations
 from revstore.common.ciphers import OPENSSL_NAMES
 from revstore.common.suggest import did_you_mean
 from revstore.config.builder import ConfigBuilder
-from revstore.config.formats import TLS_SCHEMES
+from revstore.config.formats import SCHEMES, TLS_SCHEMES
+from revstore.plugin.manager import PluginManager
 
 LISTENERS = {
     "client": ("listen-client-urls", "listen-client-http-urls", "listen-metrics-urls"),
     "peer": ("listen-peer-urls",),
 }
 _PREFIXES = {"client": "", "peer": "peer-"}
+
+
+def has_tls(url: str) -> bool:
+    """Return whether a URL's scheme uses TLS, also if a plugin defines the scheme."""
+    scheme = url.partition(":")[0]
+    if scheme in SCHEMES:
+        return scheme in TLS_SCHEMES
+    transports = PluginManager().transport_capabilities()
+    return any(each.tls and scheme in each.tls_schemes for each in transports)
 
 
 def drop_empty_items(config: ConfigBuilder) -> None:
@@ -46,14 +56,14 @@ def _allow_lists(side: str) -> tuple[str, str]:
 
 def _uses_tls(config: ConfigBuilder, side: str) -> bool:
     urls = (url for name in LISTENERS[side] for url in config[name])
-    return any(url.startswith(TLS_SCHEMES) for url in urls)
+    return any(map(has_tls, urls))
 
 
 def _check_restrictions(config: ConfigBuilder, side: str) -> None:
     prefix = _PREFIXES[side]
     auth, ca = f"{prefix}client-cert-auth", f"{prefix}trusted-ca-file"
     urls = config[LISTENERS[side][0]]
-    plain = [url for url in urls if not url.startswith(TLS_SCHEMES)]
+    plain = [url for url in urls if not has_tls(url)]
     for name in (auth, *_allow_lists(side), f"{side}-crl-file"):
         if config[name] and not config[ca]:
             config.reject(name, f"needs {ca}")
@@ -72,7 +82,7 @@ def _check_listeners(config: ConfigBuilder, side: str) -> None:
     if config[auto_tls] and config[cert]:
         config.warn(auto_tls, f"has no effect when {cert} is set")
     for name in listeners:
-        secure = [url for url in config[name] if url.startswith(TLS_SCHEMES)]
+        secure = [url for url in config[name] if has_tls(url)]
         if secure and not config[cert] and not config[auto_tls]:
             config.reject(name, f"{secure[0]} needs {cert} and {prefix}key-file")
         if config[cert] and not secure and name == listeners[0]:

@@ -313,7 +313,7 @@ class TransportCapabilities(msgspec.Struct, frozen=True):
     http: bool = False
     """True if the transport also serves plain HTTP (``ServeOptions.http``)."""
     channel_schemes: Sequence[str] = ()
-    """The URL schemes that ``open_channel`` supports."""
+    """The URL schemes of ``open_channel``, and of the transport's listeners and peers."""
     groups_calls: bool = False
     """True if calls that arrive together are dispatched in one event loop iteration.
 
@@ -326,6 +326,11 @@ class TransportCapabilities(msgspec.Struct, frozen=True):
 
     Otherwise the transport gets a share of the descriptors, and should accept at most
     ``open_file_limit.available()`` connections.
+    """
+    tls_schemes: Sequence[str] = ()
+    """Those of the transport's own schemes that always use TLS, such as ``wss``.
+
+    The server requires a certificate for them, and allows ``client-cert-auth``.
     """
 
 

@@ -11,7 +11,8 @@ Invariants:
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Literal, cast, overload
 
@@ -29,7 +30,7 @@ from revstore.hookspecs import (
 )
 from revstore.interfaces.backend import Backend
 from revstore.interfaces.consensus import Consensus, ConsensusStart
-from revstore.interfaces.transport import Transport
+from revstore.interfaces.transport import Transport, TransportCapabilities
 from revstore.interfaces.wal import Wal
 from revstore.plugin.consensus_capabilities import adapt_version_1, check_membership
 from revstore.plugin.kinds import KINDS, TYPES, Kind, get_kind
@@ -169,6 +170,12 @@ class PluginManager:
             adapt_version_1(consensus)
         check_membership(name, consensus.capabilities, start.conf_state)
         return consensus
+
+    def transport_capabilities(self) -> Iterator[TransportCapabilities]:
+        """Yield those of each transport; a broken one matters only if it is chosen."""
+        for name in self.names("transport"):
+            with suppress(PluginError):
+                yield self.find("transport", name).capabilities
 
     def make_transport(self, name: str, options: Options = None) -> Transport:
         """Create a transport without starting it."""

@@ -56,6 +56,8 @@ class ReplicaView(ABC):
     send_call: Callable[[int, bytes], bool] | None = None
     """See ``peers.calls.Send``. It must never deliver a payload twice."""
     is_reachable: Callable[[int], bool] | None = None
+    peer_schemes: Sequence[str] = ()
+    """The peer transport's own URL schemes."""
     on_membership_changed: Callable[[], None] | None = None
     on_leader_lost: Callable[[], None] | None = None
     """Called after three election timeouts without a known leader."""

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from revstore.config.flags import ServerConfig
-from revstore.config.formats import TLS_SCHEMES
+from revstore.config.security import has_tls
 from revstore.replica.peers.peering import PeerSettings
 
 GROUP_OR_OTHER_ACCESS = stat.S_IRWXG | stat.S_IRWXO
@@ -30,7 +30,7 @@ def security_warnings(
             )
     if peers is None or not auth_enabled:
         return
-    if any(not url.startswith(TLS_SCHEMES) for url in peers.urls):
+    if not all(map(has_tls, peers.urls)):
         yield (
             "authentication is enabled, but listen-peer-urls has a URL without TLS: "
             "anyone who can connect to it can read and change all data; use https "

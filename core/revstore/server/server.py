@@ -22,8 +22,8 @@ from revstore.api.service import build_table
 from revstore.common import kernels, logs, open_file_limit
 from revstore.config.builder import DEFAULT_ORIGIN
 from revstore.config.flags import SECRETS, SETTINGS, ServerConfig
-from revstore.config.formats import TLS_SCHEMES
 from revstore.config.load import LoadedConfig
+from revstore.config.security import has_tls
 from revstore.errors import ConfigError
 from revstore.interfaces.peers import peer_transport
 from revstore.interfaces.transport import ClientServer
@@ -237,7 +237,7 @@ def _log_ready(node: AsyncNode, urls: list[str], config: ServerConfig) -> None:
         revision=node.replica.store.revision,
     )
     for url in urls:
-        security = "securely" if url.startswith(TLS_SCHEMES) else "insecurely"
+        security = "securely" if has_tls(url) else "insecurely"
         LOG.info(f"serving client traffic {security}", address=url)
     # A log collector expects only JSON, even from a terminal (docker run -t).
     shows_logs = sys.stderr.isatty() or "stdout" in config.log_outputs

@@ -24,13 +24,14 @@ TLS = "--cert-file=a --key-file=b --listen-client-urls=https://127.0.0.1:1"
 MIXED_TLS = "--listen-client-urls=https://127.0.0.1:1,http://127.0.0.1:2"
 
 
-@pytest.mark.parametrize(("transport", "count"), [("percall", 0), ("grpc", 2)])
-def test_transport_url_scheme(transport: str, count: int) -> None:
-    """A custom URL scheme is valid only with the transport that defines it."""
+@pytest.mark.parametrize("transport", ["percall", "grpc"])
+@pytest.mark.parametrize(("scheme", "count"), [("percall", 0), ("other", 2)])
+def test_transport_url_scheme(transport: str, scheme: str, count: int) -> None:
+    """A custom URL scheme is valid if an installed transport defines it."""
     manager = PluginManager()
     revstore_register_transport(manager.register)
     loaded = load(
-        "--listen-client-urls=percall://127.0.0.1:1", f"--transport={transport}"
+        f"--listen-client-urls={scheme}://127.0.0.1:1", f"--transport={transport}"
     )
     assert len(plugin_problems(loaded, manager)) == count
 

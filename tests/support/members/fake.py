@@ -107,6 +107,7 @@ class FakeMember(Closing):
         self.applied = 0
         self.stopped = False
         self.multi_member = False
+        self.peer_schemes = ()
         self.cluster_version = "3.6.0"
         self.strict_reconfig_check = True
         self.downgrade_target = ""

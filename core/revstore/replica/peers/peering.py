@@ -129,6 +129,7 @@ class Peering(PeerHandler):
             require_arrow()
         elif obstacle := arrow_obstacle():
             LOG.warn(f"this member cannot be part of a larger cluster: {obstacle}")
+        replica.peer_schemes = settings.transport.capabilities.channel_schemes
         peering = cls(replica)
         options = PeerOptions(
             cluster_id=replica.cluster_id,
