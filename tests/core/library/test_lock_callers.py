@@ -259,6 +259,19 @@ async def test_only_a_handle_raises_after_a_loss(store, by_lease, caplog):
     assert caplog.text.count("'job' was lost") == 2
 
 
+def test_a_failed_release_keeps_the_exception_of_a_block():
+    """The store was closed inside the block, so the lease cannot be revoked."""
+    store = revstore.open(":memory:")
+
+    def fail_after_closing():
+        with Lock(store, "job").take():
+            store.close()
+            raise ZeroDivisionError
+
+    with pytest.raises(ZeroDivisionError):
+        fail_after_closing()
+
+
 def test_a_handle_cannot_be_pickled(revstore_store):
     """The copy could neither renew nor release the lock."""
     held = Lock(revstore_store, "job").take()

@@ -6,7 +6,7 @@ from __future__ import annotations
 import os
 from typing import NoReturn, Self
 
-from revstore.errors import UsageError
+from revstore.errors import RevstoreError, UsageError
 from revstore.library.txn import Compare
 from revstore.recipes.lock_lost import log_loss, lost_error
 from revstore.recipes.sync.contender import Contender
@@ -62,12 +62,14 @@ class HeldLock:
         finally:
             try:
                 self._contender.leave()
-            finally:
-                # The loss matters more than a store that cannot be reached.
-                if was_lost and raises:
-                    raise lost_error(self._contender.prefix)
-                if was_lost:
-                    log_loss(self._contender.prefix)
+            except RevstoreError:
+                # The lease expires by itself. A loss or the block's error matters more.
+                if raises and not was_lost:
+                    raise
+        if was_lost and raises:
+            raise lost_error(self._contender.prefix)
+        if was_lost:
+            log_loss(self._contender.prefix)
 
     def __enter__(self) -> Self:
         if self._is_released:
