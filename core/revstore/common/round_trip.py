@@ -6,10 +6,11 @@ docs/library.md states the rules for users.
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
+from itertools import chain
 from typing import Any
 from uuid import UUID
 
@@ -68,7 +69,7 @@ class RoundTrip:
             return f"{path} would come back with {len(loaded)} of {len(stored)} items"
         if isinstance(loaded, _SETS):
             for item in stored:
-                if self._find(item, loaded) is msgspec.UNSET:
+                if self._find(_as_tuples(item), loaded) is msgspec.UNSET:
                     return f"an item of {path} ({type(item).__name__}) would change"
             return ""
         for index, (item, copy) in enumerate(zip(stored, loaded, strict=True)):
@@ -79,24 +80,33 @@ class RoundTrip:
     def _fields_difference(
         self, stored: Mapping[Any, Any], loaded: Mapping[Any, Any], path: str
     ) -> str:
-        for name, value in stored.items():
+        # Converted keys keep their order, and only that tells which one is which.
+        in_order = list(loaded) if len(stored) == len(loaded) else []
+        for index, (name, value) in enumerate(stored.items()):
             if value is msgspec.UNSET:
                 continue
-            if (found := self._find(name, loaded)) is msgspec.UNSET:
+            found = self._find(name, loaded, in_order[index : index + 1])
+            if found is msgspec.UNSET:
                 return f"{path} would come back without the key {name!r}"
             if change := self.difference(value, loaded[found], f"{path}[{name!r}]"):
                 return change
         return ""
 
-    def _find(self, key: Any, keys: Collection[Any]) -> Any:
+    def _find(self, key: Any, keys: Collection[Any], likely: Iterable[Any] = ()) -> Any:
         """Return the counterpart of a key or of a set's item, or ``UNSET``."""
         try:
             if key in keys:
                 return key
         except TypeError:
-            pass  # A list may have come back as a tuple.
-        matches = (other for other in keys if not self.difference(key, other))
+            pass  # A dict may have come back as a frozen record.
+        others = chain(likely, keys)
+        matches = (other for other in others if not self.difference(key, other))
         return next(matches, msgspec.UNSET)
+
+
+def _as_tuples(item: Any) -> Any:
+    """Return an item as a set would hold it, so that it can be looked up."""
+    return tuple(map(_as_tuples, item)) if type(item) is list else item
 
 
 def _fields(value: Any) -> Mapping[Any, Any] | None:

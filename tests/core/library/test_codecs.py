@@ -16,6 +16,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from revstore.codecs import Json, MsgPack, Text
+from revstore.common.round_trip import RoundTrip
 from revstore.errors import CodecError
 from revstore.library.conversion import CodecConverter
 
@@ -195,6 +196,27 @@ def test_models(make, revstore_store):
     assert store.to_arrow()["value"][0].as_py()["born"] == ADA.born
     with pytest.raises(CodecError):
         store.put("a", User.model_construct(name=1))
+
+
+@formats
+def test_converted_keys_keep_their_values(make):
+    """Each text is compared with its own date, not with the first one."""
+    codec = make(dict[date, int], lossy=False)
+    loaded = copy(codec, {"2020-01-01": 1, "2020-01-02": 2})
+    assert loaded == {date(2020, 1, 1): 1, date(2020, 1, 2): 2}
+
+
+@formats
+def test_a_converted_set_takes_linear_time(make, monkeypatch):
+    """Lists that come back as tuples are looked up, not searched for."""
+    calls = []
+    difference = RoundTrip.difference
+    monkeypatch.setattr(
+        RoundTrip, "difference", lambda *args: calls.append(1) or difference(*args)
+    )
+    pairs = [[number, [number]] for number in range(100)]
+    assert len(copy(make(set[tuple[int, tuple[int]]]), pairs)) == len(pairs)
+    assert len(calls) < 10 * len(pairs)
 
 
 def test_codecs_can_be_pickled():
