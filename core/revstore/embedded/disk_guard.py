@@ -21,6 +21,10 @@ from revstore.replica.startup.datadir import MEMBER
 RESERVE_BYTES_MAX = 32 << 20
 """The log's next segment comes out of the reserve too. That is never larger than the
 data, so a small store works on a small disk."""
+MERGE_RESERVE_BYTES_MAX = 1 << 30
+"""An engine that defers deletes frees nothing until it has copied some of its files."""
+MERGE_GROWTH = 3
+"""Its reserve has room for the copy, for the writes beside it, and for the log."""
 REUSABLE_SHARE = 0.75
 """Not all free pages can be used: a large value needs adjacent ones."""
 FLUSH_GROWTH = 2
@@ -37,6 +41,7 @@ class DiskGuard:
         self._room_bytes: float | None = None
         self._is_over_quota = False
         """The reason for the latest refusal."""
+        self._merged_revision = 0
         if replica.backend.capabilities.persistent:
             replica.has_space = self._has_space
             replica.reject_over_quota = self._reject
@@ -60,11 +65,26 @@ class DiskGuard:
             self._replica.space.reject(fail)
         else:
             fail(errors.DISK_FULL.fresh())
+            self._merge_if_useful()
+
+    def _merge_if_useful(self) -> None:
+        """Free the compacted rows. Without writes, an engine would never merge them."""
+        replica, store = self._replica, self._replica.store
+        if not replica.backend.capabilities.defers_deletes:
+            return
+        if store.compact_revision <= self._merged_revision:
+            return
+        if not store.compaction_pending() and not replica.space.is_defragmenting:
+            self._merged_revision = store.compact_revision
+            replica.defragment(lambda _: self.forget_room())
 
     def _measure_room(self) -> float:
         backend, settings = self._replica.backend, self._replica.settings
         stats = backend.stats()
         room = _free_bytes(settings.data_dir / MEMBER / settings.backend.name)
+        if backend.capabilities.defers_deletes:
+            room -= min(MERGE_GROWTH * stats.size_bytes, MERGE_RESERVE_BYTES_MAX)
+            return room / (1 + MERGE_GROWTH)  # Each write also adds to the reserve.
         if backend.capabilities.reuses_space:
             room += REUSABLE_SHARE * (stats.size_bytes - stats.size_in_use_bytes)
         return room - min(stats.size_in_use_bytes, RESERVE_BYTES_MAX)

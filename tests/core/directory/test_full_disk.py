@@ -8,6 +8,7 @@ from contextlib import suppress
 from functools import partial
 from math import inf
 from pathlib import Path
+from random import Random
 from typing import Any
 
 import pytest
@@ -116,6 +117,31 @@ def test_store_that_has_filled_its_disk_can_be_compacted(disk, shared, reopens):
             store = revstore.open(disk / "data", **options)
         store.compact(physical=True)
     store.close()
+
+
+@pytest.mark.parametrize("physical", [False, True])
+def test_rocksdb_keeps_room_for_a_merge(disk, physical):
+    """It frees compacted rows only by copying the others. A refusal starts that, too."""
+    options = {"backend": "rocksdb", "wal_options": LOG, "snapshot_bytes": 1 << 20}
+    value = Random(0).randbytes(20_000)
+
+    def flushed_bytes():
+        store.sync()
+        return store.run(lambda replica: replica.backend.stats().size_in_use_bytes)
+
+    with revstore.open(disk / "data", **options) as store:
+        while write_until_error(store, value)[1]:
+            store.sync()
+        full_bytes = flushed_bytes()
+        store.compact(physical=physical)
+        while store.run(lambda replica: replica.store.compaction_pending()):
+            store.sync()
+        if not physical:
+            assert isinstance(write_until_error(store, value * 70)[0], DiskFullError)
+        while store.run(lambda replica: replica.space.is_defragmenting):
+            store.sync()
+        assert flushed_bytes() < full_bytes / 2
+        store.put("k0", value)
 
 
 @pytest.mark.usefixtures("unguarded")
