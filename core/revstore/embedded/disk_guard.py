@@ -10,6 +10,7 @@ import errno
 import os
 from math import inf
 from pathlib import Path
+from typing import TypeVar
 
 from revstore import errors
 from revstore.errors import CorruptionError, StorageError
@@ -17,6 +18,8 @@ from revstore.replica.quota_and_defrag import OnRejected
 from revstore.replica.replica import Replica
 from revstore.replica.settings import MemberSettings
 from revstore.replica.startup.datadir import MEMBER
+
+E = TypeVar("E", bound=BaseException)
 
 RESERVE_BYTES_MAX = 32 << 20
 """The log's next segment comes out of the reserve too. That is never larger than the
@@ -106,6 +109,18 @@ def explains(failure: BaseException, settings: MemberSettings) -> bool:
     if any(text in f"{failure}" for text in texts):
         return True
     return isinstance(failure, StorageError | OSError) and is_full(settings)
+
+
+def with_advice(failure: E, settings: MemberSettings) -> E | StorageError:
+    """Return the failure, with the remedy if the disk is full."""
+    if not explains(failure, settings):
+        return failure
+    error = StorageError(
+        f"{failure}; free up at least 50 MB on that disk, but none of the store's "
+        "files, then open the store and call compact()"
+    )
+    error.__cause__ = failure
+    return error
 
 
 def _free_bytes(path: Path) -> float:

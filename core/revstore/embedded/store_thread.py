@@ -41,7 +41,7 @@ from revstore.common.native import (
     get_within,
     start_new_thread,
 )
-from revstore.embedded import open_stores
+from revstore.embedded import disk_guard, open_stores
 from revstore.embedded.jobs import JobFunction
 from revstore.embedded.lock_free_reads import HeadReader
 from revstore.embedded.promises import Promise
@@ -459,7 +459,8 @@ class EmbeddedShell:
     def _fail(self, error: BaseException) -> None:
         """Stop after an internal failure."""
         if self._member is None:
-            self.make_error = lambda: error
+            advised = disk_guard.with_advice(error, self.settings)
+            self.make_error = lambda: advised
             return
         failure = error if isinstance(error, Exception) else RuntimeError(repr(error))
         self._member.replica.fail(failure)
@@ -482,6 +483,7 @@ class EmbeddedShell:
                 exc_info=failure,
             )
             factory = _failure_error if self._opening is None else _replay_error
+            failure = disk_guard.with_advice(failure, self.settings)
             self.make_error = partial(factory, failure)
         self._fail_pending()
         while self._worker_tasks:

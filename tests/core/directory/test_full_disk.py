@@ -144,6 +144,21 @@ def test_rocksdb_keeps_room_for_a_merge(disk, physical):
         store.put("k0", value)
 
 
+@pytest.mark.parametrize("shared", [False, True, "process"])
+def test_open_without_a_free_byte_says_what_to_do(disk, shared):
+    """Opening needs a little room, and following the advice is enough."""
+    with revstore.open(disk / "data", shared=shared, wal_options=LOG) as store:
+        store.put("kept", "")
+    with suppress(OSError):
+        (disk / "filler").write_bytes(bytes(24 << 20))
+    with pytest.raises(StorageError, match="free up"):
+        revstore.open(disk / "data", shared=shared, wal_options=LOG)
+    (disk / "ballast").unlink()
+    with revstore.open(disk / "data", shared=shared, wal_options=LOG) as store:
+        store.compact(physical=True)
+        assert store.get("kept") is not None
+
+
 @pytest.mark.usefixtures("unguarded")
 def test_shared_store_recovers(disk):
     """Its owner fails. The others keep their watches, and none has to reopen it."""
