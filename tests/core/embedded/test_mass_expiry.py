@@ -115,3 +115,26 @@ def test_other_processes_wait_while_keys_are_deleted(tmp_path, clock, monkeypatc
                 assert store.count() == 0
         finally:
             owner.result().close()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_neighbours", [False, True])
+def test_few_large_keys_need_little_room(tmp_path, clock, monkeypatch, has_neighbours):
+    """They may have filled the disk, so they cannot all move to the history at once."""
+    monkeypatch.setattr(mass_expiry, "FLUSH_BYTES", 1 << 19)
+    monkeypatch.setattr(mass_expiry, "TXN_BYTES", 1 << 17)
+
+    def file_bytes(store):
+        store.sync()
+        return store.run(lambda replica: replica.backend.stats().size_bytes)
+
+    with revstore.open(tmp_path) as store:
+        for number in range(400):
+            store.put(f"{number:03}", bytes(50_000), ttl_s=HOUR)
+            if has_neighbours:
+                store.put(f"{number:03}/lasting", "")
+        full_bytes = file_bytes(store)
+    clock.now += 2 * HOUR
+    with revstore.open(tmp_path) as store:
+        assert store.count() == 400 * has_neighbours
+        assert file_bytes(store) < 1.4 * full_bytes

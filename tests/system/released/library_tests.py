@@ -43,6 +43,9 @@ EXCEPTIONS = {
         "tests/core/library/test_codecs.py::test_refusals_name_the_place": (
             "the same; the refusals need lossy=False"
         ),
+        "tests/core/library/test_get_many.py::test_one_revision_despite_writes": (
+            "it expects a second read after a compaction; few keys are now read at once"
+        ),
         "tests/core/library/test_locks.py::"
         "test_a_thread_that_lost_the_lock_leaves_its_successor_alone": (
             "at its end, a thread that has left its block releases another's lock"
