@@ -118,6 +118,21 @@ def test_compaction_gains_on_writes(monkeypatch):
     assert 200 <= len(store.layers.active.compacted[CHANGES]) < 250
 
 
+@pytest.mark.parametrize(("room_share", "deletes"), [(8, 400), (0.5, 200), (0.05, 20)])
+def test_compaction_fits_the_disks_flushes(monkeypatch, room_share, deletes):
+    """A flush of all its deletes would stall a slow disk for longer than an election."""
+    monkeypatch.setattr(compaction, "_BACKLOG_MAX", 400)
+    store = memory_store(compaction_batch_limit=10, compaction_hashes=False)
+    for _ in range(10):
+        put_keys(store, *KEYS[:100])
+    store.compact(store.revision)
+    store.flush()
+    store.flush_limits.scale(room_share, room_share)
+    while store.compaction_step():
+        pass
+    assert len(store.layers.active.compacted[CHANGES]) == deletes
+
+
 @needs_kernels
 @pytest.mark.slow
 def test_trees_are_read_without_the_gil(tmp_path):

@@ -29,6 +29,7 @@ from typing import Any
 from revstore.common.steps import Job, Steps
 from revstore.state.mvcc.batches import RowBatch, read_batch
 from revstore.state.mvcc.changes import decode_change
+from revstore.state.mvcc.flush_limits import FlushLimits
 from revstore.state.mvcc.hashing import HashResult, OpenView, hash_kv
 from revstore.state.mvcc.layers import Layers
 from revstore.state.mvcc.log_pages import PAGES
@@ -64,7 +65,9 @@ class Compactor:
         state: StoreState,
         batch_limit: int,
         with_hashes: bool,
+        flush_limits: FlushLimits,
     ) -> None:
+        self._flush_limits = flush_limits
         self._layers = layers
         self._open_view = open_view
         self._batch_limit = batch_limit
@@ -124,7 +127,9 @@ class Compactor:
         flushing = self._layers.flushing or active
         changes = max(len(active.events), len(flushing.events))
         backlog = len(active.compacted.get(CHANGES, ()))
-        return backlog >= _BACKLOG_MAX + _BACKLOG_PER_CHANGE * changes
+        # On a slow disk, the log's syncs would wait behind the pages of so many deletes.
+        backlog_max = _BACKLOG_MAX * self._flush_limits.room_share
+        return backlog >= backlog_max + _BACKLOG_PER_CHANGE * changes
 
     @contextmanager
     def pin(self, revision: int) -> Iterator[None]:

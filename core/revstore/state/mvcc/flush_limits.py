@@ -29,6 +29,11 @@ class FlushLimits:
         self._due_share, self._room_share = due_share, room_share
         self._derive()
 
+    @property
+    def room_share(self) -> float:
+        """The share of the configured size that the disk can take in one flush."""
+        return min(self._room_share, 1.0)
+
     def _derive(self) -> None:
         self._due_events = self._due_share * self._events
         self._due_bytes = self._due_share * self._bytes

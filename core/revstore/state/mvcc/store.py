@@ -118,6 +118,7 @@ class Store:
             state,
             options.compaction_batch_limit,
             options.compaction_hashes,
+            self.flush_limits,
         )
 
     def suspend(self) -> None:
