@@ -101,7 +101,7 @@ def launch(
     request = {
         "settings": msgspec.structs.asdict(settings),
         "timeout_s": timeout_s,
-        "release": INSTALLATION,
+        "installation": INSTALLATION,
     }
     # A child that is forked meanwhile would keep the lock and the pipes open.
     with no_fork, ExitStack() as stack:

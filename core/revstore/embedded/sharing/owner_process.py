@@ -38,13 +38,14 @@ def main() -> NoReturn:
     open_file_limit.raise_limit()
     settings = MemberSettings(**request["settings"])
     files = SharedFiles(settings.data_dir)
+    installation = request["installation"]
     try:
         log = logs.setup("warn", "console", [f"{files.log}"], ROTATION)
     except ConfigError:  # The disk may be full, and a compaction needs an owner.
         log = logs.setup("warn", "console", [os.devnull])
     with log:
         try:
-            shell = _open(settings, request["timeout_s"], files, request["release"])
+            shell = _open(settings, request["timeout_s"], files, installation)
         except ClosedError:
             _report(None)
         except Exception as exc:
