@@ -7,6 +7,7 @@ turns, so its background threads run only while it is being timed.
 
 from __future__ import annotations
 
+import faulthandler
 import multiprocessing
 import os
 import signal
@@ -25,6 +26,7 @@ MEMORY_POLL_S = 0.05
 IDLE_POLL_S = 0.04
 IDLE_POLLS = 5
 IDLE_TIMEOUT_S = 60.0
+EXIT_TIMEOUT_S = 10.0
 
 _parent: Pipe | None = None
 """The pipe to the parent; only set in a child."""
@@ -84,7 +86,7 @@ class Child:
 
     def submit(self, function: Callable[[Any], object], task: object) -> None:
         self._job: object = function, task
-        self._outcome: Any = MeasurementError("the process exited without a result")
+        self._outcome: Any = None
 
     def run(self, function: Callable[[Any], object], task: object) -> Any:
         """Run a function without giving other processes a turn; return its result."""
@@ -103,13 +105,22 @@ class Child:
             self._job = None
             is_done, outcome = self._pipe.recv()
             os.kill(self._pid, signal.SIGSTOP)
-        except (EOFError, OSError):
+        except (EOFError, OSError) as exc:
+            self._outcome = MeasurementError(self._explain(exc))
             return False
         if self._initial_mb is None:
             self._initial_mb = anonymous_mb(self._pid)
         self._measure_memory()
-        self._outcome = outcome if is_done else self._outcome
+        self._outcome = outcome
         return not is_done
+
+    def _explain(self, pipe_error: Exception) -> str:
+        self._process.join(EXIT_TIMEOUT_S)
+        code = self._process.exitcode
+        if code is None:
+            return f"the process cannot be reached: {pipe_error!r}"
+        cause = f"status {code}" if code >= 0 else f"signal {-code}"
+        return f"the process exited without a result ({cause})"
 
     def _measure_memory(self) -> None:
         if self._initial_mb is not None:
@@ -226,6 +237,7 @@ def _serve(pipe: Pipe) -> None:
     _parent = pipe
     # Ctrl-C goes to the whole process group; let the parent handle it.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
+    faulthandler.enable()
     while True:
         pipe.send((True, _run_job(*pipe.recv())))
 

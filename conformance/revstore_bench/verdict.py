@@ -214,6 +214,12 @@ def summary(run: Run) -> list[str]:
                 wins[verdict.winners[0]].append(f"{comparison.name} ({verdict.lead})")
     lines = [f"{name} wins {', '.join(leads)}." for name, leads in wins.items()]
     lines += [f"{label}: {', '.join(names)}." for label, names in ties.items()]
+    # Figures take the place of a subject's problem, so nothing else shows this one.
+    lines += [
+        f"{result.subject} failed during {result.comparison.name}: {result.problem}"
+        for result in run.results
+        if result.problem and result.samples
+    ]
     if skipped := run.machine.get(NOT_MEASURED):
         lines.append(f"Not finished in time (see --minutes, --workload): {skipped}.")
     return lines

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from revstore_bench.processes import MeasurementError, run_in_turns
+from revstore_bench.processes import MeasurementError, run_in_process, run_in_turns
 
 PROGRAM = """
 import os
@@ -28,5 +28,12 @@ def test_processes_alternate(tmp_path: Path) -> None:
     first, dead, _ = run_in_turns(exec, programs)
     assert path.read_text() == "abcaca"
     assert first.result() is None
-    with pytest.raises(MeasurementError, match="without a result"):
+    with pytest.raises(MeasurementError, match=r"without a result \(status 1\)"):
         dead.result()
+
+
+@pytest.mark.slow
+def test_a_fatal_signal_is_named() -> None:
+    """A kill for lack of memory can be told from a crash."""
+    with pytest.raises(MeasurementError, match=r"without a result \(signal 9\)"):
+        run_in_process(exec, "import os; os.kill(os.getpid(), 9)")

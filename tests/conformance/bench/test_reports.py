@@ -151,3 +151,13 @@ def test_later_file_replaces_a_comparison(tmp_path: Path) -> None:
     save(Run(machine, results("b", rocksdb=1.0)), second)
     found = [(r.comparison.name, r.subject) for r in load([first, second]).results]
     assert found == [("a", "lmdb"), ("b", "rocksdb")]
+
+
+def test_summary_names_a_subject_that_failed_midway():
+    """Its earlier rounds still give a verdict, which must not hide the failure."""
+    run = queue_run(lmdb=2000, rocksdb=1000)
+    run.results[1].problem = "the disk is full"
+    assert summary(run) == [
+        "lmdb wins queue (2.00 x).",
+        "rocksdb failed during queue: the disk is full",
+    ]
