@@ -47,7 +47,7 @@ from revstore.interfaces.backend_tools import (
     survey,
 )
 from revstore.interfaces.plugin_tools import damaged, native, run_detached
-from revstore_rocksdb import compaction, sizes
+from revstore_rocksdb import backlog, compaction, sizes
 from revstore_rocksdb.batches import Translator
 from revstore_rocksdb.compression import Compression
 from revstore_rocksdb.cursors import Cursors
@@ -89,8 +89,6 @@ from revstore_rocksdb.snapshot import RocksdbSnapshot
 
 LOCK_FILE = "owner.lock"
 PREFIX_MAX = 0xFE
-LEVEL_0_FILES_MAX = 16
-"""Ingestion stops here; RocksDB slows writes down at 20 files."""
 BUFFERS_PER_QUOTA = 16
 BUFFER_BYTES_MIN = 64 * 1024
 STALL_WAIT_MIN_S = 0.0005
@@ -183,7 +181,8 @@ class RocksdbBackend(Backend):
             check_batch(batch, durability, self._prefixes, self.capabilities)
             changes = batch.keyspaces.values()
             self._prepare(survey(part.puts).size_bytes for part in changes)
-            if should_ingest(batch) and not self._is_throttled():
+            # During a stall, an ingestion would wait indefinitely.
+            if should_ingest(batch) and not backlog.is_behind(self._db):
                 self._ingest(batch)
             else:
                 self._write(partial(self._translator.add_batch, batch), durability)
@@ -210,7 +209,7 @@ class RocksdbBackend(Backend):
 
     def _cover_gaps(self) -> None:
         """Hide tombstones from readers, if they have cost enough; see ``gaps``."""
-        if not self._cleanup.gaps.lost_s or self._is_throttled():
+        if not self._cleanup.gaps.lost_s or backlog.is_behind(self._db):
             return
         if due := self._cleanup.take_due(
             read_property(self._db, "live-sst-files-size")
@@ -231,14 +230,6 @@ class RocksdbBackend(Backend):
         if durability >= Durability.SYNC:
             with self._writing("a write"):
                 self._journal.sync()
-
-    def _is_throttled(self) -> bool:
-        """Return whether compaction is behind. Ingestion would wait indefinitely."""
-        files = int(self._db.property_value("rocksdb.num-files-at-level0") or 0)
-        names = "rocksdb.is-write-stopped", "rocksdb.actual-delayed-write-rate"
-        return files >= LEVEL_0_FILES_MAX or any(
-            map(self._db.property_int_value, names)
-        )
 
     def _ingest(self, batch: WriteBatch) -> None:
         path = self.directory / TABLE_FILE
@@ -287,7 +278,7 @@ class RocksdbBackend(Backend):
         except Exception as exc:
             clear_frames(exc.__traceback__)  # An iterator would keep the database open.
             raise self._poisoned("a read before a write", exc) from exc
-        entries = len(prepared)
+        entries, size_bytes = len(prepared), prepared.size_in_bytes()
         try:
             with self._view_lock:
                 self._count_write()
@@ -298,6 +289,8 @@ class RocksdbBackend(Backend):
             raise self._poisoned("a write", exc) from exc
         self._journal.batch += 1
         self._translator.on_written(entries)
+        if pause_s := backlog.pause_s(backlog.count_tables(self._db), size_bytes):
+            native.sleep(pause_s)
         return True
 
     def _count_write(self) -> None:

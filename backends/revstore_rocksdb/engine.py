@@ -33,6 +33,7 @@ import rocksdict
 
 from revstore.errors import LockedError, StorageError
 from revstore.interfaces.plugin_tools import damaged, get_logger, sync_directory
+from revstore_rocksdb import backlog
 from revstore_rocksdb.plugin import RocksdbOptions
 
 COMPRESSIONS = {
@@ -206,6 +207,8 @@ def engine_options(
     engine.set_compression_type(COMPRESSIONS[options.compression]())
     engine.set_bottommost_compression_type(COMPRESSIONS[options.compression_last]())
     engine.set_max_background_jobs(options.background_jobs)
+    engine.set_level_zero_slowdown_writes_trigger(backlog.TABLES_MAX)
+    engine.set_level_zero_stop_writes_trigger(backlog.TABLES_MAX)
     engine.set_max_open_files(options.open_files_max)
     engine.set_level_compaction_dynamic_level_bytes(True)
     engine.set_wal_recovery_mode(rocksdict.DBRecoveryMode.point_in_time())
