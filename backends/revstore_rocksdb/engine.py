@@ -11,6 +11,8 @@
   the upper one, so we set no bounds and compare keys ourselves.
 - ``write`` holds the GIL, even during a stall or a sync; ``flush_wal`` does not. We
   therefore never let ``write`` itself sync or stall.
+- An iterator is destroyed with the GIL held, and then deletes the tables that only it
+  has kept. Gigabytes take seconds, so we leave that to RocksDB's threads.
 - ``compact_range`` ignores errors.
 - ``set_options`` syncs files while it holds the GIL, so it must be rare.
 - Its wheels for macOS sync with ``fsync``, which leaves the data in the drive's cache.
@@ -209,6 +211,7 @@ def engine_options(
     engine.set_max_background_jobs(options.background_jobs)
     engine.set_level_zero_slowdown_writes_trigger(backlog.TABLES_MAX)
     engine.set_level_zero_stop_writes_trigger(backlog.TABLES_MAX)
+    engine.set_avoid_unnecessary_blocking_io(True)
     engine.set_max_open_files(options.open_files_max)
     engine.set_level_compaction_dynamic_level_bytes(True)
     engine.set_wal_recovery_mode(rocksdict.DBRecoveryMode.point_in_time())

@@ -7,6 +7,7 @@ workaround is no longer needed.
 from __future__ import annotations
 
 import re
+import threading
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -181,6 +182,23 @@ def test_stalled_write_is_retried(store: RocksdbBackend) -> None:
     assert contents(store, ROWS)["rows"] == [(b"a", b"v")]
     assert store.stats().engine["stalls"] == 3
     assert [call.args[1].no_slowdown for call in driver.write.mock_calls] == [True] * 4
+
+
+def test_closing_a_view_deletes_no_table_itself(tmp_path: Path) -> None:
+    """It holds the GIL, so a leader would lose its role at the end of a large backup."""
+    with closing(open_rocksdb(tmp_path)) as store:
+        write_pairs(store, "rows", [(b"a", b"old")])
+        list(store.compact())
+        (table,) = tmp_path.glob("*.sst")
+        with store.snapshot():
+            write_pairs(store, "rows", [(b"a", b"new")])
+            list(store.compact())
+            assert table.exists()
+    assert not table.exists()
+    event = f'"table_file_deletion", "file_number": {int(table.stem)}}}'
+    lines = (tmp_path / "LOG").read_text().splitlines()
+    (thread,) = [int(line.split()[1]) for line in lines if event in line]
+    assert thread != threading.get_ident()
 
 
 def test_stall_times_out(tmp_path: Path) -> None:
