@@ -3,7 +3,7 @@
 The backlog is the number of tables on level 0. RocksDB's own slowdown would stop this
 backend until a merge has finished, which takes longer than a request may: a flush waits
 for the slowdown to end, and each retry of a rejected write extends that write's delay.
-So RocksDB starts it only at ``TABLES_MAX``, and pauses keep the backlog below that.
+So RocksDB starts it only at ``TABLES_MAX``, and until then the backend pauses instead.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ TABLES_BEHIND = 16
 TABLES_MAX = 36
 """RocksDB's default for stopping writes."""
 FIRST_BYTES_PER_S = 32e6
+"""The rate of writes that the pauses allow at ``TABLES_BEHIND``."""
 TABLES_PER_HALVING = 3
 """With full write buffers, the backlog then takes five minutes to reach its maximum."""
 PAUSE_MAX_S = 1.0

@@ -106,7 +106,7 @@ class Child:
             is_done, outcome = self._pipe.recv()
             os.kill(self._pid, signal.SIGSTOP)
         except (EOFError, OSError) as exc:
-            self._outcome = MeasurementError(self._explain(exc))
+            self._outcome = MeasurementError(self._describe_exit(exc))
             return False
         if self._initial_mb is None:
             self._initial_mb = anonymous_mb(self._pid)
@@ -114,7 +114,7 @@ class Child:
         self._outcome = outcome
         return not is_done
 
-    def _explain(self, pipe_error: Exception) -> str:
+    def _describe_exit(self, pipe_error: Exception) -> str:
         self._process.join(EXIT_TIMEOUT_S)
         code = self._process.exitcode
         if code is None:

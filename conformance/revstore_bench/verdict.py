@@ -214,7 +214,7 @@ def summary(run: Run) -> list[str]:
                 wins[verdict.winners[0]].append(f"{comparison.name} ({verdict.lead})")
     lines = [f"{name} wins {', '.join(leads)}." for name, leads in wins.items()]
     lines += [f"{label}: {', '.join(names)}." for label, names in ties.items()]
-    # Figures take the place of a subject's problem, so nothing else shows this one.
+    # A comparison's own line shows a problem only if the subject has no figures.
     lines += [
         f"{result.subject} failed during {result.comparison.name}: {result.problem}"
         for result in run.results
