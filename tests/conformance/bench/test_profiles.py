@@ -64,7 +64,7 @@ def test_profile_uses_the_chosen_backend(results, profile):
 
 @pytest.mark.parametrize("cost", ["disk_mb", "written"])
 def test_write_heavy_spares_the_disk(results, cost):
-    """LMDB overwrites faster, so these costs are the profile's reason for RocksDB."""
+    """The profile names both costs among its reasons for RocksDB."""
     by_backend = {result.subject: result for result in results["writes-100 2 GB"]}
     lead = lead_over(by_backend["rocksdb"], by_backend["lmdb"], metric=cost)
     assert lead.value > TIE_BREAK_MIN
