@@ -1,14 +1,19 @@
 """A fork that runs none of Python's hooks, as in a server that is written in C."""
 
 import os
+import sys
 
 import pytest
 
 from revstore.common import fork
 from tests.support.programs import run_python
 
+needs_proc = pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
+
+# Without its hooks, Python itself can hang in the child if another thread was waiting
+# for the GIL. The program therefore keeps only a fork through which the others slept.
 PROGRAM = """
-import ctypes, os, signal, sys
+import ctypes, os, pathlib, re, signal, sys
 from revstore.common import fork
 if sys.argv[3] == "pid":  # As on a system whose kernel cannot wipe a page.
     fork.same_process = fork._PidFlag()
@@ -23,10 +28,31 @@ store.put("key", "old")
 owner.sync()
 owner.get("key")
 
-# Python's switch interval must not pass in C, or the child would wait for a lost thread.
-sys.setswitchinterval(1000)
+def sleeping_threads():
+    # Return how often each other thread has run, or None unless all of them sleep.
+    switches = {}
+    for thread in set(os.listdir("/proc/self/task")) - {str(os.getpid())}:
+        try:
+            status = pathlib.Path(f"/proc/self/task/{thread}/status").read_text()
+        except (FileNotFoundError, ProcessLookupError):
+            return None
+        if "S (sleeping)" not in status:
+            return None
+        switches[thread] = re.findall("ctxt_switches:.*", status)
+    return switches
+
+def fork_while_threads_sleep():
+    while True:
+        if (before := sleeping_threads()) is None:
+            continue
+        child = ctypes.PyDLL(None).fork()
+        if child == 0 or sleeping_threads() == before:
+            return child
+        os.kill(child, signal.SIGKILL)
+        os.waitpid(child, 0)
+
 reading, writing = os.pipe()
-if child := ctypes.PyDLL(None).fork():
+if child := fork_while_threads_sleep():
     store.put("key", "new")
     os.write(writing, b".")
     assert os.waitpid(child, 0)[1] == 0
@@ -49,6 +75,7 @@ FIRST_CALLS = {
 }
 
 
+@needs_proc
 @pytest.mark.slow
 @pytest.mark.sample("get-*-page", "range-alone-pid", "put-shared-pid")
 @pytest.mark.parametrize("flag", ["page", "pid"])
@@ -61,6 +88,7 @@ def test_first_call_notices_the_fork(tmp_path, call, kind, flag):
     assert ("across a fork" if kind == "alone" else expected) in output
 
 
+@needs_proc
 @pytest.mark.slow
 @pytest.mark.sample("None-shared")
 @pytest.mark.parametrize("kind", ["alone", "shared", "client"])
