@@ -28,8 +28,8 @@ store.put("key", "old")
 owner.sync()
 owner.get("key")
 
-def sleeping_threads():
-    # Return how often each other thread has run, or None unless all of them sleep.
+def count_context_switches():
+    # Return the counts of the other threads, or None if one of them is awake.
     switches = {}
     for thread in set(os.listdir("/proc/self/task")) - {str(os.getpid())}:
         try:
@@ -43,10 +43,10 @@ def sleeping_threads():
 
 def fork_while_threads_sleep():
     while True:
-        if (before := sleeping_threads()) is None:
+        if (before := count_context_switches()) is None:
             continue
         child = ctypes.PyDLL(None).fork()
-        if child == 0 or sleeping_threads() == before:
+        if child == 0 or count_context_switches() == before:
             return child
         os.kill(child, signal.SIGKILL)
         os.waitpid(child, 0)
