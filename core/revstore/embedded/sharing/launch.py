@@ -36,12 +36,17 @@ LOCK_HANDLE = 3
 READ_BYTES = 1 << 16
 OUTPUT_CHARACTERS_MAX = 2000
 
+# A session of its own keeps a terminal's Ctrl-C away. ``posix_spawn`` could start one,
+# but not in the builds of conda-forge and uv. So signals are blocked until the fork,
+# whose child inherits no pending ones.
 # The fork leaves the caller no child to reap or to kill. Servers keep their listening
 # sockets inheritable, so all other descriptors are closed.
 BOOTSTRAP = f"""\
-import os, pickle, sys
+import os, pickle, signal, sys
+os.setsid()
 if os.fork():
     os._exit(0)
+signal.pthread_sigmask(signal.SIG_SETMASK, ())
 for handle in map(int, os.listdir("/dev/fd")):
     if handle > {LOCK_HANDLE}:
         os.closerange(handle, handle + 1)
@@ -203,8 +208,7 @@ def _spawn(python: str, files: SharedFiles, handles: Mapping[int, int]) -> int:
             command,
             environment,
             file_actions=actions,
-            setsid=True,
-            setsigmask=(),
+            setsigmask=(signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTSTP),
             setsigdef=(signal.SIGTERM, signal.SIGCHLD),
         )
     return pid
