@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-__version__ = "0.6.0"
+__version__ = "0.7.0"
 """The build reads the version from here. Package metadata is slow to look up."""
 ETCD_API_VERSION = "3.7.1"
 """The etcd release that revstore is tested against.

@@ -14,7 +14,9 @@ import pytest
 from tests.support.process import REVSTORE, run_command
 from tests.support.repository import REPOSITORY
 
-RELEASE = "e396f682"
+RELEASE = "f6a60307"
+BEFORE_DEPLOYMENTS = "e396f682"
+"""0.5.0, the last release that records neither its deployment nor a forced recovery."""
 LEGACY_RELEASE = "c02c13a8"
 """0.4.0, the last release that applies log entries by the legacy rules."""
 UPGRADABLE = (RELEASE, LEGACY_RELEASE)

@@ -7,7 +7,7 @@ import shutil
 import pytest
 
 from tests.support.cluster import Cluster
-from tests.support.releases import RELEASE, release
+from tests.support.releases import BEFORE_DEPLOYMENTS, release
 
 pytestmark = [pytest.mark.etcd, pytest.mark.slow]
 
@@ -82,7 +82,7 @@ def test_copy_with_the_same_token(make_cluster, tmp_path, transport, is_released
     original = make_cluster("live", f"--peer-transport={transport}")
     copy = make_cluster("copy", f"--peer-transport={transport}")
     if is_released:
-        program = release(RELEASE, tmp_path / "release")
+        program = release(BEFORE_DEPLOYMENTS, tmp_path / "release")
         for member in original.members.values():
             member.command[:1] = program
     copy_directories(original, copy)

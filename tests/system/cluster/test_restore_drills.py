@@ -9,7 +9,7 @@ from tests.support.etcd import start_etcd
 from tests.support.etcdctl import ENV, ETCDCTL
 from tests.support.process import run_command, wait_for
 from tests.support.refusals import refusal
-from tests.support.releases import RELEASE, release
+from tests.support.releases import BEFORE_DEPLOYMENTS, release
 from tests.support.servers.postgres import PostgresCluster, running_server
 from tests.support.stores.archives import files, restored_state, spans
 
@@ -73,10 +73,10 @@ def test_cluster_from_a_snapshot_of_etcd(tmp_path):
         assert cluster.ctl("get", "key", on=founder) == "key\nnewer\n"
 
 
-def test_drill_beside_the_last_release(tmp_path):
+def test_drill_beside_a_release_without_deployments(tmp_path):
     """Production upgrades while it loses its disk; its release reads the new headers."""
     flags = (*own_archive(tmp_path), "--restore-if-empty")
-    old = release(RELEASE, tmp_path / "release")
+    old = release(BEFORE_DEPLOYMENTS, tmp_path / "release")
     with (
         deployment(tmp_path, "production", 1, *flags) as production,
         deployment(tmp_path, "drill", 1, *flags) as drill,
@@ -145,7 +145,7 @@ def test_token_changes_on_postgres(tmp_path):
 @pytest.mark.long
 def test_rolling_upgrade_adopts_the_timeline(tmp_path):
     """Leaders of two releases write one span, which ends up with a deployment."""
-    old = release(RELEASE, tmp_path / "release")
+    old = release(BEFORE_DEPLOYMENTS, tmp_path / "release")
     with deployment(tmp_path, "production", 3, *own_archive(tmp_path)) as cluster:
         members = cluster.members.values()
         for member in members:
@@ -161,7 +161,7 @@ def test_rolling_upgrade_adopts_the_timeline(tmp_path):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("original", ["upgraded", "last release"])
+@pytest.mark.parametrize("original", ["upgraded", "0.5.0"])
 def test_forced_copy_of_a_volume(original, tmp_path):
     """It has the cluster's IDs and could prove its past, but gets its own timeline."""
     flags = (*own_archive(tmp_path), "--restore-if-empty")
@@ -170,8 +170,8 @@ def test_forced_copy_of_a_volume(original, tmp_path):
         deployment(tmp_path, "copy", 1, *flags, "--archive-retention=1s") as copy,
     ):
         members = production.members.values()
-        if original == "last release":
-            old = release(RELEASE, tmp_path / "release")
+        if original == "0.5.0":
+            old = release(BEFORE_DEPLOYMENTS, tmp_path / "release")
             for member in members:
                 member.command = [*old, *member.command[1:]]
         production.start()

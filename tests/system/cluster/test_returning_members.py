@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.cluster import Cluster
 from tests.support.process import wait_for
-from tests.support.releases import LEGACY_RELEASE, RELEASE, release
+from tests.support.releases import BEFORE_DEPLOYMENTS, LEGACY_RELEASE, release
 
 pytestmark = [pytest.mark.etcd, pytest.mark.slow]
 
@@ -80,7 +80,7 @@ def test_running_majority_doubts_a_survivor_without_a_record(tmp_path, transport
         let_members_note_their_links(cluster)
         mistaken, *majority = cluster.members.values()
         mistaken.stop()
-        mistaken.command[:1] = release(RELEASE, tmp_path / "release")
+        mistaken.command[:1] = release(BEFORE_DEPLOYMENTS, tmp_path / "release")
         force(mistaken)
         for member in majority:
             wait_for_text(member, "while this one had a majority")
