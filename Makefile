@@ -125,7 +125,7 @@ bench-docs: $(STAMP) ## rerun the benchmarks for docs/choosing-a-backend.md; nee
 choose: $(STAMP) ## generate docs/choosing-a-backend.md from the results in docs/runs
 	$(BIN)/revstore bench report $(RUNS)/backends.parquet $(RUNS)/backends-cloud.parquet --guide docs/choosing-a-backend.md
 
-soak: $(STAMP) ## run every full sweep, earlier releases' library tests, the Kubernetes tests and the fuzzers
+soak: $(STAMP) ## run every full sweep, the Kubernetes tests and the fuzzers
 	$(MAKE) -j2 soak-tests soak-fuzz
 
 # The fuzzer counts CPU time, so it can use what the tests leave idle.
