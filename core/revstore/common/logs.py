@@ -60,7 +60,9 @@ class Log:
         self._write(logging.WARNING, message, fields)
 
     def error(self, message: str, **fields: Any) -> None:
-        self._write(logging.ERROR, message, fields)
+        """Log an error. The field ``exc_info`` gives an exception's stack trace."""
+        exc_info = fields.pop("exc_info", None)
+        self._write(logging.ERROR, message, fields, exc_info)
 
     def exception(self, message: str, **fields: Any) -> None:
         """Log an error along with the exception being handled."""
@@ -71,7 +73,11 @@ class Log:
         self._write(logging.CRITICAL, message, fields)
 
     def _write(
-        self, level: int, message: str, fields: dict[str, Any], exc_info: bool = False
+        self,
+        level: int,
+        message: str,
+        fields: dict[str, Any],
+        exc_info: BaseException | bool | None = None,
     ) -> None:
         if self._logger.isEnabledFor(level):
             extra = {"fields": fields}

@@ -23,7 +23,7 @@ from collections.abc import Callable, Sequence
 
 from revstore import errors
 from revstore.common import logs
-from revstore.errors import ApiError, InvariantViolation, StorageError
+from revstore.errors import ApiError, InvariantViolation, RevstoreError, StorageError
 from revstore.interfaces.consensus import (
     Message,
     MessageType,
@@ -470,7 +470,8 @@ class Replica(ReplicaView):
             self.failure = error
             if self.on_failure is not None:
                 self.on_failure()
-            LOG.error("stopped after a failure", error=f"{error}", exc_info=error)
+            bug = None if isinstance(error, RevstoreError | OSError) else error
+            LOG.error("stopped after a failure", error=f"{error}", exc_info=bug)
         self.stop()
 
     def stop(self) -> None:
