@@ -49,6 +49,7 @@ from revstore.replica.startup.bootstrap import (
 )
 from revstore.replica.startup.datadir import has_data
 from revstore.server.apply_rules import RulesMonitor
+from revstore.server.background import start_task
 from revstore.server.etcd import peering_class
 from revstore.server.legacy_fence import LegacyFence
 from revstore.server.messenger import PeerMessenger
@@ -239,8 +240,8 @@ class AsyncNode:
         return peering
 
     def run_until_closed(self, work: Coroutine[None, None, None]) -> None:
-        """Start a task, which ``close`` cancels."""
-        self._tasks.append(asyncio.create_task(work))
+        """Start a task, which ``close`` cancels. Its failure stops the member."""
+        self._tasks.append(start_task(self.replica, work))
 
     async def _verify(self) -> None:
         """Scrub all data at full speed. Raises: StorageError."""
@@ -310,7 +311,7 @@ class AsyncNode:
         """
         while not self.replica.stopped:
             rules = Announcement.UNCHANGED
-            if self.replica.auth.is_legacy and not self.replica.has_external_log:
+            if self.replica.auth.is_legacy:
                 rules = await monitor.find_change()
             announced = asyncio.Event()
             announce(self.replica, announced.set, rules)

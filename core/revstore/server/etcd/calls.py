@@ -14,7 +14,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any
 
 import msgspec
 from google.protobuf.message import DecodeError
@@ -94,11 +93,10 @@ class EtcdCalls:
                 response = errors.bad_request(f"{exc}")
             on_response(response)
 
-        self.start(run())
+        self.track(asyncio.create_task(run()))
 
-    def start(self, work: Any) -> None:
-        """Run a coroutine in the background; ``close`` cancels it."""
-        task = asyncio.get_running_loop().create_task(work)
+    def track(self, task: asyncio.Task[None]) -> None:
+        """Keep a task that makes requests; ``close`` cancels it."""
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 

@@ -15,6 +15,7 @@ from revstore.interfaces.etcd_peers import INCOMPATIBLE, EtcdPeers
 from revstore.interfaces.peers import Peers
 from revstore.replica.peers.peering import Peering
 from revstore.replica.replica import Replica
+from revstore.server.background import start_task
 from revstore.server.etcd.calls import EtcdCalls
 from revstore.server.etcd.old_members import ADVICE
 from revstore.server.etcd.routes import peer_routes
@@ -40,7 +41,7 @@ class EtcdPeering(Peering):
         replica.cluster.max_learners = replica.settings.max_learners
         replica.calls.send_request = self._calls.send_request
         replica.snapshots.codec = EtcdSnapshotCodec(replica)
-        self._calls.start(monitor_version(replica, self._calls))
+        self._calls.track(start_task(replica, monitor_version(replica, self._calls)))
         super().use(peers)
 
     async def close(self) -> None:

@@ -65,13 +65,9 @@ class OpenPeering(Peering):
         """Keep this member in the list, and as the leader, keep the list current."""
         replica, reported = self._replica, ""
         while not replica.stopped:
-            try:
-                self._roster.tick()
-                self._expire_applicants()
-                problem = await self._register(settings)
-            except Exception as exc:
-                replica.fail(exc)
-                return
+            self._roster.tick()
+            self._expire_applicants()
+            problem = await self._register(settings)
             if problem and problem != reported:
                 LOG.warn(
                     "cannot register with the leader; every member needs its own "

@@ -24,6 +24,7 @@ from revstore.replica.replica import Replica
 from revstore.replica.settings import MemberSettings
 from revstore.replica.startup.bootstrap import JoinInfo
 from revstore.replica.startup.datadir import has_data
+from revstore.server.background import start_task
 from revstore.server.external.peering import OpenPeering
 from revstore.server.external.transfers import Transfers, in_thread
 
@@ -93,7 +94,7 @@ class ExternalSession:
         peering = await OpenPeering.join(replica, peers, random)
         assert isinstance(peering, OpenPeering)
         tasks = peering.maintain(peers), self._report_slowdowns()
-        self._maintenance = [self._loop.create_task(task) for task in tasks]
+        self._maintenance = [start_task(replica, task) for task in tasks]
         return peering
 
     async def _report_slowdowns(self) -> None:
