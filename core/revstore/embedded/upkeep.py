@@ -8,7 +8,9 @@ from revstore.embedded.deadlines import Deadlines
 from revstore.embedded.disk_guard import DiskGuard
 from revstore.embedded.history_warning import HistoryWarning
 from revstore.embedded.retention import Retention
+from revstore.proto.membership_pb2 import ClusterMemberAttrSetRequest as Announcement
 from revstore.replica.startup.bootstrap import OpenMember
+from revstore.requests import Tag
 
 
 class Upkeep:
@@ -17,6 +19,7 @@ class Upkeep:
     def __init__(self, member: OpenMember, was_closed: bool) -> None:
         """``was_closed`` says that no earlier user of the store still has it open."""
         replica = member.replica
+        self._replica = replica
         self._deadlines = Deadlines(replica, was_closed)
         self._retention = Retention(replica, member.directory.path, was_closed)
         self._disk_guard = DiskGuard(replica)
@@ -30,7 +33,26 @@ class Upkeep:
             self._history_warning.check()
             on_ready()
 
+        self._switch_rules()
         self._deadlines.start(on_caught_up)
+
+    def _switch_rules(self) -> None:
+        """Leave the legacy rules by a logged entry, so that earlier ones replay as before.
+
+        Nothing waits for the entry, because the callers' writes follow it in the log.
+        """
+        replica = self._replica
+        member = replica.cluster.member(replica.member_id)
+        if member is None or not replica.auth.is_legacy:
+            return
+        # The stored attributes stay, because the directory may be a server's.
+        request = Announcement(
+            member_ID=member.ID,
+            member_attributes=member.member_attributes,
+            rules=Announcement.ETCD_SORTED,
+        )
+        tag = Tag.CLUSTER_MEMBER_ATTR_SET
+        replica.proposer.propose_internal(tag, request, lambda result: None)
 
     def tick(self) -> None:
         self._deadlines.tick()

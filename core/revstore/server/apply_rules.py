@@ -11,11 +11,12 @@ from collections.abc import Collection
 from enum import Enum
 
 from revstore.common import logs
-from revstore.errors import ApiError, Code, StorageError
+from revstore.errors import ApiError, Code
 from revstore.proto.membership_pb2 import ClusterMemberAttrSetRequest as Announcement
 from revstore.proto.membership_pb2 import Member
 from revstore.replica.replica import Replica
 from revstore.replica.startup.bootstrap import announce
+from revstore.state.apply.rules import is_new
 
 LOG = logs.get(__name__)
 
@@ -35,9 +36,7 @@ class Program(Enum):
     UNKNOWN = b"unknown"
 
 
-def choose_rules(
-    programs: Collection[Program], *, has_external_log: bool = False
-) -> Announcement.Rules:
+def choose_rules(programs: Collection[Program]) -> Announcement.Rules:
     """Return the rules for a cluster whose other members run these programs."""
     # No choice suits both etcd and a legacy release, and etcd's answers are the truth.
     if Program.ETCD in programs:
@@ -46,10 +45,6 @@ def choose_rules(
         return Announcement.UNCHANGED
     if Program.LEGACY in programs:
         return Announcement.LEGACY
-    # There, a stopped legacy member is not listed, and may return at any time. etcd
-    # cannot share such a log, so nothing needs the switch.
-    if has_external_log:
-        return Announcement.UNCHANGED
     return Announcement.ETCD_SORTED
 
 
@@ -77,42 +72,41 @@ class RulesMonitor:
         programs = await asyncio.gather(*map(self._ask, others))
         answers = zip(others, programs, strict=True)
         self._report([f"{m.ID:x}" for m, runs in answers if runs is Program.LEGACY])
-        rules = choose_rules(programs, has_external_log=replica.has_external_log)
+        rules = choose_rules(programs)
         is_in_force = (rules == Announcement.LEGACY) == replica.auth.is_legacy
         return Announcement.UNCHANGED if is_in_force else rules
 
     async def run(self) -> None:
         """Announce each change while this member leads, until canceled."""
         replica = self._replica
-        try:
-            while True:
-                await asyncio.sleep(INTERVAL_S)
-                if not self._is_in_charge():
-                    continue
-                rules = await self.find_change()
-                if rules != Announcement.UNCHANGED and self._is_in_charge():
-                    announce(replica, lambda: None, rules)
-        except StorageError as exc:
-            replica.fail(exc)
+        while True:
+            await asyncio.sleep(INTERVAL_S)
+            if not self._is_in_charge():
+                continue
+            rules = await self.find_change()
+            if rules != Announcement.UNCHANGED and self._is_in_charge():
+                announce(replica, lambda: None, rules)
 
     def _is_in_charge(self) -> bool:
         replica = self._replica
         return replica.is_leader and not replica.stopped and not replica.installing
 
     async def _ask(self, member: Member) -> Program:
+        replica = self._replica
         responses: asyncio.Queue[bytes | ApiError] = asyncio.Queue()
-        timeout_s = self._replica.settings.election_timeout_s
-        self._replica.calls.call(
-            member.ID, PROGRAM, b"", timeout_s, responses.put_nowait
-        )
+        timeout_s = replica.settings.election_timeout_s
+        replica.calls.call(member.ID, PROGRAM, b"", timeout_s, responses.put_nowait)
         response = await responses.get()
         if isinstance(response, bytes):
             return next((p for p in Program if p.value == response), Program.UNKNOWN)
         if response.code == Code.UNIMPLEMENTED:
             # It has missed entries that the legacy rules would apply differently.
-            is_switched = not self._replica.auth.is_legacy
+            is_switched = not replica.auth.is_legacy
             is_fenced = self.has_fence and is_switched and has_started(member)
             return Program.UNKNOWN if is_fenced else Program.LEGACY
+        # An external log lists a member as soon as it registers, before it can answer.
+        if replica.has_external_log and is_new(replica.store, replica.auth):
+            return Program.CURRENT
         # A member that has never started holds nothing back. If it turns out to run a
         # legacy release, its own announcement restores the legacy rules.
         return Program.UNKNOWN if has_started(member) else Program.CURRENT

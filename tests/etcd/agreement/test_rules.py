@@ -82,12 +82,6 @@ def test_members_decide_the_rules(others, rules):
     assert Announcement.Rules.Name(chosen) == rules
 
 
-def test_external_log_keeps_its_rules():
-    """Its member list leaves out a stopped member, which may run a legacy release."""
-    chosen = choose_rules([Program.CURRENT], has_external_log=True)
-    assert chosen == Announcement.UNCHANGED
-
-
 @pytest.mark.parametrize(("rules", "orders"), [("ETCD_SORTED", 1), ("ETCD", 12)])
 def test_switch_gives_permissions_one_order(member, rules, orders):
     """Legacy members may each have another order; beside etcd, its order must stay."""

@@ -38,7 +38,8 @@ def test_documented_change_feed(change_feed, tmp_path, caplog):
         store.delete("a")
     text = (tmp_path / "feed").read_text()
     lines = [line.partition(" ")[2] for line in text.splitlines(True)]
-    assert lines == ['put { key: "a" value: "1" }\n', 'delete_range { key: "a" }\n']
+    assert lines[0].startswith("cluster_member_attr_set")
+    assert lines[1:] == ['put { key: "a" value: "1" }\n', 'delete_range { key: "a" }\n']
     assert "cannot load the listener from feeds 1.0" in caplog.text
 
 

@@ -35,16 +35,19 @@ def mark_author(announcement: Announcement, entry: bytes) -> None:
         announcement.rules = Announcement.ETCD_IF_NEW
 
 
+def is_new(store: Store, auth: AuthStore) -> bool:
+    """Return whether no key, user or role has ever been written."""
+    return store.revision == 1 and auth.revision == FIRST_REVISION
+
+
 def apply_rules(store: Store, auth: AuthStore, announcement: Announcement) -> None:
     """Put an announcement's rules in force for the entries after it."""
     if announcement.rules == Announcement.UNCHANGED:
         return
-    if announcement.rules == Announcement.ETCD_IF_NEW:
-        # In a new store, etcd has founded the cluster. Later, an etcd member may have
-        # restarted beside a legacy one, which went on with its own rules.
-        is_new = store.revision == 1 and auth.revision == FIRST_REVISION
-        if not is_new:
-            return
+    # In a new store, etcd has founded the cluster. Later, an etcd member may have
+    # restarted beside a legacy one, which went on with its own rules.
+    if announcement.rules == Announcement.ETCD_IF_NEW and not is_new(store, auth):
+        return
     is_legacy = announcement.rules == Announcement.LEGACY
     if is_legacy != auth.is_legacy:
         if announcement.rules == Announcement.ETCD_SORTED:
