@@ -54,6 +54,13 @@ class UsageError(RevstoreError):
 class CodecError(UsageError):
     """A codec cannot encode a value, or cannot decode a stored one."""
 
+    key: bytes | None = None
+    """The key whose stored value cannot be decoded; None for any other failure."""
+    revision: int = 0
+    """The revision that wrote that value."""
+    result: object = None
+    """If a write or a transaction has taken effect: its result, with bytes as values."""
+
 
 class ConfigError(RevstoreError):
     """The configuration is invalid; the message names the setting and the fix."""
