@@ -7,13 +7,15 @@ import shutil
 from contextlib import ExitStack
 
 import pytest
+from websockets.exceptions import InvalidStatus
+from websockets.sync.client import connect
 
 from revstore.cli.main import main
 from tests.support.cluster import free_host
 from tests.support.plugins.distributions import Site
 from tests.support.process import REVSTORE, LoggingProcess, run_command
 from tests.support.repository import REPOSITORY
-from tests.support.server import ServerProcess
+from tests.support.server import ServerProcess, start_server
 from tests.support.tls.authority import Authority
 
 PAGE = (REPOSITORY / "docs/plugins/transports.md").read_text()
@@ -46,6 +48,17 @@ def plugin(tmp_path, monkeypatch):
 def test_doctor_accepts_the_plugin():
     """Its output is as on the page."""
     assert run_command(REVSTORE, *typed("plugins doctor")) in PAGE
+
+
+def test_web_pages_are_refused(tmp_path):
+    """A browser lets any page open a WebSocket, so the listener checks the Origin."""
+    urls = {"listen_client_urls": "ws://127.0.0.1:0"}
+    with start_server("memory", tmp_path / "data", **urls) as server:
+        with connect(server.url, proxy=None):
+            pass
+        for origin in ("https://shop.example", "null", f"http://{server.address}"):
+            with pytest.raises(InvalidStatus, match="403"):
+                connect(server.url, origin=origin, proxy=None)
 
 
 def test_three_members_with_tls(tmp_path):

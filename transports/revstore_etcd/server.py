@@ -40,6 +40,10 @@ IDLE_TIMEOUT_S = 30.0
 """For a connection without a request. aiohttp's client keeps one for 15 seconds."""
 STREAMS = {MessageStream.path: Lane.CONTROL, AppendStream.path: Lane.LOG}
 SENDER_UNKNOWN = "error sender not found"
+BROWSER_HEADERS = ("Origin", "Accept-Language")
+"""Members send neither. After DNS rebinding, a page's GET has no Origin, and it could
+open a stream of log entries. But a page cannot remove its browser's Accept-Language."""
+FROM_BROWSER = "this port is for members, and refuses requests from web browsers"
 
 
 class PeerServer:
@@ -89,6 +93,8 @@ class PeerServer:
         path = request.path
         is_raft = path.startswith("/raft")
         sender = identity.parse_id(request.headers.get(identity.SENDER, ""))
+        if any(name in request.headers for name in BROWSER_HEADERS):
+            raise HttpStatusError(403, FROM_BROWSER)
         self._check_certificate(request, sender if is_raft else 0)
         if path == PROBE_PATH:
             now = datetime.now(UTC).isoformat()

@@ -12,6 +12,7 @@ from urllib.parse import parse_qs, urlsplit
 import msgspec
 from msgspec.structs import replace
 
+from revstore.api.origins import NOT_LISTED, Origins
 from revstore.common import logs
 from revstore.interfaces.transport import (
     GiveUp,
@@ -35,11 +36,6 @@ UPLOAD_PATHS = frozenset(
     for call in ("watch", "lease/keepalive")
 )
 """The gateway's calls that take a stream of requests."""
-
-CORS = {
-    "access-control-allow-methods": "POST, GET, OPTIONS, PUT, DELETE",
-    "access-control-allow-headers": "accept, content-type, authorization",
-}
 
 HOST_NOT_ALLOWED = """\
 The Host header {host!r} is not in --host-whitelist. Add it there, or use https.
@@ -84,15 +80,21 @@ HttpFunction = Callable[[HttpCall], GiveUp | None]
 class HttpRoutes:
     """Maps paths to request handlers.
 
-    Plaintext requests must target one of ``hosts`` (``host-whitelist``). ``origins``
-    are the allowed CORS origins (``cors``).
+    Plaintext requests must target one of ``hosts`` (``host-whitelist``). A request
+    with an Origin header must come from one of ``origins`` (``cors``). With
+    ``accepts_options``, every OPTIONS request succeeds, as on etcd's client port.
     """
 
     def __init__(
-        self, hosts: Sequence[str] = ANY_HOST, origins: Sequence[str] = ()
+        self,
+        hosts: Sequence[str] = ANY_HOST,
+        origins: Sequence[str] = (),
+        *,
+        accepts_options: bool = False,
     ) -> None:
         self._hosts = frozenset(() if "*" in hosts else hosts)
-        self._origins = frozenset(origins)
+        self._origins = Origins(origins)
+        self._accepts_options = accepts_options
         self._handlers: dict[str, HttpFunction] = {}
         self.on_drain: Callable[[], None] | None = None
         """Closes long-lived responses."""
@@ -117,7 +119,11 @@ class HttpRoutes:
             if host not in self._hosts:
                 respond(421, TEXT, HOST_NOT_ALLOWED.format(host=host).encode())
                 return None
-        cors = self._cors_headers(headers.get("origin", ""))
+        origin = headers.get("origin", "")
+        cors = self._origins.admit(origin)
+        if cors is None:
+            respond(403, TEXT, f"revstore: {NOT_LISTED}\n".encode())
+            return None
         responded = False
 
         def respond_once(
@@ -133,7 +139,7 @@ class HttpRoutes:
         call = HttpCall(method, path, params, headers, body, respond_once)
         if isinstance(respond, HttpReply):
             call = replace(call, claim_room=respond.claim_room, upload=respond.upload)
-        if method == "OPTIONS" and self._origins:
+        if method == "OPTIONS" and (origin or self._accepts_options):
             call.respond(200, {}, b"")
             return None
         handler = self._handlers.get(path)
@@ -150,12 +156,6 @@ class HttpRoutes:
             _log.exception("unhandled exception in an HTTP handler", path=path)
             call.text(500, "Internal Server Error\n")
             return None
-
-    def _cors_headers(self, origin: str) -> Mapping[str, str]:
-        allowed = "*" if "*" in self._origins else origin
-        if allowed not in self._origins:
-            return {}
-        return {"access-control-allow-origin": allowed, **CORS}
 
     def drain(self) -> None:
         """Called when the server is shutting down."""

@@ -362,7 +362,11 @@ class ServerConfig:
     host_whitelist: tuple[str, ...] = _clients(
         ("*",), "Accepted Host headers for requests without TLS."
     )
-    cors: tuple[str, ...] = _clients(("*",), "Allowed CORS origins.")
+    cors: tuple[str, ...] = _clients(
+        (),
+        "Origins of the web pages that may call the server, such as "
+        "https://app.example; * admits every site.",
+    )
     enable_grpc_gateway: bool = _clients(True, "Enable the JSON gateway at /v3/.")
     grpc_reflection: bool = _clients(
         False, "Enable gRPC server reflection, for tools such as grpcurl."

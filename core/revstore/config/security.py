@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 from revstore.common.ciphers import OPENSSL_NAMES
 from revstore.common.suggest import did_you_mean
 from revstore.config.builder import ConfigBuilder
@@ -48,6 +50,7 @@ def check(config: ConfigBuilder) -> None:
         _check_restrictions(config, side)
         _check_listeners(config, side)
     _check_limits(config)
+    _check_origins(config)
 
 
 def _allow_lists(side: str) -> tuple[str, str]:
@@ -91,6 +94,17 @@ def _check_listeners(config: ConfigBuilder, side: str) -> None:
         needs_tls = config[auth] and name != "listen-metrics-urls"
         if needs_tls and len(secure) < len(config[name]):
             config.reject(name, f"has a URL without TLS, but {auth} is set", auth)
+
+
+def _check_origins(config: ConfigBuilder) -> None:
+    for origin in config["cors"]:
+        # Any site can put its page in a sandboxed frame, whose origin is null.
+        if origin.lower() in ("*", "null"):
+            reason = "lets every web page call this server; list your own sites instead"
+            config.warn("cors", f"{origin!r} {reason}")
+        elif not re.fullmatch(r"[\w+.-]+://[^/*]+/?", origin):
+            reason = "matches no page; write it like https://app.example:8443"
+            config.warn("cors", f"{origin!r} {reason}")
 
 
 def _check_limits(config: ConfigBuilder) -> None:

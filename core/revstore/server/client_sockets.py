@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from revstore.api.http import ANY_HOST, UPLOAD_PATHS, HttpCall, HttpFunction, HttpRoutes
+from revstore.api.http import UPLOAD_PATHS, HttpCall, HttpFunction, HttpRoutes
 from revstore.api.http_health import add_probes, add_version
 from revstore.common import logs, open_file_limit
 from revstore.config.flags import MAX_UINT32, ServerConfig
@@ -114,6 +114,14 @@ def groups_calls(listeners: Sequence[Listener]) -> bool:
     )
 
 
+def empty_routes(listener: Listener, config: ServerConfig) -> HttpRoutes:
+    """Return routes that have a listener's access rules, and no paths yet."""
+    if listener.serves_http_api:
+        return HttpRoutes(config.host_whitelist, config.cors, accepts_options=True)
+    # Probes and scrapes use a pod's address, which no host-whitelist can foresee.
+    return HttpRoutes(origins=config.cors)
+
+
 async def listen(
     listener: Listener,
     replica: Replica,
@@ -124,10 +132,8 @@ async def listen(
     """Start a listener. Raises ConfigError for an unusable address or certificate."""
     options = listener.options
     if listener.serves_http_api or not listener.serves_rpc:
-        routes = HttpRoutes()
+        routes = empty_routes(listener, config)
         if listener.serves_http_api:
-            # As in etcd, an empty list allows all origins.
-            routes = HttpRoutes(config.host_whitelist, config.cors or ANY_HOST)
             add_version(routes, replica)
             if config.enable_grpc_gateway:
                 limits = options.request_bytes_max, config.max_txn_ops

@@ -14,7 +14,7 @@ from functools import cache
 
 import msgspec
 
-from revstore.api.http import ANY_HOST, HttpCall, HttpFunction, HttpRoutes
+from revstore.api.http import HttpCall, HttpFunction, HttpRoutes
 from revstore.api.http_health import add_damage_probes, add_startup_probes
 from revstore.api.messages import stream_method
 from revstore.api.service import Services
@@ -32,7 +32,7 @@ from revstore.plugin.manager import PluginManager
 from revstore.proto import health_pb2, rpc_pb2, v3election_pb2, v3lock_pb2
 from revstore.replica.replica import Replica
 from revstore.server.asyncio_shell import AsyncNode
-from revstore.server.client_sockets import HTTP_TRANSPORT, Listener
+from revstore.server.client_sockets import HTTP_TRANSPORT, Listener, empty_routes
 
 CLIENT_DELAY_S = 3.0
 """How long a startup may take before the client addresses open for probes. Scripts take
@@ -148,11 +148,10 @@ def _first_metrics(call: HttpCall) -> None:
 def _rejecting_routes(
     listener: Listener, config: ServerConfig, text: str
 ) -> HttpRoutes:
-    if not listener.serves_http_api:
-        return HttpRoutes()
-    routes = HttpRoutes(config.host_whitelist, config.cors or ANY_HOST)
-    body = {"code": Code.UNAVAILABLE, "message": text}
-    routes.register("/v3/", lambda call: call.json(503, body))
+    routes = empty_routes(listener, config)
+    if listener.serves_http_api:
+        body = {"code": Code.UNAVAILABLE, "message": text}
+        routes.register("/v3/", lambda call: call.json(503, body))
     return routes
 
 

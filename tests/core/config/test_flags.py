@@ -147,6 +147,7 @@ def test_defaults_match_etcd(name: str) -> None:
         "advertise-client-urls",
         "backend-batch-interval",
         "compaction-batch-limit",
+        "cors",
         "initial-cluster",
         "log-rotation-config-json",
         "watch-progress-notify-interval",

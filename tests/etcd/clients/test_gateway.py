@@ -341,19 +341,21 @@ def test_lock(clients: list[GatewayClient]) -> None:
         wait_for_keys(client, 0)
 
 
-def test_cors(clients: list[GatewayClient]) -> None:
-    """Cross-origin requests are allowed from any origin by default."""
-    for method in ("OPTIONS", "POST"):
-        ours, theirs = (
-            client.open("/v3/kv/range", "{}", method, origin="http://x")
-            for client in clients
-        )
-        ours.close()
-        theirs.close()
-        assert ours.status == theirs.status
-        for name in ("origin", "methods", "headers"):
-            name = f"access-control-allow-{name}"
-            assert ours.getheader(name) == theirs.getheader(name)
+def test_cors(tmp_path: Path) -> None:
+    """With ``--cors '*'``, a web page gets the responses that etcd gives by default."""
+    with start_servers(tmp_path, cors="*") as servers:
+        clients = [GatewayClient(server.address) for server in servers]
+        for method in ("OPTIONS", "POST"):
+            ours, theirs = (
+                client.open("/v3/kv/range", "{}", method, origin="http://x")
+                for client in clients
+            )
+            ours.close()
+            theirs.close()
+            assert ours.status == theirs.status
+            for name in ("origin", "methods", "headers"):
+                name = f"access-control-allow-{name}"
+                assert ours.getheader(name) == theirs.getheader(name)
 
 
 @pytest.mark.parametrize(

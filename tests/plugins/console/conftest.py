@@ -7,7 +7,7 @@ from contextlib import closing
 import pytest
 
 import revstore
-from tests.plugins.console.browser import Browser
+from tests.support.browser import Browser
 from tests.support.etcd import ETCD, needs_etcd, needs_tools, start_etcd, tool
 from tests.support.server import start_server
 

@@ -6,7 +6,7 @@ import sys
 import pytest
 
 import revstore
-from tests.plugins.console.browser import needs_chromium
+from tests.support.browser import needs_chromium
 
 pytestmark = [pytest.mark.slow, needs_chromium]
 

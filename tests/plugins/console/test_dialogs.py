@@ -12,7 +12,7 @@ from selenium.webdriver import Keys
 import revstore
 from revstore_console import value_search
 from tests.plugins.console.api import WriteGate, console_thread
-from tests.plugins.console.browser import needs_chromium
+from tests.support.browser import needs_chromium
 from tests.support.process import READY_S, wait_for
 from tests.support.server import start_server
 from tests.support.stores.kubernetes_values import (

@@ -13,7 +13,7 @@ from selenium.webdriver import Keys
 
 import revstore
 from revstore.client.aio import connect
-from tests.plugins.console.browser import needs_chromium
+from tests.support.browser import needs_chromium
 from tests.support.process import REVSTORE, LoggingProcess, wait_for
 from tests.support.server import start_server
 
