@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from revstore.replica.identity import forced_recovery
 from revstore.replica.identity.copies import CopyCheck
+from revstore.replica.identity.copy_decision import GivenFlags
 from revstore.replica.identity.forced_recovery import RecoveryCheck
 from revstore.replica.leadership import Leadership
 from revstore_sim.mutant_registry import Patch, mutant
@@ -20,18 +21,13 @@ def original_not_recognized() -> Sequence[Patch]:
 @mutant("copies", seeds=(3,))
 def copy_trusts_silence() -> Sequence[Patch]:
     """A member with another token and other URLs goes on if the original is down."""
-    original = CopyCheck._find_evidence
-
-    def find_evidence(self: CopyCheck, urls: frozenset[str]) -> str:
-        return original(self, urls) if self._recorded.is_copy else ""
-
-    return [(CopyCheck, "_find_evidence", find_evidence)]
+    return [(GivenFlags, "has_new_token", lambda self, recorded: False)]
 
 
 @mutant("copies", seeds=(0,))
 def forced_copy_keeps_its_urls() -> Sequence[Patch]:
     """A forced copy goes on listing the original's URLs as its own."""
-    return [(CopyCheck, "_take_own_urls", CopyCheck._settle)]
+    return [(CopyCheck, "_take_own_urls", CopyCheck._open_links)]
 
 
 @mutant("forcing", seeds=(0,))

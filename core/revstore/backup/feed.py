@@ -22,7 +22,12 @@ from revstore.common.gil import pause_if_due
 from revstore.common.native import Lock
 from revstore.errors import ApiError, CorruptionError, StorageError, Unavailable
 from revstore.interfaces.backend import Snapshot
-from revstore.interfaces.listener import BackupStream, Feed, LogPosition
+from revstore.interfaces.listener import (
+    DEFAULT_PEER_URL,
+    BackupStream,
+    Feed,
+    LogPosition,
+)
 from revstore.plugin.listeners import make_listeners
 from revstore.proto import rpc_pb2
 from revstore.replica import ids
@@ -90,7 +95,9 @@ class MemberFeed(Feed):
             return
         members = replica.cluster.members()
         own_urls = set(replica.settings.peer_urls)
-        self._has_moved = any(
+        # A member with peers is often restarted without its --initial-* flags.
+        is_flag_absent = own_urls == {DEFAULT_PEER_URL} and len(members) > 1
+        self._has_moved = not is_flag_absent and any(
             replica.member_id == m.ID
             and own_urls.isdisjoint(m.raft_attributes.peer_urls)
             for m in members

@@ -1,7 +1,8 @@
 """Decides what a member does on learning that a peer was forced on without it.
 
 A member asks its peers before it serves, and again whenever one rejects it as removed.
-The survivor of a forced recovery responds with its time. The first rule that fits holds:
+The survivor of a forced recovery responds with its time; a record that the survivor's
+log does not confirm is no evidence. The first rule that fits holds:
 
 1. If the removed members had a majority at that time, the recovery was a mistake or a
    partition. They go on, and remember that across restarts.
@@ -16,7 +17,7 @@ the member has kept its majority, and the survivor is silent or was linked to th
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from math import inf
 from typing import TYPE_CHECKING
 
@@ -46,8 +47,38 @@ def read_forcings(files: repair.Files) -> tuple[Forcing, ...]:
 
 def record_forcing(files: repair.Files, forcing: Forcing) -> None:
     """Call this once the removals are in the log, or the note could stop a real peer."""
-    note = msgspec.json.encode((*read_forcings(files), forcing), order="deterministic")
+    note = _encode_forcings([*read_forcings(files), forcing])
     repair.try_note(files, repair.FORCINGS, note)
+
+
+def drop_unconfirmed_forcings(files: repair.Files, removed: Collection[int]) -> None:
+    """Forget the recoveries whose removals are not among those in the log.
+
+    The note outlasts its log if a backup is put back over the directory.
+
+    Raises: StorageError, since the peers would take a remaining note as confirmed.
+    """
+    recorded = read_forcings(files)
+    confirmed = [each for each in recorded if each.removed.issubset(removed)]
+    if len(confirmed) < len(recorded):
+        LOG.info("forgetting a forced recovery that is not in this member's log")
+        files.write_note(repair.FORCINGS, _encode_forcings(confirmed))
+
+
+def _encode_forcings(forcings: Sequence[Forcing]) -> bytes | None:
+    return msgspec.json.encode(forcings, order="deterministic") if forcings else None
+
+
+def find_forcing(peer: PeerStatus, member_id: int) -> Forcing | None:
+    """Return the recovery in which a peer removed a member, if its log confirms that."""
+    standing = peer.standing
+    if standing is None:
+        return None
+    is_listed = any(member.id == member_id for member in peer.members)
+    # A true survivor also lists its former peers, until it has replayed its log.
+    if is_listed and not standing.has_confirmed_forcings:
+        return None
+    return next((each for each in standing.forcings if member_id in each.removed), None)
 
 
 def had_majority(
@@ -112,9 +143,7 @@ class RecoveryCheck:
     def _examine(
         self, peer: PeerStatus, own: Standing, statuses: Sequence[PeerStatus]
     ) -> None:
-        member_id = self._replica.member_id
-        forcings = peer.standing.forcings if peer.standing else ()
-        forcing = next((each for each in forcings if member_id in each.removed), None)
+        forcing = find_forcing(peer, self._replica.member_id)
         if forcing is None or peer.standing is None:
             self._on_no_record(peer)
             return

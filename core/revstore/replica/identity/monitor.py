@@ -71,4 +71,5 @@ class IdentityMonitor:
             forcings=self._forcings,
             majority_s=replica.leadership.majority_s(),
             outlived=self._recovery.outlived,
+            has_confirmed_forcings=True,
         )

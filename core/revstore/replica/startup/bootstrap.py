@@ -45,7 +45,12 @@ from revstore.replica.damage.rebuild import (
 )
 from revstore.replica.damage.repair_files import RepairFiles
 from revstore.replica.external import cache
-from revstore.replica.identity.forced_recovery import record_forcing
+from revstore.replica.identity.copy_decision import GivenFlags
+from revstore.replica.identity.forced_recovery import (
+    drop_unconfirmed_forcings,
+    read_forcings,
+    record_forcing,
+)
 from revstore.replica.identity.standing import Forcing, log_end
 from revstore.replica.mode import MANUAL, Mode
 from revstore.replica.replica import Replica
@@ -58,6 +63,7 @@ from revstore.replica.startup.conf_entries import (
     add_voter,
     append_changes,
     force_new_cluster,
+    logged_removals,
 )
 from revstore.replica.startup.datadir import DataDir
 from revstore.requests import Tag
@@ -362,6 +368,8 @@ def _recover(
     # Neither the flags nor a partly rebuilt member list need have this member's ID.
     if not is_partial:
         _check_owner(settings, local_id, initial, store)
+    if notes is not None and read_forcings(notes):
+        drop_unconfirmed_forcings(notes, logged_removals(wal, store))
     if settings.force_new_cluster and wal.last_index():
         end = log_end(wal)
         hard_state, removed = force_new_cluster(
@@ -469,9 +477,12 @@ def _check_owner(
     """Check invariant 4. Raises: ConfigError."""
     cluster = ClusterState(store)
     urls = set(settings.peer_urls)
-    # As in etcd, --initial-cluster is ignored once a membership is stored. The ID of
-    # a member that joined later cannot be computed from its URLs.
-    for member in cluster.members() or initial:
+    if not GivenFlags.of(settings).peer_urls and len(settings.initial_cluster) < 2:
+        return  # Without the flags, the default URL says nothing about this member.
+    # As in etcd, --initial-cluster is ignored once a membership is stored. Until then,
+    # it has the real IDs only if the member was created with this list and token.
+    has_real_ids = any(local_id == member.ID for member in initial)
+    for member in cluster.members() or (initial if has_real_ids else ()):
         if local_id != member.ID and urls.intersection(
             member.raft_attributes.peer_urls
         ):

@@ -101,6 +101,13 @@ def force_new_cluster(
     return append_changes(wal, changes, state.term, state.vote), peers
 
 
+def logged_removals(wal: Wal, store: Store) -> set[int]:
+    """Return the members that are removed once the whole log has been applied."""
+    draft = ClusterState(draft_store(store.system_scan(tables.CLUSTER)))
+    _replay(wal, store.applied_index, draft)
+    return set(draft.removed())
+
+
 def draft_store(rows: Iterable[Pair]) -> Store:
     """Return a stand-in with one system keyspace, which can be changed without effect."""
     return cast("Store", _Draft(rows))
