@@ -128,7 +128,8 @@ class CrowdedServers:
         spare.connect(("127.0.0.1", self.ports[server]))
         copy = socket.socket(fileno=fcntl.fcntl(spare, fcntl.F_DUPFD, self.ceiling + 9))
         reader, writer = await asyncio.open_connection(sock=copy)
-        self._stack.callback(writer.transport.abort)
+        # This keeps the writer too: since Python 3.11.5, dropping an open one warns.
+        self._stack.callback(lambda: writer.transport.abort())
         return Client(reader, writer)
 
 

@@ -115,6 +115,7 @@ class SnapshotDownload(IncomingStream):
                     raise TransportError(f"rejected: {self.rejection.result()}")
                 yield chunk
         except (OSError, ClientError) as exc:
+            self._complete(SENDER_GONE)
             raise TransportError(
                 f"stream from member {self._sender:x}: {SENDER_GONE}"
             ) from exc

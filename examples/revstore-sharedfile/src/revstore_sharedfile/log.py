@@ -97,7 +97,7 @@ class SqliteLog(ExternalLog):
         # closing it would release the locks that SQLite holds in this process.
         with _SETUP_LOCK, suppress(OSError):
             path.touch(0o600, exist_ok=False)
-        db = sqlite3.connect(path, TIMEOUT_S, check_same_thread=False)
+        db = sqlite3.connect(path, timeout=TIMEOUT_S, check_same_thread=False)
         try:
             with _SETUP_LOCK:
                 db.executescript(SETUP)
