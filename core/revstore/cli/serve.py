@@ -78,14 +78,19 @@ def serve(arguments: tuple[str, ...]) -> int:
     return output.OK
 
 
+def _check_servable(loaded: LoadedConfig, manager: PluginManager) -> None:
+    """Raise ConfigProblems unless a server may start with this configuration."""
+    if problems := loaded.unsafe + plugin_problems(loaded, manager):
+        raise ConfigProblems(problems)
+
+
 def _run_server(loaded: LoadedConfig) -> int:
     from revstore.discovery import with_discovered_members
     from revstore.server.member_settings import member_settings
     from revstore.server.server import run
 
     manager = PluginManager()
-    if problems := plugin_problems(loaded, manager):
-        raise ConfigProblems(problems)
+    _check_servable(loaded, manager)
     config, rotation = loaded.config, None
     if not config.force_new_cluster:  # That must not be repeated unasked.
         native_faults.restart_after_faults()
@@ -144,8 +149,7 @@ def check(file: Path) -> None:
     loaded = load_config({}, {}, file)
     output.warn(*(text for text in loaded.warnings if text not in loaded.unsafe))
     manager = PluginManager()
-    if problems := loaded.unsafe + plugin_problems(loaded, manager):
-        raise ConfigProblems(problems)
+    _check_servable(loaded, manager)
     output.warn(*plugin_warnings(loaded, manager))
     click.echo(f"{file}: ok")
 
@@ -161,8 +165,7 @@ def show(arguments: tuple[str, ...]) -> None:
         return
     loaded = load_config(flags, reads_directory=True)
     manager = PluginManager()
-    if problems := plugin_problems(loaded, manager):
-        raise ConfigProblems(problems)
+    _check_servable(loaded, manager)
     document, rows = {}, []
     for name, value, text in _effective_values(loaded, manager):
         document[name] = {"value": value, "text": text, "origin": loaded.origins[name]}

@@ -35,6 +35,18 @@ class PluginOption(NamedTuple):
     origin: str
 
 
+class IgnoredValue(NamedTuple):
+    """A value that has no effect; see ``ignored``."""
+
+    name: str
+    """The setting that it was meant for; empty for an unknown security setting."""
+    text: str
+    message: str
+    remedy: str
+    is_reported: bool = False
+    """True if ``message`` is not needed as a warning."""
+
+
 class ConfigBuilder:
     """The values merged so far, where each came from, and any warnings or problems."""
 
@@ -48,6 +60,8 @@ class ConfigBuilder:
         """The backend of an existing data directory, if that was looked up."""
         self.old_backend_options: dict[str, Any] = {}
         self.listener_flags: dict[str, Any] = {}
+        self.has_file = False
+        self.ignored: list[IgnoredValue] = []
         self.warnings: list[str] = []
         self.unsafe: list[str] = []
         self.problems: list[str] = []
@@ -69,7 +83,7 @@ class ConfigBuilder:
         self.warnings.append(f"{self.origins[name]}: {name} {reason}")
 
     def warn_unsafe(self, message: str) -> None:
-        """Report a mistake that etcd starts with, but ``config check`` rejects."""
+        """Report missing protection. It stops a server, but no offline command."""
         self.warnings.append(message)
         self.unsafe.append(message)
 
@@ -230,5 +244,15 @@ class ConfigBuilder:
                 if isinstance(value, OptionText):
                     self.report_unused_option(message)
                 else:
-                    self.warnings.append(message)
+                    self._ignore_option(name, value, message)
         return options
+
+    def _ignore_option(self, name: str, value: Any, message: str) -> None:
+        """A server's setting at the end of a TOML file is in the last plugin's table."""
+        name = name.lower().replace("_", "-")
+        if name in SETTINGS or is_listener_flag(name):
+            text = ",".join(map(str, value)) if isinstance(value, list) else str(value)
+            remedy = "move it under [server]"
+            self.ignored.append(IgnoredValue(name, text, message, remedy))
+        else:
+            self.warnings.append(message)

@@ -57,6 +57,15 @@ def default_data_dir(name: str) -> str:
     return str(parse_value(Format.PATH, f"./{name}.revstore"))
 
 
+def has_data(data_dir: str) -> bool:
+    """Return whether a directory holds a store."""
+    from revstore.replica.startup import manifest
+
+    with suppress(OSError, ValueError):  # Startup reports an unusable directory.
+        return manifest.has_data(Path(data_dir))
+    return False
+
+
 def omits_members(members: Collection[str], previous: Collection[str]) -> bool:
     """Return whether a list of members lacks a name of the previous list."""
     return any(name not in members for name in previous)
@@ -164,7 +173,7 @@ def _check_cluster(config: ConfigBuilder) -> None:
     name, members, urls = config["name"], config["initial-cluster"], config[_PEER_URLS]
     if "," in name or "=" in name:
         config.reject("name", "must not contain ',' or '='")
-    if _has_data(config):
+    if has_data(config["data-dir"]):
         pass  # As in etcd, the stored member list replaces initial-cluster.
     elif name not in members:
         reason = f"lists {', '.join(members)} but not this member ({name!r})"
@@ -198,14 +207,6 @@ def _check_restore(config: ConfigBuilder) -> None:
             config.reject(name, "needs restore-from")
         elif config[name] and name in _RESTORE_URL_FLAGS and not is_url:
             config.reject(name, "needs an archive's URL, but restore-from is a path")
-
-
-def _has_data(config: ConfigBuilder) -> bool:
-    from revstore.replica.startup.manifest import has_data
-
-    with suppress(OSError, ValueError):  # Startup reports an unusable directory.
-        return has_data(Path(config["data-dir"]))
-    return False
 
 
 def _check_gates(config: ConfigBuilder) -> None:

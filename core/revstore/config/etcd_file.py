@@ -3,15 +3,20 @@
 from __future__ import annotations
 
 import re
-from difflib import get_close_matches
 
-from revstore.common.suggest import did_you_mean
 from revstore.common.text_files import lookalike_hint, paste_hint
 from revstore.config import unsupported
-from revstore.config.builder import ConfigBuilder
-from revstore.config.flags import SECURITY_GROUP, SETTINGS
-from revstore.config.formats import ALLOW_LIST_FORMATS, Format, parse_items
+from revstore.config.builder import ConfigBuilder, IgnoredValue
+from revstore.config.flags import SETTINGS
+from revstore.config.formats import (
+    ALLOW_LIST_FORMATS,
+    Format,
+    format_value,
+    parse_items,
+)
+from revstore.config.ignored import is_protection
 from revstore.config.parser import COMMAND_FLAGS, KNOWN_FLAGS
+from revstore.config.unknown_keys import KeyPath, holds_anchor, security_values
 from revstore.config.yaml_tree import Entry, Node, parse_yaml
 from revstore.errors import ConfigError
 from revstore.plugin.listeners import is_listener_flag
@@ -70,32 +75,33 @@ _TOP_LEVEL = {
     for name in KNOWN_FLAGS
     if name not in COMMAND_FLAGS and name not in unsupported.REMOVED
 }
-_SECURITY_NAMES = frozenset(
-    {
-        *_SECURITY_SECTIONS,
-        *_SECURITY_SECTIONS["peer-transport-security"],
-        *(name for name in SETTINGS if SETTINGS[name].group == SECURITY_GROUP),
-    }
-)
+_KEEP_ONE = "keep only one of them"
 _RETYPED = re.compile(r"(?i:y|n|yes|no|on|off)|0[\dxob]\w*|\d+\.\d*0|\d+_[\d_]+")
 """Scalars that lose their spelling if they are read as a boolean or a number."""
 
 
 def add_yaml(text: str, source: str, config: ConfigBuilder) -> None:
     """Add an etcd file to ``config``. Raises ConfigError if it cannot be parsed."""
-    root, warnings = parse_yaml(text, source)
+    (root, *others), warnings = parse_yaml(text, source)
     if not isinstance(root.value, dict):
         hint = paste_hint(text) or "; expected NAME: VALUE"
         raise ConfigError(f"{source} contains no settings{hint}")
     config.warnings += warnings
-    _add_section("", root.value, source, config)
+    _add_section("", root, source, config)
+    for other in others:
+        why, remedy = "is not in the first YAML document", "move it there"
+        for key, entry in other.value.items() if isinstance(other.value, dict) else ():
+            _note_dropped((key,), entry, source, config, why, remedy)
 
 
-def _add_section(
-    section: str, entries: dict[str, Entry], source: str, config: ConfigBuilder
-) -> None:
+def _add_section(section: str, node: Node, source: str, config: ConfigBuilder) -> None:
+    assert isinstance(node.value, dict)
     names = SECTIONS.get(section, _TOP_LEVEL)
-    for key, entry in _in_order_of_effect(entries):
+    parents = tuple(section.split(".")) if section else ()
+    for key, entry in node.overridden:
+        why = "is overridden by a later line"
+        _note_dropped((*parents, key), entry, source, config, why, _KEEP_ONE)
+    for key, entry in _in_order_of_effect(node.value):
         origin, value = f"{source}:{entry.line}", entry.node.value
         path = f"{section}.{key}".lstrip(".")
         if hint := lookalike_hint(key):
@@ -103,15 +109,16 @@ def _add_section(
             config.problems.append(f"{origin}: {key!r} is not a setting{hint}")
         elif path in SECTIONS:
             if isinstance(value, dict):
-                _add_section(path, value, source, config)
+                _add_section(path, entry.node, source, config)
             elif value is not None:
                 reason = "must contain indented NAME: VALUE lines"
                 config.problems.append(f"{origin}: {path} {reason}")
         elif not section and key not in names and is_listener_flag(key):
             _add_setting(key, entry.node, origin, config)
         elif key not in names:
-            _report_unknown(section, key, entry.node, origin, config)
+            _report_unknown((*parents, key), entry, source, config)
         elif names[key] and value not in (None, []):
+            _note_replaced(names[key], origin, config)
             _add_setting(names[key], entry.node, origin, config)
 
 
@@ -168,23 +175,50 @@ def _flag_text(node: Node, fmt: Format) -> str:
 
 
 def _report_unknown(
-    section: str, key: str, node: Node, origin: str, config: ConfigBuilder
+    path: KeyPath, entry: Entry, source: str, config: ConfigBuilder
 ) -> None:
-    """Warn about a key that etcd would ignore; old files often list removed flags."""
-    path = f"{section}.{key}".lstrip(".")
-    # A misspelled section name drops the whole section.
-    lookalikes = get_close_matches(key.replace("_", "-"), _SECURITY_NAMES, 1, 0.85)
-    if section in _SECURITY_SECTIONS:
-        hint = did_you_mean(key, SECTIONS[section])
-    elif lookalikes and not (node.is_reused and lookalikes[0] not in SECTIONS):
-        hint = f"; did you mean {lookalikes[0]!r}?"
-        if lookalikes == [key]:
-            hint = "; indent it under its security section"
-    elif node.is_reused or node.value in (None, []):
-        return  # The key only holds an anchor, or nothing.
-    elif isinstance(node.value, dict) and not _SECURITY_NAMES.isdisjoint(node.value):
-        hint = "; TLS settings go in client- or peer-transport-security"
-    else:
-        config.warn_unknown(path, origin)
-        return
-    config.warn_unsafe(f"{origin}: ignoring unknown security setting {path}{hint}")
+    """Report a key that etcd would ignore; old files often list removed flags."""
+    values = list(security_values(path, entry))
+    for keys, line, name, text in values:
+        message = f"{source}:{line}: ignoring unknown security setting {'.'.join(keys)}"
+        remedy = f"write it as {_place(name)}" if name else "correct it"
+        config.ignored.append(
+            IgnoredValue(name, text, message, f"{remedy}, or remove it")
+        )
+    is_unused = holds_anchor(path, entry) or entry.node.value in (None, [])
+    if not values and not is_unused:
+        config.warn_unknown(".".join(path), f"{source}:{entry.line}")
+
+
+def _note_dropped(
+    path: KeyPath,
+    entry: Entry,
+    source: str,
+    config: ConfigBuilder,
+    why: str,
+    remedy: str,
+) -> None:
+    """Record the security values in text that the parser has warned about."""
+    for keys, line, name, text in security_values(path, entry):
+        message = f"{source}:{line}: {'.'.join(keys)} {why}"
+        config.ignored.append(
+            IgnoredValue(name, text, message, remedy, is_reported=True)
+        )
+
+
+def _note_replaced(name: str, origin: str, config: ConfigBuilder) -> None:
+    """Record a value that another key for the same setting is about to replace."""
+    if name in SETTINGS and is_protection(name) and config.is_set(name):
+        text = format_value(SETTINGS[name].syntax, config[name])
+        message = f"{config.origins[name]}: {name} is overridden by {origin}"
+        config.ignored.append(
+            IgnoredValue(name, text, message, _KEEP_ONE, is_reported=True)
+        )
+
+
+def _place(name: str) -> str:
+    """Return where etcd reads a setting."""
+    for section, names in _SECURITY_SECTIONS.items():
+        for key in (key for key in names if names[key] == name):
+            return f"{key}, indented under {section}"
+    return f"{name}, without indentation"

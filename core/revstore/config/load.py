@@ -15,8 +15,9 @@ from typing import Any
 
 import msgspec
 
-from revstore.config import checks, unsupported
-from revstore.config.builder import ConfigBuilder, PluginOption
+from revstore.common.suggest import close_matches
+from revstore.config import checks, ignored, unsupported
+from revstore.config.builder import ConfigBuilder, IgnoredValue, PluginOption
 from revstore.config.flags import (
     PLUGIN_GROUP,
     RESTORE_GROUP,
@@ -67,7 +68,7 @@ class LoadedConfig(msgspec.Struct, frozen=True):
     warnings: list[str]
     peer_transport_options: dict[str, Any] = {}
     unsafe: list[str] = []
-    """The warnings about security settings that are ignored."""
+    """The warnings about missing protection. A server must not start with any."""
     listener_flags: dict[str, Any] = {}
     """The values of the flags that listener plugins add."""
     old_backend_options: dict[str, Any] = {}
@@ -122,6 +123,7 @@ def load_config(
         from revstore.config.files import read_yaml
 
         read_yaml(Path(str(etcd_file)), config)
+    config.has_file = bool(file or etcd_file)
     _add_overrides(config, flags, environ, has_etcd_file=bool(etcd_file))
     if reads_directory:
         _add_stored_plugins(config)
@@ -131,6 +133,7 @@ def load_config(
     checks.derive_defaults(config)
     checks.check(config)
     options = config.resolve_options()
+    ignored.report(config)
     if config.problems:
         raise ConfigProblems(config.problems)
     values = {name.replace("-", "_"): value for name, value in config.values.items()}
@@ -155,9 +158,9 @@ def _add_overrides(
     has_etcd_file: bool,
 ) -> None:
     """Add the settings from environment variables and flags."""
-    ignored = []
+    beside_file = []
 
-    def applies(name: str, spelling: str) -> bool:
+    def applies(name: str, text: str, source: str, spelling: str) -> bool:
         if name in COMMAND_FLAGS:
             return False
         # etcd ignores flags and environment variables when it is given a configuration
@@ -165,7 +168,11 @@ def _add_overrides(
         group = SETTINGS[name].group if name in SETTINGS else ""
         revstore_only = group in (PLUGIN_GROUP, RESTORE_GROUP)
         if has_etcd_file and not revstore_only and not is_listener_flag(name):
-            ignored.append(spelling)
+            beside_file.append(spelling)
+            message = f"{source} {spelling}: ignored because config-file is set"
+            remedy = f"set {name} in that file, or remove {spelling}"
+            value = IgnoredValue(name, text, message, remedy, is_reported=True)
+            config.ignored.append(value)
             return False
         return True
 
@@ -176,25 +183,58 @@ def _add_overrides(
         is_security = name in SETTINGS and SETTINGS[name].group == SECURITY_GROUP
         # As in etcd, an empty variable is unset, but a blank security setting is not.
         is_set = text.strip() or (is_security and text.strip("\r\n"))
-        if is_set and variable.startswith(PREFIXES) and applies(name, variable):
-            is_known = name in KNOWN_FLAGS or is_listener_flag(name)
+        if not is_set:
+            continue
+        if not variable.startswith(PREFIXES):
+            if is_security and _resembles_prefix(variable.partition("_")[0]):
+                _ignore_misspelled(config, variable, name, text)
+        elif name == "config":  # Only REVSTORE_CONFIG exists.
+            _ignore_misspelled(config, variable, "config-file", text)
+        elif name not in KNOWN_FLAGS and not is_listener_flag(name):
+            _add_unknown_variable(config, variable, name, text)
+        elif applies(name, text, "environment", variable):
             if not text.strip():
                 reason = f"{name} is only white space; give it a value, or unset it"
                 config.problems.append(f"environment {variable}: {reason}")
-            elif is_known and name not in unsupported.REMOVED:
-                config.add(name, text, f"environment {variable}")
-            else:
-                # Not an error: obsolete variables linger, and Kubernetes injects
-                # REVSTORE_PORT and the like whenever a service is named "revstore".
+            elif name in unsupported.REMOVED:
                 config.warn_unknown(name, f"environment {variable}")
+            else:
+                config.add(name, text, f"environment {variable}")
     if flags.get("debug") == "true":
         config.add("log-level", "debug", "flag --debug")
     for name, value in flags.items():
-        if applies(name, f"--{name}"):
+        if applies(name, str(value), "flag", f"--{name}"):
             config.add(name, value, f"flag --{name}")
-    if ignored:
-        names = ", ".join(sorted(ignored))
+    if beside_file:
+        names = ", ".join(sorted(beside_file))
         config.warnings.append(f"ignored because config-file is set: {names}")
+
+
+def _resembles_prefix(word: str) -> bool:
+    """Return True for ECTD or etcd, but not for another program's ETCDCTL."""
+    prefixes = [prefix.removesuffix("_") for prefix in PREFIXES]
+    return bool(close_matches(word.upper(), prefixes, cutoff=0.75))
+
+
+def _add_unknown_variable(
+    config: ConfigBuilder, variable: str, name: str, text: str
+) -> None:
+    if ignored.is_protection(meant := ignored.meant_setting(name)):
+        _ignore_misspelled(config, variable, meant, text)
+    else:
+        # Not an error: obsolete variables linger, and Kubernetes injects
+        # REVSTORE_PORT and the like whenever a service is named "revstore".
+        config.warn_unknown(name, f"environment {variable}")
+
+
+def _ignore_misspelled(
+    config: ConfigBuilder, variable: str, meant: str, text: str
+) -> None:
+    prefix = variable.partition("_")[0] if variable.startswith(PREFIXES) else "ETCD"
+    spelling = f"{prefix}_{meant.upper().replace('-', '_')}"
+    message = f"environment {variable}: ignoring an unknown setting"
+    remedy = f"rename it to {spelling}, or unset it"
+    config.ignored.append(IgnoredValue(meant, text, message, remedy))
 
 
 def _add_stored_plugins(config: ConfigBuilder) -> None:

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 
 from revstore.common.suggest import close_matches
 from revstore.config import unsupported
-from revstore.config.flags import SETTINGS
+from revstore.config.flags import RESTRICTIONS, SECURITY_GROUP, SETTINGS
 from revstore.config.formats import Format
 from revstore.errors import UsageError
 from revstore.plugin.listeners import is_listener_flag, listener_flags
@@ -59,10 +59,21 @@ def parse_flags(arguments: Iterable[str]) -> dict[str, str | list[str]]:
             if not remaining and not is_switch(name):
                 raise UsageError(f"--{name} needs a value: --{name}=VALUE")
             value = "true" if is_switch(name) else remaining.pop(0)
+            _check_not_swallowed(name, value)
+        if name in RESTRICTIONS and flags.get(name) and not value.strip():
+            raise UsageError(f"--{name} is repeated with an empty value; remove one")
         if (not equals and value == "=") or remaining[:1] == ["="]:
             raise UsageError(f"--{name} has spaces around '='; remove them")
         flags[name] = [*flags.get(name, []), value] if name == "set" else value
     return flags
+
+
+def _check_not_swallowed(name: str, value: str) -> None:
+    """After an empty shell variable, a flag takes the next flag for its value."""
+    following = value.partition("=")[0]
+    setting = SETTINGS.get(following.lstrip("-")) if value.startswith("-") else None
+    if setting and setting.group == SECURITY_GROUP:
+        raise UsageError(f"--{name} needs a value before {following}: --{name}=VALUE")
 
 
 def is_switch(name: str) -> bool:

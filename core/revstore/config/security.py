@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 
 from revstore.common.ciphers import OPENSSL_NAMES
 from revstore.common.suggest import did_you_mean
 from revstore.config.builder import ConfigBuilder
 from revstore.config.formats import SCHEMES, TLS_SCHEMES
+from revstore.errors import PluginError
 from revstore.plugin.manager import PluginManager
 
 LISTENERS = {
     "client": ("listen-client-urls", "listen-client-http-urls", "listen-metrics-urls"),
     "peer": ("listen-peer-urls",),
 }
-_PREFIXES = {"client": "", "peer": "peer-"}
+PREFIXES = {"client": "", "peer": "peer-"}
 
 
 def has_tls(url: str) -> bool:
@@ -26,6 +28,11 @@ def has_tls(url: str) -> bool:
     return any(each.tls and scheme in each.tls_schemes for each in transports)
 
 
+def uses_tls(config: ConfigBuilder) -> bool:
+    """Return whether any listener has TLS."""
+    return any(_uses_tls(config, side) for side in LISTENERS)
+
+
 def drop_empty_items(config: ConfigBuilder) -> None:
     """Remove empty items from the allow lists; reject a list that has no others.
 
@@ -33,7 +40,7 @@ def drop_empty_items(config: ConfigBuilder) -> None:
     nothing uses TLS. Without cipher suites, the defaults apply, which etcd allows too.
     """
     in_use = {"cipher-suites": False}
-    for side, prefix in _PREFIXES.items():
+    for side, prefix in PREFIXES.items():
         for name in _allow_lists(side):
             in_use[name] = _uses_tls(config, side) or config[f"{prefix}trusted-ca-file"]
     for name, is_used in in_use.items():
@@ -49,6 +56,9 @@ def check(config: ConfigBuilder) -> None:
     for side in LISTENERS:
         _check_restrictions(config, side)
         _check_listeners(config, side)
+    _check_plain_clients(config)
+    _check_plain_peers(config)
+    _check_plain_discovery(config)
     _check_limits(config)
     _check_origins(config)
 
@@ -63,15 +73,11 @@ def _uses_tls(config: ConfigBuilder, side: str) -> bool:
 
 
 def _check_restrictions(config: ConfigBuilder, side: str) -> None:
-    prefix = _PREFIXES[side]
+    prefix = PREFIXES[side]
     auth, ca = f"{prefix}client-cert-auth", f"{prefix}trusted-ca-file"
-    urls = config[LISTENERS[side][0]]
-    plain = [url for url in urls if not has_tls(url)]
     for name in (auth, *_allow_lists(side), f"{side}-crl-file"):
         if config[name] and not config[ca]:
             config.reject(name, f"needs {ca}")
-        elif config[name] and plain and not config[auth]:
-            config.warn(name, f"does not apply to {plain[0]}, which has no TLS")
     is_self_signed = config["peer-auto-tls"] and not config["peer-cert-file"]
     if side == "peer" and is_self_signed and config[ca] and _uses_tls(config, side):
         reason = f"admits any peer, despite {ca}; set peer-cert-file, or remove {ca}"
@@ -79,7 +85,7 @@ def _check_restrictions(config: ConfigBuilder, side: str) -> None:
 
 
 def _check_listeners(config: ConfigBuilder, side: str) -> None:
-    prefix, listeners = _PREFIXES[side], LISTENERS[side]
+    prefix, listeners = PREFIXES[side], LISTENERS[side]
     cert, auto_tls = f"{prefix}cert-file", f"{prefix}auto-tls"
     auth = f"{prefix}client-cert-auth"
     if config[auto_tls] and config[cert]:
@@ -88,12 +94,92 @@ def _check_listeners(config: ConfigBuilder, side: str) -> None:
         secure = [url for url in config[name] if has_tls(url)]
         if secure and not config[cert] and not config[auto_tls]:
             config.reject(name, f"{secure[0]} needs {cert} and {prefix}key-file")
-        if config[cert] and not secure and name == listeners[0]:
-            config.warn(cert, f"is unused because {name} has no https URL")
         # Metrics are exempt because Prometheus usually has no client certificate.
         needs_tls = config[auth] and name != "listen-metrics-urls"
         if needs_tls and len(secure) < len(config[name]):
             config.reject(name, f"has a URL without TLS, but {auth} is set", auth)
+
+
+def _restrictions(side: str) -> tuple[str, ...]:
+    """Return the settings that refuse certificates; the CA comes last."""
+    return *_allow_lists(side), f"{side}-crl-file", f"{PREFIXES[side]}trusted-ca-file"
+
+
+def _check_plain_clients(config: ConfigBuilder) -> None:
+    names = _restrictions("client")
+    # A certificate may be meant for the metrics or the HTTP listener alone.
+    unused = () if _uses_tls(config, "client") else ("cert-file", "auto-tls")
+    listeners = {"listen-client-urls": (*names, *unused)}
+    if config["enable-grpc-gateway"]:
+        listeners["listen-client-http-urls"] = names
+    has_use = any(has_tls(url) for listener in listeners for url in config[listener])
+    for listener, settings in listeners.items():
+        # File permissions guard a socket, which may serve beside a port with TLS.
+        is_local = all(url.startswith("unix:") for url in config[listener])
+        _check_plain_urls(
+            config, listener, settings, names if has_use and is_local else ()
+        )
+
+
+def _check_plain_peers(config: ConfigBuilder) -> None:
+    urls = config["listen-peer-urls"]
+    certificates = ("peer-cert-file", "peer-client-cert-file", "peer-auto-tls")
+    names = _restrictions("peer")
+    if not any(map(has_tls, urls)):
+        names += certificates
+    if not any(config[name] for name in names) or not _has_peer_port(config):
+        return
+    members = config["initial-cluster"]
+    others = (
+        url for name in members if name != config["name"] for url in members[name]
+    )
+    # Behind a proxy that ends TLS, a member needs these only to call the others.
+    for_dialing: tuple[str, ...] = ()
+    if any(map(has_tls, others)):
+        for_dialing = ("peer-trusted-ca-file", *certificates)
+    _check_plain_urls(config, "listen-peer-urls", names, for_dialing)
+
+
+def _has_peer_port(config: ConfigBuilder) -> bool:
+    try:
+        consensus = PluginManager().find("consensus", config["consensus"])
+    except PluginError:
+        return True  # ``plugin_problems`` reports it.
+    return bool(consensus.capabilities.multi_member)
+
+
+def _check_plain_urls(
+    config: ConfigBuilder,
+    listener: str,
+    names: Sequence[str],
+    useful: Sequence[str] = (),
+) -> None:
+    """Report the first of the TLS settings ``names`` that a plain URL escapes.
+
+    Those in ``useful`` have a purpose elsewhere, and cause only a warning.
+    """
+    plain = [url for url in config[listener] if not has_tls(url)]
+    name = next((name for name in names if config[name]), "")
+    if not plain or not name:
+        return
+    # A running cluster that is being secured has both kinds of URL for a while.
+    if len(plain) < len(config[listener]) or name in useful:
+        config.warn(name, f"does not apply to {plain[0]}, which has no TLS")
+        return
+    config.warn_unsafe(
+        f"{config.origins[name]}: {name} protects nothing, because {listener} has no "
+        f"URL with TLS; change {plain[0]} to https, or remove the TLS settings"
+    )
+
+
+def _check_plain_discovery(config: ConfigBuilder) -> None:
+    name = next(filter(config.values.get, ("discovery-cacert", "discovery-cert")), "")
+    plain = [url for url in config["discovery-endpoints"] if url.startswith("http://")]
+    if name and plain:
+        config.warn_unsafe(
+            f"{config.origins[name]}: {name} protects nothing at {plain[0]}; change "
+            "that URL to https, or remove the TLS settings"
+        )
 
 
 def _check_origins(config: ConfigBuilder) -> None:

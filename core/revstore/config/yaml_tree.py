@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import base64
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 import yaml
@@ -30,6 +30,8 @@ class Node:
     """True for a scalar without quotes or a tag."""
     is_reused: bool = False
     """True if an alias refers to this node."""
+    overridden: list[tuple[str, Entry]] = field(default_factory=list)
+    """A mapping's keys that a repeated key or a merge key has replaced."""
 
 
 @dataclass(frozen=True)
@@ -38,10 +40,13 @@ class Entry:
 
     line: int
     node: Node
+    is_alias: bool = False
 
 
-def parse_yaml(text: str, source: str) -> tuple[Node, list[str]]:
-    """Return the first document, and warnings about the text that it overrides.
+def parse_yaml(text: str, source: str) -> tuple[list[Node], list[str]]:
+    """Return the documents, and warnings about the text that has no effect.
+
+    Only the first document must be valid, because etcd reads no other.
 
     Raises:
         ConfigError: the text is not YAML.
@@ -50,7 +55,7 @@ def parse_yaml(text: str, source: str) -> tuple[Node, list[str]]:
     loader = getattr(yaml, "CBaseLoader", yaml.BaseLoader)
     composer = _Composer(yaml.parse(text, loader), source)
     try:
-        return composer.first_document(), composer.warnings
+        return composer.documents(), composer.warnings
     except yaml.YAMLError as exc:
         raise ConfigError(f"{source} is not valid YAML: {_explain(exc, text)}") from exc
 
@@ -62,20 +67,23 @@ class _Composer:
         self._anchors: dict[str, Node] = {}
         self.warnings: list[str] = []
 
-    def first_document(self) -> Node:
-        next(self._events)
-        if isinstance(next(self._events), yaml.StreamEndEvent):
-            return Node(None)
-        root = self._node(next(self._events), 0)
+    def documents(self) -> list[Node]:
+        roots: list[Node] = []
         try:
-            has_more = any(getattr(event, "value", "") for event in self._events)
-        except yaml.YAMLError:
+            next(self._events)
+            while isinstance(next(self._events), yaml.DocumentStartEvent):
+                roots.append(self._node(next(self._events), 0))
+                next(self._events)
+            has_more = any(root.value for root in roots[1:])
+        except (yaml.YAMLError, ConfigError):
+            if not roots:
+                raise
             has_more = True
         if has_more:
             self.warnings.append(
                 f"{self._source}: ignoring everything after the first YAML document"
             )
-        return root
+        return roots or [Node(None)]
 
     def _node(self, event: Any, depth: int) -> Node:
         if depth > DEPTH_MAX:
@@ -91,7 +99,7 @@ class _Composer:
         elif isinstance(event, yaml.SequenceStartEvent):
             node = Node([self._node(item, depth + 1) for item in self._children()])
         else:
-            node = Node(self._mapping(depth + 1))
+            node = self._mapping(depth + 1)
         if event.anchor:
             self._anchors[event.anchor] = node
         return node
@@ -111,30 +119,34 @@ class _Composer:
         except ValueError:
             raise self._error(event, "!!binary needs UTF-8 text in base64") from None
 
-    def _mapping(self, depth: int) -> dict[str, Entry]:
+    def _mapping(self, depth: int) -> Node:
         entries: dict[str, Entry] = {}
+        overridden: list[tuple[str, Entry]] = []
         written: set[str] = set()
         for event in self._children():
             key = self._node(event, depth)
-            node = self._node(next(self._events), depth)
+            value_event = next(self._events)
+            node = self._node(value_event, depth)
             line = event.start_mark.line + 1
             if not isinstance(key.value, str):
                 raise self._error(event, "a key must be text")
             tag = getattr(event, "tag", None)
             is_merge = key.value == "<<" and (key.is_plain or tag == f"{_TAG}merge")
-            added = {key.value: Entry(line, node)}
+            is_alias = isinstance(value_event, yaml.AliasEvent)
+            added = {key.value: Entry(line, node, is_alias)}
             if is_merge:
                 added = self._merged(event, node)
             # In etcd, a merge key also overrides the keys that are written above it.
             for name in sorted(written.intersection(added)):
                 if not _is_same(entries[name].node, added[name].node):
+                    overridden.append((name, entries[name]))
                     self.warnings.append(
                         f"{self._source}:{entries[name].line}: {name} is overridden by "
                         f"{'the merge key on ' if is_merge else ''}line {line}"
                     )
             entries |= added
             written = written - added.keys() if is_merge else written | added.keys()
-        return entries
+        return Node(entries, overridden=overridden)
 
     def _merged(self, event: Any, node: Node) -> dict[str, Entry]:
         """Return a merge key's entries; in a list of mappings, the first one wins."""

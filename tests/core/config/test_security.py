@@ -162,4 +162,4 @@ def test_section_wins_over_the_top_level(tmp_path):
     )
     loaded = load_config({}, {}, path)
     assert loaded.config.peer_cert_allowed_cn == ("a",)
-    assert "does not apply to http://localhost:2380" in loaded.warnings[0]
+    assert "yml:2: peer-cert-allowed-cn is overridden by" in loaded.unsafe[-1]

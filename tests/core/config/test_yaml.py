@@ -8,50 +8,7 @@ import pytest
 
 from revstore.config import load_config
 from revstore.errors import ConfigError
-from tests.core.config.yaml_file import load
-
-SAMPLE = """\
-name: 'm1'
-data-dir: /var/lib/m1
-wal-dir:
-snapshot-count: 10000
-heartbeat-interval: 100
-quota-backend-bytes: 0
-listen-peer-urls: http://10.0.0.1:2380
-listen-client-urls: http://10.0.0.1:2379,http://127.0.0.1:2379
-max-wals: 5
-cors:
-initial-advertise-peer-urls: http://10.0.0.1:2380
-advertise-client-urls: http://10.0.0.1:2379
-discovery:
-discovery-fallback: 'proxy'
-initial-cluster:
-initial-cluster-state: 'new'
-strict-reconfig-check: false
-enable-pprof: true
-proxy: 'off'
-proxy-failure-wait: 5000
-client-transport-security:
-  cert-file:
-  client-cert-auth: false
-  auto-tls: false
-peer-transport-security:
-  key-file:
-  auto-tls: false
-self-signed-cert-validity: 1
-log-level: debug
-logger: zap
-log-outputs: [stderr]
-auto-compaction-mode: periodic
-auto-compaction-retention: "1"
-cipher-suites: [
-  TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,
-  TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384
-]
-tls-min-version: 'TLS1.2'
-tls-max-version: 'TLS1.3'
-"""
-"""Modeled on etcd's sample file, including obsolete keys."""
+from tests.core.config.yaml_file import SAMPLE, load
 
 
 def test_etcd_sample_file(tmp_path: Path) -> None:

@@ -113,7 +113,6 @@ def misspellings():
     for section in ("client-transport-security", "peer-transport-security"):
         for key in SECTIONS[section]:
             yield f"{section}:\n  {key[:-1]}: x"
-        yield f"{section}:\n  empty:"
         yield f"{section}:\n  <<: {{merged: 1}}"
         yield f"{section}:\nallowed-cn: [a]"
         yield f"{section[:-1]}: {{auto-tls: true}}"
@@ -125,7 +124,7 @@ def misspellings():
 
 @pytest.mark.parametrize("text", list(misspellings()))
 def test_check_fails_on_unknown_security_keys(tmp_path, capsys, text):
-    """The server starts with a warning, as etcd would, but ``config check`` fails."""
+    """etcd would start without the setting."""
     (warning,) = load(tmp_path, text).warnings
     assert main(["config", "check", str(tmp_path / "etcd.conf.yml")]) == 1
     assert capsys.readouterr().err == f"error: {warning}\n"
