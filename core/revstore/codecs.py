@@ -5,13 +5,14 @@ Use ``Json``, ``MsgPack``, ``Text``, or any object that implements ``Codec``.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol, TypeVar, overload
 
 import msgspec
 
 from revstore.common.pydantic_values import PydanticJson, PydanticMsgPack, has_model
 from revstore.common.round_trip import RoundTrip
-from revstore.deprecated.warn import warn
+from revstore.common.value_types import infer_type, type_name
 from revstore.errors import CodecError, UsageError
 
 T = TypeVar("T")
@@ -23,8 +24,8 @@ if TYPE_CHECKING:
 else:
     S = TypeVar("S")
 
-_REPORTS_MAX = 16
-_ADVICE = "give the codec a type that fits, or lossy=True to accept the change"
+_TYPE_CHARACTERS_MAX = 200
+"""A longer type is no help in an error message."""
 
 
 class Codec(Protocol[T]):
@@ -55,85 +56,83 @@ class _Typed(Generic[S]):
     """Supports built-in types, dataclasses, Structs, TypedDicts and Pydantic models.
 
     Values are validated when they are written and read, unless the type is omitted.
-    A value that would come back changed is written with a DeprecationWarning;
-    ``lossy=False`` refuses it, and ``lossy=True`` accepts it silently.
+    A value that would come back changed is refused, unless ``lossy`` is true.
     Type checkers cannot infer a union: write ``Json[int | str](int | str)``.
     """
 
     _format: Any
     _pydantic_format: type[PydanticJson]
-    _reported: frozenset[str] = frozenset()
 
     @overload
-    def __init__(self, *, lossy: bool | None = None) -> None: ...
+    def __init__(self, *, lossy: bool = False) -> None: ...
     @overload
-    def __init__(self, type: type[S], *, lossy: bool | None = None) -> None: ...
+    def __init__(self, type: type[S], *, lossy: bool = False) -> None: ...
     @overload
-    def __init__(self, type: object, *, lossy: bool | None = None) -> None: ...
-    def __init__(self, type: Any = Any, *, lossy: bool | None = None) -> None:
+    def __init__(self, type: object, *, lossy: bool = False) -> None: ...
+    def __init__(self, type: Any = Any, *, lossy: bool = False) -> None:
         self.value_type = type
         self._lossy = lossy
-        self._has_model = has_model(type)
         self._compile()
 
     def _compile(self) -> None:
-        if self._has_model:
+        uses_pydantic = has_model(self.value_type)
+        if uses_pydantic:
             self._encoder = self._decoder = self._pydantic_format(self.value_type)
         else:
             self._encoder = self._format.Encoder()
             self._decoder = self._format.Decoder(self.value_type)
+        # A model's validators may turn a value into anything, so none counts as safe.
+        self._round_trip = RoundTrip(self.value_type, converts=not uses_pydantic)
 
     def encode(self, value: S, /) -> bytes:
         data = self._encoder.encode(value)
-        # Release 0.4 wrote changed values, but no Pydantic models.
-        refuses = self._has_model if self._lossy is None else not self._lossy
-        try:
-            loaded = self._decoder.decode(data)
-        except Exception:
-            # Fail now rather than store a value that does not have the declared type.
-            if refuses or self.value_type is not Any:
-                raise
-            if not self._lossy:
-                self._warn("the value could not be read back")
-            return data
-        if not self._lossy:
-            self._check_unchanged(value, loaded, refuses=refuses)
+        if self._lossy:
+            if self.value_type is not Any:
+                self._decoder.decode(data)  # The value must still have its type.
+        elif change := self._find_change(value, data):
+            raise CodecError(
+                f"{change}; use a codec whose type fits{self._suggest(value)}, or pass "
+                "lossy=True to accept the change"
+            )
         return data
 
-    def _check_unchanged(self, value: object, loaded: object, *, refuses: bool) -> None:
-        # Released programs rely on msgspec's conversions; none relies on Pydantic's.
-        trip = RoundTrip(converts=not self._has_model)
+    def _find_change(self, value: object, data: bytes) -> str:
+        """Return "" if the value comes back. Raises if it lacks the declared type."""
         try:
-            change = trip.difference(value, loaded)
+            loaded = self._decoder.decode(data)
+        except Exception as error:
+            if self.value_type is not Any:
+                raise
+            return f"the value could not be read back ({error})"
+        try:
+            return self._round_trip.difference(value, loaded)
         except Exception as error:  # The value's own ``==`` may raise anything.
-            change = f"the value cannot be compared ({type(error).__name__})"
-        if refuses and (change or (trip.lost_type and self._has_model)):
-            raise CodecError(f"{change or trip.lost_type}; {_ADVICE}")
-        if change or trip.lost_type:
-            self._warn(change or trip.lost_type)
+            return f"the value cannot be compared ({type(error).__name__})"
 
-    def _warn(self, change: str) -> None:
-        # Python shows and remembers each new text, and these name the value's keys.
-        if len(self._reported) < _REPORTS_MAX:
-            self._reported |= {change}
-        if change not in self._reported:
-            change = "the value would change"
-        warn(f"a write in which {change}", _ADVICE)
+    def _suggest(self, value: object) -> str:
+        """Name a codec that has been tried on the value, preferably of this format."""
+        formats = (Json, MsgPack) if isinstance(self, Json) else (MsgPack, Json)
+        for make in formats:
+            with suppress(Exception):  # The type or the value may be unsupported.
+                codec: _Typed[Any] = make(infer_type(value))
+                if not codec._find_change(value, codec._encoder.encode(value)):
+                    is_short = len(repr(codec)) <= _TYPE_CHARACTERS_MAX
+                    return f", such as {codec!r}" if is_short else ""
+        return ""
 
     def decode(self, data: bytes, /) -> S:
         value: S = self._decoder.decode(data)
         return value
 
     def __getstate__(self) -> dict[str, Any]:
-        return vars(self) | {"_encoder": None, "_decoder": None}
+        return vars(self) | {"_encoder": None, "_decoder": None, "_round_trip": None}
 
     def __setstate__(self, state: dict[str, Any]) -> None:
         vars(self).update(state)
         self._compile()
 
     def __repr__(self) -> str:
-        name = getattr(self.value_type, "__name__", self.value_type)
-        return f"{type(self).__name__}({name})"
+        return f"{type(self).__name__}({type_name(self.value_type)})"
 
 
 class Json(_Typed[S]):

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import sys
-from contextlib import suppress
-from typing import Any, get_args, get_origin, get_type_hints
+from typing import Any
 
 import msgspec
 
+from revstore.common.value_types import classes_in
 from revstore.errors import UsageError
 
 VERSION_MIN = (2, 11)
@@ -19,16 +19,7 @@ def has_model(declared: Any) -> bool:
     pydantic = sys.modules.get("pydantic")
     if pydantic is None:
         return False
-    parts = [declared]
-    for part in parts:
-        inner = [get_origin(part), *get_args(part), getattr(part, "__value__", None)]
-        if isinstance(part, type):
-            if pydantic.BaseModel in part.__mro__:
-                return True
-            with suppress(NameError, TypeError):  # msgspec reports bad annotations.
-                inner += get_type_hints(part).values()
-        parts += [new for new in inner if new not in parts]
-    return False
+    return any(pydantic.BaseModel in kind.__mro__ for kind in classes_in(declared))
 
 
 class PydanticJson:

@@ -5,7 +5,6 @@ docs/library.md states the rules for users.
 
 from __future__ import annotations
 
-import dataclasses
 from collections.abc import Collection, Iterable, Mapping
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
@@ -16,6 +15,8 @@ from uuid import UUID
 
 import msgspec
 
+from revstore.common.value_types import field_names, has_lax_equality
+
 _SETS = (set, frozenset)
 _COLLECTIONS = (list, tuple, *_SETS)
 _PARSED = (Enum, date, time, timedelta, UUID, Decimal)
@@ -23,33 +24,35 @@ _PARSED = (Enum, date, time, timedelta, UUID, Decimal)
 
 
 class RoundTrip:
-    """One comparison. Messages name types and places, since values may be secret."""
+    """Compares values. Messages name types and places, since values may be secret."""
 
-    def __init__(self, *, converts: bool) -> None:
+    def __init__(self, declared: Any, *, converts: bool) -> None:
         """With ``converts``, plain data may come back as the type that was declared."""
         self._converts = converts
-        self.lost_type = ""
-        """Describes a container that keeps its contents, but not its type."""
+        self._trusts_equality = not has_lax_equality(declared)
 
     def difference(self, stored: Any, loaded: Any, path: str = "value") -> str:
-        """Describe the first change of the contents; return "" if there is none."""
-        if stored == loaded or self._is_same_scalar(stored, loaded):
+        """Describe the first change; return "" if there is none."""
+        if self._trusts_equality and stored == loaded:
             return ""
-        before, after = type(stored).__name__, type(loaded).__name__
-        change = f"{path} ({before}) would come back as {after}"
         if isinstance(stored, _COLLECTIONS) and isinstance(loaded, _COLLECTIONS):
             loses_set = isinstance(stored, _SETS) and not isinstance(loaded, _SETS)
             loses_names = hasattr(stored, "_fields") and not hasattr(loaded, "_fields")
             if loses_set or loses_names:
-                self.lost_type = change
+                return _describe(stored, loaded, path)
             return self._items_difference(stored, loaded, path)
         stored_fields, loaded_fields = _fields(stored), _fields(loaded)
         if stored_fields is None or loaded_fields is None:
-            return f"{path} ({before}) would change" if before == after else change
-        is_conversion = self._converts and isinstance(stored, Mapping)
-        if type(stored) is not type(loaded) and not is_conversion:
-            self.lost_type = change
-        return self._fields_difference(stored_fields, loaded_fields, path)
+            is_same = stored == loaded or self._is_same_scalar(stored, loaded)
+            return "" if is_same else _describe(stored, loaded, path)
+        if change := self._fields_difference(stored_fields, loaded_fields, path):
+            return change
+        may_differ = isinstance(stored, Mapping) and (
+            self._converts or isinstance(loaded, Mapping)
+        )
+        if type(stored) is type(loaded) or may_differ:
+            return ""
+        return _describe(stored, loaded, path)
 
     def _is_same_scalar(self, stored: Any, loaded: Any) -> bool:
         if isinstance(stored, datetime) and isinstance(loaded, datetime):
@@ -104,6 +107,12 @@ class RoundTrip:
         return next(matches, msgspec.UNSET)
 
 
+def _describe(stored: Any, loaded: Any, path: str) -> str:
+    before, after = type(stored).__name__, type(loaded).__name__
+    change = "change" if before == after else f"come back as {after}"
+    return f"{path} ({before}) would {change}"
+
+
 def _as_tuples(item: Any) -> Any:
     """Return an item as a set would hold it, so that it can be looked up."""
     return tuple(map(_as_tuples, item)) if type(item) is list else item
@@ -116,13 +125,7 @@ def _fields(value: Any) -> Mapping[Any, Any] | None:
     if isinstance(value, msgspec.Struct):
         stored_names = value.__struct_encode_fields__
         return dict(zip(stored_names, msgspec.structs.astuple(value), strict=True))
-    if dataclasses.is_dataclass(value):
-        names = [field.name for field in dataclasses.fields(value)]
-    elif hasattr(value, "__attrs_attrs__"):
-        names = [field.name for field in value.__attrs_attrs__]
-    elif hasattr(value, "__pydantic_extra__"):
-        names = [*type(value).model_fields, *(value.model_extra or ())]
-    else:
+    if (names := field_names(type(value))) is None:
         return None
-    public = (name for name in names if not name.startswith("_"))
-    return {name: getattr(value, name, msgspec.UNSET) for name in public}
+    names += getattr(value, "__pydantic_extra__", None) or ()
+    return {name: getattr(value, name, msgspec.UNSET) for name in names}

@@ -1,9 +1,9 @@
-"""A codec returns what was stored, or else warns or refuses the write."""
+"""A codec returns what was stored, or else refuses the write."""
 
 import math
 import pickle
-import warnings
-from dataclasses import dataclass
+import re
+from dataclasses import dataclass, field
 from datetime import date, datetime
 from decimal import Decimal
 from typing import Any
@@ -42,6 +42,33 @@ class Visit:
     guests: int = 1
 
 
+@dataclass
+class Reading:
+    """Its ``==`` overlooks the contents."""
+
+    content: Any = field(compare=False)
+
+
+@dataclass
+class Row:
+    content: Any
+    id: int = 0
+
+    __hash__ = None
+
+    def __eq__(self, other):
+        return self.id == other.id
+
+
+@dataclass
+class Private:
+    _content: Any
+
+    @property
+    def content(self):
+        return self._content
+
+
 class Model(pydantic.BaseModel):
     content: Any
 
@@ -61,8 +88,14 @@ class Team:
 ADA = User(userName="Ada", born=date(1815, 12, 10), home="http://localhost/")
 KEYS = st.text(max_size=2) | st.integers() | st.booleans() | st.none()
 VALUES = st.recursive(
-    KEYS | st.floats() | st.binary() | st.datetimes() | st.uuids(),
-    lambda inner: st.lists(inner) | st.tuples(inner) | st.dictionaries(KEYS, inner),
+    KEYS | st.floats() | st.binary() | st.datetimes() | st.uuids() | st.dates(),
+    lambda inner: (
+        st.lists(inner)
+        | st.tuples(inner)
+        | st.dictionaries(KEYS, inner)
+        | st.frozensets(KEYS)
+        | st.builds(Box, inner)
+    ),
     max_leaves=4,
 )
 UNUSUAL_VALUES = (
@@ -82,7 +115,7 @@ def normal(value):
         return list(map(normal, value))
     if isinstance(value, dict):
         return {key: normal(item) for key, item in value.items()}
-    if isinstance(value, Box | Model):
+    if isinstance(value, Box | Model | Reading | Row | Private):
         return type(value), normal(value.content)
     return value if value == value else ...
 
@@ -98,51 +131,60 @@ def test_exactly_the_changed_values_are_refused(make, content):
     cases = [(declared, content) for declared in TYPES]
     for declared, value in [
         *cases,
-        (Box, Box(content)),
+        *((kind, kind(content)) for kind in (Box, Reading, Private)),
+        (list[Row], [Row(content)]),
         (Model, Model(content=content)),
     ]:
         try:
             survives = normal(copy(make(declared, lossy=True), value)) == normal(value)
-        except CodecError:
+        except (CodecError, msgspec.DecodeError):
             survives = False
         if survives:
-            for codec in make(declared), make(declared, lossy=False):
-                assert normal(copy(codec, value)) == normal(value)
+            assert normal(copy(make(declared), value)) == normal(value)
         else:
             with pytest.raises(CodecError):
-                copy(make(declared, lossy=False), value)
+                CodecConverter(make(declared)).dump(value)
 
 
 @pytest.mark.parametrize(
     ("make", "encode"), [(Json, msgspec.json.encode), (MsgPack, msgspec.msgpack.encode)]
 )
 @given(value=VALUES | UNUSUAL_VALUES)
-def test_by_default_only_what_msgspec_rejects_is_refused(make, encode, value):
-    """Release 0.4 wrote all of these. There is a warning where ``lossy=False`` refuses."""
+def test_a_lossy_codec_writes_what_msgspec_does(make, encode, value):
+    """Without ``lossy``, the bytes are the same, or the refusal names that option."""
     try:
         expected = encode(value)
     except (TypeError, OverflowError):
         return
-    with warnings.catch_warnings(record=True) as caught:
-        warnings.simplefilter("always")
-        assert make(lossy=True).encode(value) == expected
-        assert not caught
-        assert make().encode(value) == expected
-    if not caught:
-        assert make(lossy=False).encode(value) == expected
+    assert make(lossy=True).encode(value) == expected
+    try:
+        outcome = make().encode(value)
+    except CodecError as error:
+        outcome = f"{error}"
+    assert outcome == expected or "lossy=True" in outcome
 
 
-def test_warnings_do_not_pile_up():
-    """Python shows and remembers each different text."""
-    codec = Json()
-    with pytest.warns(DeprecationWarning, match="lossy=True") as caught:
-        assert all(codec.encode({number: 0}) for number in range(200))
-    assert len(caught) == 200
-    assert len({str(warning.message) for warning in caught}) < 20
+@pytest.mark.parametrize(
+    ("codec", "value", "fitting"),
+    [
+        (Json(), {200: "ok"}, "Json(dict[int, str])"),
+        (Json(), [1, math.inf], "MsgPack(list[int | float])"),
+        (Json(), b"abc", "Json(bytes)"),
+        (Json(), {1}, "Json(set[int])"),
+        (Json(), Box(1), "Json(Box)"),
+        (Json(Box), LabelledBox(1, "x"), "Json(LabelledBox)"),
+        (MsgPack(), Decimal("1.5"), "MsgPack(Decimal)"),
+    ],
+)
+def test_refusals_name_a_codec_that_fits(codec, value, fitting):
+    """The advice works as it is written."""
+    with pytest.raises(CodecError, match=f"such as {re.escape(fitting)}.*lossy=True"):
+        copy(codec, value)
+    assert copy(eval(fitting), value) == value
 
 
 def test_models_are_refused_by_default():
-    """No release has written one that would change."""
+    """Pydantic would write the date as a text."""
     with pytest.raises(CodecError, match="would come back"):
         copy(Json(Model), Model(content=ADA.born))
 
@@ -165,21 +207,18 @@ def test_models_are_refused_by_default():
 def test_refusals_name_the_place(declared, value, message):
     """They also name the way out."""
     with pytest.raises(CodecError, match=f"{message}.*lossy=True"):
-        copy(Json(declared, lossy=False), value)
+        copy(Json(declared), value)
 
 
 @formats
 def test_writes_that_lose_no_contents_keep_working(make):
-    """Only a container that loses its type gives a warning."""
+    """A value may come back as the type that was declared."""
     day = date(2020, 1, 2)
     assert copy(make(Visit), Visit(day)).day == day
     assert copy(make(Visit), {"day": "2020-01-02"}).day == day
     assert copy(make(set[date]), ["2020-01-02"]) == {day}
     twice = datetime(2020, 10, 25, 2, 30, fold=1, tzinfo=ZoneInfo("Europe/Berlin"))
     assert copy(make(datetime), twice).timestamp() == twice.timestamp()
-    for value, loaded in (({1}, [1]), (Box(1), {"content": 1})):
-        with pytest.warns(DeprecationWarning, match="would come back as"):
-            assert copy(make(), value) == loaded
 
 
 @formats
@@ -201,7 +240,7 @@ def test_models(make, revstore_store):
 @formats
 def test_converted_keys_keep_their_values(make):
     """Each text is compared with its own date, not with the first one."""
-    codec = make(dict[date, int], lossy=False)
+    codec = make(dict[date, int])
     loaded = copy(codec, {"2020-01-01": 1, "2020-01-02": 2})
     assert loaded == {date(2020, 1, 1): 1, date(2020, 1, 2): 2}
 
