@@ -4,19 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from copy import deepcopy
-from functools import partial
 from typing import Any, Generic, SupportsIndex, TypeVar
 
 import msgspec
 from google.protobuf.message import Message
 
-from revstore.errors import UsageError
+from revstore.errors import CodecError, UsageError
 from revstore.library import methods
 from revstore.library import txn as transactions
 from revstore.library.arguments import INT64_MAX, Span, to_number
 from revstore.library.conversion import BYTES, Converter
 from revstore.library.methods import Method
-from revstore.library.txn import Compare, Get, Operation, Put, Txn
+from revstore.library.txn import Compare, ExpiringPuts, Get, Operation, Put, Txn
 from revstore.library.values import (
     DeleteResult,
     HashResult,
@@ -125,19 +124,22 @@ def put(
         lease=to_number(lease, "lease"),
         prev_kv=prev_kv,
     )
-    return Call(methods.PUT, request, partial(transactions.put_result, converter))
+    return Call(methods.PUT, request, _decoder(transactions.put_result, converter))
 
 
 def put_all(items: Sequence[tuple[bytes, bytes, int]], lease_id: int) -> Call[int]:
     """Put (key, value, 0) tuples in one transaction; the result is its revision."""
-    call = txn((), [Put(key, value, lease_id) for key, value, _ in items], (), BYTES)
+    puts = [Put(key, value, lease_id) for key, value, _ in items]
+    call = txn((), puts, (), BYTES, [])
     return Call(call.method, call.request, lambda response: response.header.revision)
 
 
 def delete(span: Span, prev_kv: bool, converter: Converter[T]) -> Call[DeleteResult[T]]:
     key, end = span
     request = rpc_pb2.DeleteRangeRequest(key=key, range_end=end, prev_kv=prev_kv)
-    return Call(methods.DELETE, request, partial(transactions.delete_result, converter))
+    return Call(
+        methods.DELETE, request, _decoder(transactions.delete_result, converter)
+    )
 
 
 def txn(
@@ -145,14 +147,34 @@ def txn(
     success: Sequence[Operation[Any]],
     failure: Sequence[Operation[Any]],
     converter: Converter[T],
+    expiring: ExpiringPuts,
 ) -> Call[TxnResult[T]]:
+    """The caller must give a lease to each put that this adds to ``expiring``."""
     success, failure = tuple(success), tuple(failure)
     request = rpc_pb2.TxnRequest()
-    transactions.fill_request(request, Txn(compare, success, failure), converter)
+    transactions.fill_request(
+        request, Txn(compare, success, failure), converter, expiring
+    )
     # A read-only transaction can be retried like any other read.
     is_read = {*map(type, success), *map(type, failure)} <= {Get}
     method = methods.READ_TXN if is_read else methods.TXN
-    return Call(method, request, partial(transactions.txn_result, converter))
+    return Call(method, request, _decoder(transactions.txn_result, converter))
+
+
+def _decoder(
+    decode: Callable[[Converter[Any], Any], T], converter: Converter[Any]
+) -> Callable[[Any], T]:
+    """Return the decoder for a write, whose CodecError must not hide that it has run."""
+
+    def decode_result(response: Any) -> T:
+        try:
+            return decode(converter, response)
+        except CodecError as error:
+            error.args = (f"{error}; the call took effect, see this error's result",)
+            error.result = decode(BYTES, response)
+            raise
+
+    return decode_result
 
 
 def compact(revision: int, physical: bool) -> Call[None]:

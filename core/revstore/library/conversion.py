@@ -62,8 +62,12 @@ class CodecConverter(Converter[T]):
         try:
             return replace(pair, value=self.codec.decode(pair.value))
         except Exception as exc:
-            problem = f"{self.codec!r} cannot decode the value of {pair.key!r}"
-            raise CodecError(f"{problem}: {exc}") from exc
+            error = CodecError(
+                f"{self.codec!r} cannot decode the value of {pair.key!r} at revision "
+                f"{pair.mod_revision}: {exc}"
+            )
+            error.key, error.revision = pair.key, pair.mod_revision
+            raise error from exc
 
     def event(self, event: WatchEvent[Any]) -> WatchEvent[T]:
         is_put = event.type is EventType.PUT

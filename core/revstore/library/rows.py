@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from itertools import chain
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from revstore.common.closing import AsyncClosing, Closing
 from revstore.deprecated.stores import old_rows
+from revstore.errors import CodecError
 
 T = TypeVar("T")
 
@@ -19,14 +20,20 @@ class Rows(Closing, Iterator[T]):
     """Iterator over pairs or events; a context manager.
 
     Close it if you stop early, so that the store need not keep its rows.
+    A row that cannot be decoded raises CodecError; iterate again to get the rest.
     """
 
-    def __init__(self, blocks: Iterator[Sequence[T]]) -> None:
+    def __init__(
+        self, blocks: Iterator[Sequence[Any]], decode: Callable[[Any], T] | None = None
+    ) -> None:
         self._blocks = blocks
+        self._decode = decode
         # Read the first block now, to pin the revision and raise errors early.
         first = next(blocks, ())
         self._head = first[: REPR_ROWS + 1]
-        self._rows = chain(first, chain.from_iterable(blocks))
+        rows = chain(first, chain.from_iterable(blocks))
+        # Unlike a generator, a map goes on after an exception.
+        self._rows: Iterator[T] = rows if decode is None else map(decode, rows)
 
     def __iter__(self) -> Iterator[T]:
         # The chain is faster than calling ``__next__`` for each row.
@@ -36,10 +43,16 @@ class Rows(Closing, Iterator[T]):
         return next(self._rows)
 
     def __repr__(self) -> str:
-        rows = [repr(row) for row in self._head[:REPR_ROWS]]
+        rows = [self._show(row) for row in self._head[:REPR_ROWS]]
         if len(self._head) > REPR_ROWS:
             rows.append("...")
         return f"<Rows [{', '.join(rows)}]; single-use iterator>"
+
+    def _show(self, row: Any) -> str:
+        try:
+            return repr(row if self._decode is None else self._decode(row))
+        except CodecError:
+            return repr(row)
 
     def close(self) -> None:
         """Stop reading. Idempotent."""
@@ -53,22 +66,40 @@ class AsyncRows(AsyncClosing, AsyncIterator[T]):
     """Iterator over pairs or events; a context manager.
 
     Close it if you stop early, so that the store need not keep its rows.
+    A row that cannot be decoded raises CodecError; iterate again to get the rest.
     """
 
-    def __init__(self, blocks: AsyncIterator[Sequence[T]]) -> None:
+    def __init__(
+        self,
+        blocks: AsyncIterator[Sequence[Any]],
+        decode: Callable[[Any], T] | None = None,
+    ) -> None:
         self._blocks = blocks
+        self._decode = decode
+        self._block: Iterator[T] = iter(())
+        """The rest of the current block."""
         self._rows = self._flatten()
 
     async def _flatten(self) -> AsyncIterator[T]:
-        async for block in self._blocks:
-            for row in block:
+        try:
+            for row in self._block:
                 yield row
+            async for block in self._blocks:
+                decode = self._decode
+                self._block = iter(block) if decode is None else map(decode, block)
+                for row in self._block:
+                    yield row
+        except CodecError:
+            # The exception ends this generator, so another one takes over.
+            self._rows = self._flatten()
+            raise
 
     def __aiter__(self) -> AsyncIterator[T]:
-        return self._rows
+        # The generator is faster, but without ``__anext__`` it could not be replaced.
+        return self._rows if self._decode is None else self
 
-    async def __anext__(self) -> T:
-        return await anext(self._rows)
+    def __anext__(self) -> Awaitable[T]:
+        return self._rows.__anext__()
 
     def __repr__(self) -> str:
         return '<AsyncRows; single-use iterator for "async for">'

@@ -21,6 +21,7 @@ from revstore.deprecated.values import old_compare
 from revstore.errors import UsageError
 from revstore.library.arguments import Span, make_explicit_span, to_number
 from revstore.library.conversion import Converter
+from revstore.library.ttl_leases import check_ttl
 from revstore.library.values import (
     DeleteResult,
     Key,
@@ -46,13 +47,21 @@ class Operation(msgspec.Struct, Generic[W_co], frozen=True):
 
 
 class Put(Operation[W_co], frozen=True):
-    """Set a key."""
+    """Set a key. It loses its deadline or lease, unless one of the options says so."""
 
     key: Key
     value: W_co
     """bytes or str, or any value that the store's codec accepts."""
     lease: SupportsIndex = 0
     prev_kv: bool = False
+    ttl_s: float | None = None
+    """Delete the key after this many seconds; see ``Store.put``."""
+    keep_lease: bool = False
+    """Leave the key's deadline or lease as it is. The key must exist."""
+
+
+ExpiringPuts = list[tuple[rpc_pb2.PutRequest, float]]
+"""The puts of a request that still need a lease, each with its ``ttl_s``."""
 
 
 class Get(Operation[Never], frozen=True):
@@ -135,9 +144,15 @@ class Txn(Operation[W_co], frozen=True):
 
 
 def fill_request(
-    request: rpc_pb2.TxnRequest, txn: Txn[Any], converter: Converter[Any]
+    request: rpc_pb2.TxnRequest,
+    txn: Txn[Any],
+    converter: Converter[Any],
+    expiring: ExpiringPuts,
 ) -> None:
-    """Encode a transaction into ``request``. Raises: UsageError, CodecError."""
+    """Encode a transaction into ``request``, and add to ``expiring``.
+
+    Raises: UsageError, CodecError.
+    """
     # Fill messages in place, because protobuf constructors copy their arguments.
     for compare in txn.compare:
         operand, field = compare.operand, compare.field
@@ -149,21 +164,26 @@ def fill_request(
         message.result, message.target = OPERATORS[compare.operator], TARGETS[field]
         setattr(message, field, operand)
     for op in txn.success:
-        _fill_op(request.success.add(), op, converter)
+        _fill_op(request.success.add(), op, converter, expiring)
     for op in txn.failure:
-        _fill_op(request.failure.add(), op, converter)
+        _fill_op(request.failure.add(), op, converter, expiring)
 
 
 def _fill_op(
-    message: rpc_pb2.RequestOp, op: Operation[Any], converter: Converter[Any]
+    message: rpc_pb2.RequestOp,
+    op: Operation[Any],
+    converter: Converter[Any],
+    expiring: ExpiringPuts,
 ) -> None:
     if isinstance(op, Put):
         put = message.request_put
         put.key, put.value = to_key(op.key), converter.dump(op.value)
         put.lease, put.prev_kv = to_number(op.lease, "lease"), op.prev_kv
+        if op.ttl_s is not None or op.keep_lease:
+            _fill_lifetime(put, op, expiring)
     elif isinstance(op, Txn):
         message.request_txn.SetInParent()
-        fill_request(message.request_txn, op, converter)
+        fill_request(message.request_txn, op, converter, expiring)
     elif isinstance(op, Delete):
         delete = message.request_delete_range
         delete.key, delete.range_end = _span(op)
@@ -175,6 +195,18 @@ def _fill_op(
         get.revision = to_number(op.revision, "revision")
     else:
         raise UsageError(f"{op!r} is not an operation; use Put, Get, Delete or Txn")
+
+
+def _fill_lifetime(
+    put: rpc_pb2.PutRequest, op: Put[Any], expiring: ExpiringPuts
+) -> None:
+    if put.lease or (op.keep_lease and op.ttl_s is not None):
+        raise UsageError("pass only one of ttl_s=, lease= and keep_lease=")
+    if op.ttl_s is None:
+        put.ignore_lease = True
+    else:
+        check_ttl(op.ttl_s)
+        expiring.append((put, op.ttl_s))
 
 
 def _span(op: Get | Delete) -> Span:

@@ -15,14 +15,14 @@ from revstore.deprecated.stores import old_reads, old_store
 from revstore.errors import UsageError
 from revstore.library import calls
 from revstore.library.aio.connection import AsyncConnection
-from revstore.library.aio.expiry import write_with_ttl
+from revstore.library.aio.expiry import call_with_ttls, write_with_ttl
 from revstore.library.aio.lease import AsyncLease
 from revstore.library.aio.watch import AsyncWatcher
 from revstore.library.api_errors import typed_error
 from revstore.library.arguments import Span, make_explicit_span, make_span, to_number
 from revstore.library.conversion import BYTES, CodecConverter, Converter
 from revstore.library.rows import AsyncRows
-from revstore.library.txn import Compare, Operation, Put
+from revstore.library.txn import Compare, ExpiringPuts, Operation, Put
 from revstore.library.values import (
     DeleteResult,
     HashResult,
@@ -141,15 +141,9 @@ class AsyncView(Generic[V]):
             sort_order="DESCEND" if reverse else "NONE",
             keys_only=keys_only,
         )
-        blocks: Any = self._connection.read(request)
         raw = keys_only or self._converter.codec is None
-        return AsyncRows(blocks if raw else self._decode(blocks))
-
-    async def _decode(
-        self, blocks: AsyncIterator[Sequence[KeyValue]]
-    ) -> AsyncIterator[Sequence[KeyValue[V]]]:
-        async for block in blocks:
-            yield list(map(self._converter.load, block))
+        decode = None if raw else self._converter.load
+        return AsyncRows(self._connection.read(request), decode)
 
     async def count(
         self,
@@ -180,17 +174,18 @@ class AsyncView(Generic[V]):
         Starts at revision ``since``, which defaults to the oldest one available.
         """
         span = make_span(key, prefix, start, end)
-        return AsyncRows(self._events(span, to_number(since, "since")))
+        decode = None if self._converter.codec is None else self._converter.event
+        return AsyncRows(self._events(span, to_number(since, "since")), decode)
 
     async def _events(
         self, span: Span, since: int
-    ) -> AsyncIterator[Sequence[WatchEvent[V]]]:
+    ) -> AsyncIterator[Sequence[WatchEvent]]:
         latest = await self._connection.call(calls.latest_revision(span))
         latest = min(self._revision or latest, latest)
         first = since or 1
         while first <= latest:
             request = calls.watch(span, first)
-            watcher = AsyncWatcher(self._connection, request, None, self._converter)
+            watcher = AsyncWatcher(self._connection, request, None, BYTES)
             try:
                 async with watcher:
                     while watcher.revision < latest:
@@ -289,12 +284,14 @@ class AsyncBaseStore(AsyncView[V], AsyncClosing, Generic[V, W]):
         """Set a key only if it has not changed; return None if it has.
 
         ``if_revision`` is the key's expected ``mod_revision``, or 0 if the key must not
-        exist yet. The other arguments and the errors are those of ``put``.
+        exist yet. The other arguments and the errors are those of ``put``, so pass the
+        pair's ``lease`` to keep its deadline.
         """
         unchanged = Compare.mod(key, "=", if_revision)
 
         def make_call(lease: SupportsIndex) -> calls.Call[TxnResult[V]]:
-            return calls.txn([unchanged], [Put(key, value, lease)], (), self._converter)
+            put = Put(key, value, lease)
+            return calls.txn([unchanged], [put], (), self._converter, [])
 
         if ttl_s is None:
             result = await self._connection.call(make_call(lease))
@@ -365,7 +362,10 @@ class AsyncBaseStore(AsyncView[V], AsyncClosing, Generic[V, W]):
             ApiError: two operations change the same key.
             LimitError: there are too many operations, or they are too large.
         """
-        call = calls.txn(compare, success, failure, self._converter)
+        expiring: ExpiringPuts = []
+        call = calls.txn(compare, success, failure, self._converter, expiring)
+        if expiring:
+            return await call_with_ttls(self._connection, call, expiring)
         return await self._connection.call(call)
 
     async def compact(

@@ -14,6 +14,7 @@ from revstore.library import calls, ttl_leases
 from revstore.library.arguments import to_number
 from revstore.library.calls import Call
 from revstore.library.sync.connection import Connection
+from revstore.library.txn import ExpiringPuts
 
 T = TypeVar("T")
 
@@ -43,6 +44,27 @@ def write_with_ttl(
             # It was revoked, or the write took longer than the TTL.
             connection.ttl_leases.pop(tick, None)
             ttl_s = max(ttl_s, 2 * (ttl_leases.unix_time() - now))
+
+
+def call_with_ttls(connection: Connection, call: Call[T], expiring: ExpiringPuts) -> T:
+    """Execute a transaction, after giving a lease to each of its ``expiring`` puts."""
+    ttl_min_s = 0.0
+    while True:
+        now = ttl_leases.unix_time()
+        ttls = [max(ttl_s, ttl_min_s) for _, ttl_s in expiring]
+        ticks = [ttl_leases.deadline_tick(now, ttl_s) for ttl_s in ttls]
+        are_all_new = not any(tick in connection.ttl_leases for tick in ticks)
+        for (put, _), tick in zip(expiring, ticks, strict=True):
+            put.lease = connection.ttl_leases.get(tick) or _grant(connection, tick, now)
+        try:
+            return connection.call(call)
+        except LeaseNotFoundError:
+            elapsed_s = ttl_leases.unix_time() - now
+            if are_all_new and elapsed_s < min(ttls):
+                raise  # Ours are alive, so another put names a lease that is not.
+            for tick in ticks:
+                connection.ttl_leases.pop(tick, None)
+            ttl_min_s = max(ttl_min_s, 2 * elapsed_s)
 
 
 def _grant(connection: Connection, tick: int, now: float) -> int:

@@ -20,10 +20,10 @@ from revstore.library.arguments import Span, make_explicit_span, make_span, to_n
 from revstore.library.conversion import BYTES, CodecConverter, Converter
 from revstore.library.rows import Rows
 from revstore.library.sync.connection import Connection
-from revstore.library.sync.expiry import write_with_ttl
+from revstore.library.sync.expiry import call_with_ttls, write_with_ttl
 from revstore.library.sync.lease import Lease
 from revstore.library.sync.watch import Watcher
-from revstore.library.txn import Compare, Operation, Put
+from revstore.library.txn import Compare, ExpiringPuts, Operation, Put
 from revstore.library.values import (
     DeleteResult,
     HashResult,
@@ -142,15 +142,9 @@ class View(Generic[V]):
             sort_order="DESCEND" if reverse else "NONE",
             keys_only=keys_only,
         )
-        blocks: Any = self._connection.read(request)
         raw = keys_only or self._converter.codec is None
-        return Rows(blocks if raw else self._decode(blocks))
-
-    def _decode(
-        self, blocks: Iterator[Sequence[KeyValue]]
-    ) -> Iterator[Sequence[KeyValue[V]]]:
-        for block in blocks:
-            yield list(map(self._converter.load, block))
+        decode = None if raw else self._converter.load
+        return Rows(self._connection.read(request), decode)
 
     def count(
         self,
@@ -181,15 +175,16 @@ class View(Generic[V]):
         Starts at revision ``since``, which defaults to the oldest one available.
         """
         span = make_span(key, prefix, start, end)
-        return Rows(self._events(span, to_number(since, "since")))
+        decode = None if self._converter.codec is None else self._converter.event
+        return Rows(self._events(span, to_number(since, "since")), decode)
 
-    def _events(self, span: Span, since: int) -> Iterator[Sequence[WatchEvent[V]]]:
+    def _events(self, span: Span, since: int) -> Iterator[Sequence[WatchEvent]]:
         latest = self._connection.call(calls.latest_revision(span))
         latest = min(self._revision or latest, latest)
         first = since or 1
         while first <= latest:
             request = calls.watch(span, first)
-            watcher = Watcher(self._connection, request, None, self._converter)
+            watcher = Watcher(self._connection, request, None, BYTES)
             try:
                 with watcher:
                     while watcher.revision < latest:
@@ -288,12 +283,14 @@ class BaseStore(View[V], Closing, Generic[V, W]):
         """Set a key only if it has not changed; return None if it has.
 
         ``if_revision`` is the key's expected ``mod_revision``, or 0 if the key must not
-        exist yet. The other arguments and the errors are those of ``put``.
+        exist yet. The other arguments and the errors are those of ``put``, so pass the
+        pair's ``lease`` to keep its deadline.
         """
         unchanged = Compare.mod(key, "=", if_revision)
 
         def make_call(lease: SupportsIndex) -> calls.Call[TxnResult[V]]:
-            return calls.txn([unchanged], [Put(key, value, lease)], (), self._converter)
+            put = Put(key, value, lease)
+            return calls.txn([unchanged], [put], (), self._converter, [])
 
         if ttl_s is None:
             result = self._connection.call(make_call(lease))
@@ -364,7 +361,10 @@ class BaseStore(View[V], Closing, Generic[V, W]):
             ApiError: two operations change the same key.
             LimitError: there are too many operations, or they are too large.
         """
-        call = calls.txn(compare, success, failure, self._converter)
+        expiring: ExpiringPuts = []
+        call = calls.txn(compare, success, failure, self._converter, expiring)
+        if expiring:
+            return call_with_ttls(self._connection, call, expiring)
         return self._connection.call(call)
 
     def compact(self, revision: int | None = None, *, physical: bool = False) -> None:

@@ -63,7 +63,9 @@ class Watcher(Generic[V]):
     def next_event(self, timeout_s: float | None = None) -> WatchEvent[V] | None:
         """Wait for the next event; return None on timeout or if the watch is closed.
 
-        Raises WatchCanceled if the watch cannot continue.
+        Raises:
+            CodecError: a value cannot be decoded; the next call goes on after it.
+            WatchCanceled: the watch cannot continue.
         """
         deadline = deadline_after(timeout_s)
         while not self._cursor.has_next():
@@ -74,7 +76,8 @@ class Watcher(Generic[V]):
     def next_batch(self, timeout_s: float | None = None) -> WatchBatch[V] | None:
         """Like ``next_event``, but return one or more complete revisions at once.
 
-        A batch without events is a progress notification.
+        A batch without events is a progress notification. Only a value that cannot be
+        decoded splits a revision: its CodecError is raised between the two parts.
         """
         deadline = deadline_after(timeout_s)
         while (batch := self._cursor.next_batch()) is None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from revstore.library.aio.store import AsyncBaseStore
+from revstore.library.ttl_leases import check_ttl
 from revstore.library.txn import Compare, Put
 from revstore.recipes.aio.access import plain_store, write_once
 
@@ -21,13 +22,22 @@ class AsyncCounter:
         pair = await self._store.get(self._key)
         return int(pair.value) if pair else 0
 
-    async def add(self, amount: int = 1) -> int:
-        """Add to the counter and return the new value. Raises: OutcomeUnknown."""
+    async def add(self, amount: int = 1, *, ttl_s: float | None = None) -> int:
+        """Add to the counter and return the new value. Raises: OutcomeUnknown.
+
+        An existing counter keeps its deadline or lease. If this call creates the
+        counter, it is deleted after ``ttl_s``, and the next call starts from 0.
+        """
+        if ttl_s is not None:
+            check_ttl(ttl_s)
         while True:
             pair = await self._store.get(self._key)
             revision = pair.mod_revision if pair else 0
             number = (int(pair.value) if pair else 0) + amount
             unchanged = Compare.mod(self._key, "=", revision)
-            put = Put(self._key, str(number))
+            if pair is None:
+                put = Put(self._key, str(number), ttl_s=ttl_s)
+            else:
+                put = Put(self._key, str(number), keep_lease=bool(pair.lease))
             if (await write_once(self._store, [unchanged], [put])).succeeded:
                 return number

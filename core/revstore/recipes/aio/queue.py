@@ -188,7 +188,8 @@ class AsyncQueue(Generic[V, W]):
         keys = self._dead_keys(job)
         if job.item.key == keys.parked:
             return await self._remove_dead(job, Delete(keys.claim))
-        return await self._remove_dead(job, Put(keys.item, job.item.value))
+        put = Put(keys.item, job.item.value, job.item.lease)
+        return await self._remove_dead(job, put)
 
     async def discard(self, job: DeadJob[V]) -> bool:
         """Delete a dead job; return False if it was retried or discarded already."""

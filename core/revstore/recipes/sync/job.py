@@ -18,13 +18,10 @@ from revstore.errors import (
     Unavailable,
     UsageError,
 )
-from revstore.library import calls
-from revstore.library.conversion import BYTES
-from revstore.library.sync.expiry import write_with_ttl
 from revstore.library.sync.lease import Lease
 from revstore.library.sync.store import Store
 from revstore.library.txn import Compare, Delete, Operation, Put
-from revstore.library.values import KeyValue, TxnResult, V
+from revstore.library.values import KeyValue, V
 from revstore.recipes.attempts import Attempts, JobKeys, JobPolicy
 from revstore.recipes.sync.access import write_once
 
@@ -66,11 +63,6 @@ class Job(Generic[V]):
         """A transaction condition that is true while this worker owns the job."""
         self._check_process()
         return self._holds
-
-    @holds.setter
-    def holds(self, condition: Compare) -> None:
-        # Up to release 0.4 it was a plain attribute, which programs may assign.
-        self._holds = condition
 
     def done(self, *writes: Operation[bytes | str]) -> None:
         """Remove the job from the queue before the block ends.
@@ -172,13 +164,14 @@ def record_failure(
         move: list[Operation] = [
             Delete(keys.item),
             Delete(prefix=keys.claim),
-            Put(keys.dead, item.value),
-            Put(keys.dead_attempts, attempts.encode()),
+            # A job that was given a deadline keeps it.
+            Put(keys.dead, item.value, item.lease),
+            Put(keys.dead_attempts, attempts.encode(), item.lease),
         ]
         park: list[Operation] = [
-            Put(keys.claim, b""),
+            Put(keys.claim, b"", item.lease),
             Delete(keys.attempts),
-            Put(keys.parked, attempts.encode()),
+            Put(keys.parked, attempts.encode(), item.lease),
         ]
         try:
             store.txn([*guard, unchanged], move)
@@ -187,12 +180,8 @@ def record_failure(
         return
     attempts = replace(attempts, explicit_backoff=policy.is_explicit)
     record = Put(keys.attempts, attempts.encode())
-
-    def back_off(lease_id: int) -> calls.Call[TxnResult]:
-        return calls.txn(guard, [record, Put(keys.claim, "", lease_id)], (), BYTES)
-
     if delay_s := policy.delay_s(attempts):
-        write_with_ttl(store._connection, delay_s, 0, back_off)
+        store.txn(guard, [record, Put(keys.claim, "", ttl_s=delay_s)])
     else:
         store.txn(guard, [record, Delete(keys.claim)])
 

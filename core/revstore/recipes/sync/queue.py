@@ -189,7 +189,8 @@ class Queue(Generic[V, W]):
         keys = self._dead_keys(job)
         if job.item.key == keys.parked:
             return self._remove_dead(job, Delete(keys.claim))
-        return self._remove_dead(job, Put(keys.item, job.item.value))
+        put = Put(keys.item, job.item.value, job.item.lease)
+        return self._remove_dead(job, put)
 
     def discard(self, job: DeadJob[V]) -> bool:
         """Delete a dead job; return False if it was retried or discarded already."""
