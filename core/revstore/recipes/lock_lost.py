@@ -9,7 +9,7 @@ LOG = logs.get(__name__)
 
 
 class LockLostError(RevstoreError):
-    """A lock was lost before its handle released it, so another may have held it too."""
+    """A lock was lost before it was released, so another may have held it too."""
 
 
 def lost_error(prefix: str) -> LockLostError:

@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 import inspect
 from collections.abc import AsyncGenerator, Awaitable, Callable
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Any
+from weakref import WeakKeyDictionary
 
 import revstore
 import revstore.aio
@@ -68,8 +70,37 @@ class AsyncAdapter:
         await asyncio.to_thread(self.inner.__exit__, *exc)
 
 
+class LockAdapter:
+    """Gives each task a thread of its own, since a lock answers only its holder."""
+
+    def __init__(self, inner: Any) -> None:
+        self.inner = inner
+        self._threads: WeakKeyDictionary[Any, ThreadPoolExecutor] = WeakKeyDictionary()
+
+    def _thread(self) -> ThreadPoolExecutor:
+        return self._threads.setdefault(asyncio.current_task(), ThreadPoolExecutor(1))
+
+    async def _call(self, name: str, *args: Any, **kwargs: Any) -> Any:
+        call = self._thread().submit(getattr(self.inner, name), *args, **kwargs)
+        return as_async(await asyncio.wrap_future(call))
+
+    def __getattr__(self, name: str) -> Any:
+        if isinstance(getattr(type(self.inner), name), property):
+            return self._thread().submit(getattr, self.inner, name).result()
+        return partial(self._call, name)
+
+    async def __aenter__(self) -> LockAdapter:
+        await self._call("__enter__")
+        return self
+
+    async def __aexit__(self, *exc: object) -> None:
+        await self._call("__exit__", *exc)
+
+
 def make_recipe(name: str, store: Any, *args: Any, **kwargs: Any) -> Any:
     """Create a synchronous or asynchronous recipe, whichever matches the store."""
     if isinstance(store, AsyncAdapter):
-        return as_async(getattr(recipes, name)(store.inner, *args, **kwargs))
+        recipe = getattr(recipes, name)(store.inner, *args, **kwargs)
+        is_lock = isinstance(recipe, recipes.Lock)
+        return LockAdapter(recipe) if is_lock else as_async(recipe)
     return getattr(recipes, f"Async{name}")(store, *args, **kwargs)

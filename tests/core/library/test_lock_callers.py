@@ -4,7 +4,7 @@ import asyncio
 import pickle
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from itertools import product
 
 import anyio.to_thread
@@ -12,11 +12,9 @@ import pytest
 
 import revstore
 from revstore.errors import UsageError
-from revstore.recipes import AsyncLock, Election, Lock, LockLostError, pool_calls
-from revstore.recipes.sync import lock as sync_lock
+from revstore.recipes import AsyncLock, Election, Lock, LockLostError
 from tests.core.library.stores import make_recipe
 
-hands_over = pytest.mark.filterwarnings("ignore:.*another thread or task acquired")
 POOLS = [asyncio.to_thread, anyio.to_thread.run_sync]
 
 
@@ -88,126 +86,72 @@ def test_a_former_block_acts_for_no_other(revstore_store, run, make, in_block):
     run(work)
 
 
-@pytest.mark.parametrize("in_block", [False, True])
-async def test_tasks_of_a_block_work_only_for_it(in_block):
-    """That holds for one that outlives the block, and for one that starts later."""
-    async with revstore.aio.open(":memory:") as store:
-        lock = AsyncLock(store, "job")
-        may_acquire, is_held, may_leave = (asyncio.Event() for _ in range(3))
+def check_bystander(lock):
+    for name in ("holds", "fence"):
+        with pytest.raises(UsageError, match=r"does not hold.*take\(\)"):
+            getattr(lock, name)
+    assert lock.lost
 
-        async def successor():
-            await may_acquire.wait()
-            await (lock.__aenter__() if in_block else lock.acquire())
-            is_held.set()
-            await may_leave.wait()
-            await lock.__aexit__()
 
-        async def write():
-            return (await store.txn([lock.holds])).succeeded
+@pytest.mark.parametrize(
+    "run", [run_here, run_in_a_pool, run_in_a_task, run_for_a_task]
+)
+@pytest.mark.parametrize(("make", "in_block"), list(product([Lock, Election], [0, 1])))
+def test_a_bystander_acts_for_no_holder(revstore_store, run, make, in_block):
+    """Its ``release`` raises, or the program would believe that the lock is free."""
+    lock = make(revstore_store, "job")
 
-        async def write_late():
-            await is_held.wait()
-            return await write()
-
-        other = asyncio.create_task(successor())
-        async with lock:
-            assert await asyncio.create_task(write())
-            late = asyncio.create_task(write_late())
-        may_acquire.set()
+    def work():
+        check_bystander(lock)
         with pytest.raises(UsageError, match="does not hold"):
-            await late
-        await lock.release()
-        await asyncio.shield(lock.release())
-        assert await store.count() == 1
-        may_leave.set()
-        await other
-        assert await store.count() == 0
+            lock.release()
+
+    with held_by_a_thread(lock, in_block):
+        run(work)
+        assert revstore_store.count() == 1
+
+
+async def test_a_task_of_the_holder_is_a_bystander():
+    """It could outlive the block that has started it."""
+    async with revstore.aio.open(":memory:") as store:
+
+        async def helper():
+            check_bystander(lock)
+            with pytest.raises(UsageError, match="does not hold"):
+                await lock.release()
+
+        async with AsyncLock(store, "job") as lock:
+            await asyncio.create_task(helper())
+            assert (await store.txn([lock.holds])).succeeded
 
 
 @pytest.mark.parametrize("in_pool", POOLS)
-async def test_blocks_and_handles_read_no_frames(revstore_store, in_pool, monkeypatch):
-    """A block may still begin and end in different calls, as in FastAPI's dependencies."""
-    monkeypatch.delattr(pool_calls, "_frames")
+async def test_a_block_may_end_in_another_call(revstore_store, in_pool):
+    """FastAPI runs a dependency so, and gives its thread to other requests meanwhile."""
     lock = Lock(revstore_store, "job")
 
     async def request():
         await in_pool(lock.__enter__)
-        assert await in_pool(lambda: revstore_store.txn([lock.holds]).succeeded)
-        await in_pool(lock.__exit__)
-        await in_pool((await in_pool(lock.take)).release)
+        await in_pool(check_bystander, lock)
+        await in_pool(lock.__exit__, None, None, None)
 
-    await asyncio.gather(request(), request())
+    await asyncio.gather(request(), request(), request())
     assert revstore_store.leases() == []
 
 
-def test_hand_over_in_a_pool_whose_threads_have_had_blocks(revstore_store):
-    """Each call is a caller of its own. The hand-over is deprecated."""
-    lock, both = Lock(revstore_store, "job"), threading.Barrier(2)
-
-    def use_block(_):
-        both.wait()
-        with lock:
-            pass
-
-    with ThreadPoolExecutor(2) as pool:
-        list(pool.map(use_block, range(2)))
-        pool.submit(lock.acquire).result()
-        with pytest.warns(DeprecationWarning, match="using a lock.*take"):
-            pool.submit(lambda: lock.holds).result()
-        with pytest.warns(DeprecationWarning, match="releasing a lock.*take"):
-            pool.submit(lock.release).result()
-    assert revstore_store.count() == 0
-
-
-@hands_over
-@pytest.mark.parametrize("in_pool", [*POOLS, None])
-@pytest.mark.parametrize("in_block", [False, True])
-async def test_reacquiring_through_a_pool_raises(
-    revstore_store, in_pool, in_block, monkeypatch
-):
-    """Release 0.5 waited for ever."""
-    monkeypatch.setattr(sync_lock, "UNATTENDED_CHECK_S", 0.001)
-    lock = Lock(revstore_store, "job")
-    with ThreadPoolExecutor(2) as pool:
-
-        async def submit(work):
-            return pool.submit(work).result()
-
-        in_pool = in_pool or submit
-        assert await in_pool(lock.__enter__ if in_block else lock.acquire)
-        with pytest.raises(UsageError, match="already holding"):
-            await in_pool(lock.acquire)
-        assert revstore_store.count() == 1
-        await in_pool(lock.__exit__ if in_block else lock.release)
-    assert revstore_store.count() == 0
-
-
-@hands_over
-@pytest.mark.parametrize("in_pool", POOLS)
-async def test_a_pool_waits_for_another_task(revstore_store, in_pool, monkeypatch):
-    """It does so however long that task holds the lock."""
-    monkeypatch.setattr(sync_lock, "UNATTENDED_CHECK_S", 0.001)
-    lock, checks = Lock(revstore_store, "job"), threading.Semaphore(0)
-    find_holder = lock._turns.unattended_holder
-
-    def count_check(turn):
-        checks.release()
-        return find_holder(turn)
-
-    monkeypatch.setattr(lock._turns, "unattended_holder", count_check)
-    loop = asyncio.get_running_loop()
-
-    def acquire_once_awaited():
-        asyncio.run_coroutine_threadsafe(asyncio.to_thread(int), loop).result()
-        return lock.acquire()
-
-    assert await in_pool(acquire_once_awaited)
-    waiter = asyncio.create_task(in_pool(lock.acquire))
-    for _ in range(3 * sync_lock.UNATTENDED_CHECKS_MAX):
-        assert await asyncio.to_thread(checks.acquire, timeout=10)
-    await in_pool(lock.release)
-    assert await waiter
-    await in_pool(lock.release)
+@pytest.mark.parametrize("order", [(0, 1), (1, 0)])
+async def test_overlapping_blocks_that_end_elsewhere(revstore_store, order):
+    """Neither end can be told from the other, so the lock outlasts both, and both raise."""
+    store, lock = revstore_store, Lock(revstore_store, "job")
+    blocks = [ExitStack(), ExitStack()]
+    await asyncio.to_thread(blocks[0].enter_context, lock)
+    store.revoke(*store.leases())
+    await asyncio.to_thread(blocks[1].enter_context, lock)
+    for index in order:
+        assert store.count() == 1
+        with pytest.raises(LockLostError):
+            await asyncio.to_thread(blocks[index].close)
+    assert store.leases() == []
 
 
 async def test_a_handle_is_one_acquisition(store):
@@ -232,39 +176,65 @@ async def test_a_handle_is_one_acquisition(store):
 
 
 @pytest.mark.parametrize("by_lease", [False, True])
-async def test_only_a_handle_raises_after_a_loss(store, by_lease, caplog):
-    """A block logs it, and so does a handle whose block has raised."""
+async def test_every_way_of_releasing_reports_a_loss(store, by_lease, caplog):
+    """It is logged where raising it would replace the program's own exception."""
     lock = make_recipe("Lock", store, "job")
 
     async def lose():
         (pair,) = [pair async for pair in store.range()]
         await (store.revoke(pair.lease) if by_lease else store.delete(pair.key))
 
-    async def fail_after_a_loss():
-        async with await lock.take():
+    async def run(block, error=None):
+        async with block:
             await lose()
-            raise ZeroDivisionError
+            if error:
+                raise error
 
-    async with lock:
-        pass
-    held = await lock.take()
+    with pytest.raises(LockLostError, match="'job' was lost"):
+        await run(lock)
+    with pytest.raises(LockLostError, match="'job' was lost"):
+        await run(await lock.take())
+    await lock.acquire()
     await lose()
     with pytest.raises(LockLostError, match="'job' was lost"):
-        await held.__aexit__(None)
+        await lock.release()
+    await lock.release()
     assert "was lost" not in caplog.text
-    async with lock:
-        await lose()
     with pytest.raises(ZeroDivisionError):
-        await fail_after_a_loss()
+        await run(lock, ZeroDivisionError)
+    with pytest.raises(ZeroDivisionError):
+        await run(await lock.take(), ZeroDivisionError)
     assert caplog.text.count("'job' was lost") == 2
 
 
-def test_a_failed_release_keeps_the_exception_of_a_block():
+def test_a_bare_release_reports_a_loss_only_as_news():
+    """A leader that has seen ``lost`` resigns quietly, and ``finally`` hides nothing."""
+    store = revstore.open(":memory:")
+    election = Election(store, "job")
+
+    def fail_after_a_loss():
+        election.campaign("me")
+        try:
+            store.revoke(*store.leases())
+            raise ZeroDivisionError
+        finally:
+            election.release()
+
+    with pytest.raises(ZeroDivisionError):
+        fail_after_a_loss()
+    election.campaign("me")
+    store.close()
+    assert election.lost
+    election.release()
+
+
+@pytest.mark.parametrize("begin", [lambda lock: lock, Lock.take])
+def test_a_failed_release_keeps_the_exception_of_a_block(begin):
     """The store was closed inside the block, so the lease cannot be revoked."""
     store = revstore.open(":memory:")
 
     def fail_after_closing():
-        with Lock(store, "job").take():
+        with begin(Lock(store, "job")):
             store.close()
             raise ZeroDivisionError
 

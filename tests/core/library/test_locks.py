@@ -4,20 +4,16 @@ import asyncio
 from concurrent.futures import ThreadPoolExecutor
 from unittest.mock import patch
 
-import anyio.to_thread
 import pytest
 
 import revstore
 from revstore.aio import AsyncStore
 from revstore.errors import UsageError
 from revstore.library.ttl_leases import DEADLINE_IDS, SERVER_IDS
-from revstore.recipes import AsyncLock, Lock, Queue
+from revstore.recipes import AsyncLock, Lock, LockLostError
 from tests.core.library.stores import make_recipe
 
-hands_over = pytest.mark.filterwarnings("ignore:.*another thread or task acquired")
 
-
-@hands_over
 async def test_data_under_the_name(store):
     """Data neither holds nor leads; a key that may be a contender is reported."""
     await store.put("report/0", "")
@@ -94,7 +90,8 @@ def test_a_thread_that_lost_the_lock_leaves_its_successor_alone(revstore_store):
             assert other.submit(lock.acquire).result()
             assert not store.txn([lock.holds]).succeeded
             assert lock.fence < other.submit(lambda: lock.fence).result()
-            lock.release()
+            with pytest.raises(LockLostError):
+                lock.release()
         assert lock.lost
         assert store.count() == 1
         other.submit(lock.release).result()
@@ -109,36 +106,3 @@ def test_a_holder_may_have_any_lease_id(revstore_store, lease_id):
     lease = revstore_store.lease(600, lease_id=lease_id)
     revstore_store.put(f"job/{lease_id:x}", "", lease=lease)
     assert not Lock(revstore_store, "job").acquire(0)
-
-
-@hands_over
-@pytest.mark.parametrize("in_pool", [asyncio.to_thread, anyio.to_thread.run_sync])
-async def test_any_pool_thread_acquires_and_releases(revstore_store, in_pool):
-    """A thread that has served one user of the lock then serves another."""
-    lock, fences = Lock(revstore_store, "job"), []
-
-    async def work():
-        for _ in range(8):
-            assert await in_pool(lock.acquire, 30)
-            fences.append(await in_pool(lambda: lock.fence))
-            await in_pool(lock.release)
-
-    assert await in_pool(lock.acquire)
-    for _ in range(5):  # The holder's thread is idle, and gets some of these calls.
-        assert not await in_pool(lock.acquire, 0)
-    await in_pool(lock.release)
-    assert revstore_store.count() == 0
-    await asyncio.gather(work(), work(), work())
-    assert fences == sorted(set(fences))
-    assert revstore_store.leases() == []
-
-
-def test_attributes_of_release_0_4_can_be_assigned(revstore_store):
-    """A subclass may reset the token, or tie a job to another condition."""
-    queue = Queue(revstore_store, "jobs")
-    queue.put("")
-    with Lock(revstore_store, "job") as lock, queue.take() as job:
-        lock.fence = 0
-        job.holds = lock.holds
-        assert (lock.fence, job.holds) == (0, lock.holds)
-    assert lock.fence == 0

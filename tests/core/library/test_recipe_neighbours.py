@@ -37,8 +37,8 @@ with lock, queue.take() as job:
         assert store.txn([lock.holds, job.holds]).succeeded
         assert queue.count() == 1
     else:
-        assert lock.lost and lock.fence == 0
-        for use in (job.done, job.put_back, lambda: job.holds, lambda: lock.holds):
+        assert lock.lost
+        for use in (job.done, job.put_back, lambda: job.holds, lambda: lock.holds, lambda: lock.fence):
             TestCase().assertRaises(UsageError, use)
         lock.release()
         assert not lock.campaign("child", 0)

@@ -22,9 +22,6 @@ from tests.core.library.stores import as_async, make_recipe
 
 WAIT_S = 20.0
 
-# Here one task or thread acquires a lock, and the test goes on with it.
-hands_over = pytest.mark.filterwarnings("ignore:.*another thread or task acquired")
-
 
 async def test_counters(store: AsyncStore) -> None:
     """Concurrent increments are not lost."""
@@ -34,7 +31,6 @@ async def test_counters(store: AsyncStore) -> None:
     assert await counter.add(-3) == await counter.get() == 7
 
 
-@hands_over
 async def test_locks(store: AsyncStore) -> None:
     """A lock is exclusive, fencing tokens increase, and former holders cannot write."""
     first, second = (make_recipe("Lock", store, "lock") for _ in range(2))
@@ -43,12 +39,13 @@ async def test_locks(store: AsyncStore) -> None:
         fence, holds = first.fence, first.holds
         assert (await store.txn([holds], [Put("report", "1")])).succeeded
         assert not await second.acquire(0.0)
-        waiting = asyncio.create_task(second.acquire(WAIT_S))
+        waiting = asyncio.create_task(second.take(WAIT_S))
         while await store.count(prefix="lock/") < 2:
             pass
         check_not_held(second)
     check_not_held(first)
-    assert await waiting
+    await (await waiting).release()
+    assert await second.acquire(0.0)
     assert second.fence > fence
     assert first.lost
     assert not second.lost
@@ -64,19 +61,17 @@ def check_not_held(lock: Any) -> None:
     assert lock.lost
 
 
-@hands_over
 async def test_elections(store: AsyncStore) -> None:
     """All candidates see the leader, and the next in line takes over from it."""
     first, second = (make_recipe("Election", store, "head") for _ in range(2))
     assert await first.leader() is None
     assert await first.campaign("one")
-    waiting = asyncio.create_task(second.campaign("two", WAIT_S))
+    waiting = asyncio.create_task(second.lead("two", WAIT_S))
     leader = await second.leader()
     assert (leader.value, leader.create_revision) == (b"one", first.fence)
     await first.release()
-    assert await waiting
-    assert (await first.leader()).value == b"two"
-    await second.release()
+    async with await waiting:
+        assert (await first.leader()).value == b"two"
 
 
 async def end_back_offs(store: AsyncStore) -> None:

@@ -5,10 +5,9 @@ from __future__ import annotations
 import os
 from typing import NoReturn, Self
 
-from revstore.errors import RevstoreError, UsageError
+from revstore.errors import UsageError
 from revstore.library.txn import Compare
 from revstore.recipes.aio.contender import AsyncContender
-from revstore.recipes.lock_lost import log_loss, lost_error
 
 
 class AsyncHeldLock:
@@ -55,20 +54,7 @@ class AsyncHeldLock:
         if self._is_released or self._pid != os.getpid():
             return
         self._is_released = True
-        was_lost = False
-        try:
-            was_lost = await self._contender.was_lost()
-        finally:
-            try:
-                await self._contender.leave()
-            except RevstoreError:
-                # The lease expires by itself. A loss or the block's error matters more.
-                if raises and not was_lost:
-                    raise
-        if was_lost and raises:
-            raise lost_error(self._contender.prefix)
-        if was_lost:
-            log_loss(self._contender.prefix)
+        await self._contender.release(raises=raises)
 
     async def __aenter__(self) -> Self:
         if self._is_released:

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+import sys
 from typing import Any, Self, overload
 
-from revstore.deprecated.warn import warn
 from revstore.errors import UsageError
 from revstore.library.aio.store import AsyncBaseStore
 from revstore.library.arguments import deadline_after, to_number
@@ -14,13 +14,12 @@ from revstore.recipes.aio.access import plain_store
 from revstore.recipes.aio.contender import AsyncContender, is_contender
 from revstore.recipes.aio.held_lock import AsyncHeldLock
 from revstore.recipes.callers import calling_task
-from revstore.recipes.lock_lost import log_loss
 from revstore.recipes.turns import Turn, Turns
 
-UNATTENDED_CHECK_S = 1.0
-UNATTENDED_CHECKS_MAX = 3
-"""A caller that may be waiting for itself gives up after this many checks."""
-USE_A_HANDLE = "get a handle from the lock's take(), and pass that on"
+NOT_THE_HOLDER = (
+    "this thread or task does not hold the lock; acquire it first, or have its holder "
+    "get a handle from the lock's take(), and pass that on"
+)
 
 
 class AsyncLock:
@@ -30,11 +29,12 @@ class AsyncLock:
     a key under the lock's name, and the oldest key holds the lock.
 
     Threads or tasks that share this object take turns. It is not reentrant.
+    ``holds``, ``fence``, ``lost`` and ``release`` refer only to the caller's own turn.
     To pass a held lock to another thread or task, use ``take``.
 
     A paused holder may resume after its lease has expired, so guard writes with the
     ``holds`` condition, or pass ``fence`` to the system you are writing to. Leaving a
-    block whose lock was lost logs a warning.
+    block whose lock was lost raises LockLostError, unless the block itself has raised.
     """
 
     def __init__(
@@ -79,8 +79,8 @@ class AsyncLock:
         """Wait for the lock; return False on timeout.
 
         Raises:
-            UsageError: this thread or task holds the lock already, or may hold it
-                through a thread pool; or a leased key of unknown purpose is in the way.
+            UsageError: this thread or task holds the lock already, or a leased key of
+                unknown purpose is in the way.
             Unavailable: the lease expired while waiting.
         """
         return await self._acquire("", deadline_after(timeout_s))
@@ -90,101 +90,83 @@ class AsyncLock:
         turn = self._turns.begin(calling_task(), contender)
         try:
             await contender.join(value)
-            if deadline is None:
-                await self._wait_without_timeout(turn)
-            elif not await contender.wait(deadline):
-                return False
-            self._turns.hold(turn, contender.fence)
-            return True
+            if await contender.wait(deadline):
+                self._turns.hold(turn, contender.fence)
+            return turn.is_held
         finally:
             if not turn.is_held:
-                await self._end(turn)
-                # A ``release`` may have ended the turn before it had a lease.
+                self._turns.end(turn)
                 await contender.leave()
-
-    async def _wait_without_timeout(self, turn: Turn[AsyncContender]) -> None:
-        suspect, checks = None, 0
-        while True:
-            pause_s = UNATTENDED_CHECK_S if self._turns.is_behind_a_pool(turn) else None
-            if await turn.contender.wait(None, pause_s):
-                return
-            holder = self._turns.unattended_holder(turn)
-            checks = checks + 1 if holder is suspect else 1
-            suspect = holder
-            if holder is not None and checks >= UNATTENDED_CHECKS_MAX:
-                raise UsageError(
-                    "this object is already holding the lock, for a call in a thread "
-                    "pool that has returned; release it first, or wait for it with "
-                    "timeout_s or take()"
-                )
 
     @property
     def holds(self) -> Compare:
-        """A condition that is true while the lock is held. Raises: UsageError."""
-        caller = calling_task()
-        turn = self._turns.find(caller)
+        """A condition that is true while the lock is held.
+
+        Raises UsageError unless this thread or task has acquired it.
+        """
+        turn = self._turns.own(calling_task())
         if turn is None or not turn.is_held:
-            raise UsageError("the caller does not hold the lock; acquire it first")
-        if not turn.in_block and turn is not self._turns.own(caller):
-            warn("using a lock that another thread or task acquired", USE_A_HANDLE)
+            raise UsageError(NOT_THE_HOLDER)
         return turn.contender.holds
 
     @property
     def fence(self) -> int:
-        """The fencing token: a revision that increases with each new holder."""
-        return self._turns.fence(calling_task())
+        """The fencing token: a revision that increases with each new holder.
 
-    @fence.setter
-    def fence(self, value: int) -> None:
-        # Up to release 0.4 it was a plain attribute, which programs may assign.
-        self._turns.set_fence(calling_task(), value)
+        It is that of the caller's latest turn. Raises UsageError if there was none.
+        """
+        if not (fence := self._turns.fence(calling_task())):
+            raise UsageError(NOT_THE_HOLDER)
+        return fence
 
     @property
     def lost(self) -> bool:
         """True if the caller is known not to hold the lock."""
-        turn = self._turns.find(calling_task())
-        return turn is None or not turn.is_held or turn.contender.lost
+        turn = self._turns.own(calling_task())
+        if turn is None or not turn.is_held:
+            return True
+        turn.knows_of_loss = turn.contender.lost
+        return turn.knows_of_loss
 
     async def release(self) -> None:
-        """Release the lock. Idempotent.
+        """Release the lock that this thread or task has acquired. Idempotent.
 
-        Releasing it for another thread or task is deprecated; use ``take``.
+        Raises:
+            LockLostError: it was lost before. That is only logged if ``lost`` has told
+                the caller, or while an exception is being handled.
+            UsageError: only other threads or tasks have used this object.
         """
         caller = calling_task()
-        turn = self._turns.find(caller)
-        if turn is None:
-            return
-        is_own = turn is self._turns.own(caller)
-        await self._end(turn)
-        # Last, so that a warning that is turned into an error leaves no lock behind.
-        if not is_own:
-            warn("releasing a lock that another thread or task acquired", USE_A_HANDLE)
+        if (turn := self._turns.own(caller)) is not None:
+            # In a ``finally`` clause, the program's own exception must not be replaced.
+            raises = not turn.knows_of_loss and sys.exception() is None
+            await self._end(turn, raises=raises)
+        elif self._turns.is_bystander(caller):
+            # It believes that it frees the lock, which would stay taken for good.
+            raise UsageError(NOT_THE_HOLDER)
 
-    async def _end(self, turn: Turn[AsyncContender]) -> None:
-        if not self._turns.maybe_end(turn):
-            return
-        try:
-            if turn.in_block and turn.is_held and await turn.contender.was_lost():
-                log_loss(self._prefix)
-        finally:
-            try:
-                await turn.contender.leave()
-            finally:
-                self._turns.note_rival(turn.caller)
+    async def _end(self, turn: Turn[AsyncContender], *, raises: bool) -> None:
+        self._turns.end(turn)
+        if turn.is_held:
+            await turn.contender.release(raises=raises, presume_lost=turn.may_be_lost)
+        else:
+            await turn.contender.leave()  # A signal handler has interrupted the wait.
 
     async def __aenter__(self) -> Self:
-        block = self._turns.open_block(calling_task())
-        try:
-            await self.acquire()
-            block.is_entered = True
-        finally:
-            if not block.is_entered:
-                self._turns.close_block(block)
+        caller = calling_task()
+        await self.acquire()
+        if self._turns.own(caller) is None:
+            # A subclass's ``acquire`` has given up, or has run in another task.
+            raise UsageError(NOT_THE_HOLDER)
+        self._turns.enter_block(caller)
         return self
 
-    async def __aexit__(self, *_: object) -> None:
+    async def __aexit__(
+        self, kind: type[BaseException] | None = None, *_: object
+    ) -> None:
         if (turn := self._turns.leave_block(calling_task())) is not None:
-            await self._end(turn)
+            # The block's own exception must not be replaced.
+            await self._end(turn, raises=kind is None)
 
 
 class AsyncElection(AsyncLock):

@@ -13,6 +13,7 @@ from revstore.library.sync.store import Store
 from revstore.library.ttl_leases import is_ttl_lease
 from revstore.library.txn import Compare, Put
 from revstore.library.values import KeyValue
+from revstore.recipes.lock_lost import log_loss, lost_error
 from revstore.recipes.sync.access import claim_lease, wait_deleted, write_once
 
 
@@ -54,11 +55,8 @@ class Contender:
                 raise
             self.fence = pair.create_revision
 
-    def wait(self, deadline: float | None, pause_s: float | None = None) -> bool:
-        """Wait until our key is the oldest; return False at the deadline.
-
-        Also returns False after one contender has stayed ahead for ``pause_s``.
-        """
+    def wait(self, deadline: float | None) -> bool:
+        """Wait until our key is the oldest; return False at the deadline."""
         while True:
             revision = self._checked_revision or self._check_key()
             self._checked_revision = 0
@@ -72,8 +70,7 @@ class Contender:
             if not is_contender(ahead):
                 self._wait_for_unknown(ahead, revision, deadline)
                 continue
-            until = deadline if pause_s is None else deadline_after(pause_s)
-            if not wait_deleted(self._store, ahead.key, revision, until):
+            if not wait_deleted(self._store, ahead.key, revision, deadline):
                 return False
 
     def _check_present(self) -> None:
@@ -112,7 +109,28 @@ class Contender:
                 f"another client's claim; keep leased data outside {self.prefix!r}"
             )
 
-    def was_lost(self) -> bool:
+    def release(self, *, raises: bool, presume_lost: bool = False) -> None:
+        """Give up the lock after holding it, and report if it was lost before.
+
+        Raises:
+            LockLostError: it was lost; without ``raises``, that is logged instead.
+        """
+        was_lost = presume_lost
+        try:
+            was_lost = was_lost or self._was_lost()
+        finally:
+            try:
+                self.leave()
+            except errors.RevstoreError:
+                # The lease expires by itself. A loss or the block's error matters more.
+                if raises and not was_lost:
+                    raise
+        if was_lost and raises:
+            raise lost_error(self.prefix)
+        if was_lost:
+            log_loss(self.prefix)
+
+    def _was_lost(self) -> bool:
         """Ask the store, since renewals notice a loss late, and a deleted key never."""
         try:
             return not (self._store.txn([self.holds])).succeeded

@@ -6,9 +6,8 @@ from __future__ import annotations
 import os
 from typing import NoReturn, Self
 
-from revstore.errors import RevstoreError, UsageError
+from revstore.errors import UsageError
 from revstore.library.txn import Compare
-from revstore.recipes.lock_lost import log_loss, lost_error
 from revstore.recipes.sync.contender import Contender
 
 
@@ -56,20 +55,7 @@ class HeldLock:
         if self._is_released or self._pid != os.getpid():
             return
         self._is_released = True
-        was_lost = False
-        try:
-            was_lost = self._contender.was_lost()
-        finally:
-            try:
-                self._contender.leave()
-            except RevstoreError:
-                # The lease expires by itself. A loss or the block's error matters more.
-                if raises and not was_lost:
-                    raise
-        if was_lost and raises:
-            raise lost_error(self._contender.prefix)
-        if was_lost:
-            log_loss(self._contender.prefix)
+        self._contender.release(raises=raises)
 
     def __enter__(self) -> Self:
         if self._is_released:
