@@ -166,6 +166,10 @@ class Restorer(msgspec.Struct, frozen=True, kw_only=True):
     has_history: Callable[[Mapping[str, Any]], bool] = lambda values: False
     """``has_history(values)`` is true if the listener has recorded anything, which
     ``--restore-from`` must then not replace. It raises an error if it cannot tell."""
+    describe_own: Callable[[Mapping[str, Any]], str] = lambda values: ""
+    """``describe_own(values)`` describes what the listener has recorded of the
+    deployment in the values, which must then not start empty. It returns "" if there is
+    nothing, and raises StorageError if it cannot tell."""
 
 
 class ListenerPlugin(msgspec.Struct, frozen=True, kw_only=True):

@@ -91,6 +91,10 @@ class Feed(ABC):
     """False if ``recent`` never has entries, because the log is external."""
     is_new: bool = False
     """True if ``start`` is the state in which the store was created or restored."""
+    is_forced: bool = False
+    """True if the operator has chosen this data with ``--force-new-cluster``."""
+    is_joining: bool = False
+    """True if the member has started without a log, and gets its data from its peers."""
     directory: Path | None = None
     """A place for a listener's small files, which stay with the member's data."""
     deployment: Deployment = Deployment()
@@ -137,6 +141,9 @@ class Feed(ABC):
         """
         return False
 
+    def stop(self, reason: str) -> None:  # noqa: B027 - optional
+        """Stop the member with a ConfigError, and keep its data. Raises: nothing."""
+
     @abstractmethod
     def recent(self, bytes_max: int) -> Sequence[Entry]:
         """Return the retained entries up to ``start``; only in ``Listener.start``.
@@ -175,10 +182,15 @@ class Measurement(msgspec.Struct, frozen=True):
 class Listener(ABC):
     """Follows one member. Its methods run on the member's thread and must not block."""
 
+    ready_timeout_s = 5.0
     drain_timeout_s = 5.0
 
     def start(self, feed: Feed) -> None:  # noqa: B027 - optional
         """Called once, before the first batch."""
+
+    def is_ready(self) -> bool:
+        """Polled before the member serves, for ``ready_timeout_s`` at most."""
+        return True
 
     @abstractmethod
     def on_committed(self, batch: CommittedBatch) -> None:
@@ -219,6 +231,14 @@ class Replayer(ABC):
 
     def clear(self) -> None:
         """Replace the state with an empty store's. Raises: StorageError."""
+        raise StorageError(f"{type(self).__name__} can only start from a backup")
+
+    def repeat_restore(self, revision: int) -> None:
+        """Change the state as the restore did that gave a store this first revision.
+
+        That drops NOSPACE alarms, and compacts the history if it raises the revision.
+        Raises: StorageError.
+        """
         raise StorageError(f"{type(self).__name__} can only start from a backup")
 
     @abstractmethod

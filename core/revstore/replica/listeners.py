@@ -38,6 +38,18 @@ class Listeners:
         self._delivered = replica.applied
         self._late_index = 0
         """The last entry that this member has not committed itself, as the leader."""
+        self._waiting_since: float | None = None
+
+    def are_ready(self) -> bool:
+        """Return whether the member may serve. The first call starts the timeouts."""
+        now = self._replica.clock.now()
+        if self._waiting_since is None:
+            self._waiting_since = now
+        waited_s = now - self._waiting_since
+        return all(
+            listener.is_ready() or waited_s >= listener.ready_timeout_s
+            for listener in self.attached
+        )
 
     def on_committed(self, entries: Sequence[Entry]) -> None:
         """Record entries that are about to be applied."""

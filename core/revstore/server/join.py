@@ -77,6 +77,16 @@ async def request_membership(
     return None
 
 
+async def is_expected_by_peer(settings: MemberSettings, peers: PeerSettings) -> bool:
+    """Return whether a running peer lists this member of a new cluster."""
+    cluster = settings.initial_cluster
+    others = [urls for name, urls in cluster.items() if name != settings.name]
+    requests = [_request_members(url, peers, TIMEOUT_S) for url in chain(*others)]
+    responses = filter(None, await asyncio.gather(*requests))
+    local_id = initial_member_id(settings, initial_members(settings))
+    return any(local_id == m.ID for response in responses for m in response.members)
+
+
 def _has_removed_self(
     settings: MemberSettings, response: rpc_pb2.MemberListResponse
 ) -> bool:

@@ -72,6 +72,8 @@ class ExternalSession:
         may_create = not is_used and not settings.force_new_cluster
         is_returning = is_used and not settings.force_new_cluster
         expected = _cluster_of(settings.data_dir) if is_returning else None
+        if may_create and settings.listener_flags:
+            await _check_not_archived(settings, open_log)
         find = partial(_find, may_create)
         head = await _wait_for_log(settings, _expecting(open_log, expected), find)
         return cls(open_log, 0 if head is None else head.cluster_id)
@@ -223,6 +225,19 @@ async def _wait_for_log(
             except Unavailable as exc:
                 LOG.warn(f"{UNAVAILABLE}; waiting for it", reason=f"{exc}")
                 await asyncio.sleep(settings.election_timeout_s)
+
+
+async def _check_not_archived(
+    settings: MemberSettings, open_log: Callable[[], ExternalLog]
+) -> None:
+    """Refuse to create an empty store in place of one that the log has lost."""
+    from revstore.server.empty_start import RESTORE_EXTERNAL_LOG, check_new_store
+
+    async def exists() -> bool:
+        head = await _wait_for_log(settings, open_log, lambda log: log.head())
+        return head is not None
+
+    await check_new_store(settings, exists, RESTORE_EXTERNAL_LOG)
 
 
 def _find(may_create: bool, log: ExternalLog) -> LogHead | None:
