@@ -20,7 +20,13 @@ from revstore.backup.save import Backup
 from revstore.common.detached import NativeFuture
 from revstore.common.gil import pause_if_due
 from revstore.common.native import Lock
-from revstore.errors import ApiError, CorruptionError, StorageError, Unavailable
+from revstore.errors import (
+    ApiError,
+    ConfigError,
+    CorruptionError,
+    StorageError,
+    Unavailable,
+)
 from revstore.interfaces.backend import Snapshot
 from revstore.interfaces.listener import (
     DEFAULT_PEER_URL,
@@ -69,6 +75,8 @@ class MemberFeed(Feed):
         self.has_local_log = not replica.has_external_log
         # The first entries of a new store only add its members.
         self.is_new = store.applied_index <= len(replica.cluster.members())
+        self.is_forced = replica.settings.force_new_cluster
+        self.is_joining = self.has_local_log and not replica.wal.last_index()
         self.directory = Path(replica.settings.data_dir, MEMBER)
         self.deployment = replica.settings.own_deployment()
         self.is_starting = True
@@ -133,6 +141,10 @@ class MemberFeed(Feed):
 
     def has_etcd_rules(self) -> bool:
         return not self._replica.auth.is_legacy
+
+    def stop(self, reason: str) -> None:
+        fail = partial(self._replica.fail, ConfigError(reason))
+        self._replica.listeners.requests.put(fail)
 
     def recent(self, bytes_max: int) -> list[Entry]:
         wal, end = self._replica.wal, self.start.index + 1

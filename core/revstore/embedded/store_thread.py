@@ -50,6 +50,7 @@ from revstore.errors import (
     ApiError,
     ClosedError,
     Code,
+    ConfigError,
     LockedError,
     PluginError,
     PoisonedError,
@@ -68,6 +69,7 @@ LOG = logs.get(__name__)
 
 T = TypeVar("T")
 
+LISTENER_POLL_S = 0.005
 LOCK_POLL_S = 0.05
 """How often to retry when another process has the directory locked."""
 JOBS_PER_ITERATION = 1_000
@@ -319,6 +321,10 @@ class EmbeddedShell:
     def _open_member(self) -> Replica:
         open_stores.wait_until_released(self)
         check_in_place(self.settings.data_dir)
+        if self.settings.listener_flags:
+            from revstore.backup.own_history import check_embedded_start
+
+            check_embedded_start(self.settings)
         plugins = self._plugins or PluginManager()
         until = inf if self._lock_deadline is None else self._lock_deadline
         while True:
@@ -362,10 +368,10 @@ class EmbeddedShell:
         """Finish opening if the first read succeeded; otherwise retry it."""
         assert self._member is not None
         replica = self._member.replica
-        if error is None:
+        if error is None and replica.listeners.are_ready():
             self._upkeep.start(self._on_ready)
         elif not replica.stopped:
-            interval = replica.settings.heartbeat_s
+            interval = replica.settings.heartbeat_s if error else LISTENER_POLL_S
             self.schedule(partial(replica.read, self._on_first_read), interval)
 
     def _on_ready(self) -> None:
@@ -552,7 +558,7 @@ def _failure_error(failure: Exception) -> RevstoreError:
 
 
 def _replay_error(failure: Exception) -> RevstoreError:
-    if isinstance(failure, PluginError):
+    if isinstance(failure, ConfigError | PluginError):
         return failure  # The log is not at fault.
     return _poisoned_error(f"the log cannot be replayed: {failure}", failure)
 

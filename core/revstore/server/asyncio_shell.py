@@ -153,6 +153,10 @@ class AsyncNode:
                 from revstore.server.join import request_membership
 
                 joining = await request_membership(settings, peers)
+            if joining is None and settings.listener_flags:
+                from revstore.server.empty_start import check_new_member
+
+                await check_new_member(settings, peers)
             opening = partial(
                 open_member,
                 settings,
@@ -271,7 +275,8 @@ class AsyncNode:
             if self.peering is not None and self.peering.obstacle:
                 raise ConfigError(self.peering.obstacle)
             is_accepted = self._identity is None or self._identity.may_serve()
-            if error is None and is_accepted and self.may_serve():
+            is_ready = error is None and is_accepted and self.may_serve()
+            if is_ready and self.replica.listeners.are_ready():
                 return
             if self.replica.stopped:
                 if isinstance(self.replica.failure, ConfigError):
