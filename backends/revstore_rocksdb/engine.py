@@ -14,6 +14,7 @@
 - An iterator is destroyed with the GIL held, and then deletes the tables that only it
   has kept. Gigabytes take seconds, so we leave that to RocksDB's threads.
 - ``compact_range`` ignores errors.
+- Its wheels lack ``sync_file_range``, so each part of a paced table costs a full sync.
 - ``set_options`` syncs files while it holds the GIL, so it must be rare.
 - Its wheels for macOS sync with ``fsync``, which leaves the data in the drive's cache.
 - A range delete whose end is before its start corrupts the open database.
@@ -28,7 +29,6 @@ import os
 import re
 import sys
 import traceback
-from contextlib import suppress
 from pathlib import Path
 
 import rocksdict
@@ -36,6 +36,7 @@ import rocksdict
 from revstore.errors import LockedError, StorageError
 from revstore.interfaces.plugin_tools import damaged, get_logger, sync_directory
 from revstore_rocksdb import backlog
+from revstore_rocksdb.pacing import paced_options
 from revstore_rocksdb.plugin import RocksdbOptions
 
 COMPRESSIONS = {
@@ -56,17 +57,6 @@ METADATA_BLOCK_BYTES = 64 * 1024
 """Index and filter partition size."""
 MEMTABLE_BLOOM_RATIO = 0.03
 """Bloom filter size as a fraction of the memtable: about 30 bits per row."""
-PACE_BYTES = 512 * 1024
-"""How much a flush or merge syncs at a time: 4 ms of a disk that takes 125 MB/s."""
-PACED_OPTIONS = """\
-[Version]
-rocksdb_version=9.8.4
-options_file_version=1.1
-[DBOptions]
-strict_bytes_per_sync=true
-[CFOptions "default"]
-"""
-SCRATCH_DIRECTORY = "options.tmp"
 _DAMAGE = re.compile(r"Corruption: |No such file or directory|While (pread|reading)")
 _DAMAGE_CODES = ("EIO", "ENOENT", "EISDIR", "EBADMSG", "EILSEQ", "ENODATA", "EUCLEAN")
 """A lost file, a bad sector, or a failed check in the device or the file system."""
@@ -127,7 +117,7 @@ def open_database(
         StorageError: any other failure.
     """
     try:
-        base = None if read_only else _paced_options(directory)
+        base = None if read_only else paced_options(directory)
         engine = engine_options(options, base)
         # Name the column family explicitly. Otherwise an existing database ignores
         # these options and uses its stored ones, with an 8 MB cache.
@@ -146,29 +136,6 @@ def open_database(
                 f"close that one first ({exc})"
             ) from exc
         raise storage_error(directory, "cannot be opened", exc) from exc
-
-
-def _paced_options(directory: Path) -> rocksdict.Options:
-    """Return options under which a flush or merge waits for the disk as it writes.
-
-    Otherwise it would sync a whole table at once, and the member's log would queue
-    behind that. This needs no rate, so it holds back no fast disk.
-    """
-    # The driver has no setter for this option, but reads it from a file.
-    scratch = directory / SCRATCH_DIRECTORY
-    scratch.mkdir(parents=True, exist_ok=True)
-    file = scratch / "OPTIONS-000001"
-    try:
-        file.write_text(PACED_OPTIONS)
-        engine, _ = rocksdict.Options.load_latest(str(scratch))
-    finally:
-        with suppress(OSError):  # A leftover is overwritten by the next open.
-            file.unlink(missing_ok=True)
-            scratch.rmdir()
-    # RocksDB syncs only when it empties its buffer, which is never quite full.
-    engine.set_writable_file_max_buffer_size(PACE_BYTES)
-    engine.set_bytes_per_sync(PACE_BYTES // 2)
-    return engine
 
 
 def block_bytes(options: RocksdbOptions) -> int:

@@ -1,9 +1,6 @@
-"""RocksDB's log is skipped while syncs are far apart, and tables are written in steps."""
+"""RocksDB's log is skipped while syncs are far apart."""
 
-import re
 import shutil
-import subprocess
-import sys
 from contextlib import closing
 from random import Random
 
@@ -12,10 +9,8 @@ import pytest
 from revstore.errors import CorruptionError
 from revstore.interfaces.backend import Durability, WriteBatch
 from revstore_conformance.backend.harness import contents, write_pairs
-from revstore_conformance.system_calls import unavailable_reason
-from revstore_rocksdb import engine, ingest
+from revstore_rocksdb import ingest
 from tests.backends.rocksdb_support import ROWS, open_rocksdb, spy_on_driver
-from tests.support.repository import REPOSITORY
 
 BUFFER_BYTES = 1 << 20
 
@@ -90,44 +85,3 @@ def test_losing_the_flush_of_a_sync_is_noticed(tmp_path):
         shutil.copy(store.directory / "durable", tmp_path / "copy")
     with pytest.raises(CorruptionError, match="ends at write 1 of 2"):
         open_rocksdb(tmp_path / "copy")
-
-
-WRITE_A_TABLE = """
-import os, pathlib, sys
-from revstore_conformance.backend.harness import write_pairs
-from tests.backends.rocksdb_support import open_rocksdb
-store = open_rocksdb(pathlib.Path(sys.argv[1]))
-write_pairs(store, "rows", [(b"%d" % n, os.urandom(2000)) for n in range(4000)])
-store.close()
-"""
-
-
-@pytest.mark.slow
-@pytest.mark.skipif(bool(unavailable_reason()), reason=unavailable_reason())
-def test_a_table_reaches_the_disk_in_parts(tmp_path):
-    """Each part is synced before the next, so the member's log waits for one at most."""
-    trace = tmp_path / "trace"
-    (tmp_path / "store").mkdir()
-    strace = (
-        "strace",
-        "-fy",
-        "-s0",
-        "-o",
-        trace,
-        "-e",
-        "write,fdatasync,sync_file_range",
-    )
-    command = *strace, sys.executable, "-c", WRITE_A_TABLE, tmp_path / "store"
-    subprocess.run(command, cwd=REPOSITORY, check=True)
-    calls = re.findall(r'(\w+)\(\d+<[^>]*\.sst>(?:, ""\.*, (\d+))?', trace.read_text())
-    bursts = [0]
-    for name, size in calls:
-        if name == "write":
-            bursts[-1] += int(size)
-        else:
-            bursts.append(0)
-    assert sum(bursts) > 8_000_000
-    # RocksDB starts to sync a file only once it has more than 1 MiB.
-    assert bursts[0] <= (1 << 20) + engine.PACE_BYTES
-    assert max(bursts[1:]) <= engine.PACE_BYTES
-    assert not (tmp_path / "store" / engine.SCRATCH_DIRECTORY).exists()
