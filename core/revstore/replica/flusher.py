@@ -47,7 +47,11 @@ class Flusher:
         self._covered = 0
         """How many ``_waiting`` callbacks the current flush satisfies. They cannot wait
         for a clean store, because a busy member always has unflushed changes."""
-        self._purged_to = replica.wal.recovery().snapshot.index
+        recovery = replica.wal.recovery()
+        self._purged_to = recovery.snapshot.index
+        self._recovered_index = recovery.last_index
+        """The log's end at startup, which is past the marker after an unclean exit."""
+        self._is_starting = True
         self._marker_bytes = 0
         """``LogAppender.bytes`` at the last snapshot marker."""
         self._job_bytes = 0
@@ -81,6 +85,11 @@ class Flusher:
 
     def start_if_due(self) -> None:
         """Start a flush if one was requested or is due."""
+        if self._is_starting:
+            # This process too may be killed before it has finished a flush. Listeners
+            # are attached by now, so the entries that they need are kept.
+            self._is_starting = False
+            self._save_marker_if_due()
         now = self._replica.clock.now()
         requested = self._sync_soon or bool(self._waiting)
         if self._job is not None:
@@ -187,6 +196,9 @@ class Flusher:
 
     def _is_marker_due(self) -> bool:
         """Return whether enough entries were logged since the last snapshot marker."""
+        if self._purged_to < self._recovered_index:
+            # ``LogAppender.bytes`` leaves out what earlier runs have logged.
+            return True
         settings = self._replica.settings
         entries = self._store.applied_index - self._purged_to
         logged = self._log_appender.bytes - self._marker_bytes
@@ -210,6 +222,8 @@ class Flusher:
             return
         wal.save_snapshot(SnapshotMeta(durable, term, conf))
         self._purged_to = durable
+        # A new leader may have replaced the recovered entries with fewer.
+        self._recovered_index = min(self._recovered_index, wal.last_index())
         # Entries appended during the flush count toward the next marker.
         self._marker_bytes = self._job_bytes
         LOG.info("saved snapshot", index=durable)
