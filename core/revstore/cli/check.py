@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -16,12 +17,15 @@ from revstore.cli import output
 from revstore.cli.offline import parse_arguments
 from revstore.cli.output import bytes_fields
 from revstore.cli.serve import RAW_ARGUMENTS
-from revstore.cli.source import source_options, source_settings
+from revstore.cli.source import Flags, source_options, source_settings, split_flags
 from revstore.common.file_kinds import UNKNOWN_KIND, file_kind
 from revstore.common.paths import absolute_path
+from revstore.config import load_config
 from revstore.offline import check as checking
 from revstore.offline.salvage import Salvage, salvage
 from revstore.plugin.manager import PluginManager
+from revstore.replica.settings import MemberSettings
+from revstore.server.member_settings import member_settings
 
 PROBLEMS_SHOWN_MAX = 50
 _STEPS = 1000
@@ -38,7 +42,7 @@ Usage: revstore check DIRECTORY|BACKUP [--json] [--salvage NEW_DIR] [SERVE FLAGS
 Options:
   --json             Print JSON.
   --salvage NEW_DIR  Also save what is readable as a new single-member cluster, and list
-                     what is lost."""
+                     what is lost. It keeps the backend, unless another is set."""
 
 
 @click.command(context_settings=RAW_ARGUMENTS)
@@ -48,20 +52,45 @@ def check(arguments: tuple[str, ...]) -> int:
     path, options, flags = parse_arguments(
         arguments, ("json", "salvage="), "DIRECTORY or BACKUP", _CHECK_HELP
     )
-    settings = source_settings(path, flags)
-    source, saved = source_options(settings), None
-    with _progress("Salvaging" if "salvage" in options else "Checking") as progress:
-        if "salvage" in options:
-            new = msgspec.structs.replace(
-                settings, data_dir=absolute_path(options["salvage"])
-            )
-            saved = salvage(path, new, PluginManager(), source, progress)
-            report = saved.report
-        else:
+    saved = None
+    if "salvage" in options:
+        saved = _salvage(path, absolute_path(options["salvage"]), flags)
+        output.warn(*saved.result.warnings)
+        report = saved.report
+    else:
+        source = source_options(source_settings(path, flags))
+        with _progress("Checking") as progress:
             report = checking.check(path, PluginManager(), source, progress)
     lines = map(_escape, _lines(path, report, saved))
     output.result("json" in options, _document(path, report, saved), lines)
     return output.FAILURE if report.problems else output.OK
+
+
+def _salvage(path: Path, target: Path, flags: Flags) -> Salvage:
+    old_flags = new_flags = flags
+    if path.is_dir():
+        # The flags are the old member's, whose directory outranks their profile.
+        old_flags, new_flags = split_flags(path, flags, follows_profile=False)
+    source = source_options(source_settings(path, old_flags))
+    new = msgspec.structs.replace(
+        member_settings(load_config(new_flags)), data_dir=target
+    )
+    with _progress("Salvaging") as progress:
+        return salvage(path, new, PluginManager(), source, progress)
+
+
+def _serve_command(settings: MemberSettings) -> str:
+    """Return a command with the settings that the new directory has recorded."""
+    words = ["revstore", "serve", "--data-dir", str(settings.data_dir)]
+    words += ["--backend", settings.backend.name]
+    defaults = MemberSettings(data_dir=settings.data_dir)
+    if settings.name != defaults.name:
+        words += ["--name", settings.name]
+    if settings.peer_urls != defaults.peer_urls:
+        words += ["--initial-advertise-peer-urls", ",".join(settings.peer_urls)]
+    if settings.wal_dir is not None:
+        words += ["--wal-dir", str(settings.wal_dir)]
+    return shlex.join(words)
 
 
 @contextmanager
@@ -96,11 +125,11 @@ def _lines(path: Path, report: checking.Report, saved: Salvage | None) -> Iterat
     yield f"{path} {verdict}: {report.keys} readable keys at revision {report.revision}"
     if saved is not None:
         yield from (f"salvage: {loss}" for loss in saved.losses)
-        settings, pending = saved.settings, saved.result.entries
+        pending = saved.result.entries
         yield (
             f"saved revision {saved.result.revision} and {pending} later requests"
-            f"{'' if saved.losses else ', without loss'}; start it with: revstore serve "
-            f"--data-dir {settings.data_dir} --backend {settings.backend.name}"
+            f"{'' if saved.losses else ', without loss'}; start it with: "
+            f"{_serve_command(saved.settings)}"
         )
     elif report.problems:
         yield "restore a backup, or save what is readable with --salvage NEW_DIR"

@@ -18,10 +18,11 @@ import click
 from revstore.cli import output
 from revstore.cli.restore_url import backup_file, url_flags
 from revstore.cli.serve import RAW_ARGUMENTS
-from revstore.cli.source import Flags, source_options, source_settings
+from revstore.cli.source import Flags, source_options, source_settings, split_flags
 from revstore.common.paths import absolute_path
 from revstore.common.url_secrets import split_url
 from revstore.config import load_config, parse_flags
+from revstore.config.formats import Format, parse_value
 from revstore.config.parser import is_switch
 from revstore.errors import UsageError
 from revstore.offline.datadir import BuildResult
@@ -59,6 +60,7 @@ Usage: revstore migrate DIRECTORY --data-dir NEW [SERVE FLAGS]
 
   Convert a stopped etcd or revstore member's data directory to any backend.
   The member keeps its IDs, its cluster and its data. The old directory is not changed.
+  A revstore member also keeps its backend and its log plugin, unless others are set.
   To migrate an etcd cluster, stop all members first.
 
   Accepts all 'revstore serve' flags. Start the member with the same flags.
@@ -107,10 +109,12 @@ def migrate(arguments: tuple[str, ...]) -> None:
     path, options, flags = parse_arguments(
         arguments, command_flags, "DIRECTORY", _MIGRATE_HELP
     )
-    source = NO_OPTIONS
     if has_data(path):
-        source, flags = _split_source_options(path, options.get("from-config"), flags)
-    settings = _load_settings(flags)
+        source, settings = _plan_copy(path, options, flags)
+    elif "from-config" in options:
+        raise UsageError(f"--from-config needs a revstore directory, not {path}")
+    else:
+        source, settings = NO_OPTIONS, _load_settings(flags)
     wal_dir = options.get("from-wal-dir")
     with _progress(path / "member" / "snap" / "db", "Migrating", 1) as progress:
         result = migrate_directory(
@@ -124,27 +128,28 @@ def migrate(arguments: tuple[str, ...]) -> None:
     _report(settings, result)
 
 
-def _split_source_options(
-    path: Path, config: str | None, flags: Flags
-) -> tuple[SourceOptions, Flags]:
-    """Return the old member's plugin options, and the flags for the new member."""
-    if config is not None:
-        return source_options(source_settings(path, {"config": config})), flags
-    manifest = read_manifest(path)
-    old = {manifest["backend"], manifest["wal"]}
-    target = load_config({**flags, "set": []}).config
-    old_only = old - {target.backend, target.wal}
-    given = {
-        text: "".join(text.partition("=")[0].split(".")[-2:-1])
-        for text in flags.get("set", [])
-    }
-    old_flags = {**flags, "set": [text for text in given if given[text] in old]}
-    new_flags = {
-        **flags,
-        "set": [text for text in given if given[text] not in old_only],
-    }
-    settings = source_settings(path, old_flags)
-    return SourceOptions(settings.backend.options, settings.wal.options), new_flags
+def _plan_copy(
+    path: Path, options: Mapping[str, str], flags: Flags
+) -> tuple[SourceOptions, MemberSettings]:
+    """Return a revstore member's options, and the settings for its copy."""
+    old_flags, new_flags = split_flags(path, flags, follows_profile=True)
+    if "from-config" in options:
+        source = source_options(
+            source_settings(path, {"config": options["from-config"]})
+        )
+    else:
+        old = source_settings(path, old_flags)
+        # Its ``wal_dir`` is the copy's.
+        source = SourceOptions(old.backend.options, old.wal.options)
+    loaded = load_config(new_flags)
+    output.warn(*loaded.warnings)
+    origin, old_backend = loaded.origins["backend"], read_manifest(path)["backend"]
+    if origin.startswith("profile ") and loaded.config.backend != old_backend:
+        output.warn(
+            f"{origin} changes the backend from {old_backend} to "
+            f"{loaded.config.backend}; --backend {old_backend} would keep it"
+        )
+    return source, member_settings(loaded)
 
 
 def _load_settings(flags: Flags) -> MemberSettings:
@@ -160,22 +165,28 @@ def parse_arguments(
 
     As in getopt, a trailing "=" in ``command_flags`` marks a flag that takes a value.
     """
-    paths, options, serve_flags = [], {}, []
+    paths, serve_flags = [], []
+    options: dict[str, str] = {}
     remaining = iter(arguments)
     for argument in remaining:
         name, equals, value = argument.lstrip("-").partition("=")
         if not argument.startswith("-"):
             paths.append(argument)
         elif f"{name}=" in command_flags:
-            options[name] = value if equals else next(remaining, "")
-            if not options[name]:
+            value = value if equals else next(remaining, "")
+            if not value:
                 raise UsageError(f"--{name} needs a value: --{name}=VALUE")
+            if options.get(name, value) != value:
+                output.warn(f"--{name} is repeated; only its last value counts")
+            options[name] = value
         elif name not in command_flags:
             serve_flags.append(argument)
             if not equals and name != "h" and not is_switch(name):
                 serve_flags += itertools.islice(remaining, 1)
-        elif value.lower() not in ("false", "f", "0"):
+        elif not equals or _parse_switch(name, value):
             options[name] = "true"
+        else:
+            options.pop(name, None)
     flags = parse_flags(serve_flags)
     if "help" in flags:
         click.echo(help_text)
@@ -185,6 +196,13 @@ def parse_arguments(
     if len(paths) != 1:
         raise UsageError(f"expected one {metavar}, got {', '.join(paths) or 'none'}")
     return absolute_path(paths[0]), options, flags
+
+
+def _parse_switch(name: str, value: str) -> bool:
+    try:
+        return bool(parse_value(Format.BOOLEAN, value))
+    except ValueError as exc:
+        raise UsageError(f"--{name}: {exc}") from None
 
 
 def _parse_bump_revision(options: Mapping[str, str]) -> int:

@@ -11,20 +11,20 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
 import msgspec
 
-from revstore.errors import ConfigError
+from revstore.errors import ConfigError, CorruptionError, LockedError
 from revstore.interfaces.backend import Backend
 from revstore.offline.ownership import keeping_owner, warn_if_locked_out
 from revstore.replica.damage import repair_files as files
 from revstore.replica.settings import MemberSettings
 from revstore.replica.snapshot_inbox import FileInbox
 from revstore.replica.startup.bootstrap import PluginFactory, read_applied_index
-from revstore.replica.startup.datadir import DataDir, has_data, read_manifest
+from revstore.replica.startup.datadir import MEMBER, DataDir, has_data, read_manifest
 from revstore.replica.startup.stopped_member import (
     SourceOptions,
     StoppedMember,
@@ -66,6 +66,31 @@ def open_existing(
     wal_dir = find_log(path, read_manifest(path), options.wal_dir)
     stack.enter_context(keeping_owner(path, wal_dir))
     return open_stopped_member(path, options, plugins, stack)
+
+
+def describe_moves(
+    source: Path, wal_dir: Path | None, copy: MemberSettings
+) -> tuple[str, ...]:
+    """Report the parts that have a place of their own in ``source``, but not in its copy."""
+    manifest = {}
+    with suppress(CorruptionError):
+        manifest = read_manifest(source)
+    places = {"log": find_log(source, manifest, wal_dir)} if not copy.wal_dir else {}
+    if manifest:
+        places["backend"] = source / MEMBER / manifest["backend"]
+    new_places = {
+        "log": copy.data_dir / MEMBER / "wal",
+        "backend": copy.data_dir / MEMBER / copy.backend.name,
+    }
+    return tuple(
+        f"the {part} was in {place.resolve()}, but its copy is in {new_places[part]}"
+        for part, place in places.items()
+        if _is_placed(place, source) and not _is_placed(new_places[part], copy.data_dir)
+    )
+
+
+def _is_placed(part: Path, data_dir: Path) -> bool:
+    return part.is_mount() or part.resolve().parent != (data_dir / MEMBER).resolve()
 
 
 def check_is_new(target: Path, source: Path | None = None) -> None:
@@ -122,9 +147,12 @@ class MemberBuilder:
     ) -> tuple[int, SnapshotMeta]:
         """Create, ``load`` and sync the backend; return its revision and position."""
         choice, path = self.settings.backend, self.directory.backend_path
-        backend = self.plugins.make_backend(
-            choice.name, path, tables.KEYSPACES, dict(choice.options)
-        )
+        try:
+            backend = self.plugins.make_backend(
+                choice.name, path, tables.KEYSPACES, dict(choice.options)
+            )
+        except LockedError as exc:  # The directory is ours, so it opened another place.
+            raise in_use_error("backend", choice.name) from exc
         with closing(backend):
             if read_applied_index(backend):
                 raise in_use_error("backend", choice.name)

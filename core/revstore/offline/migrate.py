@@ -128,6 +128,7 @@ def migrate(
             check_tail(read_tail, partial(load, no_progress), Path(scratch))
         builder.write_log(meta, recovery.hard_state, read_tail())
         warnings = _v2_warnings(source, wal) if is_etcd else ()
+    warnings += datadir.describe_moves(source, wal_dir, settings)
     return datadir.BuildResult(identity, revision, last - meta.index, warnings)
 
 

@@ -13,7 +13,7 @@ from contextlib import ExitStack, closing, suppress
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import cast
+from typing import Literal, cast
 
 import msgspec
 from google.protobuf.message import DecodeError
@@ -25,7 +25,7 @@ from revstore.errors import CorruptionError, StorageError
 from revstore.interfaces.backend import Backend, Durability, Pair, WriteBatch
 from revstore.interfaces.wal import WalRecovery
 from revstore.offline.check import OnProgress, Report, check, check_member, no_progress
-from revstore.offline.datadir import BuildResult, check_is_new
+from revstore.offline.datadir import BuildResult, check_is_new, describe_moves
 from revstore.offline.member_files import (
     DEFAULT_BACKEND,
     DEFAULT_WAL,
@@ -63,6 +63,8 @@ from revstore.types import Entry, EntryType
 LOST_LEASE_TTL_S = 300
 """TTL of a lease that is granted again because only its keys survived."""
 BATCH_BYTES = 4 << 20
+SELF_CONTAINED = ("lmdb", "rocksdb", "segment")
+"""The plugins whose files stay in their directory, whatever their options are."""
 
 _OLD_CLUSTER_KEYSPACES = (tables.CLUSTER, tables.ALARM)
 
@@ -91,16 +93,14 @@ def salvage(
     """
     check_is_new(settings.data_dir, path)
     losses: list[str] = []
+    changes: list[str] = []
     requests: list[bytes] = []
     with ExitStack() as stack:
-        backend = DEFAULT_BACKEND
         if path.is_dir():
             files = MemberFiles(path, options, plugins, stack)
             report = check_member(files, lambda done: progress(done / 2))
             load, requests = plan_salvage(files, report, losses)
-            # Any other backend may keep its data elsewhere, in the place of the old.
-            if plugins.find("backend", files.manifest["backend"]).inspect:
-                backend = files.manifest["backend"]
+            settings = _apart_from(files, settings, plugins, changes)
         else:
             report = check(path, plugins, options, lambda done: progress(done / 2))
             backup = stack.enter_context(ReadableBackup(path, backup_file.no_progress))
@@ -108,12 +108,7 @@ def salvage(
             if report.problems:
                 losses.append("any key may be missing, outdated or wrong")
         settings = msgspec.structs.replace(
-            settings,
-            backend=PluginChoice(backend),
-            wal=PluginChoice(DEFAULT_WAL),
-            wal_dir=None,
-            initial_cluster={},
-            cluster_token=secrets.token_hex(8),
+            settings, initial_cluster={}, cluster_token=secrets.token_hex(8)
         )
         try:
             result = build_new_cluster(settings, plugins, load, requests)
@@ -121,7 +116,40 @@ def salvage(
             advice = "set TMPDIR to a directory with room for all keys and values"
             raise StorageError(f"cannot sort the rows: {exc}; {advice}") from exc
     progress(1)
+    if path.is_dir():
+        changes += describe_moves(path, options.wal_dir, settings)
+    result = msgspec.structs.replace(result, warnings=tuple(changes))
     return Salvage(report, settings, result, losses)
+
+
+def _apart_from(
+    files: MemberFiles,
+    settings: MemberSettings,
+    plugins: PluginManager,
+    changes: list[str],
+) -> MemberSettings:
+    """Return settings that cannot write to the old member's data; add to ``changes``."""
+
+    def choose(kind: Literal["backend", "wal"], default: str) -> PluginChoice:
+        wanted: PluginChoice = getattr(settings, kind)
+        if wanted.name != files.manifest[kind] or wanted.name in SELF_CONTAINED:
+            return wanted
+        # Any other plugin may keep its data elsewhere, in the place of the old.
+        if not plugins.find(kind, wanted.name).inspect:
+            changes.append(f"the new directory has {kind} {default}, not {wanted.name}")
+            return PluginChoice(default)
+        if wanted.options:
+            changes.append(
+                f"{kind} {wanted.name} has its default options in the new directory"
+            )
+        return PluginChoice(wanted.name)
+
+    return msgspec.structs.replace(
+        settings,
+        backend=choose("backend", DEFAULT_BACKEND),
+        wal=choose("wal", DEFAULT_WAL),
+        wal_dir=None,  # That is the old member's.
+    )
 
 
 def _load_backup(backup: ReadableBackup, scratch: Path, backend: Backend) -> Store:
@@ -216,21 +244,22 @@ def _intact_rows(files: MemberFiles) -> Iterator[tuple[str, list[Pair]]]:
 def _copy_store(files: MemberFiles, state: StoreState, engine: Backend) -> Store:
     """Copy an intact store with its history, as a snapshot would."""
     backend = checked(engine)
-    backend.begin_replace(Durability.ORDERED)
+    durability = min(Durability.ORDERED, engine.capabilities.durability_max)
+    backend.begin_replace(durability)
     batch, size = WriteBatch(), 0
     for keyspace, rows in _intact_rows(files):
         batch.keyspace(keyspace).puts.extend(rows)
         size += sum(len(key) + len(row) for key, row in rows)
         if size >= BATCH_BYTES:
-            backend.write(batch, Durability.ORDERED)
+            backend.write(batch, durability)
             batch, size = WriteBatch(), 0
-    backend.write(batch, Durability.ORDERED)
+    backend.write(batch, durability)
     if state.format < PLAIN_FORMAT:
         convert_format_1(backend, state)
     else:
         batch = WriteBatch()
         batch.put(tables.META, STATE_KEY, plain_state(encode_state(state)))
-        backend.write(batch, Durability.ORDERED)
+        backend.write(batch, durability)
     return Store(engine)
 
 

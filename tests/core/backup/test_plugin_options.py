@@ -54,7 +54,11 @@ def data(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 @pytest.mark.parametrize(
     "command",
-    ["check data", "ctl defrag --data-dir data", "migrate data --data-dir new"],
+    [
+        "check data",
+        "ctl defrag --data-dir data",
+        "migrate data --data-dir new --backend lmdb",
+    ],
 )
 def test_options_are_needed_and_used(
     data: Path, command: str, capsys: pytest.CaptureFixture[str]
@@ -66,6 +70,14 @@ def test_options_are_needed_and_used(
     if "migrate" in command:
         with revstore.open("new") as store:
             assert store.count() == 1
+
+
+def test_a_copy_with_the_same_options_is_refused(
+    data: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """It keeps the backend, whose options then name the old member's store."""
+    assert main(["migrate", "data", "--data-dir", "new", "--set", "far.path=store"]) == 1
+    assert "a store of its own, or another --backend" in capsys.readouterr().err
 
 
 def test_migration_never_writes_into_a_store_with_data(

@@ -134,7 +134,8 @@ def in_use_error(kind: str, name: str) -> ConfigError:
     """Return the error for a plugin that should have opened an empty store."""
     return ConfigError(
         f"the options of {kind} {name!r} point to a store that already has data, which "
-        "was not changed; give the new member a store of its own"
+        "was not changed; give the new member a store of its own, or another "
+        f"--{kind}"
     )
 
 
