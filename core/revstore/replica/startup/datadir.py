@@ -43,6 +43,7 @@ from revstore.common.platform import (
     sync_file,
 )
 from revstore.errors import ConfigError, StorageError
+from revstore.replica.startup.hints import migrate_command
 from revstore.replica.startup.manifest import (
     MANIFEST,
     SPARE,
@@ -52,10 +53,10 @@ from revstore.replica.startup.manifest import (
     is_foreign,
     is_intact,
     manifest_backend,
-    nested_stores,
     read_manifest,
     save_spare,
 )
+from revstore.replica.startup.neighbors import nested_stores
 from revstore.replica.startup.open_marker import (
     check_not_copied,
     remove_marker,
@@ -106,6 +107,7 @@ class DataDir:
         self.path = path
         self.backend_path = path / MEMBER / backend
         self.wal_path = Path(os.path.realpath(wal_dir or path / MEMBER / "wal"))
+        self._given_wal_dir = wal_dir
         self._lock: DirectoryLock | None = None
         self._unfinished = self._marked = False
         self._log_files: set[Path] = set()
@@ -130,15 +132,32 @@ class DataDir:
     def _open(self, backend: str, wal: str) -> None:
         manifest = read_manifest(self.path)
         check_not_copied(self.path)
-        for kind, expected in (("backend", backend), ("wal", wal)):
-            actual = manifest.get(kind)
-            if actual != expected:
-                raise _other_plugin_error(self.path, kind, actual, expected)
+        wanted = {"backend": backend, "wal": wal}
+        if changes := {k: name for k, name in wanted.items() if name != manifest[k]}:
+            raise self._other_plugins_error(manifest, changes)
         check_ids(self.path, self.backend_path, self.wal_path, manifest)
         for subdir in (self.backend_path, self.wal_path):
             make_durable(subdir)
         self._log_files = set(_list_files(self.wal_path))
         self._keep()
+
+    def _other_plugins_error(
+        self, manifest: Manifest, changes: dict[str, str]
+    ) -> ConfigError:
+        command = migrate_command(self.path, changes, self._given_wal_dir)
+        advice = f"copy it with '{command}'"
+        if "wal" not in changes:
+            advice = (
+                "set convert-backend (convert_backend=True in Python) to convert it in "
+                f"place, or {advice}"
+            )
+        differences = ", and ".join(
+            f"{kind} {manifest[kind]!r}, not {name!r}" for kind, name in changes.items()
+        )
+        return ConfigError(
+            f"data directory {self.path} was created with {differences}. "
+            f"To keep that, leave the setting out. To change it, {advice}"
+        )
 
     def _keep(self) -> None:
         """From here on, ``close`` has nothing to roll back."""
@@ -158,10 +177,12 @@ class DataDir:
             raise damaged(self.path / MANIFEST, "is missing")
         member = self.path / MEMBER
         if member.exists() and not _is_vacant(member, self.backend_path):
+            plugins = {"backend": backend, "wal": wal}
+            command = migrate_command(self.path, plugins, self._given_wal_dir)
             raise ConfigError(
                 f"{self.path} has a {MEMBER!r} directory but no {MANIFEST}: it was not "
                 "created by revstore. If it belongs to etcd, stop etcd and convert "
-                f"it: revstore migrate {self.path} --data-dir NEW"
+                f"it: {command}"
             )
         _check_separate(self.path, self.wal_path)
         if self.wal_path.is_dir() and _list_files(self.wal_path):
@@ -320,23 +341,6 @@ class DataDir:
             if not any(part.is_relative_to(path.resolve()) for part in in_use)
             and not any(path.rglob(ID_FILE))  # Paths do not reveal a bind mount.
         ]
-
-
-def _other_plugin_error(
-    path: Path, kind: str, actual: object, expected: str
-) -> ConfigError:
-    advice = (
-        f"copy it with 'revstore migrate {path} --data-dir NEW --{kind} {expected}'"
-    )
-    if kind == "backend":
-        advice = (
-            "set convert-backend (convert_backend=True in Python) to convert it in "
-            f"place, or {advice}"
-        )
-    return ConfigError(
-        f"data directory {path} was created with {kind} {actual!r}, not {expected!r}. "
-        f"To keep that, leave the setting out. To change it, {advice}"
-    )
 
 
 def _warn_if_nested(path: Path) -> None:

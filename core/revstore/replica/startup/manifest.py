@@ -8,7 +8,6 @@ from __future__ import annotations
 import json
 import re
 from contextlib import suppress
-from itertools import islice
 from pathlib import Path
 from typing import Any
 from zlib import crc32
@@ -20,7 +19,6 @@ from revstore.version import DATA_FORMAT
 MANIFEST = "revstore.json"
 UNFINISHED = "revstore.json.new"
 SPARE = "member/manifest.spare"
-CHILDREN_MAX = 1000
 DAMAGED = "damaged"
 """The directory in which a repair keeps the member's old files."""
 
@@ -83,19 +81,6 @@ def has_data(path: Path) -> bool:
     """Return whether the path is a complete data directory."""
     has_spare = (path / SPARE).exists() and not (path / UNFINISHED).exists()
     return (path / MANIFEST).exists() or has_spare
-
-
-def nested_stores(path: Path) -> list[Path]:
-    """Return the stores around a directory, and directly in it. Raises: OSError."""
-    children = islice(path.iterdir(), CHILDREN_MAX)
-    inner = [child for child in children if not child.name.startswith(DAMAGED)]
-    return list(filter(_is_store, (*path.parents, *inner)))
-
-
-def _is_store(path: Path) -> bool:
-    with suppress(OSError):
-        return has_data(path) or (path / "member" / "snap" / "db").exists()  # etcd's.
-    return False
 
 
 def manifest_backend(path: Path) -> str | None:
