@@ -202,8 +202,16 @@ def _add_overrides(
                 config.add(name, text, f"environment {variable}")
     if flags.get("debug") == "true":
         config.add("log-level", "debug", "flag --debug")
-    for name, value in flags.items():
-        if applies(name, str(value), "flag", f"--{name}"):
+    for name, given in flags.items():
+        values = [given] if isinstance(given, str) else given
+        if name == "set" or not applies(name, values[-1], "flag", f"--{name}"):
+            continue
+        if len(values) > 1 and name != "feature-gates":  # Gates add up, as in etcd.
+            config.warnings.append(
+                f"flag --{name} is repeated; only its last value counts"
+            )
+            values = values[-1:]
+        for value in values:
             config.add(name, value, f"flag --{name}")
     if beside_file:
         names = ", ".join(sorted(beside_file))

@@ -1,8 +1,8 @@
 """Command-line parser that follows the syntax of Go's flag package.
 
 ``-name value``, ``--name value`` and ``--name=value`` are equivalent. Boolean flags
-accept a value only after ``=``, and ``--`` terminates the flags. If a flag is repeated
-the last value wins, except for ``--set``, which accumulates.
+accept a value only after ``=``, and ``--`` terminates the flags. ``--set`` always gives a
+list, and so does a setting that is repeated with another value; see ``load``.
 """
 
 from __future__ import annotations
@@ -20,6 +20,8 @@ _LONG_DASHES = ("\u2013", "\u2014", "\u2212")
 COMMAND_SWITCHES = ("debug", "version", "help")
 COMMAND_FLAGS = ("config", "config-file", "set", *COMMAND_SWITCHES)
 """``serve`` flags that are not settings."""
+BUNDLES = ("config", "config-file", "profile")
+"""Flags that stand for many settings, all of which a second value would drop."""
 KNOWN_FLAGS = (
     *SETTINGS,
     *COMMAND_FLAGS,
@@ -64,8 +66,25 @@ def parse_flags(arguments: Iterable[str]) -> dict[str, str | list[str]]:
             raise UsageError(f"--{name} is repeated with an empty value; remove one")
         if (not equals and value == "=") or remaining[:1] == ["="]:
             raise UsageError(f"--{name} has spaces around '='; remove them")
-        flags[name] = [*flags.get(name, []), value] if name == "set" else value
+        flags[name] = _with_value(name, flags.get(name, []), value)
     return flags
+
+
+def _with_value(name: str, earlier: str | list[str], value: str) -> str | list[str]:
+    """Return a flag's value after one more occurrence."""
+    values = [earlier] if isinstance(earlier, str) else earlier
+    if name == "set":
+        return [*values, value]
+    if values in ([], [value]) or name in COMMAND_SWITCHES:
+        return value
+    if name not in BUNDLES:
+        return [*values, value]
+    if values != [""]:
+        raise UsageError(
+            f"--{name} is given as {values[0]!r} and as {value!r}, but two are not "
+            "combined; keep one, and add the settings that you need from the other"
+        )
+    return value
 
 
 def _check_not_swallowed(name: str, value: str) -> None:

@@ -76,7 +76,7 @@ def test_clusters_round_trip(members: dict[str, tuple[str, ...]]) -> None:
         (["--name", "a"], {"name": "a"}),
         (["-name", "a"], {"name": "a"}),
         (["--name=a=b"], {"name": "a=b"}),
-        (["--name", "a", "--name=b"], {"name": "b"}),
+        (["--name", "a", "--name=b"], {"name": ["a", "b"]}),
         (["--pre-vote", "--name=a"], {"pre-vote": "true", "name": "a"}),
         (["-pre-vote=false"], {"pre-vote": "false"}),
         (["--name", "--odd"], {"name": "--odd"}),
@@ -87,7 +87,7 @@ def test_clusters_round_trip(members: dict[str, tuple[str, ...]]) -> None:
     ],
 )
 def test_go_flag_syntax(args: list[str], expected: Any) -> None:
-    """One or two dashes, optional '=' and bare booleans work; the last value wins."""
+    """One or two dashes, optional '=' and bare booleans work; repeated values are listed."""
     assert parse_flags(args) == expected
 
 
