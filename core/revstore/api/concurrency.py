@@ -10,7 +10,7 @@ Nothing stops a client from acting on a lock it has lost; see ``docs/locks.md``.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 
 from google.protobuf.message import Message
 
@@ -139,7 +139,9 @@ async def _enqueue(
         yield response.header, our_kv
     except (ApiError, ClientGoneError):
         # An abandoned key would eventually win, with no client to release it.
-        await _delete(caller, our_kv)
+        # A client that has lost its access keeps the key until its lease ends.
+        with suppress(ApiError):
+            await _delete(caller, our_kv)
         raise
 
 

@@ -8,7 +8,8 @@ Invariants:
 1. A call is always awaited to completion, even if the client has disconnected, because
    the procedure may have to undo it.
 2. Any other wait raises ``ClientGoneError`` once the client has disconnected.
-3. As in etcd, errors from nested calls are returned with code UNKNOWN.
+3. As in etcd, errors from nested calls are returned with code UNKNOWN. The exception is
+   ``LOGIN_REQUIRED``, whose code makes the client try again.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from google.protobuf.message import Message
 
 from revstore.api.inprocess import DirectStream, invoke, open_stream
 from revstore.api.messages import message_types, stream_method
+from revstore.api.stream_access import LOGIN_REQUIRED
 from revstore.api.watch import WATCH
 from revstore.common import logs
 from revstore.errors import ApiError, Code
@@ -129,7 +131,8 @@ class Caller(StreamHandler):
                 self.stream.send(stop.value.SerializeToString())
             self.stream.finish()
         except ApiError as error:
-            self.stream.fail(ApiError(Code.UNKNOWN, error.message))
+            code = error.code if error == LOGIN_REQUIRED else Code.UNKNOWN
+            self.stream.fail(ApiError(code, error.message))
         except ClientGoneError:
             pass
         except Exception:

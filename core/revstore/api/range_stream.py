@@ -6,8 +6,8 @@ Invariants:
    read, the call fails with COMPACTED, as in etcd.
 2. Each message is a long read of its own. Nothing is pinned while we wait for the client,
    or for room for a large message.
-3. Permissions are checked before the first chunk. If users or roles change mid-stream,
-   the call fails with AUTH_OLD_REVISION.
+3. Permissions are checked before each message. As in etcd, any other change to users or
+   roles fails the call at its end, with AUTH_OLD_REVISION.
 4. The rows alone decide where a message ends, however the store divides them into pages.
 """
 
@@ -20,6 +20,7 @@ from functools import partial
 
 from revstore import errors
 from revstore.api.room import has_room
+from revstore.api.stream_access import StreamAccess
 from revstore.common.steps import Steps, advance
 from revstore.errors import ApiError, StorageError
 from revstore.interfaces.transport import Stream, StreamHandler
@@ -75,6 +76,9 @@ class RangeStreamer(StreamHandler):
     def __init__(self, replica: Replica, stream: Stream) -> None:
         self._replica = replica
         self._stream = stream
+        self._access = StreamAccess(replica, stream)
+        self._span = (b"", b"")
+        """The request's key and range end."""
         self._auth_revision = 0
         self._steps: Steps[None] | None = None
         """None once the whole range was read."""
@@ -95,7 +99,8 @@ class RangeStreamer(StreamHandler):
             request = parse(rpc_pb2.RangeRequest.FromString, message)
             check_range_request(request)
             _check_streamable(request)
-            info = self._replica.authenticate(self._stream.metadata())
+            self._span = request.key, request.range_end
+            info = self._access.identify()
             if request.serializable:
                 self._begin(request, info, None)
             else:
@@ -120,7 +125,7 @@ class RangeStreamer(StreamHandler):
         with self._fail_on_error():
             if error is not None:
                 raise error.fresh()
-            auth.check_range(info, request.key, request.range_end)
+            self._check_access(info)
             self._auth_revision, self._revision = auth.revision, store.revision
             query = make_query(request)
             self._read_revision = (
@@ -151,7 +156,11 @@ class RangeStreamer(StreamHandler):
         with self._fail_on_error():
             if error is not None:
                 raise error.fresh()
+            self._access.recheck(self._check_access)
             self._send_batch()
+
+    def _check_access(self, info: AuthInfo | None) -> None:
+        self._replica.auth.check_range(info, *self._span)
 
     def _send_batch(self) -> None:
         target = self._replica.max_request_bytes

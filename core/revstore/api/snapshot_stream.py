@@ -5,6 +5,7 @@ Invariants:
 1. All data comes from a single read view, opened when the stream starts.
 2. The file is generated in steps on the reader thread, so it never delays a flush.
 3. Memory use is bounded by the output of two steps plus the transport's queue.
+4. The caller must have the root role at every step.
 """
 
 from __future__ import annotations
@@ -12,8 +13,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from revstore import errors
-from revstore.api.messages import RequestContext
 from revstore.api.read_views import ReadViews
+from revstore.api.stream_access import StreamAccess
 from revstore.errors import ApiError
 from revstore.interfaces.backend import Snapshot
 from revstore.interfaces.transport import Stream, StreamHandler
@@ -31,6 +32,7 @@ class SnapshotStreamer(StreamHandler):
         self._requested = False
         self._replica = replica
         self._stream = stream
+        self._access = StreamAccess(replica, stream)
         self._snapshot: Snapshot | None = None
         self._steps: Iterator[bytes] = iter(())
         self._working = False
@@ -46,7 +48,7 @@ class SnapshotStreamer(StreamHandler):
         self._requested = True
         try:
             parse(rpc_pb2.SnapshotRequest.FromString, message)
-            RequestContext(self._replica, self._stream, message).require_admin()
+            self._replica.auth.check_admin(self._access.identify())
         except ApiError as error:
             self._fail(error)
             return
@@ -93,10 +95,15 @@ class SnapshotStreamer(StreamHandler):
             self._close()
             self._stream.finish()
         else:
-            self._next_step()  # It runs while this step's output is sent.
             self._send(result)
 
     def _send(self, data: bytes) -> None:
+        try:
+            self._access.recheck(self._replica.auth.check_admin)
+        except ApiError as error:
+            self._fail(error)
+            return
+        self._next_step()  # It runs while this step's output is sent.
         for start in range(0, len(data), BLOB_BYTES):
             blob = data[start : start + BLOB_BYTES]
             self._sent += len(blob)

@@ -2,22 +2,27 @@
 
 Invariants:
 
-1. As in etcd, permissions are checked only at creation time, so a watcher keeps
-   running after its token expires.
-2. A rejected create request is reported in a response. Only malformed messages
-   close the stream.
+1. A watcher is canceled by the entry or snapshot that takes away its user's permission,
+   before any later event is sent. Events themselves are never checked.
+2. A rejected or canceled watcher is reported in a response, and the others go on. Only
+   malformed messages and ``LOGIN_REQUIRED`` close the stream.
 """
 
 from __future__ import annotations
 
+from functools import partial
+
 from revstore import errors
 from revstore.api.messages import stream_method
+from revstore.api.stream_access import LOGIN_REQUIRED, StreamAccess
 from revstore.errors import ApiError
 from revstore.interfaces.transport import Method, Stream, StreamHandler
 from revstore.proto import rpc_pb2
 from revstore.replica.replica import Replica
 from revstore.requests import parse
+from revstore.state.auth.info import AuthInfo
 from revstore.state.watch.stream import WatchStream
+from revstore.state.watch.watcher import Spec
 
 WATCH = "/etcdserverpb.Watch/Watch"
 
@@ -53,7 +58,7 @@ class StreamSink:
 
 
 class WatchHandler(StreamHandler):
-    __slots__ = ("_replica", "_stream", "_streams", "_unread", "_watch")
+    __slots__ = ("_access", "_replica", "_stream", "_streams", "_unread", "_watch")
 
     def __init__(
         self, replica: Replica, streams: dict[WatchStream, Stream], stream: Stream
@@ -64,6 +69,8 @@ class WatchHandler(StreamHandler):
         self._unread = 0
         self._watch = replica.hub.open_stream(StreamSink(replica, stream))
         streams[self._watch] = stream
+        self._access = StreamAccess(replica, stream)
+        replica.auth.observers[self] = self._on_access_changed
 
     def on_message(self, message: bytes) -> None:
         """Handle a request. Like etcd, ignore empty ones."""
@@ -85,18 +92,42 @@ class WatchHandler(StreamHandler):
             self._watch.progress()
 
     def _create(self, request: rpc_pb2.WatchCreateRequest) -> None:
-        replica = self._replica
+        key = request.key or b"\0"  # etcd reads an empty key as the lowest.
         try:
-            if replica.auth.enabled:
-                info = replica.authenticate(self._stream.metadata())
-                key = request.key or b"\0"  # etcd reads an empty key as the lowest.
-                replica.auth.check_range(info, key, request.range_end)
+            info = self._access.identify()
+            self._replica.auth.check_range(info, key, request.range_end)
         except ApiError as exc:
             self._watch.reject(status_text(exc))
             return
         self._watch.create(request)
 
+    def _on_access_changed(self) -> None:
+        """Enforce invariant 1."""
+        try:
+            self._access.recheck(self._check_watchers)
+        except ApiError as exc:
+            if exc == LOGIN_REQUIRED:
+                self._fail(exc)
+            else:
+                self._cancel_forbidden(status_text(exc))
+
+    def _check_watchers(self, info: AuthInfo | None) -> None:
+        for watcher in self._watch.watchers.values():
+            self._check_watcher(watcher.spec, info)
+
+    def _cancel_forbidden(self, reason: str) -> None:
+        for watcher in list(self._watch.watchers.values()):
+            try:
+                self._access.recheck(partial(self._check_watcher, watcher.spec))
+            except ApiError:
+                self._watch.cancel(watcher.watch_id, reason)
+
+    def _check_watcher(self, spec: Spec, info: AuthInfo | None) -> None:
+        range_end = b"\0" if spec.end is None else spec.end
+        self._replica.auth.check_range(info, spec.key, range_end)
+
     def on_cancel(self) -> None:
+        self._replica.auth.observers.pop(self, None)
         self._streams.pop(self._watch, None)
         self._watch.close()
 

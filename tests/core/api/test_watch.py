@@ -131,21 +131,6 @@ def test_watch_needs_read_permission(
     assert member.hub.watcher_count > 0
 
 
-def test_permission_is_checked_only_on_create(member: FakeMember, token: str) -> None:
-    """Revoking a permission blocks new watchers but not existing ones, as in etcd."""
-    stream = open_watch(member, {"token": token})
-    watch(stream, b"k", b"l")
-    root = member.log_in("root", "rp")
-    revoke = r.AuthRoleRevokePermissionRequest(role="some", key=b"k", range_end=b"l")
-    member.must_call("Auth/RoleRevokePermission", revoke, root)
-    watch(stream, b"k")
-    member.must_call("KV/Put", r.PutRequest(key=b"k"), root)
-    created, rejection, event = receive(member, stream)
-    assert created.created
-    assert rejection.cancel_reason.startswith("rpc error: code = PermissionDenied")
-    assert event.events[0].kv.key == b"k"
-
-
 def test_go_code_names() -> None:
     """Status codes use Go's spelling."""
     names = [

@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 from google.protobuf.message import Message
 
 from revstore import errors
+from revstore.common import logs
 from revstore.interfaces.ports import Clock
 from revstore.proto import raft_internal_pb2, rpc_pb2
 from revstore.proto.auth_pb2 import Permission, Role, User, UserAddOptions
@@ -29,6 +30,8 @@ from revstore.state.auth.token_kinds import make_tokens
 from revstore.state.auth.tokens import TOKEN_TTL_S, get_token
 from revstore.state.mvcc.store import Store
 from revstore.types import ApplyResult
+
+LOG = logs.get(__name__)
 
 CERTIFICATE_NAME = ":client-common-name"
 """Metadata key for the common name in a verified client certificate. Only transports
@@ -78,6 +81,8 @@ class AuthStore(AuthChecks):
         self.default_user = ""
         """With ``certificate_users``, the user of a call without any credentials."""
         self._certificate_users = certificate_users
+        self.observers: dict[object, Callable[[], None]] = {}
+        """Callbacks by owner, called at once after a change that may reduce access."""
         self.tokens = make_tokens(auth_token, clock, random, token_ttl_s, wall_now)
         super().__init__(AuthState(store))
 
@@ -103,10 +108,12 @@ class AuthStore(AuthChecks):
             user = self._state.users.get(name)
             if user is None or user.password != old_user.password:
                 self.tokens.invalidate_user(name)
+        self._notify_observers()
 
     def set_legacy(self, is_legacy: bool) -> None:
         """Choose the rules for the following entries; see ``apply.rules``."""
         self._state.set_legacy(is_legacy)
+        self._notify_observers()
 
     def sort_permissions(self) -> None:
         """Sort each role's permissions, and drop repeated ones. No access changes."""
@@ -166,6 +173,7 @@ class AuthStore(AuthChecks):
         if ROOT not in root.roles:
             raise errors.ROOT_ROLE_NOT_EXIST.fresh()
         self._state.set_enabled(True)
+        self._notify_observers()
         return DONE
 
     def apply_disable(self, request: rpc_pb2.AuthDisableRequest) -> ApplyResult:
@@ -210,6 +218,7 @@ class AuthStore(AuthChecks):
         self._state.delete_user(request.name)
         self._state.bump()
         self.tokens.invalidate_user(request.name)
+        self._notify_observers()
         return DONE
 
     def apply_user_get(self, request: rpc_pb2.AuthUserGetRequest) -> ApplyResult:
@@ -250,6 +259,7 @@ class AuthStore(AuthChecks):
             raise errors.ROLE_NOT_GRANTED.fresh()
         self._set_roles(user, [role for role in user.roles if role != request.role])
         self._state.bump()
+        self._notify_observers()
         return DONE
 
     def apply_role_add(self, request: rpc_pb2.AuthRoleAddRequest) -> ApplyResult:
@@ -271,6 +281,7 @@ class AuthStore(AuthChecks):
             if request.role in user.roles:
                 self._set_roles(user, [r for r in user.roles if r != request.role])
         self._state.bump()
+        self._notify_observers()
         return DONE
 
     def apply_role_get(self, request: rpc_pb2.AuthRoleGetRequest) -> ApplyResult:
@@ -297,6 +308,7 @@ class AuthStore(AuthChecks):
         perms = grant(role.keyPermission, new)
         self._state.put_role(Role(name=role.name, keyPermission=perms))
         self._state.bump()
+        self._notify_observers()  # The permission may have replaced a wider one.
         return DONE
 
     def apply_role_revoke_permission(
@@ -308,7 +320,16 @@ class AuthStore(AuthChecks):
             raise errors.PERMISSION_NOT_GRANTED.fresh()
         self._state.put_role(Role(name=role.name, keyPermission=kept))
         self._state.bump()
+        self._notify_observers()
         return DONE
+
+    def _notify_observers(self) -> None:
+        for observer in list(self.observers.values()):
+            try:
+                observer()
+            except Exception:
+                # Otherwise this member alone would roll the entry back.
+                LOG.exception("failed to check the permissions of a stream")
 
     def _password(
         self,

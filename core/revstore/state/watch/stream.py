@@ -101,7 +101,7 @@ class WatchStream:
                 self._hub.store.revision, body + encode.reason_field(reason)
             )
 
-    def cancel(self, watch_id: int) -> None:
+    def cancel(self, watch_id: int, reason: str = "") -> None:
         """Cancel a watcher. Unknown IDs are ignored, as in etcd."""
         watcher = self.watchers.get(watch_id)
         if watcher is not None:
@@ -111,7 +111,10 @@ class WatchStream:
             self.compacted.remove(watch_id)
         else:
             return
-        self._sink.send(self._hub.store.revision, id_field(watch_id) + CANCELED)
+        body = id_field(watch_id) + CANCELED
+        if reason:
+            body += encode.reason_field(reason)
+        self._sink.send(self._hub.store.revision, body)
 
     def progress(self) -> None:
         """Report progress once all watchers have caught up. Requests are coalesced."""
