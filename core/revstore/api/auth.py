@@ -10,6 +10,8 @@ Invariants:
 4. Read-only methods use a read barrier, whereas etcd sends them through the log.
 5. etcd stores invalid hashes and unknown permission types, so an entry with one takes
    effect. They are therefore rejected here, before they are proposed.
+6. An empty password would let everyone in. It is rejected when it is set, and since
+   stored accounts may have one, also at login.
 """
 
 from __future__ import annotations
@@ -52,6 +54,12 @@ PASSWORD_TOO_LONG = ApiError(
     errors.Code.INVALID_ARGUMENT,
     f"revstore: password is longer than {passwords.PASSWORD_BYTES_MAX} bytes; "
     "use a shorter one",
+)
+
+PASSWORD_EMPTY = ApiError(
+    errors.Code.INVALID_ARGUMENT,
+    "revstore: password is empty; choose one, or for a user who logs in with a "
+    "certificate, add the user with --no-password",
 )
 
 PasswordRequest = rpc_pb2.AuthUserAddRequest | rpc_pb2.AuthUserChangePasswordRequest
@@ -156,11 +164,18 @@ def _set_password(
         needs_hash = False
     elif len(password.encode()) > passwords.PASSWORD_BYTES_MAX:
         raise PASSWORD_TOO_LONG.fresh()
+    elif needs_hash and passwords.is_empty(password):
+        raise PASSWORD_EMPTY.fresh()
 
     def proceed(info: AuthInfo | None) -> None:
         def on_hashed(hashed: bytes) -> None:
             request.hashedPassword = passwords.to_wire(hashed)
             context.propose(tag, request, info)
+
+        def on_probed(hashed: bytes, is_empty: bool) -> None:
+            if is_empty:
+                raise PASSWORD_EMPTY.fresh()
+            on_hashed(hashed)
 
         if needs_hash:
             cost = context.replica.auth.bcrypt_cost
@@ -171,7 +186,9 @@ def _set_password(
                 on_hashed,
             )
         elif request.hashedPassword:
-            on_hashed(passwords.require_hash(request.hashedPassword))
+            hashed = passwords.require_hash(request.hashedPassword)
+            probe = partial(passwords.is_hash_of_empty, hashed)
+            _hash(hashes, context.call, probe, partial(on_probed, hashed))
         else:
             context.propose(tag, request, info)
 
@@ -203,7 +220,7 @@ def _authenticate(
 
     def verify(check: PasswordCheck) -> None:
         def on_verified(matches: bool) -> None:
-            if not matches or check.hashed is None:
+            if not matches or check.hashed is None or passwords.is_empty(password):
                 raise errors.AUTH_FAILED.fresh()
             attempt(check.hashed)
 

@@ -237,7 +237,9 @@ class AuthAdmin(_AdminService):
         return AuthStatus(response.enabled, response.authRevision)
 
     async def add_user(self, name: str, password: str | None) -> None:
-        """Add a user. A user with no password must authenticate by certificate."""
+        """Add a user. One whose password is None must log in with a certificate."""
+        if password is not None:
+            _check_new_password(password)
         options = {"no_password": True} if password is None else None
         await self._auth("UserAdd", name=name, password=password, options=options)
 
@@ -255,6 +257,7 @@ class AuthAdmin(_AdminService):
 
     async def change_password(self, name: str, password: str) -> None:
         """Change a user's password and invalidate the user's tokens."""
+        _check_new_password(password)
         await self._auth("UserChangePassword", name=name, password=password)
 
     async def grant_role(self, user: str, role: str) -> None:
@@ -325,3 +328,12 @@ class AuthAdmin(_AdminService):
         policy = RetryPolicy.REPEATABLE if is_read else RetryPolicy.NON_REPEATABLE
         method = Method(f"/etcdserverpb.Auth/{rpc}", response, policy)
         return await self._call(method, request)
+
+
+def _check_new_password(password: str) -> None:
+    # etcd and older releases accept it, and then let everyone in as that user.
+    if not password:
+        raise UsageError(
+            "the password is empty; choose one, or for a user who logs in with a "
+            "certificate, add the user with password=None (ctl: --no-password)"
+        )

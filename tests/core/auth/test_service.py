@@ -74,12 +74,34 @@ def test_accepts_prehashed_password(member: FakeMember) -> None:
     assert member.log_in("u", SECRET)
 
 
-def test_empty_password_is_valid(member: FakeMember) -> None:
-    """A user with an empty password can log in only with the empty password."""
-    member.add_user("u", "")
-    member.enable_auth()
-    assert member.log_in("u", "")
-    assert try_login(member, "u", "x") == errors.AUTH_FAILED
+EMPTY_HASH = to_wire(hash_password("", 4))
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [{}, {"password": "\0"}, {"password": "\0" * 72}, {"hashedPassword": EMPTY_HASH}],
+)
+@pytest.mark.parametrize(
+    ("method", "name"), [("UserAdd", "v"), ("UserChangePassword", "u")]
+)
+def test_rejects_empty_password(member, with_user, method, name, fields):
+    """No spelling of the empty password is proposed, and the old one stays valid."""
+    root = {"token": member.log_in("root", "rp")}
+    member.proposals.clear()
+    error = member.rpc_error(f"Auth/{method}", root, name=name, **fields)
+    assert error == auth_api.PASSWORD_EMPTY
+    assert not member.proposals
+    assert member.log_in("u", SECRET)
+
+
+@pytest.mark.parametrize("password", ["", "\0", "\0" * 72 + "x"])
+def test_stored_empty_password_opens_nothing(member, with_user, password):
+    """An old entry still stores it, and the account is closed until it gets another."""
+    apply(member, Tag.AUTH_USER_ADD, name="old", hashedPassword=EMPTY_HASH)
+    assert passwords.verify_password(password, member.auth.password_check("old").hashed)
+    assert try_login(member, "old", password) == errors.AUTH_FAILED
+    change_password(member, "old")
+    assert member.log_in("old", "other")
 
 
 def test_rejects_long_password(member: FakeMember) -> None:

@@ -18,6 +18,8 @@ from revstore import errors
 COST_MIN = 4
 COST_MAX = 31
 COST_DEFAULT = 10
+PROBED_COST_MAX = 14
+"""Trying a password takes a second at this cost, and doubles with each further step."""
 
 PASSWORD_BYTES_MAX = 72
 """bcrypt ignores anything beyond this, so longer new passwords are rejected."""
@@ -28,6 +30,21 @@ _BASE64 = re.compile(r"[A-Za-z0-9+/]*={0,2}")
 
 def hash_password(password: str, cost: int) -> bytes:
     return bcrypt.hashpw(password.encode(), bcrypt.gensalt(cost, prefix=b"2a"))
+
+
+def is_empty(password: str) -> bool:
+    """Return whether bcrypt treats a password like the empty one.
+
+    It repeats the password with a NUL byte after it, so NUL bytes alone add nothing.
+    """
+    return not password.encode()[:PASSWORD_BYTES_MAX].strip(b"\0")
+
+
+def is_hash_of_empty(hashed: bytes) -> bool:
+    """Return whether a hash is known to be that of the empty password."""
+    match = _HASH.fullmatch(hashed)
+    is_affordable = match is not None and int(match[1]) <= PROBED_COST_MAX
+    return is_affordable and verify_password("", hashed)
 
 
 def verify_password(password: str, hashed: bytes) -> bool:
