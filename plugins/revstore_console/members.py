@@ -9,12 +9,11 @@ from dataclasses import dataclass, field
 
 from revstore import errors
 from revstore.client import AsyncClient, Member, Status
-from revstore.client.raw import RANGE, CallOptions, preferred_urls
+from revstore.client.raw import RANGE, TLS_SCHEMES, CallOptions, preferred_urls
 from revstore.errors import ApiError, RevstoreError, Unavailable
 from revstore.proto import rpc_pb2
 from revstore_console.scrape import Metrics, Scraper
 
-TLS_SCHEMES = ("https:", "tcps:", "unixs:")
 HTTP_SCHEMES = ("http:", "https:")
 
 
@@ -85,9 +84,6 @@ class Prober:
             if member_id == member.id:
                 return url
         urls = preferred_urls([member], self._endpoints)
-        if all(url.startswith(TLS_SCHEMES) for url in self._endpoints):
-            # Never send the credentials without the protection that the user chose.
-            urls = tuple(url for url in urls if url.startswith(TLS_SCHEMES))
         return urls[0] if urls else ""
 
     async def _probe(self, member: Member, url: str) -> Probe:
@@ -119,9 +115,8 @@ class Prober:
     async def _scrape(self, member: Member, url: str) -> Metrics | None:
         if url.startswith("shared:"):
             return None  # Its member lists URLs on which it does not listen.
-        urls = [
-            each for each in (url, *member.client_urls) if each.startswith(HTTP_SCHEMES)
-        ]
+        schemes = "https:" if url.startswith(TLS_SCHEMES) else HTTP_SCHEMES
+        urls = [each for each in (url, *member.client_urls) if each.startswith(schemes)]
         with suppress(TimeoutError):
             async with asyncio.timeout(self._timeout_s):
                 metrics = await self._scraper.scrape(urls[0]) if urls else None

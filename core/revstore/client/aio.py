@@ -81,7 +81,8 @@ class AsyncClient(AsyncStore):
     async def sync_endpoints(self) -> tuple[str, ...]:
         """Replace the endpoints with the voting members' client URLs, if any.
 
-        URLs whose scheme is already in use are preferred.
+        URLs whose scheme is already in use are preferred. A client that uses TLS leaves
+        out those without it.
         """
         members = await self.cluster.members()
         voters = [member for member in members if not member.is_learner]
@@ -131,7 +132,8 @@ def connect(
     across the healthy ones. It is bound to the running event loop.
 
     ``codec``: converts values to and from your own types; see ``revstore.codecs``.
-    ``user``, ``password``, ``tls``: the client's credentials, and the CA to trust.
+    ``user``, ``password``, ``tls``: the client's credentials, and the CA to trust. With
+    ``tls``, an ``http://`` or ``tcp://`` endpoint is an error.
     ``timeout_s``: the timeout for each call, including retries; None disables it.
     ``wait=False``: don't wait for an endpoint; useful if the cluster may be down.
 

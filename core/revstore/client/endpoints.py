@@ -66,15 +66,20 @@ def shared_endpoint(directory: str) -> str | None:
 def preferred_urls(
     members: Iterable[Member], current: Iterable[str] = ()
 ) -> tuple[str, ...]:
-    """Return the members' client URLs, preferring the schemes used in ``current``."""
+    """Return the members' client URLs, preferring the schemes used in ``current``.
+
+    If all of ``current`` use TLS, so does the result, which may then omit members.
+    """
     current = tuple(current)
     if any(url.startswith(SHARED_SCHEME) for url in current):
         return current  # Its member lists URLs on which it does not listen.
     schemes = tuple(f"{url.partition('://')[0]}://" for url in current)
+    needs_tls = bool(current) and all(map(_has_tls, current))
     urls: list[str] = []
     for member in members:
-        preferred = [url for url in member.client_urls if url.startswith(schemes)]
-        urls += preferred or member.client_urls
+        usable = [url for url in member.client_urls if not needs_tls or _has_tls(url)]
+        preferred = [url for url in usable if url.startswith(schemes)]
+        urls += preferred or usable
     return tuple(dict.fromkeys(urls))
 
 
@@ -89,17 +94,34 @@ def with_absolute_paths(tls: ChannelTls) -> ChannelTls:
 def channel_opener(
     plugins: PluginManager, options: ChannelOptions, transport: str | None = None
 ) -> Callable[[str], Channel]:
-    """Return a channel factory. By default, the URL scheme selects the transport."""
+    """Return a channel factory. By default, the URL scheme selects the transport.
+
+    With TLS settings, it raises UsageError for a URL that has no TLS and is not local.
+    """
     get_transport = cache(plugins.make_transport)
 
     def open_channel(url: str) -> Channel:
         if url.startswith(SHARED_SCHEME):
             files = SharedFiles.from_endpoint(url)
             return OwnerChannel(files, get_transport(TRANSPORT))
-        name = transport or _transport_for(url.partition("://")[0], plugins)
-        return get_transport(name).open_channel(url, options)
+        scheme = url.partition("://")[0]
+        name = transport or _transport_for(scheme, plugins)
+        chosen = get_transport(name)
+        is_safe = scheme == "unix" or scheme in chosen.capabilities.tls_schemes
+        if options.tls is not None and not (is_safe or _has_tls(url)):
+            raise UsageError(
+                f"{url} would be used without TLS, although TLS settings were given; "
+                "use a URL with TLS, such as https://HOST:PORT, or remove the settings"
+            )
+        return chosen.open_channel(url, options)
 
     return open_channel
+
+
+def _has_tls(url: str) -> bool:
+    from revstore.config.security import has_tls  # Slow to import.
+
+    return has_tls(url)
 
 
 def _transport_for(scheme: str, plugins: PluginManager) -> str:

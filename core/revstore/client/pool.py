@@ -113,11 +113,11 @@ class Pool:
 
     def replace(self, urls: Sequence[str]) -> None:
         """Replace the endpoints, closing the channels that are no longer needed."""
+        # First, so that a URL that is rejected leaves the endpoints as they were.
+        new_urls = [url for url in urls if url not in self._channels]
+        self._channels |= {url: self._open_channel(url) for url in new_urls}
         for url in self._channels.keys() - set(urls):
             self._spawn(self._closing, self._channels.pop(url).close())
-        for url in urls:
-            if url not in self._channels:
-                self._channels[url] = self._open_channel(url)
         self._balancer.replace(urls, self.loop.time())
         self._reschedule.set()
 

@@ -177,7 +177,10 @@ class Client(Store):
         return self._client.endpoints
 
     def sync_endpoints(self) -> tuple[str, ...]:
-        """Replace the endpoints with the voting members' client URLs."""
+        """Replace the endpoints with the voting members' client URLs.
+
+        A client that uses TLS leaves out those without it.
+        """
         return self._connection.thread.get().run(self._client.sync_endpoints)
 
 

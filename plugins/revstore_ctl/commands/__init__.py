@@ -47,7 +47,8 @@ _COMMANDS: dict[str, tuple[str, str]] = {
     "user": ("auth:user", "Manage users."),
     "role": ("auth:role", "Manage roles and their permissions."),
 }
-DEFAULT_ENDPOINT = "http://127.0.0.1:2379"
+DEFAULT_ENDPOINT = "127.0.0.1:2379"
+"""It has no scheme, so that a TLS flag selects https."""
 
 
 @dataclass
@@ -102,7 +103,9 @@ def _option(names: str, text: str, **settings: Any) -> click.Option:
 
 
 CONNECTION_OPTIONS = (
-    _option("--endpoints", f"Servers (default: {DEFAULT_ENDPOINT}).", metavar="URLS"),
+    _option(
+        "--endpoints", f"Servers (default: http://{DEFAULT_ENDPOINT}).", metavar="URLS"
+    ),
     _option(
         "--user", "User; prompts for a password if needed.", metavar="NAME[:PASSWORD]"
     ),

@@ -10,7 +10,7 @@ import msgspec
 
 from revstore.cli import output
 from revstore.client import Member
-from revstore.client.raw import MEMBER_LIST
+from revstore.client.raw import MEMBER_LIST, preferred_urls
 from revstore.errors import UsageError
 from revstore.proto.rpc_pb2 import MemberListRequest
 from revstore_ctl.commands import simple
@@ -152,8 +152,9 @@ async def update(session: Session, member_id: int, peer_urls: tuple[str, ...]) -
 @id_argument("member_id")
 async def move_leader(session: Session, member_id: int) -> None:
     """Transfer leadership to another voter."""
-    urls = [*session.client.endpoints, *await session.use_endpoints(whole_cluster=True)]
-    session.client.use_endpoints(dict.fromkeys(urls))
+    given = session.client.endpoints
+    advertised = preferred_urls(await session.client.cluster.members(), given)
+    session.client.use_endpoints(dict.fromkeys([*given, *advertised]))
     old = (await session.client.maintenance.status()).leader if session.as_simple else 0
     await session.client.maintenance.move_leader(member_id)
     session.print(

@@ -119,6 +119,15 @@ class Session:
         """Return the endpoints in use, first switching to all members if asked to."""
         if whole_cluster:
             members = await self.client.cluster.members()
+            for member in members:
+                usable = preferred_urls([member], self.client.endpoints)
+                if member.client_urls and not usable:
+                    # Leaving it out would report a success for part of the cluster.
+                    raise UsageError(
+                        f"member {member.id:x} advertises no client URL with TLS; list "
+                        "the members in --endpoints instead of using --cluster, or "
+                        "correct its --advertise-client-urls"
+                    )
             urls = preferred_urls(members, self.client.endpoints)
             if not urls:
                 raise UsageError("no member has a client URL; use --endpoints instead")

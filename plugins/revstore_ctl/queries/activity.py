@@ -35,7 +35,6 @@ from revstore.activity.reports import (
 )
 from revstore.client import AsyncClient, Member
 from revstore.client.raw import (
-    TLS_SCHEMES,
     Caller,
     CallOptions,
     Method,
@@ -208,10 +207,13 @@ class _Sources:
     def _advertised_urls(self) -> dict[str, str]:
         urls = {}
         for member in self._members.values():
-            listed = Member(0, member.name, (), member.client_urls)
-            for url in preferred_urls([listed], self._caller.pool.urls)[:1]:
+            # An unusable URL is kept, so that the member is shown with the reason.
+            for url in (self._usable(member.client_urls) or member.client_urls)[:1]:
                 urls[member.id] = url
         return urls
+
+    def _usable(self, urls: tuple[str, ...]) -> tuple[str, ...]:
+        return preferred_urls([Member(0, "", (), urls)], self._caller.pool.urls)
 
     async def _poll_each(
         self, sources: list[_Source], poll: Poll, timeout_s: float
@@ -229,10 +231,9 @@ class _Sources:
     ) -> MemberReport:
         url, options = source.url, CallOptions(timeout_s=timeout_s)
         if source.caller is None:
-            wants_tls = all(u.startswith(TLS_SCHEMES) for u in self._caller.pool.urls)
-            if wants_tls and not url.startswith(TLS_SCHEMES):
+            if not self._usable((url,)):
                 # A poll carries root's token, and its response names keys.
-                raise Unavailable(f"{url} has no TLS; add it to --endpoints to poll it")
+                raise Unavailable(f"{url} has no TLS; add its https URL to --endpoints")
             # It keeps the client's login, but leaves the client's endpoints alone.
             pool = self._caller.pool.with_urls([url])
             source.caller = copy(self._caller)
