@@ -31,6 +31,7 @@ from revstore.replica.startup.bootstrap import JoinInfo
 from revstore.server import initial_restore
 from revstore.server.asyncio_shell import AsyncNode, RemovedError
 from revstore.server.messenger import PeerMessenger
+from revstore.server.security_warnings import verifies_peers
 from revstore.state.snapshot.format import require_arrow
 
 LOG = logs.get(__name__)
@@ -138,7 +139,14 @@ class AutoOpener:
         is_alone = len(settings.initial_cluster) == 1
         restores = is_alone and initial_restore.restorers(settings)
         check = self._would_restore_alone if restores else None
-        resident = Resident(settings, self._files, self._messenger, node.replica, check)
+        resident = Resident(
+            settings,
+            self._files,
+            self._messenger,
+            node.replica,
+            check,
+            verifies_peers=verifies_peers(self._messenger.peers),
+        )
         node.may_serve = resident.may_serve
         node.can_rejoin = True
         node.run_until_closed(resident.run())

@@ -13,6 +13,12 @@ from revstore.replica.peers.peering import PeerSettings
 GROUP_OR_OTHER_ACCESS = stat.S_IRWXG | stat.S_IRWXO
 
 
+def verifies_peers(peers: PeerSettings) -> bool:
+    """Return whether every caller at the peer port must show a trusted certificate."""
+    has_ca = peers.tls is not None and bool(peers.tls.trusted_ca_file)
+    return has_ca and all(map(has_tls, peers.urls))
+
+
 def security_warnings(
     config: ServerConfig, peers: PeerSettings | None, auth_enabled: bool
 ) -> Iterator[str]:
@@ -28,7 +34,7 @@ def security_warnings(
                 '"drwx------" to prevent possible unprivileged access to the data. '
                 f"Run: chmod 700 {path}"
             )
-    if peers is None or not auth_enabled:
+    if peers is None or not auth_enabled or verifies_peers(peers):
         return
     if not all(map(has_tls, peers.urls)):
         yield (
@@ -36,7 +42,7 @@ def security_warnings(
             "anyone who can connect to it can read and change all data; use https "
             "with peer-cert-file, peer-key-file and peer-trusted-ca-file"
         )
-    elif peers.tls is not None and not peers.tls.trusted_ca_file:
+    else:
         yield (
             "authentication is enabled, but peers are not authenticated: anyone who "
             "can connect to listen-peer-urls can read and change all data; set "

@@ -13,6 +13,7 @@ the rules:
 7. A new member serves once the voters are a majority of its roster.
 8. A member is removed only on request, and only if the requester's roster omits it.
 9. A removal leaves a healthy majority.
+10. With authentication, a new seat needs a certificate or a listed URL (``admission``).
 """
 
 from __future__ import annotations

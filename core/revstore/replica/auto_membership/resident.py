@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 
 from msgspec.structs import replace
 
 from revstore import errors
 from revstore.common import logs
 from revstore.errors import ApiError, StorageError
-from revstore.replica.auto_membership import decision
+from revstore.replica.auto_membership import admission, decision
 from revstore.replica.auto_membership.decision import Propose, Survey, Wait
 from revstore.replica.auto_membership.messages import (
     Proposal,
@@ -40,13 +40,23 @@ class Resident:
         messenger: Messenger,
         replica: Replica,
         would_restore_alone: Callable[[], Awaitable[bool]] | None = None,
+        *,
+        verifies_peers: bool = False,
     ) -> None:
-        """``would_restore_alone`` predicts this member's start after a lost disk."""
+        """``would_restore_alone`` predicts this member's start after a lost disk.
+
+        With ``verifies_peers``, the sender of every query has shown a peer certificate.
+        """
         self._settings = settings
         self._files = files
         self._replica = replica
         self._would_restore_alone = would_restore_alone
         self._may_promote = would_restore_alone is None
+        self._verifies_peers = verifies_peers
+        self._member_reports: list[Report] = []
+        """The members' responses after the latest refusal of a newcomer."""
+        self._has_refused = False
+        self._logged_refusal: list[str] = []
         query = Query(settings.cluster_token, own_urls(settings), replica.member_id)
         self._surveyor = Surveyor(settings, messenger, query)
         replica.on_question = self._on_question
@@ -94,6 +104,8 @@ class Resident:
             return None  # Its requests would change the original's member list.
         roster = self._settings.initial_cluster
         own = self.describe()
+        if self._has_refused:
+            await self._fetch_rosters(own)
         is_listed = self._settings.name in roster
         if is_listed and own.is_healthy and not (replica.is_learner or replica.removed):
             await self._guard_founder(own)
@@ -115,6 +127,17 @@ class Resident:
                 # The links cannot tell a member that knows none of the current IDs.
                 self._replica.membership.removal.on_rejected(report.member_id)
         return survey
+
+    async def _fetch_rosters(self, own: Report) -> None:
+        """Ask the members, since one that has restarted may list the newcomer."""
+        self._has_refused = False
+        urls = [url for seat in own.seats if self._is_linked(seat) for url in seat.urls]
+        reports = (await self._surveyor.ask(urls)).values()
+        self._member_reports = [
+            report
+            for report in reports
+            if report.member_id and report.cluster_id == own.cluster_id
+        ]
 
     async def _guard_founder(self, own: Report) -> None:
         """Keep a founder whose roster is older than the cluster from starting over."""
@@ -167,6 +190,9 @@ class Resident:
         # Two removals that are each safe need not be safe together.
         if proposal.seats != own.seats:
             return "the member list has changed"
+        # A change of any kind can carry URLs.
+        if refusal := self._check_urls(own, change.peer_urls):
+            return refusal
         if change.kind == MemberChangeKind.PROMOTE and not self._may_promote:
             return "its archive does not show yet that it has peers"
         results: list[ApiError | None] = []
@@ -175,3 +201,16 @@ class Resident:
         else:
             membership.change(change, results.append)
         return "".join(error.message for error in results if error is not None)
+
+    def _check_urls(self, own: Report, urls: Collection[str]) -> str:
+        """Return the reason against sending data to these URLs, if any (rule 10)."""
+        if self._verifies_peers or not self._replica.auth.enabled:
+            return ""
+        unlisted = admission.unlisted_urls(urls, [own, *self._member_reports])
+        if not unlisted:
+            return ""
+        self._has_refused = True
+        if unlisted != self._logged_refusal:
+            self._logged_refusal = unlisted
+            LOG.warn("refused a process that asked to join", unlisted_urls=unlisted)
+        return admission.describe_refusal(urls)

@@ -39,7 +39,7 @@ INCOMING_CALLS_MAX = 4_096
 FIRST_BYTE = 0
 
 NOT_SENT = ApiError(errors.Code.UNAVAILABLE, "revstore: the member cannot be reached")
-"""The transport rejected the request, so it was never delivered."""
+"""The request was rejected before it reached a handler."""
 
 CallHandler = Callable[[int, bytes, OnResponse], None]
 """Called with the caller's member ID, the body and a response callback."""
@@ -86,6 +86,8 @@ class PeerCalls:
         self.send_request: Callable[[int, str, bytes, OnResponse], None] | None = None
         """Overrides ``send`` for peers that speak another protocol. Called with the
         member ID, call name, body and response callback."""
+        self.admits: Callable[[int], bool] = lambda sender: True
+        """Returns whether to serve a sender's requests."""
         self.on_storage_error: Callable[[StorageError], None] = lambda error: None
         """Called if a handler or a response callback raises one."""
 
@@ -172,6 +174,10 @@ class PeerCalls:
             LOG.exception("completion callback raised", sender=f"{sender:x}")
 
     def _on_request(self, sender: int, call_id: int, name: str, body: bytes) -> None:
+        if not self.admits(sender):
+            # A real member tries again, and this one may have learned of it by then.
+            self._reply(sender, call_id, NOT_SENT)
+            return
         active = self._incoming.setdefault(sender, set())
         if call_id in active:
             return

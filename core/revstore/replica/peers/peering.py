@@ -9,6 +9,8 @@ Invariants:
 3. A new or lagging member may not know the leader's address and would be unable to
    reply. Members therefore announce their peer URLs periodically (etcd: X-PeerURLs).
 4. A member that may be a copy (``identity.copies``) listens, but has no links.
+5. With authentication, only listed members are served calls. Anyone can get a link by
+   an announcement, and calls can return keys and add members.
 """
 
 from __future__ import annotations
@@ -155,6 +157,7 @@ class Peering(PeerHandler):
         self._peers = peers
         self._replica.send = self.send
         self._replica.send_call = self.send_call
+        self._replica.calls.admits = self._may_call
         self._replica.is_reachable = self.is_reachable
         self._replica.on_membership_changed = self.update_links
         self.update_links()
@@ -299,6 +302,13 @@ class Peering(PeerHandler):
             self._replica.receive((message,))
         else:
             self.on_uncleared(message)
+
+    def _may_call(self, sender: int) -> bool:
+        """See invariant 5. With an external log, the log says who is a peer."""
+        replica = self._replica
+        if not replica.auth.enabled or replica.has_external_log:
+            return True
+        return any(member.id == sender for member in peer_status.known_members(replica))
 
     def _receive(self, message: Message) -> None:
         self._replica.receive((message,))
