@@ -33,6 +33,9 @@ class Relation(Enum):
     FORKED = auto()
 
 
+NO_PROOF = (Relation.UNPROVEN, Relation.FORKED)
+
+
 class Ancestry:
     """Compares timelines with a member's history. Methods raise StorageError."""
 
@@ -49,9 +52,22 @@ class Ancestry:
         ids = self._feed.store_ids()
         return (t for t in catalog.tails(self._archive) if t.header.store_ids & ids)
 
+    def has_forked(self, tail: Tail) -> bool:
+        """Return whether a span's segments have entries that the member lacks.
+
+        Unlike ``relation``, this ignores the bases, which a leader may add at any time.
+        """
+        backlog = self._backlog
+        if self._is_ahead(tail):
+            return True
+        is_held = tail.header.end.index > backlog.start_index
+        return is_held and not backlog.continues(
+            tail.header, self._body(tail) or NO_ENTRIES
+        )
+
     def relation(self, tail: Tail) -> Relation:
-        backlog, end, own = self._backlog, tail.header.end, self._backlog.end
-        if end.index > own.index or end.term > own.term or end.revision > own.revision:
+        backlog, end = self._backlog, tail.header.end
+        if self._is_ahead(tail):
             return Relation.FORKED
         body, start_index = self._body(tail), backlog.start_index
         if not backlog.continues(tail.header, body or NO_ENTRIES):
@@ -71,6 +87,12 @@ class Ancestry:
         if body is None or tail.header.is_sealed or end.index < start_index:
             return Relation.PAST
         return Relation.CURRENT
+
+    def _is_ahead(self, tail: Tail) -> bool:
+        end, own = tail.header.end, self._backlog.end
+        return (
+            end.index > own.index or end.term > own.term or end.revision > own.revision
+        )
 
     def _body(self, tail: Tail) -> SegmentBody | None:
         try:

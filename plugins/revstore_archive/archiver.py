@@ -40,18 +40,19 @@ class Archiver(Listener):
         self._segments = segments = Segments(
             options, feed, self._backlog, stopwatch, self._on_takeover
         )
+        self._start_check = segments.takeover.start_check
         self._bases = Bases(options, feed, stopwatch, self._current, segments.upload_to)
         retention = Retention(options, stopwatch)
         self._maintenance = Maintenance(options, self._bases, retention, self._current)
         self._audit = Audit(options, feed, self._backlog)
         self.workers = {
-            "segments": Worker("archive", segments.step),
+            "segments": Worker("archive", self._step_segments),
             "bases": Worker("archive-bases", self._step_bases, slowness=6),
             "maintenance": Worker(
                 "archive-maintenance", self._step_maintenance, slowness=6
             ),
             "times": Worker("archive-times", self._step_journal),
-            "audit": Worker("archive-audit", self._audit.step),
+            "audit": Worker("archive-audit", self._step_audit),
         }
         for worker in self.workers.values():
             worker.start()
@@ -68,6 +69,9 @@ class Archiver(Listener):
             return None
         return self._segments.writer_state
 
+    def _step_segments(self, is_draining: bool) -> bool:
+        return not self._start_check.is_behind and self._segments.step(is_draining)
+
     def _step_bases(self, is_draining: bool) -> bool:
         return self._bases.step()
 
@@ -77,6 +81,14 @@ class Archiver(Listener):
     def _step_journal(self, is_draining: bool) -> bool:
         self._journal.save()
         return False
+
+    def _step_audit(self, is_draining: bool) -> bool:
+        self._start_check.run_on_follower()
+        return self._audit.step(is_draining)
+
+    def is_ready(self) -> bool:
+        check = self._start_check
+        return not check.is_behind and (check.has_passed or check.has_bucket_failed)
 
     def on_committed(self, batch: CommittedBatch) -> None:
         if batch.late_count or not batch.entries:
@@ -165,6 +177,8 @@ class Archiver(Listener):
             worker.close()
         self._segments.receipt.close()
         self._journal.close()
+        if self._start_check.is_behind:
+            return
         if self._lag_s() or (
             self._segments.writer_state and self._backlog.waiting_since_us
         ):

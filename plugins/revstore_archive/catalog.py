@@ -227,7 +227,8 @@ def _inherited(archive: Archive, span: str) -> list[BaseHeader]:
         return []
     with suppress(DamagedObjectError):
         start = archive.header(f"{span}/{single(0).path}", SegmentHeader)
-        if start.origin.parent and start.origin.parent.is_start:
+        parent = start.origin.parent
+        if parent and (parent.is_start or parent.bumped_to):
             unknown = StateHashes(start.end.revision, 0, 0)
             return [BaseHeader("", start.end, start.time_us, 1, 0, 0, 0, unknown)]
     return []

@@ -14,6 +14,7 @@ from revstore.errors import CorruptionError, StorageError, UsageError
 from revstore.interfaces.command import TOOLS_KEY, CommandTools
 from revstore.interfaces.plugin_tools import format_seconds, split_url, sync_file
 from revstore_archive.catalog import Moment
+from revstore_archive.deployments import rivalries
 from revstore_archive.inspection import Range, list_ranges, verify_span
 from revstore_archive.keys import new_key
 from revstore_archive.options import open_archive
@@ -79,7 +80,7 @@ def list_command(tools: CommandTools, url: str, timeline: str, as_json: bool) ->
     document = [dict(zip(keys, row, strict=True)) for row in rows]
     lines = [*tools.table(_COLUMNS, rows), *_gaps(ranges), _newest(ranges)]
     tools.result(as_json, document, lines)
-    tools.warn(*dict.fromkeys(problems), *ambiguities(spans))
+    tools.warn(*dict.fromkeys(problems), *ambiguities(spans), *rivalries(spans))
 
 
 def _reporter(tools: CommandTools) -> Callable[[str], None]:
@@ -143,7 +144,7 @@ def verify(
                     newest = f"the newest moment that can be restored is {reached}"
                 if hashes is not None:
                     click.echo(f"{span.name}: ok up to {reached}, HashKV {hashes.kv}")
-    tools.warn(*ambiguities(spans))
+    tools.warn(*ambiguities(spans), *rivalries(spans))
     if not problems and newest == _NOTHING:
         raise StorageError("every base backup has expired meanwhile; verify again")
     if problems:

@@ -31,6 +31,7 @@ from revstore_archive.selection import choices, has_target, owners, reaches
 CLIENT_URLS = re.compile(rb'"clientURLs": ?(\[[^\]]*\])')
 """Part of a member's record in a base backup."""
 RECORD_BYTES_MAX = 4096
+SEVERAL = "the archive has timelines of several deployments"
 
 
 def may_continue(feed: Feed, last: SegmentHeader) -> bool:
@@ -58,21 +59,45 @@ def owner_after(feed: Feed, previous: SegmentHeader | None) -> Deployment:
 
 
 def spans_for(
-    archive: Archive, spans: list[Span], deployment: Deployment, target: Target
+    archive: Archive, spans: list[Span], deployment: Deployment | None, target: Target
 ) -> list[Span]:
-    """Return the spans among which a deployment's restore chooses.
+    """Return the spans among which a restore chooses, for a deployment or for none.
 
     Raises:
         ConfigError: none is its own, and they are from several other deployments.
         StorageError: the bucket cannot be read.
     """
-    if any(owners(spans).values()):
+    if not any(owners(spans).values()):
+        return spans
+    problem = SEVERAL
+    if deployment is not None:
         for timelines in _own_timelines(archive, spans, deployment):
             own = [span for span in spans if span.timeline in timelines]
             if any(has_target(span, target) for span in own):
                 return own
-        _check_one_deployment(spans, deployment, target)
+        problem = (
+            f"the archive has no timeline of deployment {deployment.token!r} for this "
+            "restore, but timelines of several others"
+        )
+    _check_one_deployment(archive, spans, target, problem)
     return spans
+
+
+def own_spans(spans: list[Span], deployment: Deployment) -> list[Span]:
+    """Return the spans that are not known to be another deployment's."""
+    by_timeline = owners(spans)
+    return [
+        span
+        for span in spans
+        if (owner := by_timeline[span.timeline]) is None
+        or owner.token == deployment.token
+        or _is_in_place(owner, deployment)
+    ]
+
+
+def rivalries(spans: list[Span]) -> list[str]:
+    """Return a warning if a restore would have to name its deployment or timeline."""
+    return [SEVERAL] if len(_rivals(spans)) > 1 else []
 
 
 def other_deployments(spans: list[Span], chosen: str) -> str:
@@ -163,17 +188,53 @@ def _published_urls(data: bytes) -> Collection[str]:
 
 
 def _check_one_deployment(
-    spans: list[Span], deployment: Deployment, target: Target
+    archive: Archive, spans: list[Span], target: Target, problem: str
 ) -> None:
     """Refuse to choose, because a drill looks like a takeover of an idle store."""
-    reaching = {span.timeline for span in spans if reaches(span, target)}
-    rivals = [o for name, o in owners(spans).items() if o and name in reaching]
-    if any(
-        rival.token != rivals[-1].token and not _is_in_place(rival, rivals[-1])
-        for rival in rivals
-    ):
-        problem = (
-            f"the archive has no timeline of deployment {deployment.token!r} for this "
-            "restore, but timelines of several others"
-        )
-        raise choices(problem, spans, reaching)
+    fitting = [span for span in spans if _fits(span, target)]
+    if len(_rivals(fitting)) > 1 or _has_unrecorded_rival(archive, fitting):
+        raise choices(problem, spans, {span.timeline for span in fitting})
+
+
+def _has_unrecorded_rival(archive: Archive, spans: list[Span]) -> bool:
+    """Return whether the newest timeline without an owner ran at other URLs."""
+    by_timeline = owners(spans)
+    recorded = [owner for owner in by_timeline.values() if owner]
+    unrecorded = [s for s in spans if s.bases and not by_timeline[s.timeline]]
+    if not (recorded and unrecorded):
+        return False
+    span = unrecorded[-1]
+    try:
+        urls = set(_client_urls(SpanReader(archive, span, span.bases[-1])))
+    except (ConfigError, DamagedObjectError):  # It has another key, or is damaged.
+        return True
+    # An embedded store publishes no URLs.
+    return bool(urls) and not any(urls.intersection(o.client_urls) for o in recorded)
+
+
+def _fits(span: Span, target: Target) -> bool:
+    """Return whether a span's own store has passed through the target."""
+    first = span.last.origin.revision if span.last else 0
+    starts_later = target.revision is not None and first > target.revision
+    return reaches(span, target) and not starts_later
+
+
+def _rivals(spans: list[Span]) -> set[str]:
+    """Return the tokens, except those that a store has exchanged for another."""
+    tokens: set[str] = set()
+    newest: dict[str, SegmentHeader] = {}
+    for header in (span.last for span in spans if span.last):
+        if (owner := header.deployment) is None:
+            continue
+        tokens -= {token for token, old in newest.items() if _is_renamed(old, header)}
+        tokens.add(owner.token)
+        newest[owner.token] = header
+    return tokens
+
+
+def _is_renamed(old: SegmentHeader, new: SegmentHeader) -> bool:
+    """A restored store has other IDs, and a copy of the disk has other URLs."""
+    assert old.deployment is not None
+    assert new.deployment is not None
+    is_same_store = bool(old.store_ids & new.store_ids)
+    return is_same_store and _is_in_place(old.deployment, new.deployment)

@@ -57,7 +57,7 @@ class ArchivedHistory(History):
             check_is_past(target.time_us, newest_time_us(self._spans))
             self._spans = resolve_time(self._spans, target.time_us)
         self._eligible = self._spans
-        if self._deployment is not None and not target.timeline:
+        if not target.timeline:
             self._eligible = spans_for(
                 self._archive, self._spans, self._deployment, target
             )
@@ -140,7 +140,9 @@ class ArchivedHistory(History):
     ) -> str:
         revision, time_us, _ = self._target
         position, is_newest = reader.moment.position, revision is None is time_us
-        self._restored = Parent(span.name, position.index, position.revision, is_newest)
+        self._restored = Parent(
+            span.name, position.index, position.revision, is_newest, drops_nospace=True
+        )
         warnings = [f"{problem}; the restore did not need it" for problem in problems]
         warnings += [span.warning, self._later_writes()]
         warnings.append(other_deployments(self._spans, span.timeline))

@@ -66,6 +66,10 @@ class Parent(msgspec.Struct, frozen=True):
     """Set if the restore was meant to lose nothing."""
     is_start: bool = False
     """Set if the timeline's first segment has this very state, so it needs no base."""
+    drops_nospace: bool = False
+    """Set if the restore left out NOSPACE alarms; releases before 0.7 keep them."""
+    bumped_to: int = 0
+    """Like ``is_start``, if the restore raised the state's revision to this one."""
 
 
 class Origin(msgspec.Struct, frozen=True):

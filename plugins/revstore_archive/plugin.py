@@ -7,6 +7,7 @@ from typing import Any
 
 from revstore.errors import ConfigError
 from revstore.hookspecs import (
+    DEPLOYMENT,
     CommandPlugin,
     ListenerPlugin,
     PluginFlag,
@@ -103,6 +104,21 @@ def has_history(values: Mapping[str, Any]) -> bool:
     return False
 
 
+def describe_own(values: Mapping[str, Any]) -> str:
+    from revstore_archive.catalog import is_empty, read_timeline, timeline_names
+    from revstore_archive.deployments import own_spans
+    from revstore_archive.options import open_archive
+    from revstore_archive.retry import status_logger
+
+    archive = open_archive(values["archive"], values, status_logger())
+    names = [] if is_empty(archive) else timeline_names(archive)
+    spans = [span for name in names for span in read_timeline(archive, name)]
+    if not (own := own_spans(spans, values[DEPLOYMENT])):
+        return ""
+    reached = "".join(f", up to {moment}" for moment in own[-1].moments()[-1:])
+    return f"timeline {own[-1].timeline} in {archive.url}{reached}"
+
+
 def initial_history(values: Mapping[str, Any]) -> History | None:
     from revstore_archive.options import open_archive
 
@@ -125,6 +141,7 @@ def revstore_register_listener(register: Callable[[ListenerPlugin], None]) -> No
         wants_initial=wants_initial,
         initial=initial_history,
         has_history=has_history,
+        describe_own=describe_own,
     )
     register(
         ListenerPlugin(

@@ -14,6 +14,7 @@ from revstore_archive.objects import (
     Archive,
     BaseHeader,
     DamagedObjectError,
+    Parent,
     PartHeader,
     SegmentHeader,
     numbered,
@@ -69,10 +70,12 @@ class SpanReader:
         """Download the base, and load it."""
         if not self._base.id:
             replayer.clear()
-            if parent := self._parent():
-                reader, index = parent
+            if found := self._parent():
+                reader, parent = found
                 reader.load(replayer, scratch, lambda size: None)
-                reader.replay(replayer, lambda at, _: at.index == index)
+                reader.replay(replayer, lambda at, _: at.index == parent.index)
+                if parent.drops_nospace:
+                    replayer.repeat_restore(parent.bumped_to or parent.revision)
             return
         file = scratch / "base.db"
         try:
@@ -87,8 +90,8 @@ class SpanReader:
         finally:
             file.unlink(missing_ok=True)
 
-    def _parent(self) -> tuple[SpanReader, int] | None:
-        """Return the reader and the index for the first state, unless that is empty."""
+    def _parent(self) -> tuple[SpanReader, Parent] | None:
+        """Return the first state and a reader for it, unless that state is empty."""
         archive, name = self._archive, self._span.name
         parent = archive.header(f"{name}/{single(0).path}", SegmentHeader).origin.parent
         if parent is None or not parent.span:
@@ -99,7 +102,7 @@ class SpanReader:
                 continue
             end = span.last.end.index if span.last else 0
             if max(end, bases[-1].position.index) >= parent.index:
-                return SpanReader(archive, span, bases[-1]), parent.index
+                return SpanReader(archive, span, bases[-1]), parent
         problem = f"has no base backup, and {parent.span} no longer has its first state"
         raise archive.damaged(name, problem)
 
@@ -139,9 +142,10 @@ class SpanReader:
         moment = None
         try:
             deque(self.parts(), maxlen=0)
-            if not self._base.id and (parent := self._parent()):
-                reached = parent[0].last_intact()
-                if reached is None or reached.position.index < parent[1]:
+            if not self._base.id and (found := self._parent()):
+                reader, parent = found
+                reached = reader.last_intact()
+                if reached is None or reached.position.index < parent.index:
                     return None
             moment = self.moment
             for header, _ in self.segments():

@@ -26,6 +26,7 @@ class _Record(msgspec.Struct, frozen=True):
     attempts: tuple[str, ...] = ()
     """Later uploads, which may have succeeded without a response."""
     restored_from: Origin | None = None
+    is_forced: bool = False
 
 
 class Receipt:
@@ -50,6 +51,11 @@ class Receipt:
         """Set from a restore until the store has a timeline of its own."""
         return self._record.restored_from
 
+    @property
+    def is_forced(self) -> bool:
+        """Set from a forced start until the member has written to the archive."""
+        return self._record.is_forced
+
     def covers(self, span: str, index: int) -> bool:
         return span == self._record.span and index <= self._record.index
 
@@ -61,6 +67,9 @@ class Receipt:
     def set_restored(self, origin: Origin) -> None:
         self._save(_Record(restored_from=origin))
 
+    def set_forced(self) -> None:
+        self._save(replace(self._record, is_forced=True))
+
     def add_attempt(self, span: str, header: SegmentHeader) -> None:
         """Record a segment before it is uploaded."""
         attempts = self._record.attempts
@@ -70,7 +79,9 @@ class Receipt:
 
     def confirm(self, span: str, header: SegmentHeader) -> None:
         """Record a segment that is in the archive, and part of this member's history."""
-        self._save(_Record(span, header.end.index))
+        is_own_upload = _mark(span, header) in self._record.attempts
+        is_forced = self._record.is_forced and not is_own_upload
+        self._save(_Record(span, header.end.index, is_forced=is_forced))
 
     def close(self) -> None:
         """Stop writing, because the directory is about to be unlocked."""

@@ -222,7 +222,7 @@ def _check_unambiguous(spans: list[Span], candidates: list[Span]) -> None:
 
 def choices(problem: str, spans: list[Span], timelines: set[str]) -> ConfigError:
     """Return an error that lists the timelines to choose from."""
-    lines = [f"{problem}; choose one with 'revstore restore URL --timeline ID':"]
+    lines = [f"{problem}; choose one, as in 'revstore restore URL --timeline ID':"]
     for name in sorted(timelines):
         own = [m for s in spans if s.timeline == name and s.bases for m in s.moments()]
         contents = f"{own[0]} to {own[-1]}" if own else "no base backup"

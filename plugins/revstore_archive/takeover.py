@@ -7,6 +7,7 @@ Invariants:
 2. A span is sealed before the next one starts, so a copy of the store cannot extend it.
 3. A member without a key adds nothing to an encrypted archive, unless it is told to.
 4. A member writes only to its own deployment's timelines (``deployments``).
+5. A member that starts behind its timeline writes nothing (``start_check``).
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from revstore.errors import ConfigError, StorageError
 from revstore.interfaces.listener import Feed
 from revstore.interfaces.plugin_tools import get_logger
 from revstore_archive import catalog
-from revstore_archive.ancestry import Ancestry, Relation
+from revstore_archive.ancestry import NO_PROOF, Ancestry, Relation
 from revstore_archive.backlog import Backlog
 from revstore_archive.catalog import Tail
 from revstore_archive.clocks import Stopwatch, order_times
@@ -37,11 +38,10 @@ from revstore_archive.options import Options
 from revstore_archive.pieces import single
 from revstore_archive.receipt import Receipt
 from revstore_archive.selection import later_writes, owners
+from revstore_archive.start_check import StartCheck
 from revstore_archive.writer_state import OpenBackup, open_backup
 
 LOG = get_logger(__name__)
-
-NO_PROOF = (Relation.UNPROVEN, Relation.FORKED)
 
 
 class Takeover:
@@ -65,6 +65,7 @@ class Takeover:
         self._stopwatch = stopwatch
         self._write = write
         self._ancestry = Ancestry(self._archive, feed, backlog, receipt)
+        self.start_check = StartCheck(self._archive, feed, backlog, receipt)
         self._startup: OpenBackup | None = open_backup(feed)
         """The state before the first write, in case a span must be started."""
         self.gaps = 0
@@ -76,6 +77,8 @@ class Takeover:
 
     def run(self) -> tuple[Tail, OpenBackup | None] | None:
         """Return the span's end, with the first base of a new span; or None to retry."""
+        if not self.start_check.run():  # Invariant 5.
+            return None
         ancestry = self._ancestry
         tails: list[Tail] = []
         for tail in self._own(ancestry.tails()):
@@ -269,7 +272,7 @@ class Takeover:
         )
 
     def _report_fork(self, old: Tail, new: Tail) -> None:
-        """Name the writes that a forced survivor, or a restored disk or database, lacks."""
+        """Name the writes that a forced survivor lacks, or that a copy has added."""
         first = self._backlog.shared_revision + 1
         last = old.header.end.revision
         missing = f"at least revisions {first} to {last}"
@@ -349,9 +352,12 @@ class Takeover:
         """Add what is known of a store that has not changed since it was created."""
         if not (is_startup and self._feed.is_new):
             return origin
-        if (parent := origin.parent) and parent.revision == revision:
+        parent = origin.parent
+        if parent and parent.revision == revision:
             return replace(origin, parent=replace(parent, is_start=True))
-        return replace(origin, revision=revision)  # The restore may have bumped it.
+        if parent and parent.drops_nospace:
+            parent = replace(parent, bumped_to=revision)
+        return replace(origin, revision=revision, parent=parent)
 
 
 def _find_parent(origin: Origin, tails: list[Tail]) -> Tail | None:

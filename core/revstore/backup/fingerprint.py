@@ -17,8 +17,15 @@ import google_crc32c
 from revstore.backup import schema
 from revstore.backup.bolt.pages import Slice, join_rows
 from revstore.backup.file import Database, Progress
-from revstore.backup.load import load_history, load_system_rows, read_state
+from revstore.backup.load import (
+    Bump,
+    drop_nospace,
+    load_history,
+    load_system_rows,
+    read_state,
+)
 from revstore.interfaces.backend import Backend
+from revstore.state.apply.alarms import Alarms
 from revstore.state.mvcc.batches import RowBatch
 from revstore.state.mvcc.log_loader import is_same_user_key, sort_keys
 from revstore.state.mvcc.sorter import Sorter
@@ -30,14 +37,14 @@ _BATCH_KEYS = 4096
 
 
 class FingerprintLoader:
-    """Loads a backup as ``load_store`` does, and hashes it in the same pass."""
+    """Loads a backup for a new cluster, and hashes it in the same pass."""
 
     def __init__(
         self,
         database: Database,
         scratch: Path,
         progress: Progress,
-        bump_revision: int = 0,
+        bump_revision: Bump = 0,
     ) -> None:
         self._database = database
         self._scratch = scratch
@@ -62,6 +69,7 @@ class FingerprintLoader:
                 self._bump_revision,
             )
         load_system_rows(self._database, store)
+        drop_nospace(Alarms(store))
         self._hash.update(b"%d %d" % (store.revision, store.compact_revision))
         for keyspace in SYSTEM_KEYSPACES:
             self._hash.update(keyspace.encode())

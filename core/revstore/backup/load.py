@@ -8,7 +8,7 @@ temporary files; see ``LogLoader``.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
 import msgspec
@@ -34,6 +34,9 @@ from revstore.state.mvcc.tables import LEASE, lease_key_prefix, log_key, split_l
 from revstore.types import ConfState
 
 _FLUSH_ROWS = 50_000
+
+Bump = int | Callable[[int], int]
+"""An amount to add to a backup's revision, or a function from that revision to one."""
 
 
 def read_state(database: Database) -> StoreState:
@@ -73,7 +76,7 @@ def load_history(
     backend: Backend,
     scratch: Path,
     progress: Progress,
-    bump_revision: int = 0,
+    bump_revision: Bump = 0,
 ) -> Store:
     """Load the revision history, and open the backend as a store.
 
@@ -84,7 +87,9 @@ def load_history(
             loader.add(rows)
         if bump_revision:
             old = state.compact_revision
-            new = max(loader.revision, old, 1) + bump_revision
+            last = max(loader.revision, old, 1)
+            amount = bump_revision(last) if callable(bump_revision) else bump_revision
+            new = last + amount
             # As in etcdutl, an empty row stands in for the new revision.
             loader.add(RowBatch.of([(log_key(new, 0, False), b"")]))
             state = msgspec.structs.replace(
@@ -125,6 +130,17 @@ def load_system_rows(database: Database, store: Store) -> None:
         _load_auth(database, store)
     except DecodeError as exc:
         raise CorruptionError(f"the snapshot has a malformed row: {exc}") from exc
+
+
+def drop_nospace(alarms: Alarms) -> None:
+    """Clear the NOSPACE alarms of a restored store, which are about the old disks.
+
+    A store that is still over its quota raises a new one at its first write.
+    """
+    for alarm in alarms.members(rpc_pb2.NOSPACE):
+        request = rpc_pb2.AlarmRequest(memberID=alarm.memberID, alarm=alarm.alarm)
+        request.action = rpc_pb2.AlarmRequest.DEACTIVATE
+        alarms.apply(request)
 
 
 def _load_auth(database: Database, store: Store) -> None:

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import click
 
+from revstore.backup.load import Bump
 from revstore.cli import output
 from revstore.common import logs
 from revstore.common.file_kinds import wrong_kind
@@ -28,7 +29,7 @@ from revstore.replica.settings import MemberSettings
 from revstore.replica.startup.bootstrap import initial_members
 from revstore.replica.startup.manifest import has_data
 from revstore.server import initial_restore
-from revstore.server.initial_restore import Source
+from revstore.server.initial_restore import Source, automatic_bump
 
 LOG = logs.get(__name__)
 
@@ -55,8 +56,7 @@ def backup_file(
     initial_members(settings)
     check_is_new(settings.data_dir)
     url, context = options["url"], click.get_current_context()
-    if settings.cluster_token != DEFAULT_TOKEN:
-        values[DEPLOYMENT] = settings.own_deployment()
+    values |= _named_deployment(settings)
     history = find_restorer(url).open(url, {**settings.listener_flags, **values})
     size, hidden = history.size_bytes, not sys.stderr.isatty()
     with click.progressbar(
@@ -122,7 +122,7 @@ def restore_history(
         return
     names = ",".join(initial_restore.restorers(settings))
     LOG.warn("the data directory is empty; restoring it", source=names)
-    _replay(history, settings, plugins)
+    _replay(history, settings, plugins, automatic_bump)
 
 
 def _check_is_single(settings: MemberSettings, plugins: PluginManager) -> None:
@@ -151,7 +151,8 @@ def _has_other_start(settings: MemberSettings) -> bool:
 def _restore_source(
     source: Source, settings: MemberSettings, plugins: PluginManager
 ) -> None:
-    location, bump = source.location, source.bump_revision
+    location = source.location
+    bump: Bump = source.bump_revision or automatic_bump
     url = split_url(location)
     shown = url.public if url else location
     LOG.warn("the data directory is empty; restoring it", source=shown)
@@ -160,9 +161,9 @@ def _restore_source(
             file = absolute_path(location)
             _check_is_no_url(file)
             result = restore_snapshot(file, settings, plugins, bump_revision=bump)
-            LOG.warn("restored the data directory", state=f"revision {result.revision}")
+            LOG.warn("restored the data directory", revision=result.revision)
         else:
-            values = {**source.values, DEPLOYMENT: settings.own_deployment()}
+            values = source.values | _named_deployment(settings)
             history = find_restorer(location).open(location, values)
             _replay(history, settings, plugins, bump)
     except (ConfigError, StorageError, UsageError) as exc:
@@ -175,13 +176,21 @@ def _restore_source(
 
 
 def _replay(
-    history: History, settings: MemberSettings, plugins: PluginManager, bump: int = 0
+    history: History, settings: MemberSettings, plugins: PluginManager, bump: Bump
 ) -> None:
     with replayed(history, settings.data_dir) as result:
-        restore_snapshot(result.file, settings, plugins, bump_revision=bump)
+        built = restore_snapshot(result.file, settings, plugins, bump_revision=bump)
     for warning in history.warnings:
         LOG.warn(warning)
-    LOG.warn("restored the data directory", state=result.description)
+    LOG.warn(
+        "restored the data directory", state=result.description, revision=built.revision
+    )
+
+
+def _named_deployment(settings: MemberSettings) -> dict[str, object]:
+    """The default token chooses no deployment, because a drill may have it too."""
+    deployment = settings.own_deployment()
+    return {} if deployment.token == DEFAULT_TOKEN else {DEPLOYMENT: deployment}
 
 
 def _check_is_no_url(file: Path) -> None:

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 
 from revstore.backup.file import Progress, no_progress, open_snapshot
 from revstore.backup.hashes import hash_state
-from revstore.backup.load import load_store
+from revstore.backup.load import drop_nospace, load_store
 from revstore.backup.save import save_steps
 from revstore.common import logs
 from revstore.common.clock import MonotonicClock
@@ -86,10 +86,22 @@ class ScratchStore(Replayer, Closing):
         self._open = ExitStack()
         self._machine: StateMachine
 
-    def load(self, backup: Path) -> None:
-        backend = self._new_backend()
+    def load(self, backup: Path, bump_revision: int = 0) -> None:
+        backend, scratch = self._new_backend(), self._directory
         with open_snapshot(backup) as database:
-            self._use(load_store(database, backend, self._directory, no_progress))
+            self._use(
+                load_store(database, backend, scratch, no_progress, bump_revision)
+            )
+
+    def repeat_restore(self, revision: int) -> None:
+        drop_nospace(self._machine.alarms)
+        if bump := revision - self._machine.store.revision:
+            file = self._directory.with_name("before-bump.db")
+            try:
+                self.save(file)
+                self.load(file, bump)
+            finally:
+                file.unlink(missing_ok=True)
 
     def load_with(self, load: Callable[[Backend], Store]) -> StateMachine:
         """Let ``load`` fill an empty backend; return the machine for its store."""

@@ -10,7 +10,7 @@ from typing import Any
 
 from revstore.backup.file import Progress, no_progress, open_snapshot
 from revstore.backup.fingerprint import FingerprintLoader
-from revstore.backup.load import add_member
+from revstore.backup.load import Bump, add_member
 from revstore.common.paths import AnyPath
 from revstore.embedded.settings import make_settings
 from revstore.interfaces.backend import Backend
@@ -43,7 +43,7 @@ def restore_snapshot(
     plugins: PluginFactory,
     *,
     skip_hash_check: bool = False,
-    bump_revision: int = 0,
+    bump_revision: Bump = 0,
     progress: Progress = no_progress,
 ) -> BuildResult:
     """Create ``settings.data_dir``, raising the same errors as ``restore``.

@@ -7,7 +7,7 @@ from pathlib import Path
 from random import SystemRandom
 
 from revstore.backup.file import Progress, no_progress, open_snapshot
-from revstore.backup.load import load_store
+from revstore.backup.load import drop_nospace, load_store
 from revstore.errors import ConfigError
 from revstore.interfaces.backend import Backend
 from revstore.offline.datadir import BuildResult, Identity, MemberBuilder, new_directory
@@ -16,6 +16,7 @@ from revstore.plugin.manager import PluginManager
 from revstore.replica.external.cache import CACHE_MEMBER_ID, log_snapshot, member_id
 from revstore.replica.settings import MemberSettings
 from revstore.replica.startup.bootstrap import BOOTSTRAP_TERM
+from revstore.state.apply.alarms import Alarms
 from revstore.state.mvcc.store import Store
 from revstore.types import HardState
 
@@ -41,6 +42,7 @@ def restore_to_external_log(
         store = load_store(
             database, backend, settings.data_dir, progress, bump_revision
         )
+        drop_nospace(Alarms(store))
         store.set_applied(1, BOOTSTRAP_TERM)
         store.flush(sync=True)
         with backend.snapshot() as reader:

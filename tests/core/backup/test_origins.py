@@ -67,7 +67,7 @@ def test_every_difference_changes_the_id(tmp_path, cluster_id):
         (schema.ROLES, b"r", Role(name=b"r").SerializeToString()),
         (schema.AUTH, schema.ENABLED, b"\x01"),
         (schema.AUTH, schema.REVISION, (9).to_bytes(8)),
-        (schema.ALARM, AlarmMember(alarm="NOSPACE").SerializeToString(), b""),
+        (schema.ALARM, AlarmMember(alarm="CORRUPT").SerializeToString(), b""),
         (schema.META, schema.SCHEDULED, log_key(2, 0, False)),
     ]
     ids = [

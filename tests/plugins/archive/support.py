@@ -100,6 +100,7 @@ def running_minio(directory):
 def audit_listings_max(seconds):
     """Return the most LISTs that a follower may make under one leader.
 
-    It makes five early audits, and then one in ten minutes; each has four listings.
+    It looks at its start, in five early audits, and then once in ten minutes. Each look
+    has four listings.
     """
-    return 4 * (5 + seconds / 600)
+    return 4 * (6 + seconds / 600)

@@ -12,23 +12,26 @@ from msgspec.structs import replace
 
 import revstore
 from revstore.backup.feed import MemberFeed
+from revstore.cli.files import temporary_copy
 from revstore.cli.restore_url import restore_if_empty
 from revstore.embedded.settings import make_settings
 from revstore.errors import ConfigError, CorruptionError
 from revstore.replica.startup.bootstrap import announce
+from revstore.server.initial_restore import Source
 from revstore_archive import backlog, segments, takeover
 from revstore_archive.keys import new_key
 from revstore_archive.selection import owners
+from revstore_archive.times import format_time, now_us
 from tests.plugins.archive.support import metrics_of, take_over, write_with_bases
 from tests.support.process import wait_for
 from tests.support.stores.archives import (
     FAST,
+    contents_of,
     files,
     open_store,
     restored_state,
     run,
     spans,
-    state_of,
 )
 
 pytestmark = pytest.mark.slow
@@ -71,13 +74,13 @@ class Site:
     def write(self, value):
         with self.open() as store:
             store.put(self.name, value)
-            return state_of(store)
+            return contents_of(store)
 
     def recover(self):
         """Lose the disk, and return the state that the next start has."""
         shutil.rmtree(self.path, ignore_errors=True)
         with self.open() as store:
-            return state_of(store)
+            return contents_of(store)
 
     def copy_from(self, other):
         shutil.copytree(other.path, self.path)
@@ -138,7 +141,7 @@ def play(seed, root):
                     "an upload",
                     poll_s=0.02,
                 )
-            newest[site] = state_of(store)
+            newest[site] = contents_of(store)
         counts["deletions"] += bool(names - set(files(site.archive)))
         assert keeps(site, before)
     for site, state in newest.items():
@@ -168,7 +171,7 @@ def test_production_recovers_beside_a_running_drill(release, start, tmp_path, ca
     if start == "copy":
         drill.copy_from(production)
     with drill.open() as store:
-        assert state_of(store) == state
+        assert contents_of(store) == state
         take_over(store)
         store.delete("production")
         wait_for(lambda: metrics_of(store)["revision"] == store.revision, "an upload")
@@ -193,7 +196,7 @@ def test_unrecorded_timeline_is_adopted_by_its_idle_store(tmp_path):
 
 @pytest.mark.parametrize("evidence", ["in a segment", "in a base"])
 def test_unrecorded_timeline_belongs_to_its_urls(evidence, tmp_path):
-    """A third deployment gets the successor's data, and the first its own."""
+    """The first deployment gets its own data, and a third one has to choose."""
     options = {"archive_base_interval": "1us"} if evidence == "in a base" else {}
     old = Site("old", tmp_path, **options)
     successor, third = Site("successor", tmp_path), Site("third", tmp_path)
@@ -202,9 +205,10 @@ def test_unrecorded_timeline_belongs_to_its_urls(evidence, tmp_path):
             write_with_bases(store, old.url, 1)
         else:
             store.put("key", "old")
-        old_state = state_of(store)
-    state = successor.write("new")
-    assert third.recover() == state
+        old_state = contents_of(store)
+    successor.write("new")
+    with pytest.raises(ConfigError, match="several others"):
+        third.recover()
     assert old.recover() == old_state
 
 
@@ -250,8 +254,8 @@ def test_changed_token_leaves_no_gap_and_no_ambiguity(tmp_path):
         store.put("key", "after")
         take_over(store)
         assert metrics_of(store)["gaps_total"] == 0
-        state = state_of(store)
-    assert restored_state(site.url, tmp_path) == state
+        state = contents_of(store)
+    assert restored_state(site.url, tmp_path)[1:] == state
 
 
 @pytest.mark.parametrize("has_moved", [False, True])
@@ -307,7 +311,10 @@ def test_takeover_and_deleting_the_old_timeline(tmp_path, capsys):
     old, new, third = (Site(name, tmp_path) for name in ("old", "new", "third"))
     old.write("before the disaster")
     state = new.write("after")
-    listed = json.loads(run(capsys, "archive", "list", new.url, "--json"))
+    output = run(capsys, "archive", "list", new.url, "--json")
+    listing, _, warning = output.partition("warning: ")
+    assert "several deployments" in warning
+    listed = json.loads(listing)
     assert [row["deployment"] for row in listed] == ["old", "new"]
     with pytest.raises(ConfigError, match=r"(?s)'old'\n.*from deployment 'new'"):
         third.recover()
@@ -316,15 +323,50 @@ def test_takeover_and_deleting_the_old_timeline(tmp_path, capsys):
     assert third.recover() == state
 
 
-def test_restore_command_follows_the_token(tmp_path, capsys):
-    """Without a token, it takes the newest timeline, and warns."""
+@pytest.mark.parametrize("drill_kind", ["restored", "copied", "in place", "no token"])
+def test_reader_without_a_token_must_choose(drill_kind, tmp_path, capsys):
+    """Every reader of a URL asks, unless only production has the requested moment."""
     production, drill = Site("production", tmp_path), Site("drill", tmp_path)
-    states = [production.write("customer"), drill.write("test")]
-    for flags, state in zip(
-        (["--initial-cluster-token=production"], []), states, strict=True
+    url = production.url
+    production.write("earlier")
+    state = production.write("customer")
+    before_drill = format_time(now_us())
+    if drill_kind == "copied":
+        drill.copy_from(production)
+    elif drill_kind == "in place":
+        drill.identity["peer_urls"] = production.identity["peer_urls"]
+    elif drill_kind == "no token":
+        del drill.identity["cluster_token"]
+    drill.write("test")
+    path, several = tmp_path / "new", "timelines of several deployments"
+    for command in (
+        ("restore", url, f"--data-dir={path}"),
+        ("restore", url, f"--data-dir={path}", "--to-time=now"),
     ):
-        path = tmp_path / f"new{len(flags)}"
-        printed = run(capsys, "restore", drill.url, f"--data-dir={path}", *flags)
-        assert "if that one has the data that you need" in printed
-        with revstore.open(path) as store:
-            assert state_of(store) == state
+        assert several in run(capsys, *command, status=1)
+    with pytest.raises(ConfigError, match=several):
+        revstore.restore(url, path)
+    with pytest.raises(ConfigError, match=several), temporary_copy(url, {}, print):
+        pass
+    with pytest.raises(ConfigError, match=several):
+        restore_if_empty(make_settings(path), source=Source(url, {}, 0))
+    assert restored_state(url, tmp_path, timeline=spans(url)[0].timeline)[1:] == state
+    assert restored_state(url, tmp_path, to_time=before_drill)[1:] == state
+    assert restored_state(url, tmp_path, to_revision=2)[2][0][1] == b"earlier"
+    token = "--initial-cluster-token=production"
+    printed = run(capsys, "restore", url, f"--data-dir={path}", token)
+    assert "if that one has the data that you need" in printed
+    with revstore.open(path) as store:
+        assert contents_of(store) == state
+
+
+def test_reader_without_a_token_beside_an_older_release(tmp_path):
+    """A timeline without an owner is another deployment's if it ran at other URLs."""
+    production = Site("production", tmp_path)
+    write_unrecorded(production, "customer")
+    state = production.recover()
+    assert restored_state(production.url, tmp_path)[1:] == state
+    shutil.rmtree(production.archive / spans(production.url)[-1].timeline)
+    Site("drill", tmp_path).write("test")
+    with pytest.raises(ConfigError, match="several deployments"):
+        revstore.restore(production.url, tmp_path / "new")

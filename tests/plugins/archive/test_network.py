@@ -130,6 +130,8 @@ def closing(monkeypatch):
 def test_close_outlasts_errors_anywhere(link, url, closing, tmp_path, monkeypatch):
     """All the work is left for the close, and each request fails at first."""
     monkeypatch.setattr(worker, "BACKOFF_MAX_S", 0.01)
+    monkeypatch.setattr("revstore_archive.archiver.Archiver.ready_timeout_s", 0)
+    write(tmp_path / "data", None, "an empty store would wait for the bucket")
     seen = set()
 
     def fail_once(kind, path):
@@ -247,6 +249,7 @@ def test_deposed_leader_keeps_trying(
 @pytest.mark.parametrize(("status", "timeout"), [(503, "300ms"), (403, "1000h")])
 def test_close_gives_up(status, timeout, link, url, tmp_path, caplog):
     """It waits until its timeout, but not for an error that will not pass."""
+    write(tmp_path / "data", None, "an empty store would wait for the bucket")
     link.fault = lambda *_: (status, b"")
     with open_store(tmp_path / "data", url, archive_close_timeout=timeout) as store:
         store.put("key", "value")

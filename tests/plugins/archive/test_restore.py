@@ -129,6 +129,7 @@ def test_long_outage_leaves_a_gap(url, tmp_path, outage, monkeypatch, capsys):
 def test_two_stores_at_one_url(any_url, tmp_path, capsys):
     """Stores with equal flags keep apart, and a restore must name one of them."""
     options = {"archive_retention": "1ms", "archive_base_interval": "1ns"}
+    revstore.open(tmp_path / "b").close()  # An empty store would be refused.
     with open_store(tmp_path / "a", any_url) as a:
         wait_archived(any_url, a.put("owner", "a").revision)
         with open_store(tmp_path / "b", any_url, **options) as b:
@@ -150,7 +151,7 @@ def test_two_stores_at_one_url(any_url, tmp_path, capsys):
 
 @pytest.mark.parametrize("origin", ["restore", "copy behind", "copy ahead"])
 def test_fork_starts_a_new_timeline(origin, url, tmp_path):
-    """A restored store or a diverged copy changes no object of the original."""
+    """A restored store or a forced copy changes no object of the original."""
     with open_store(tmp_path / "a", url) as store:
         store.put("key", "common")
     shutil.copytree(tmp_path / "a", tmp_path / "b")
@@ -166,7 +167,8 @@ def test_fork_starts_a_new_timeline(origin, url, tmp_path):
         with revstore.open(tmp_path / "b") as store:
             for _ in range(2):  # The same index, term and revision as the original.
                 store.put("key", "other")
-    with open_store(tmp_path / "b", url) as store:
+    is_copy = origin != "restore"
+    with open_store(tmp_path / "b", url, force_new_cluster=is_copy) as store:
         wait_for(lambda: len(spans(url)) == 2, "a new span")
         store.put("key", "fork")
         fork = state_of(store)

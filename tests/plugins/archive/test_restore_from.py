@@ -15,12 +15,17 @@ from revstore.server.member_settings import member_settings
 from revstore_archive.keys import new_key
 from revstore_archive.options import open_archive
 from revstore_archive.times import format_time, now_us
-from tests.plugins.archive.support import write
-from tests.support.stores.archives import files, open_store, run, spans, state_of
+from tests.plugins.archive import support
+from tests.support.stores.archives import contents_of, files, open_store, run, spans
 
 pytestmark = pytest.mark.slow
 
 TWO_MEMBERS = "--initial-cluster=default=http://localhost:2380,b=http://127.0.0.1:1"
+
+
+def write(path, url, value):
+    """Return the keys and leases, which a restore keeps although it bumps the revision."""
+    return support.write(path, url, value)[1:]
 
 
 def start(path, *flags):
@@ -30,7 +35,7 @@ def start(path, *flags):
     if not has_data(path):
         return None
     with revstore.open(path) as store:
-        return state_of(store)
+        return contents_of(store)
 
 
 def test_source_applies_only_to_a_store_without_a_past(tmp_path, url):
@@ -79,7 +84,7 @@ def test_options_choose_the_state_and_write_nothing(tmp_path, any_url, monkeypat
     with open_store(tmp_path / "source", any_url, archive_key_file=key) as store:
         for value in "abc":
             store.put("key", value)
-            states.append(state_of(store))
+            states.append(contents_of(store))
             times.append(format_time(now_us()))
     bucket = type(open_archive(any_url, {}).bucket)
     for method in ("put", "delete"):

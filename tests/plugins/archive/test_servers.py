@@ -16,6 +16,7 @@ from tests.plugins.archive.support import SECRET_KEY, metric, s3_url
 from tests.support.cluster import Cluster
 from tests.support.etcd import start_etcd, tool
 from tests.support.process import run_command, wait_for
+from tests.support.refusals import refusal
 from tests.support.repository import REPOSITORY
 from tests.support.server import start_server
 from tests.support.servers.postgres import (
@@ -219,9 +220,8 @@ def test_postgres_restored_behind_its_archive(tmp_path, url):
                 client.put("key", "lost")
                 wait_archived(url, client.put("key", "lost too").revision)
             wipe(member)
-            cluster.run(member, f"--set=postgres.url={backup.url}")
-            member.wait_for_log(lambda text: "revisions 3 to 4." in text or None)
-            member.stop()
+            member.command = cluster.command(member, f"--set=postgres.url={backup.url}")
+            assert "revisions 3 to 4" in refusal(member)
 
 
 def test_restore_if_empty_with_authentication(tmp_path, url):
@@ -247,7 +247,8 @@ def test_restore_if_empty_with_authentication(tmp_path, url):
         shutil.rmtree(data)
         server.start()
         with revstore.connect(server.url, user="root", password="password") as client:
-            assert (client.get("key").value, client.revision) == (b"allowed", revision)
+            assert client.get("key").value == b"allowed"
+            assert client.revision > revision
             assert client.auth.status().enabled
         wait_for(lambda: len({s.timeline for s in spans(url)}) == 2, "a new timeline")
         assert server.stop() == 0
@@ -257,8 +258,10 @@ def test_restore_if_empty_with_authentication(tmp_path, url):
 
 
 def test_hanging_bucket(tmp_path):
-    """A bucket that never responds delays no write, shows as lag, and allows an exit."""
+    """A bucket that never responds shows as lag, and allows a start, writes and an exit."""
     pytest.importorskip("obstore")
+    with start_server("lmdb", tmp_path / "data") as server:  # An empty one would wait.
+        assert server.stop() == 0
     with socket.create_server(("127.0.0.1", 0)) as silent:
         url = s3_url(silent.getsockname()[1], "bucket/path")
         flags = {"archive": url, "archive_close_timeout": "100ms"}

@@ -70,8 +70,8 @@ def test_copy_at_the_position_of_an_empty_segment(url, tmp_path):
     for name in "ab":
         write(tmp_path / name, None, name)
     open_store(tmp_path / "a", url).close()
-    copy = write(tmp_path / "b", url, "later")
-    assert restored_state(url, tmp_path, timeline=timelines(url)[-1]) == copy
+    with pytest.raises(ConfigError, match="behind its archive"):
+        open_store(tmp_path / "b", url)
 
 
 @pytest.mark.parametrize("last_response", ["arrives", "is lost"])
@@ -148,6 +148,7 @@ def test_base_of_a_copy_stays_out_of_the_span(url, tmp_path, monkeypatch):
 
 def test_idle_store_is_not_replaced_by_a_newer_one(url, tmp_path, capsys, caplog):
     """A restore lists unrelated stores, and each listed choice works."""
+    revstore.open(tmp_path / "b").close()  # An empty store would be refused.
     states = [write(tmp_path / name, url, name) for name in "ab"]
     assert caplog.text.count("also has another store's timeline") == 1
     for target in ([], ["--to-revision=2"], ["--to-time=now"]):
@@ -203,14 +204,14 @@ def test_request_of_the_v2_api_has_a_proof_too():
 
 
 @pytest.mark.parametrize("own_writes", [0, 9])
-def test_store_behind_its_archive(own_writes, url, tmp_path, outage, caplog):
+def test_forced_store_behind_its_archive(own_writes, url, tmp_path, outage, caplog):
     """The lost revisions are named, even if the store has used their numbers again."""
     write(tmp_path / "a", url, "common")
     shutil.copytree(tmp_path / "a", tmp_path / "survivor")
     for value in "xyz":
         lost = write(tmp_path / "a", url, value)
     outage.set()
-    with open_store(tmp_path / "survivor", url) as store:
+    with open_store(tmp_path / "survivor", url, force_new_cluster=True) as store:
         for _ in range(own_writes):
             store.put("key", "new")
         outage.clear()

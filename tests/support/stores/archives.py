@@ -28,6 +28,11 @@ def state_of(store):
     return store.hash_kv(), leases, [(kv.key, kv.value) for kv in store.range()]
 
 
+def contents_of(store):
+    """Like ``state_of``, but equal before and after a bump of the revision."""
+    return state_of(store)[1:]
+
+
 @contextmanager
 def restored(url, tmp_path, **arguments):
     """Restore an archive, open it, and delete it afterwards."""

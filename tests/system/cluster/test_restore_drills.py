@@ -4,6 +4,7 @@ import shutil
 
 import pytest
 
+import revstore
 from tests.support.cluster import Cluster
 from tests.support.etcd import start_etcd
 from tests.support.etcdctl import ENV, ETCDCTL
@@ -34,6 +35,11 @@ def lose_all_disks(cluster):
         member.stop()
     for member in cluster.members.values():
         shutil.rmtree(member.data_dir)
+
+
+def revision_of(cluster):
+    with revstore.connect(cluster.running()[0].url) as client:
+        return client.revision
 
 
 def wait_for_uploads(root, revision):
@@ -91,7 +97,7 @@ def test_drill_beside_a_release_without_deployments(tmp_path):
         drill.start()
         assert drill.ctl("get", "key") == "key\ncustomer\n"
         drill.ctl("put", "key", "test")
-        wait_for_uploads(tmp_path, 3)
+        wait_for_uploads(tmp_path, revision_of(drill))
         drill.kill()
         member.command = current
         production.start()
