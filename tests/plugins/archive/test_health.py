@@ -86,7 +86,7 @@ def test_panic_is_a_failure(url, tmp_path, monkeypatch):
     assert restored_state(url, tmp_path) == state
 
 
-@pytest.mark.parametrize("kept", [1, 0.6, 0])
+@pytest.mark.parametrize("kept", [1, 0.75, 0])
 def test_times_in_an_outage(kept, url, tmp_path, outage, capsys):
     """After a restart, each time restores exactly, or names the moments around it."""
     write(tmp_path / "data", url, "before")
