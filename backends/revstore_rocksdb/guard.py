@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 import shutil
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import rocksdict
@@ -42,22 +42,44 @@ def validate(directory: Path, options: RocksdbOptions) -> bool:
     if not check_current(directory):
         return False
     db = open_database(directory, options, read_only=True)
-    try:
-        check_complete(db, directory)
-        inherited = is_inherited(db)
-        listed = {Path(table["name"]).name for table in db.live_files()}
-    except StorageError:
-        raise
-    except Exception as exc:
-        raise storage_error(directory, "cannot be opened", exc) from exc
-    finally:
-        close_read_only(db)
+    with ExitStack() as on_failure:
+        try:
+            # Some versions of RocksDB delete these tables even as a reader closes.
+            on_failure.callback(_put_back, _link_unlisted(db, directory), directory)
+            check_complete(db, directory)
+            inherited = is_inherited(db)
+        except StorageError:
+            raise
+        except Exception as exc:
+            raise storage_error(directory, "cannot be opened", exc) from exc
+        finally:
+            close_read_only(db)
+        on_failure.pop_all()
+    return inherited
+
+
+def _link_unlisted(db: rocksdict.Rdict, directory: Path) -> list[Path]:
+    """Link the tables that the MANIFEST does not list; return the new links."""
+    listed = {Path(table["name"]).name for table in db.live_files()}
+    links = []
     for table in directory.glob("*.sst"):
         if table.name not in listed:
+            link = directory / UNLISTED / table.name
             with suppress(OSError):  # Already linked, or links are not supported.
-                (directory / UNLISTED).mkdir(exist_ok=True)
-                os.link(table, directory / UNLISTED / table.name)
-    return inherited
+                link.parent.mkdir(exist_ok=True)
+                os.link(table, link)
+                links.append(link)
+    return links
+
+
+def _put_back(links: list[Path], directory: Path) -> None:
+    """Undo ``_link_unlisted``, and any deletion of its tables."""
+    with suppress(OSError):  # A link that stays does no harm.
+        for link in links:
+            with suppress(FileExistsError):
+                os.link(link, directory / link.name)
+            link.unlink()
+        (directory / UNLISTED).rmdir()
 
 
 def check_current(directory: Path) -> bool:
