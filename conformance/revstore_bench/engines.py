@@ -19,6 +19,7 @@ from typing import Any, NoReturn
 
 import revstore
 from revstore import Compare, Get, Put
+from revstore.interfaces.plugin_tools import reserve, sync_file
 from revstore_bench.operations import Operation, Pair
 from revstore_bench.subjects import RAW, Subject
 
@@ -179,7 +180,7 @@ class RawFile(Engine):
     def __init__(self, path: Path) -> None:
         self._file = os.open(path / "log", os.O_CREAT | os.O_RDWR, 0o600)
         # Preallocated like a WAL, so that a sync writes no metadata.
-        os.posix_fallocate(self._file, 0, FILE_BYTES)
+        reserve(self._file, FILE_BYTES)
         os.fsync(self._file)
         self._offset = 0
 
@@ -187,7 +188,7 @@ class RawFile(Engine):
         data = b"".join(key + value for key, value in pairs)
         self._offset = (self._offset + len(data)) % (FILE_BYTES - len(data))
         os.pwrite(self._file, data, self._offset)
-        os.fdatasync(self._file)
+        sync_file(self._file)
 
     def close(self) -> None:
         os.close(self._file)

@@ -297,6 +297,7 @@ def test_resize_while_other_threads_read(tmp_path: Path) -> None:
     assert len(map_bytes) > 3
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="macOS refuses such a limit")
 def test_limited_address_space(tmp_path: Path) -> None:
     """If a 1 TiB map is not available, the backend maps less and resizes later."""
     limit = "resource.setrlimit(resource.RLIMIT_AS, (1 << 31, resource.RLIM_INFINITY))"

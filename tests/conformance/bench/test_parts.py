@@ -10,6 +10,7 @@ import pytest
 from revstore.cli.main import main
 from revstore.errors import UsageError
 from revstore_bench.comparisons import WorkloadBenchmark
+from revstore_bench.engines import RawFile
 from revstore_bench.parts import Part, log_service, split_options
 from revstore_bench.results import load
 from revstore_bench.servers import BenchCluster
@@ -150,3 +151,13 @@ def test_store_in_the_users_service_is_deleted(tmp_path):
         assert log.head().last_index == 0
         with log._transaction() as db:
             assert db.execute("SELECT store FROM records").fetchall() == [("default",)]
+
+
+def test_raw_file_on_macos(tmp_path, monkeypatch):
+    """Python has neither fdatasync nor posix_fallocate there."""
+    monkeypatch.delattr("os.fdatasync", raising=False)
+    monkeypatch.delattr("os.posix_fallocate", raising=False)
+    engine = RawFile(tmp_path)
+    engine.put([(b"key", b"value")])
+    engine.close()
+    assert b"keyvalue" in (tmp_path / "log").read_bytes()
