@@ -203,8 +203,8 @@ def _add_overrides(
     if flags.get("debug") == "true":
         config.add("log-level", "debug", "flag --debug")
     for name, given in flags.items():
-        values = [given] if isinstance(given, str) else given
-        if name == "set" or not applies(name, values[-1], "flag", f"--{name}"):
+        values = given if isinstance(given, list) else [given]
+        if name == "set" or not applies(name, str(values[-1]), "flag", f"--{name}"):
             continue
         if len(values) > 1 and name != "feature-gates":  # Gates add up, as in etcd.
             config.warnings.append(
