@@ -33,6 +33,7 @@ from revstore.offline.member_files import (
     MemberFiles,
 )
 from revstore.offline.restore import build_new_cluster
+from revstore.offline.salvage_access import has_damaged_auth, load_closed
 from revstore.plugin.manager import PluginManager
 from revstore.proto.lease_pb2 import Lease
 from revstore.replica.external.cache import is_cache
@@ -100,6 +101,7 @@ def salvage(
             files = MemberFiles(path, options, plugins, stack)
             report = check_member(files, lambda done: progress(done / 2))
             load, requests = plan_salvage(files, report, losses)
+            may_be_open = _has_lost_auth(files, report)
             settings = _apart_from(files, settings, plugins, changes)
         else:
             report = check(path, plugins, options, lambda done: progress(done / 2))
@@ -107,6 +109,9 @@ def salvage(
             load = partial(_load_backup, backup, settings.data_dir)
             if report.problems:
                 losses.append("any key may be missing, outdated or wrong")
+            may_be_open = bool(report.problems) and has_damaged_auth(backup)
+        if may_be_open:
+            load, requests = partial(load_closed, load, requests, losses), []
         settings = msgspec.structs.replace(
             settings, initial_cluster={}, cluster_token=secrets.token_hex(8)
         )
@@ -170,8 +175,8 @@ def plan_salvage(
     load: Callable[[Backend], Store]
     if state is not None and not damaged:
         load = partial(_copy_store, files, state)
-    elif log is not None and log.first_index <= 1 and log.last_index >= applied:
-        load, applied = Store, 0  # The log alone has everything.
+    elif _log_has_everything(files):
+        load, applied = Store, 0
     else:
         load = partial(
             _load_current_rows, files, state or StoreState(), damaged, losses
@@ -182,6 +187,20 @@ def plan_salvage(
     alarms = Alarms(draft_store(report.alarm_rows if applied else ()))
     requests = _read_requests(files, applied, losses)
     return load, [data for data in requests if _passes(alarms, data)]
+
+
+def _has_lost_auth(files: MemberFiles, report: Report) -> bool:
+    state = files.state()
+    # A backend that cannot be opened reads as an empty one, with no damaged keyspace.
+    is_empty = state is not None and not state.applied_index
+    is_damaged = tables.AUTH in report.damaged_keyspaces
+    return (is_empty or is_damaged) and not _log_has_everything(files)
+
+
+def _log_has_everything(files: MemberFiles) -> bool:
+    state, log = files.state(), _own_log(files)
+    applied = state.applied_index if state else 0
+    return log is not None and log.first_index <= 1 and log.last_index >= applied
 
 
 def _own_log(files: MemberFiles) -> WalRecovery | None:
@@ -308,8 +327,6 @@ def _load_current_rows(
         auth = AuthState(store)
         # The lost row may be the one that enabled it.
         auth.set_enabled(auth.enabled or "root" in auth.users)
-        status = "enabled" if auth.enabled else "DISABLED"
-        losses.append(f"users or roles are lost; authentication is {status}")
     return store
 
 
