@@ -17,7 +17,14 @@ from revstore.cli import output
 from revstore.cli.offline import parse_arguments
 from revstore.cli.output import bytes_fields
 from revstore.cli.serve import RAW_ARGUMENTS
-from revstore.cli.source import Flags, source_options, source_settings, split_flags
+from revstore.cli.source import (
+    Flags,
+    source_config,
+    source_options,
+    source_settings,
+    split_flags,
+    warn_of_other_directory,
+)
 from revstore.common.file_kinds import UNKNOWN_KIND, file_kind
 from revstore.common.paths import absolute_path
 from revstore.config import load_config
@@ -71,10 +78,13 @@ def _salvage(path: Path, target: Path, flags: Flags) -> Salvage:
     if path.is_dir():
         # The flags are the old member's, whose directory outranks their profile.
         old_flags, new_flags = split_flags(path, flags, follows_profile=False)
-    source = source_options(source_settings(path, old_flags))
-    new = msgspec.structs.replace(
-        member_settings(load_config(new_flags)), data_dir=target
-    )
+    source = source_options(member_settings(source_config(path, old_flags)))
+    loaded = load_config(new_flags)
+    output.warn(*loaded.warnings)
+    warn_of_other_directory(path, loaded)
+    if len(loaded.config.initial_cluster) > 1:
+        output.warn("initial-cluster has no effect: a salvage creates a single member")
+    new = msgspec.structs.replace(member_settings(loaded), data_dir=target)
     with _progress("Salvaging") as progress:
         return salvage(path, new, PluginManager(), source, progress)
 

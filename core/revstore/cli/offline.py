@@ -18,7 +18,7 @@ import click
 from revstore.cli import output
 from revstore.cli.restore_url import backup_file, url_flags
 from revstore.cli.serve import RAW_ARGUMENTS
-from revstore.cli.source import Flags, source_options, source_settings, split_flags
+from revstore.cli.source import Flags, source_config, source_options, split_flags
 from revstore.common.paths import absolute_path
 from revstore.common.url_secrets import split_url
 from revstore.config import load_config, parse_flags
@@ -134,11 +134,11 @@ def _plan_copy(
     """Return a revstore member's options, and the settings for its copy."""
     old_flags, new_flags = split_flags(path, flags, follows_profile=True)
     if "from-config" in options:
-        source = source_options(
-            source_settings(path, {"config": options["from-config"]})
-        )
+        old_config = source_config(path, {"config": options["from-config"]})
+        output.warn(*old_config.warnings)
+        source = source_options(member_settings(old_config))
     else:
-        old = source_settings(path, old_flags)
+        old = member_settings(source_config(path, old_flags))
         # Its ``wal_dir`` is the copy's.
         source = SourceOptions(old.backend.options, old.wal.options)
     loaded = load_config(new_flags)

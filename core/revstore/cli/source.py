@@ -6,9 +6,10 @@ import os
 from collections.abc import Mapping
 from pathlib import Path
 
+from revstore.cli import output
 from revstore.config import load_config
 from revstore.config.builder import DEFAULT_ORIGIN
-from revstore.config.load import OPTION_PREFIX
+from revstore.config.load import OPTION_PREFIX, LoadedConfig
 from revstore.offline.member_files import inspect_manifest
 from revstore.replica.settings import MemberSettings
 from revstore.replica.startup.stopped_member import SourceOptions
@@ -21,11 +22,30 @@ STORED_KINDS = ("backend", "wal")
 
 
 def source_settings(path: Path, flags: Flags) -> MemberSettings:
+    """Load the settings for a command that works on ``path``; report those it ignores."""
+    loaded = source_config(path, flags)
+    output.warn(*loaded.warnings)
+    for kind in STORED_KINDS:
+        actual = loaded.config.get(kind)
+        if flags.get(kind, actual) != actual:
+            output.warn(f"--{kind} has no effect: {path} has {kind} {actual}")
+    warn_of_other_directory(path, loaded)
+    return member_settings(loaded)
+
+
+def source_config(path: Path, flags: Flags) -> LoadedConfig:
     """Load the settings as ``serve`` would, with the plugins that ``path`` uses."""
     if path.is_dir():
         manifest = inspect_manifest(path)
         flags = {**flags, "backend": manifest["backend"], "wal": manifest["wal"]}
-    return member_settings(load_config(flags))
+    return load_config(flags)
+
+
+def warn_of_other_directory(path: Path, loaded: LoadedConfig) -> None:
+    """A member's flags may be pasted whole, but its directory is not the one in use."""
+    is_flag = loaded.origins["data-dir"].startswith("flag ")
+    if is_flag and Path(loaded.config.data_dir).resolve() != path.resolve():
+        output.warn(f"--data-dir has no effect: this command reads {path}")
 
 
 def source_options(settings: MemberSettings) -> SourceOptions:

@@ -158,3 +158,30 @@ def test_a_command_ignores_none_of_its_own_flags(line, message, cli):
     status, _, errors = cli.run(line)
     assert status
     assert message in errors
+
+
+@pytest.mark.parametrize(
+    ("line", "warning"),
+    [
+        ("check old --backend rocksdb", "--backend has no effect"),
+        ("check old --data-dir other", "--data-dir has no effect"),
+        ("check old --data-dir old --backend lmdb", ""),
+        ("check old --name a --name b", "--name is repeated"),
+        ("ctl defrag --data-dir old --config etcd.yaml", "nmae"),
+        (f"{SALVAGE} --data-dir other", "--data-dir has no effect"),
+        (f"{SALVAGE} --config-file etcd.yaml --name a", "ignored because config-file"),
+        (
+            f"{SALVAGE} --initial-cluster default=http://localhost:2380,b=http://b:1",
+            "creates a single member",
+        ),
+        (f"{MIGRATE} --from-config etcd.yaml", "nmae"),
+        (f"{MIGRATE} --name a --name b", "--name is repeated"),
+    ],
+)
+def test_an_ignored_server_setting_is_reported_once(line, warning, cli):
+    """The commands accept a member's whole command line."""
+    create()
+    Path("etcd.yaml").write_text("nmae: a\n")
+    status, _, errors = cli.run(line)
+    assert status == 0
+    assert errors.count(warning) == 1

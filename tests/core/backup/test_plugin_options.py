@@ -76,7 +76,9 @@ def test_a_copy_with_the_same_options_is_refused(
     data: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """It keeps the backend, whose options then name the old member's store."""
-    assert main(["migrate", "data", "--data-dir", "new", "--set", "far.path=store"]) == 1
+    assert (
+        main(["migrate", "data", "--data-dir", "new", "--set", "far.path=store"]) == 1
+    )
     assert "a store of its own, or another --backend" in capsys.readouterr().err
 
 
