@@ -21,6 +21,13 @@ from revstore.server.member_settings import member_settings
 
 LOG = logs.get(__name__)
 
+OTHER_DEFAULTS = {
+    "quota-backend-bytes": "quota_bytes",
+    "warning-apply-duration": "slow_apply_s",
+    "warning-unary-request-duration": "slow_request_s",
+}
+"""The flags, with their fields, whose defaults an embedded store does not share."""
+
 
 class Configuration:
     """A profile, a configuration file, or both. Raises ConfigError if it is invalid."""
@@ -67,9 +74,11 @@ class Configuration:
             LOG.warn(warning)
         given = msgspec.structs.asdict(member_settings(loaded))
         unset = msgspec.structs.asdict(member_settings(load_config({}, {})))
-        # A server's default quota is not an embedded store's, so it counts if written.
-        if loaded.origins["quota-backend-bytes"] != DEFAULT_ORIGIN:
-            unset["quota_bytes"] = None
+        for flag, field in OTHER_DEFAULTS.items():
+            if loaded.origins[flag] != DEFAULT_ORIGIN:
+                unset[field] = (
+                    None  # Even the server's default counts, if it is written.
+                )
         return {name: value for name, value in given.items() if value != unset[name]}
 
     def _load(self, flags: Mapping[str, str]) -> LoadedConfig:

@@ -41,6 +41,10 @@ TUNABLE = {
     and field.name not in ("listener_flags", "deployment")
 }
 """The settings that a program may change, with their types."""
+CHOICES = {
+    "auto_compaction_mode": ("periodic", "revision"),
+    "initial_cluster_state": ("new", "existing"),
+}
 
 
 def make_shell(
@@ -148,6 +152,13 @@ def make_settings(
         defaults.plugins,
     ]
     names = {kind: next(x[kind] for x in layers if x.get(kind)) for kind in chosen}
+    is_chosen = any(layer.get("backend") for layer in layers[:2])
+    wanted = from_profile.get("backend", names["backend"])
+    if not is_chosen and wanted != names["backend"]:
+        LOG.warn(
+            f"the profile selects backend {wanted!r}, but {directory} keeps "
+            f"{names['backend']!r}; convert_backend=True would convert it"
+        )
     fields: dict[str, Any] = {"quota_bytes": 0}
     fields |= source.settings(names) if source else {}
     if source and converts and stored["backend"]:
@@ -167,6 +178,8 @@ def make_settings(
     fields["listener_flags"] = {**fields.get("listener_flags", {}), **flags}
     if fields.get("wal_dir") is not None:
         fields["wal_dir"] = absolute_path(fields["wal_dir"])
+    if "auto_compaction_mode" in settings and "auto_compaction_retention" not in fields:
+        LOG.warn("auto_compaction_mode has no effect without auto_compaction_retention")
     return MemberSettings(**fields)
 
 
@@ -199,6 +212,9 @@ def _check(settings: Mapping[str, Any]) -> None:
     for setting, value in settings.items():
         if setting == "wal_dir":
             continue  # ``absolute_path`` checks it.
+        if setting in CHOICES and value not in CHOICES[setting]:
+            choices = " or ".join(map(repr, CHOICES[setting]))
+            raise UsageError(f"{setting}={value!r} is invalid: expected {choices}")
         try:
             msgspec.convert(value, TUNABLE[setting])
         except msgspec.ValidationError as exc:

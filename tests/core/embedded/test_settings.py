@@ -93,6 +93,33 @@ def test_directory_beats_profile_but_not_file(tmp_path):
         revstore.open(directory, config=write(tmp_path, 'backend = "lmdb"'))
 
 
+@pytest.mark.parametrize(
+    ("arguments", "warning"),
+    [
+        ({"profile": "write-heavy"}, "keeps 'memory'"),
+        ({"profile": "write-heavy", "backend": "memory"}, ""),
+        ({"profile": "write-heavy", "convert_backend": True}, ""),
+        ({"auto_compaction_mode": "revision"}, "has no effect"),
+        ({"auto_compaction_mode": "revision", "auto_compaction_retention": 5}, ""),
+    ],
+)
+def test_an_argument_without_effect_is_reported(arguments, warning, tmp_path, caplog):
+    """A server reports the same."""
+    revstore.open(tmp_path, backend="memory").close()
+    make_settings(tmp_path, **arguments)
+    assert warning in caplog.text
+    assert bool(caplog.text) == bool(warning)
+
+
+def test_a_written_default_counts(tmp_path):
+    """An embedded store logs no slow requests unless it is told to."""
+    text = (
+        'warning-apply-duration = "100ms"\nwarning-unary-request-duration = "300ms"\n'
+    )
+    settings = make_settings(tmp_path, config=write(tmp_path, text))
+    assert (settings.slow_apply_s, settings.slow_request_s) == (0.1, 0.3)
+
+
 def test_directories_from_the_file(tmp_path):
     """The file's directories are used without a path, and never by a temporary store."""
     text = f'data-dir = "{tmp_path}/data"\nwal-dir = "{tmp_path}/log"\n'
@@ -113,6 +140,8 @@ def test_directories_from_the_file(tmp_path):
         ({"config": "server.toml"}, "max-txn-ops"),
         ({"config": "cluster.toml"}, "single member"),
         ({"path": None, "profile": "embedded"}, "needs a path"),
+        ({"auto_compaction_mode": "revisions"}, "'periodic' or 'revision'"),
+        ({"initial_cluster_state": "old"}, "'new' or 'existing'"),
     ],
 )
 def test_mistakes_create_nothing(arguments, message, tmp_path, monkeypatch):
