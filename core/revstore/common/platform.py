@@ -161,3 +161,10 @@ def resize_pipe(handle: int, size: int) -> None:
     """Let an empty pipe hold ``size`` bytes. Only Linux can, and up to 1 MiB."""
     with suppress(AttributeError, OSError):
         fcntl.fcntl(handle, fcntl.F_SETPIPE_SZ, size)
+
+
+def boot_id() -> str:
+    """Return an ID that changes when the machine restarts; "" except on Linux."""
+    with suppress(OSError):
+        return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+    return ""

@@ -16,9 +16,12 @@ from functools import partial
 from random import Random, SystemRandom
 from typing import TYPE_CHECKING, TypeVar
 
+from msgspec.structs import replace
+
 from revstore.common import gil, logs
 from revstore.common.clock import MonotonicClock
 from revstore.common.histogram import NETWORK_BOUNDS_S, Histogram
+from revstore.common.platform import boot_id
 from revstore.errors import (
     INSTALLING,
     ApiError,
@@ -34,6 +37,7 @@ from revstore.proto.membership_pb2 import ClusterMemberAttrSetRequest as Announc
 from revstore.replica.batching import Pump
 from revstore.replica.damage import repair
 from revstore.replica.damage.repair_files import RepairFiles
+from revstore.replica.identity.force_flag import ForceFlag
 from revstore.replica.identity.monitor import IdentityMonitor
 from revstore.replica.mode import Mode, server_mode
 from revstore.replica.peers.peering import Peering, PeerSettings
@@ -122,12 +126,14 @@ class AsyncNode:
         joining: JoinInfo | None = None,
         on_opened: Callable[[AsyncNode], None] | None = None,
         mode: Mode | None = None,
+        is_force_checked: bool = False,
     ) -> AsyncNode:
         """Open a member and wait until it is ready to serve requests.
 
         ``peers`` configures the links to other members; omit it for a single member.
         ``joining`` identifies a member without data; by default, the peers are asked.
         ``on_opened`` is called once the data is open, before the wait for a leader.
+        With ``is_force_checked``, the caller has made sure that the quorum is lost.
 
         Raises:
             ConfigError, PluginError, StorageError: see ``open_member``.
@@ -157,6 +163,12 @@ class AsyncNode:
                 from revstore.server.empty_start import check_new_member
 
                 await check_new_member(settings, peers)
+            force_flag = None
+            if peers is not None and node._external is None and not is_force_checked:
+                force_flag = ForceFlag(settings, node._files, boot_id())
+                messenger = PeerMessenger(peers, settings.election_timeout_s)
+                is_forced = await force_flag.takes_effect(messenger)
+                settings = replace(settings, force_new_cluster=is_forced)
             opening = partial(
                 open_member,
                 settings,
@@ -178,6 +190,8 @@ class AsyncNode:
             node._worker.shutdown()
             raise
         try:
+            if force_flag is not None:
+                force_flag.save()
             if on_opened is not None:
                 on_opened(node)
             await node._start(peers, random_source, had_data)

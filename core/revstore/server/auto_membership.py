@@ -91,7 +91,10 @@ class AutoOpener:
         """Like ``AsyncNode.open``. Also raises RemovedError."""
         outcome: Found | JoinInfo | None = joining
         settings = self._settings
-        if self._force.is_pending and await is_quorum_lost(settings, self._messenger):
+        is_lost = self._force.is_pending and await is_quorum_lost(
+            settings, self._messenger
+        )
+        if is_lost:
             settings = replace(settings, force_new_cluster=True)
         if outcome is None and needs_identity(self._files):
             outcome = await self._find_identity(settings)
@@ -110,7 +113,9 @@ class AutoOpener:
             on_opened(node)
 
         try:
-            return await self._open(settings, joining=joining, on_opened=attach)
+            return await self._open(
+                settings, joining=joining, on_opened=attach, is_force_checked=is_lost
+            )
         except Unavailable as exc:
             if nodes and nodes[0].replica.removed and not nodes[0].replica.failure:
                 raise RemovedError("the member was removed") from exc

@@ -93,6 +93,7 @@ def test_running_majority_outlives_a_forced_member(tmp_path):
         cluster.start()
         mistaken, *majority = cluster.members.values()
         mistaken.stop()
+        (mistaken.data_dir / "cluster.json").unlink()  # So it cannot ask its peers.
         force(mistaken)
         for member in majority:
             wait_for_text(member, "while this one had a majority")

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Set
 from typing import TYPE_CHECKING
 
 import msgspec
+from google.protobuf.message import DecodeError
 
+from revstore.proto import rpc_pb2
 from revstore.replica.identity.standing import Standing
 from revstore.replica.replica import Replica
 
@@ -48,9 +50,12 @@ class PeerStatus(msgspec.Struct, frozen=True):
     def has_quorum_without(self, member: int) -> bool:
         """Return whether this is a leader that can commit without ``member``."""
         active = self.active - {member}
-        return self.member_id in active and all(
-            len(active.intersection(voters)) > len(voters) // 2
-            for voters in self.voter_sets
+        return self.member_id in active and self.is_quorum(active)
+
+    def is_quorum(self, members: Set[int]) -> bool:
+        """Return whether these members are a majority of each set of voters."""
+        return all(
+            len(members & set(voters)) > len(voters) // 2 for voters in self.voter_sets
         )
 
 
@@ -113,3 +118,24 @@ def decode_peer_status(response: bytes) -> PeerStatus | None:
         return msgspec.msgpack.decode(response, type=PeerStatus)
     except msgspec.MsgspecError:
         return None
+
+
+def status_from_member_list(response: bytes, url: str) -> PeerStatus | None:
+    """Decode the response of the member at ``url`` over etcd's peer protocol.
+
+    That protocol has no status, and returns the member list instead.
+    """
+    try:
+        listing = rpc_pb2.MemberListResponse.FromString(response)
+    except DecodeError:
+        return None
+    members = tuple(
+        KnownMember(member.ID, tuple(member.peerURLs), bool(member.clientURLs))
+        for member in listing.members
+    )
+    sender = next((member for member in members if url in member.peer_urls), None)
+    if sender is None:
+        return None
+    voters = tuple(member.ID for member in listing.members if not member.isLearner)
+    cluster_id = listing.header.cluster_id
+    return PeerStatus(sender.id, cluster_id, members, (voters,), frozenset())

@@ -54,10 +54,13 @@ REMOVED = "removed.json"
 FORCED = "forced"
 """The highest number that ``--force-new-cluster-once`` has had."""
 DEPLOYMENT, FORCINGS, OUTLIVED = "deployment.json", "forcings.json", "outlived.json"
-"""See ``identity``."""
+FORCE_FLAG = "force-flag.json"
+"""For these four, see ``identity``."""
+OUTVOTED = "outvoted"
+"""The aspects in which a majority has other data; see ``agreement.quarantine``."""
 NOTES = (
     *(CONTACTS, HISTORY, SUSPECT, OUTDATED, DIVERGED, MIGRATED, REMOVED, FORCED),
-    *(DEPLOYMENT, FORCINGS, OUTLIVED),
+    *(DEPLOYMENT, FORCINGS, OUTLIVED, FORCE_FLAG, OUTVOTED),
 )
 
 WAIT_TIMEOUTS, WAIT_MIN_S = 15, 10.0
@@ -127,6 +130,11 @@ class Host(Protocol):
     async def fetch(self, source: PeerStatus, copy: BackendCopy) -> None: ...
 
 
+def peer_wait_s(settings: MemberSettings) -> float:
+    """Return how long a member that is not open waits for its peers to respond."""
+    return max(WAIT_MIN_S, WAIT_TIMEOUTS * settings.election_timeout_s)
+
+
 def encode_contacts(replica: Replica) -> bytes:
     """Return the note with the peers' URLs, for when the member list is unreadable."""
     return _encode_contacts(
@@ -193,7 +201,7 @@ def find_restriction(files: Files, data_dir: Path) -> Damage | None:
 
 def lift_restrictions(files: Files) -> None:
     """Record that the log is new, or is the cluster's after ``--force-new-cluster``."""
-    for name in (OUTDATED, DIVERGED):
+    for name in (OUTDATED, DIVERGED, OUTVOTED):
         try_note(files, name, None)
     if _is_implied_outdated(files):
         try_note(files, SUSPECT, b"")
@@ -316,8 +324,8 @@ class Repair:
         self, damage: Damage, copy: BackendCopy | None
     ) -> tuple[int, int] | None:
         host, settings = self._host, self._settings
-        wait_s = max(WAIT_MIN_S, WAIT_TIMEOUTS * settings.election_timeout_s)
-        deadline, urls = host.clock.now() + wait_s, self._peer_urls()
+        deadline = host.clock.now() + peer_wait_s(settings)
+        urls = self._peer_urls()
         while True:
             responses = await host.ask(urls.difference(settings.peer_urls))
             obstacle = self._why_unknown(responses, copy)
@@ -411,6 +419,7 @@ class Repair:
         self._files.write_note(SUSPECT, b"")
         copy.commit()
         self._files.set_aside(keep_log=True)
+        try_note(self._files, OUTVOTED, None)  # It was about the replaced backend.
         LOG.warn("replaced the damaged backend with a peer's, and set it aside")
 
     def replace_all(self, size: int) -> None:
