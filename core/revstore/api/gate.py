@@ -37,6 +37,15 @@ STATUS = "/etcdserverpb.Maintenance/Status"
 RANGE = "/etcdserverpb.KV/Range"
 SNAPSHOT = "/etcdserverpb.Maintenance/Snapshot"
 FINITE_STREAMS = ("/etcdserverpb.KV/RangeStream", SNAPSHOT)
+ALLOWED_WHEN_OUTVOTED = (
+    STATUS,
+    SNAPSHOT,
+    "/etcdserverpb.Maintenance/Hash",
+    "/etcdserverpb.Auth/Authenticate",
+    "/etcdserverpb.Cluster/MemberList",
+    "/grpc.health.v1.Health/",
+)
+"""Prefixes of the paths for examining a member and backing it up."""
 
 _SURROGATE = re.compile(r"[\ud800-\udfff]")
 
@@ -193,6 +202,7 @@ def _is_routine(replica: Replica, metadata: Mapping[str, str]) -> bool:
         replica.leader != 0
         and not replica.stopped
         and not replica.is_learner
+        and not replica.outvoted
         and _supports_v3(replica.cluster.version)
         and metadata.get("client-api-version", "").isascii()
         and not (replica.multi_member and _token_is_ahead(replica, metadata))
@@ -226,6 +236,9 @@ def _guard_unary(
             serve(call, message)
             return
         rejection = _rejection(replica, metadata, _allowed_on_learner(path, message))
+        rejection = rejection or _outvoted_rejection(
+            replica, path, is_read=path == RANGE
+        )
         if rejection is not None:
             call.fail(rejection)
         elif not _token_is_ahead(replica, metadata):
@@ -255,6 +268,7 @@ def _guard_stream(
         if "hasleader" not in metadata and _is_routine(replica, metadata):
             return open_stream(stream)
         rejection = _rejection(replica, metadata, path == SNAPSHOT)
+        rejection = rejection or _outvoted_rejection(replica, path, is_read=True)
         if rejection is not None:
             stream.fail(rejection)
             return StreamHandler()
@@ -308,6 +322,22 @@ def _allowed_on_learner(path: str, message: bytes) -> bool:
         return bool(rpc_pb2.RangeRequest.FromString(message).serializable)
     except DecodeError:
         return False
+
+
+def outvoted_error(replica: Replica) -> ApiError:
+    """Return the error for the reads and streams of an outvoted member."""
+    text = f"revstore: {replica.outvoted}; use another member, and see this one's log"
+    return ApiError(errors.Code.UNAVAILABLE, text)
+
+
+def _outvoted_rejection(
+    replica: Replica, path: str, *, is_read: bool
+) -> ApiError | None:
+    if not replica.outvoted or path.startswith(ALLOWED_WHEN_OUTVOTED):
+        return None
+    # etcd's clients keep using a member that accepts connections. Only a learner's error
+    # makes them repeat a write on another one.
+    return outvoted_error(replica) if is_read else errors.NOT_SUPPORTED_FOR_LEARNER
 
 
 def _rejection(

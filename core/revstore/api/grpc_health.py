@@ -1,7 +1,7 @@
 """The grpc.health.v1.Health service.
 
 Only the empty service name, meaning the whole member, is recognized. As in etcd, a
-member reports SERVING until it stops, even if there is no leader.
+member reports SERVING until it stops or is outvoted, even if there is no leader.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ def _list(context: RequestContext, request: health_pb2.HealthListRequest) -> Non
 
 @dataclass(eq=False)
 class HealthWatch(StreamHandler):
-    """Sends the status once, since it cannot change while the stream is open."""
+    """Sends the status, and again whenever it changes."""
 
     replica: Replica
     stream: Stream
@@ -47,12 +47,22 @@ class HealthWatch(StreamHandler):
         try:
             request = parse(health_pb2.HealthCheckRequest.FromString, message)
         except ApiError as error:
+            self.on_cancel()
             self.stream.fail(error)
-        else:
-            self.stream.send(_status(self.replica, request.service).SerializeToString())
+            return
+        if not request.service:
+            self.replica.outvote_observers[self] = self._send
+        self._send(request.service)
+
+    def on_cancel(self) -> None:
+        self.replica.outvote_observers.pop(self, None)
+
+    def _send(self, service: str = "") -> None:
+        self.stream.send(_status(self.replica, service).SerializeToString())
 
 
 def _status(replica: Replica, service: str = "") -> _Response:
     if service:
         return _Response(status="SERVICE_UNKNOWN")
-    return _Response(status="NOT_SERVING" if replica.stopped else "SERVING")
+    is_serving = not (replica.stopped or replica.outvoted)
+    return _Response(status="SERVING" if is_serving else "NOT_SERVING")

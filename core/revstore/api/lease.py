@@ -14,6 +14,7 @@ from math import ceil
 from typing import Any
 
 from revstore import errors
+from revstore.api.gate import outvoted_error
 from revstore.api.messages import (
     RequestContext,
     check_sent_size,
@@ -174,6 +175,8 @@ class KeepAliveHandler(StreamHandler):
             return
         replica = self._replica
         try:
+            if replica.outvoted:
+                raise outvoted_error(replica)
             request = parse(rpc_pb2.LeaseKeepAliveRequest.FromString, message)
             if replica.auth.enabled:
                 info = replica.authenticate(self._stream.metadata())

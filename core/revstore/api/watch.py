@@ -5,7 +5,7 @@ Invariants:
 1. A watcher is canceled by the entry or snapshot that takes away its user's permission,
    before any later event is sent. Events themselves are never checked.
 2. A rejected or canceled watcher is reported in a response, and the others go on. Only
-   malformed messages and ``LOGIN_REQUIRED`` close the stream.
+   malformed messages, ``LOGIN_REQUIRED`` and an outvoted member close the stream.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from __future__ import annotations
 from functools import partial
 
 from revstore import errors
+from revstore.api.gate import outvoted_error
 from revstore.api.messages import stream_method
 from revstore.api.stream_access import LOGIN_REQUIRED, StreamAccess
 from revstore.errors import ApiError
@@ -71,6 +72,7 @@ class WatchHandler(StreamHandler):
         streams[self._watch] = stream
         self._access = StreamAccess(replica, stream)
         replica.auth.observers[self] = self._on_access_changed
+        replica.outvote_observers[self] = self._on_outvoted
 
     def on_message(self, message: bytes) -> None:
         """Handle a request. Like etcd, ignore empty ones."""
@@ -126,8 +128,12 @@ class WatchHandler(StreamHandler):
         range_end = b"\0" if spec.end is None else spec.end
         self._replica.auth.check_range(info, spec.key, range_end)
 
+    def _on_outvoted(self) -> None:
+        self._fail(outvoted_error(self._replica))
+
     def on_cancel(self) -> None:
         self._replica.auth.observers.pop(self, None)
+        self._replica.outvote_observers.pop(self, None)
         self._streams.pop(self._watch, None)
         self._watch.close()
 

@@ -237,7 +237,8 @@ class Leases:
     def serve_forwarded(self, name: str, message: bytes, respond: OnResponse) -> None:
         """Serve a forwarded request. The peer has already checked permissions."""
         try:
-            if not self._replica.is_leader:
+            # An outvoted leader is about to hand over, and the sender retries.
+            if not self._replica.is_leader or self._replica.outvoted:
                 raise errors.LEADER_CHANGED.fresh()
             if name == "LeaseKeepAlive":
                 renewal = parse(rpc_pb2.LeaseKeepAliveRequest.FromString, message)

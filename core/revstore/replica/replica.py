@@ -181,7 +181,7 @@ class Replica(ReplicaView):
                 continue
             if self.rebuild.active and not self.rebuild.admits(message):
                 continue
-            if self.stall and not self.stalls.admits(message):
+            if self.stalls.is_unfit and not self.stalls.admits(message):
                 continue
             try:
                 if not self.forks.admits(message):

@@ -132,6 +132,10 @@ class ReplicaView(ABC):
         """True while this member must not call its peers; see ``identity.copies``."""
         self.stall = ""
         """Describes the storage work that makes no progress, if any; see ``stalls``."""
+        self.outvoted = ""
+        """Describes how the data differs from a majority's; see ``quarantine``."""
+        self.outvote_observers: dict[object, Callable[[], None]] = {}
+        """Callbacks by owner, for each change of ``outvoted``."""
         self.leader_changes_until = 0.0
         """See ``is_changing_leader``."""
         self._headers = Headers(self.cluster_id, self.member_id)
@@ -239,6 +243,7 @@ class ReplicaView(ABC):
         """Return the state that ``Maintenance.Status`` reports."""
         problems = [] if self.leader else [errors.NO_LEADER.message]
         problems += [f"revstore: {self.stall}"] if self.stall else []
+        problems += [f"revstore: {self.outvoted}"] if self.outvoted else []
         problems += [
             f"memberID:{alarm.memberID} alarm:{alarm_name(alarm.alarm)} "
             for alarm in self.alarms.members()

@@ -16,6 +16,7 @@ Invariants:
    Consensus retries at once, so repeated failures are reported after growing pauses.
 5. During a transfer and for a while afterwards, the log retains everything from the
    snapshot's last entry onward so that the receiver can catch up.
+6. An outvoted member neither spreads its data nor loses it (``agreement.quarantine``).
 """
 
 from __future__ import annotations
@@ -279,7 +280,12 @@ class Snapshots:
             LOG.info("sending a snapshot", to=f"{message.to:x}", index=index)
             on_ready(outgoing)
 
-        self._open_reader(on_reader)
+        if replica.outvoted:
+            # Consensus is in the middle of its output, so report the failure later.
+            refuse = partial(self.finish_sending, outgoing, replica.outvoted)
+            replica.shell.schedule(refuse)
+        else:
+            self._open_reader(on_reader)
 
     def is_sending(self, member: int) -> bool:
         """Return whether a transfer to a member is running, or pausing after a failure."""
@@ -287,8 +293,10 @@ class Snapshots:
 
     def is_current(self, outgoing: OutgoingSnapshot) -> bool:
         """Return whether the snapshot is still needed."""
-        same_term = self._replica.term == outgoing.message.term
-        return same_term and not outgoing.is_obsolete and not self._replica.stopped
+        replica = self._replica
+        if outgoing.is_obsolete or replica.stopped or replica.outvoted:
+            return False
+        return replica.term == outgoing.message.term
 
     def finish_sending(self, outgoing: OutgoingSnapshot, failure: str = "") -> None:
         """Report a transfer's outcome. Must not be called during a ``read``."""
@@ -345,6 +353,8 @@ class Snapshots:
             # Consensus can reply with our last index without seeing the data.
             self._receive((message,))
             raise SnapshotRejected(f"this member already has {status.commit} entries")
+        if replica.outvoted:
+            raise SnapshotRejected(f"{replica.outvoted}, and must not be overwritten")
         if previous is not None:
             previous.is_obsolete = True
         self._offer_count += 1

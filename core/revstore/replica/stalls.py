@@ -7,6 +7,8 @@ office forever. See docs/design/stalls.md. The rules use only the consensus cont
 2. A stalled follower refuses a handover, and its election timer runs slowly. It only
    campaigns after the healthy members have had their turn.
 3. Leases do not age while the leader is stalled.
+
+An outvoted member (``agreement.quarantine``) is kept from leading by the same rules.
 """
 
 from __future__ import annotations
@@ -81,6 +83,8 @@ class Stalls:
         """The stalled part, or the most urgent of several."""
         self.count = 0
         """The number of stalls so far."""
+        self.is_unfit = False
+        """True while this member should not lead: it is stalled or outvoted."""
         self.is_muted = False
         """True while this leader sends nothing, so that the others elect a new one."""
         self._attempts = 0
@@ -101,7 +105,7 @@ class Stalls:
 
     def skips_tick(self) -> bool:
         """Return whether consensus must miss the current tick (rule 2)."""
-        is_slowed = self.part is not None and not self._replica.is_leader
+        is_slowed = self.is_unfit and not self._replica.is_leader
         return is_slowed and self._ticks % SLOWDOWN != 0
 
     def tick(self, now: float) -> None:
@@ -111,7 +115,8 @@ class Stalls:
         self._observe()
         self._log_appender.is_late = self._waited_ticks(Part.LOG) >= LATE_TICKS
         self._set_part(next(filter(self.is_stalled, self._waits), None))
-        if self.part is None or not replica.is_leader:
+        self.is_unfit = self.part is not None or bool(replica.outvoted)
+        if not self.is_unfit or not replica.is_leader:
             self.is_muted, self._attempts, self._retry_at = False, 0, now
             return
         if self.part is not Part.FLUSH:
@@ -153,8 +158,9 @@ class Stalls:
         replica = self._replica
         if not (successors := self._able_successors()):
             return
+        reason = replica.outvoted or "storage has stalled"
         if not replica.consensus.capabilities.transfer_leader:
-            LOG.warn("giving up leadership because storage has stalled")
+            LOG.warn(f"giving up leadership because {reason}")
             self.is_muted = True
             return
         # A successor refuses if it has stalled too, so try them in turn.
@@ -162,14 +168,14 @@ class Stalls:
         timeouts = min(2**self._attempts, RETRY_TIMEOUTS_MAX)
         self._retry_at = now + timeouts * replica.settings.election_timeout_s
         self._attempts += 1
-        LOG.warn("handing over because storage has stalled", to=f"{target:x}")
+        LOG.warn(f"handing over because {reason}", to=f"{target:x}")
         self._leadership.hand_over(target)
 
     def _able_successors(self) -> list[int]:
         """Return the members that could lead, or none if an election would fail."""
         replica = self._replica
         # If the others have not stored what we cannot apply, they are no better off.
-        index = 0 if self.part is Part.FLUSH else replica.applied + 1
+        index = 0 if self.part in (None, Part.FLUSH) else replica.applied + 1
         successors = self._leadership.successors(index)
         if replica.has_external_log:
             return successors

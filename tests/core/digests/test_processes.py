@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from contextlib import closing
+from http.client import HTTPConnection
+
 import pytest
 
 from tests.support.cluster import Cluster
@@ -94,3 +97,29 @@ def test_beside_an_earlier_release(tmp_path, commit):
         assert_agrees(new, old)
         plant_value(new)
         wait_for_report(new, "a", "b")
+
+
+def test_outvoted_server(tmp_path):
+    """It fails probes and reads, also after a restart; clients and backups go on."""
+    with Cluster(tmp_path, ["lmdb"] * 3, [FREQUENT]) as cluster:
+        cluster.start()
+        odd = cluster.members["c"]
+        cluster.ctl("put", "key", "right", on=odd)
+        plant_value(odd)
+        odd.wait_for_log(lambda text: "has stopped serving" in text or None, 20)
+        odd.restart()
+        paths = ("/livez", "/readyz", "/health", "/health?serializable=true")
+        assert [http_status(odd, path) for path in paths] == [200, 503, 503, 503]
+        cluster.ctl("endpoint", "health", on=odd, fails=True)
+        urls = ",".join(member.client_url for member in cluster.members.values())
+        for _ in range(6):
+            run_command(tool("etcdctl"), f"--endpoints={urls}", "put", "other", "1")
+            assert cluster.ctl("get", "key", "--consistency=s") == "key\nright\n"
+        cluster.ctl("snapshot", "save", f"{tmp_path / 'odd.db'}", on=odd)
+        assert b"wrong" in (tmp_path / "odd.db").read_bytes()
+
+
+def http_status(member, path):
+    with closing(HTTPConnection(member.host, 2379, timeout=20)) as connection:
+        connection.request("GET", path)
+        return connection.getresponse().status

@@ -16,10 +16,11 @@ from tests.support.servers.postgres import connect
 @pytest.mark.slow
 @pytest.mark.long
 def test_leader_names_the_odd_member(cluster):
-    """A value that was planted in a stopped follower is reported."""
+    """A value that was planted in a stopped follower is reported, and stops it."""
     leader, odd, _ = (cluster.run(each, FREQUENT) for each in cluster.members.values())
     with connect(odd) as client:
         client.put("key", "right")
     assert_agrees(leader, odd)
     plant_value(odd)
     wait_for_report(leader, odd.name)
+    odd.wait_for_log(lambda text: "has stopped serving" in text or None, 20)

@@ -102,6 +102,8 @@ class FakeMember(Closing):
         self.is_leader = True
         self.leader = MEMBER
         self.is_learner = False
+        self.outvoted = ""
+        self.outvote_observers = {}
         self.role = Role.LEADER
         self.term = TERM
         self.applied = 0

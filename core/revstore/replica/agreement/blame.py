@@ -22,7 +22,16 @@ class Blame(NamedTuple):
 
 
 def blame(values: Mapping[int, Hashable], voters: Collection[int]) -> Blame:
-    """Blame the members whose value is not the one that most of the voters share.
+    """Blame the members whose value is not the one that most of the voters share."""
+    if len(set(values.values())) < 2:
+        return Blame()
+    if majority := find_majority(values, voters):
+        return Blame(frozenset(values.keys() - majority))
+    return Blame(frozenset(values), has_majority=False)
+
+
+def find_majority(values: Mapping[int, Hashable], voters: Collection[int]) -> set[int]:
+    """Return the members with the value that most of the voters share, if there is one.
 
     Learners have no say, because each starts as a copy of the leader. A voter without a
     value has none either, but still counts toward the size of a majority.
@@ -30,9 +39,7 @@ def blame(values: Mapping[int, Hashable], voters: Collection[int]) -> Blame:
     groups: dict[Hashable, set[int]] = {}
     for member, value in values.items():
         groups.setdefault(value, set()).add(member)
-    if len(groups) < 2:
-        return Blame()
     for group in groups.values():
         if 2 * len(group.intersection(voters)) > len(voters):
-            return Blame(frozenset(values.keys() - group))
-    return Blame(frozenset(values), has_majority=False)
+            return group
+    return set()

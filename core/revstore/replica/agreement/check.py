@@ -21,14 +21,15 @@ from revstore.replica.agreement.differences import Differences, Matches, Values
 from revstore.replica.agreement.digests import (
     DIGEST,
     DIGEST_TIMEOUT_S,
+    HARMLESS_ASPECTS,
     MARKER,
-    Aspect,
     Digest,
     Digests,
     decode_digest,
     encode_index,
 )
 from revstore.replica.agreement.hashes import HashCheck
+from revstore.replica.agreement.quarantine import Quarantine
 from revstore.replica.peers.calls import PeerCalls
 from revstore.replica.proposals import Proposer
 from revstore.replica.reads import Reads
@@ -69,6 +70,7 @@ class DigestCheck:
         self._corruption = corruption
         self._hashes = HashCheck(replica, corruption, reads, self._record)
         self.differences = Differences(replica)
+        self.quarantine = Quarantine(replica, calls)
         self.on_results: Callable[[Mapping[int, Matches]], None] | None = None
         self._is_running = False
         self._last_index = 0
@@ -84,6 +86,7 @@ class DigestCheck:
         self._due_at = now + interval_s
         peers = self._peers()
         self.differences.retain(peers)
+        self.quarantine.update(self.differences)
         if peers:
             self._start(peers)
 
@@ -159,6 +162,9 @@ class DigestCheck:
         settings = self._replica.settings
         results = {peer: results[peer] for peer in self._peers() if results.get(peer)}
         self.differences.record(index, results, values)
+        self.quarantine.update(self.differences)
+        if self._replica.has_external_log and self._replica.is_leader:
+            self.quarantine.inform(self.differences, results)
         if self.on_results is not None:
             self.on_results(results)
         may_alarm = settings.corrupt_check_s or settings.compact_hash_check_s
@@ -171,5 +177,4 @@ class DigestCheck:
 
 def _corrupt_aspects(results: Mapping[int, Matches]) -> set[str]:
     different = {name for each in results.values() for name in each if not each[name]}
-    # Before 3.5, each etcd member hashed a password with its own salt.
-    return different - {Aspect.PASSWORDS}
+    return different - HARMLESS_ASPECTS

@@ -15,7 +15,8 @@ from __future__ import annotations
 from collections.abc import Collection, Hashable, Mapping
 
 from revstore.common import logs
-from revstore.replica.agreement.blame import Blame, blame
+from revstore.replica.agreement.blame import Blame, blame, find_majority
+from revstore.replica.agreement.digests import HARMLESS_ASPECTS
 from revstore.replica.shared_state import ReplicaView
 
 LOG = logs.get(__name__)
@@ -23,9 +24,9 @@ LOG = logs.get(__name__)
 REPEAT_S = 300.0
 """Interval at which a lasting difference is logged again."""
 DIFFERS = (
-    "a member's data differs from the majority's; keep clients away from it, and save "
-    "a snapshot of it. Unless other members are reported too, remove it from the "
-    "cluster, delete its data directory and add it again"
+    "a member's data differs from the majority's; save a snapshot of it. Unless other "
+    "members are reported too, remove it from the cluster, delete its data directory and "
+    "add it again"
 )
 UNDECIDED = (
     "a member's data differs from another's, and no majority shows which is right; "
@@ -38,6 +39,8 @@ Matches = Mapping[str, bool]
 """For each aspect that could be compared with a peer, whether it was equal."""
 Values = Mapping[str, Hashable]
 """A peer's value for each aspect. Only those of one comparison can be compared."""
+Votes = dict[str, bool]
+"""For each aspect that has a majority, whether a member is part of it."""
 Side = frozenset[int]
 """The peers that had one value."""
 OUR_SIDE: Side = frozenset()
@@ -61,6 +64,17 @@ class Differences:
     @property
     def odd_members(self) -> set[int]:
         return set(self._reported)
+
+    def votes(self, member: int) -> Votes:
+        """Return the aspects in which a majority is known to share a value."""
+        replica = self._replica
+        voters, votes = replica.voter_ids(), {}
+        for aspect in self._sides.keys() - HARMLESS_ASPECTS:
+            sides = {replica.member_id: OUR_SIDE, **self._sides[aspect]}
+            majority = find_majority(sides, voters)
+            if majority and member in sides:
+                votes[aspect] = member in majority
+        return votes
 
     def record(
         self, index: int, results: Mapping[int, Matches], values: Mapping[int, Values]

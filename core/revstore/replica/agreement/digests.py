@@ -53,6 +53,9 @@ class Aspect(StrEnum):
     ROLES = "roles"
 
 
+HARMLESS_ASPECTS = frozenset({Aspect.PASSWORDS})
+"""Reported, but never acted on. Before 3.5, each etcd member used its own salts."""
+
 Digest = dict[str, int]
 """A number for each aspect that is known; empty if the member has passed the index."""
 OnDigest = Callable[[Digest], None]

@@ -253,7 +253,7 @@ class RebuildService:
             respond(errors.MEMBER_NOT_FOUND)
         elif replica.installing:
             respond(errors.INSTALLING)
-        elif _disarming(replica, replica.member_id):
+        elif replica.outvoted or _disarming(replica, replica.member_id):
             respond(errors.CORRUPT)  # This member's data differs from the others'.
         elif send is None or is_reachable is None or not is_reachable(sender):
             respond(NOT_SENT)

@@ -213,6 +213,9 @@ def open_member(
         is_forced = settings.force_new_cluster and replica.wal.last_index()
         if directory.is_new or is_forced:
             repair.lift_restrictions(files)
+        save_verdict = partial(repair.try_note, files, repair.OUTVOTED)
+        verdict = files.read_note(repair.OUTVOTED)
+        replica.digest_check.quarantine.resume(verdict, save_verdict)
         directory.complete()
     except BaseException:
         _close_quietly(partial(close_member, member))

@@ -146,7 +146,8 @@ class Transfers:
         if head is None or head.cluster_id != replica.cluster_id:
             return
         # A snapshot must not spread data that differs from the other members'.
-        if not head.needs_snapshot or replica.alarms.members(rpc_pb2.CORRUPT):
+        is_in_doubt = replica.outvoted or replica.alarms.members(rpc_pb2.CORRUPT)
+        if not head.needs_snapshot or is_in_doubt:
             return
         with closing(await self._view()) as reader:
             snapshot = snapshot_to_save(reader, replica.cluster_id)
