@@ -38,6 +38,13 @@ def secret(tmp_path: Path) -> Path:
     return path
 
 
+@pytest.mark.parametrize("name", ["TTL", "pubkey", "aud"])
+def test_unknown_option_is_refused(secret: Path, name: str) -> None:
+    """Ignoring it would leave tokens less restricted than the operator believes."""
+    with pytest.raises(ConfigError, match=f"unknown option {name}; remove it"):
+        make_provider(f"sign-method=HS256,priv-key={secret},{name}=1s")
+
+
 def test_expiry_and_staleness(secret: Path) -> None:
     """A token identifies its user until it expires or the auth revision changes."""
     clock = ManualClock(NOW)

@@ -57,8 +57,10 @@ class SignedTokens(TokenProvider):
     """Stateless tokens, signed and verified with the configured keys."""
 
     def __init__(self, options: Mapping[str, str], now: Callable[[], float]) -> None:
-        for name in sorted(set(options) - OPTIONS):
-            LOG.warn("ignoring unknown auth-token jwt option", option=name)
+        # Unlike in etcd: a misspelled ttl, or an aud, would look like a protection.
+        if unknown := ", ".join(sorted(set(options) - OPTIONS)):
+            known = ", ".join(sorted(OPTIONS))
+            raise _error(f"unknown option {unknown}; remove it, or use one of {known}")
         self._method = method = options.get("sign-method", "")
         if method not in KEY_TYPES:
             known = ", ".join(sorted(KEY_TYPES))
