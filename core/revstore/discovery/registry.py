@@ -18,7 +18,7 @@ from revstore.client.aio import AsyncClient, connect
 from revstore.common import logs
 from revstore.config.flags import ServerConfig
 from revstore.config.formats import Format, format_value, parse_value
-from revstore.errors import ConfigError, Unavailable
+from revstore.errors import ConfigError, Unavailable, UsageError
 from revstore.interfaces.channel import ChannelTls
 from revstore.replica.ids import member_id
 
@@ -34,7 +34,8 @@ def discover(config: ServerConfig) -> ServerConfig:
     """Register this member, and wait until all members have registered.
 
     Raises:
-        ConfigError: the size is missing, the cluster is full, or members conflict.
+        ConfigError: an endpoint is unusable, the size is missing, the cluster is full,
+            or members conflict.
         ApiError: the cluster rejected a request.
     """
     members = asyncio.run(_discover(config))
@@ -49,6 +50,8 @@ async def _discover(config: ServerConfig) -> Members:
     while True:
         try:
             return await _register_and_wait(config)
+        except UsageError as exc:
+            raise ConfigError(f"discovery-endpoints: {exc}") from exc
         except Unavailable as exc:
             LOG.warn("discovery failed, retrying", error=str(exc), retry_s=retry_s)
         await asyncio.sleep(retry_s)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 
 import pytest
 
@@ -60,3 +61,10 @@ def test_invalid_size(registry: str, size: bytes) -> None:
         client.put(SIZE_KEY.replace(b"/t/", b"/wrong/"), size)
     with pytest.raises(ConfigError, match="_config/size must hold the number"):
         discover(member_config(registry, "m", 1, "wrong"))
+
+
+def test_tls_needs_a_tls_endpoint(registry: str) -> None:
+    """A member that was told to use TLS does not register in plain text."""
+    config = member_config(registry, "m", 1, "secure")
+    with pytest.raises(ConfigError, match=r"discovery-endpoints: .* without TLS"):
+        discover(replace(config, discovery_insecure_transport=False))
