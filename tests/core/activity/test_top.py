@@ -16,7 +16,6 @@ from rich.console import Console
 import revstore
 from revstore import aio
 from revstore_ctl.commands.activity_view import ReportView
-from revstore_ctl.queries import activity
 from revstore_ctl.queries.activity import (
     LaggingWatcher,
     Load,
@@ -132,16 +131,16 @@ def test_members_are_merged(servers):
 @pytest.mark.slow
 def test_a_secure_viewer_polls_no_plain_url(servers, monkeypatch):
     """Root's token must not leave TLS because a member advertises another scheme."""
-    monkeypatch.setattr(activity, "TLS_SCHEMES", ("tcp",))
+    secure = servers[0].tcp_url
+    monkeypatch.setattr("revstore.client.endpoints._has_tls", lambda url: url == secure)
 
     async def run():
         async with (
-            aio.connect(servers[0].tcp_url, timeout_s=60) as viewer,
+            aio.connect(secure, timeout_s=60) as viewer,
             aclosing(watch_activity(viewer, interval_s=0.1)) as reports,
         ):
             return await anext(reports)
 
-    monkeypatch.setattr(activity, "preferred_urls", lambda *_: (servers[1].url,))
     assert "has no TLS" in asyncio.run(run()).members[1].error
 
 
