@@ -11,7 +11,7 @@ import pytest
 import revstore
 from revstore.errors import ApiError, Code, ConfigError
 from revstore_postgres.temporary import LocalServer
-from tests.support.cluster import MemberProcess
+from tests.support.cluster import Cluster, MemberProcess
 from tests.support.process import REVSTORE, run_command, wait_for
 from tests.support.server import start_server
 from tests.support.servers.postgres import PostgresCluster, connect, query, wipe
@@ -181,3 +181,25 @@ def test_cache_converts_its_backend(cluster: PostgresCluster) -> None:
             states.append((member.member_id, client.hash_kv()))
         assert member.stop() == 0
         assert backends_of(member.data_dir) == {backend}
+
+
+def test_joining_needs_the_database(cluster: PostgresCluster) -> None:
+    """With authentication, a server that knows only a peer URL stays outside."""
+    first, second, outsider = cluster.members.values()
+    cluster.run(first, "--bcrypt-cost=4")
+    with connect(first) as client:
+        client.put("kept", "value")
+        client.auth.add_user("root", "pw")
+        client.auth.grant_role("root", "root")
+        client.auth.enable()
+
+    plain = Cluster(cluster.path, ())
+    plain.members = {member.name: member for member in (first, outsider)}
+    outsider.command = plain.command(outsider, "--auto-membership")
+    outsider.spawn()
+    outsider.wait_for_log(lambda log: "does not respond" in log or None)
+
+    cluster.run(second)
+    with revstore.connect(second.tcp_url, user="root", password="pw") as client:
+        assert client.get("kept").value == b"value"
+        assert {row.name for row in client.cluster.members()} == {"a", "b"}
