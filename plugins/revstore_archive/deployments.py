@@ -22,7 +22,7 @@ from revstore.interfaces.listener import (
     Feed,
 )
 from revstore.proto.raft_internal_pb2 import InternalRaftRequest
-from revstore_archive.catalog import Span
+from revstore_archive.catalog import Span, Tail
 from revstore_archive.objects import Archive, DamagedObjectError, SegmentHeader
 from revstore_archive.options import Target
 from revstore_archive.reader import SpanReader
@@ -64,7 +64,7 @@ def spans_for(
     """Return the spans among which a restore chooses, for a deployment or for none.
 
     Raises:
-        ConfigError: none is its own, and they are from several other deployments.
+        ConfigError: any of several stores may be the one that is meant.
         StorageError: the bucket cannot be read.
     """
     if not any(owners(spans).values()):
@@ -74,6 +74,7 @@ def spans_for(
         for timelines in _own_timelines(archive, spans, deployment):
             own = [span for span in spans if span.timeline in timelines]
             if any(has_target(span, target) for span in own):
+                _check_one_place(own, deployment, target)
                 return own
         problem = (
             f"the archive has no timeline of deployment {deployment.token!r} for this "
@@ -85,6 +86,8 @@ def spans_for(
 
 def own_spans(spans: list[Span], deployment: Deployment) -> list[Span]:
     """Return the spans that are not known to be another deployment's."""
+    if deployment.token == DEFAULT_TOKEN:
+        return spans  # A restart needs no token, so the flag may have been removed.
     by_timeline = owners(spans)
     return [
         span
@@ -93,6 +96,30 @@ def own_spans(spans: list[Span], deployment: Deployment) -> list[Span]:
         or owner.token == deployment.token
         or _is_in_place(owner, deployment)
     ]
+
+
+def own_tails(feed: Feed, tails: list[Tail]) -> list[Tail]:
+    """Return the timelines that a member's data must not be behind."""
+    former = _former_timelines(feed, tails)
+    return [t for t in tails if t.timeline in former or may_continue(feed, t.header)]
+
+
+def _former_timelines(feed: Feed, tails: list[Tail]) -> set[str]:
+    """Return what a store has archived under a token that its flags now leave out.
+
+    A restart needs no token, so its absence does not make a member a copy.
+    """
+    has_new_url = feed.has_moved() and DEFAULT_PEER_URL not in feed.deployment.peer_urls
+    if has_new_url or feed.deployment.token != DEFAULT_TOKEN:
+        return set()
+    tokens: dict[str, str] = {}
+    for tail in tails:
+        owner = tail.header.deployment
+        is_local = owner is None or feed.listed_urls().intersection(owner.peer_urls)
+        if is_local and tail.header.store_ids & feed.store_ids():
+            tokens[tail.timeline] = owner.token if owner else DEFAULT_TOKEN
+    # With several tokens, one may be a copy's, which must not stop the original.
+    return set(tokens) if len(set(tokens.values())) == 1 else set()
 
 
 def rivalries(spans: list[Span]) -> list[str]:
@@ -185,6 +212,29 @@ def _published_urls(data: bytes) -> Collection[str]:
     except DecodeError:
         return ()
     return request.cluster_member_attr_set.member_attributes.client_urls
+
+
+def _check_one_place(spans: list[Span], deployment: Deployment, target: Target) -> None:
+    """Refuse a store from other URLs if an older one has run at the deployment's own.
+
+    The newer one may be a drill that had no token of its own.
+    """
+    fitting = [(s.timeline, s.last) for s in spans if s.last and _fits(s, target)]
+    urls = set(deployment.peer_urls)
+    local = [
+        (timeline, header)
+        for timeline, header in fitting
+        if header.deployment and urls.intersection(header.deployment.peer_urls)
+    ]
+    if not local:
+        return
+    (own_name, own), (newest_name, newest) = local[-1], fitting[-1]
+    is_same_store = own_name == newest_name or own.store_ids & newest.store_ids
+    if newest.deployment and not is_same_store:
+        problem = (
+            "a newer store with this token has run at other peer URLs, as drills do"
+        )
+        raise choices(problem, spans, {own_name, newest_name})
 
 
 def _check_one_deployment(

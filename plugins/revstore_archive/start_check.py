@@ -15,7 +15,7 @@ from revstore_archive import catalog
 from revstore_archive.ancestry import NO_PROOF, Ancestry
 from revstore_archive.backlog import Backlog
 from revstore_archive.catalog import Tail
-from revstore_archive.deployments import may_continue
+from revstore_archive.deployments import own_tails
 from revstore_archive.objects import Archive
 from revstore_archive.receipt import Receipt
 
@@ -66,8 +66,7 @@ class StartCheck:
     def _decide(self) -> None:
         feed = self._feed
         if not self._suspects:
-            tails = catalog.tails(self._archive)
-            own = [tail for tail in tails if may_continue(feed, tail.header)]
+            own = own_tails(feed, list(catalog.tails(self._archive)))
             if self._find_ahead(own) is None:
                 self.has_passed = True
                 return

@@ -360,6 +360,17 @@ def test_reader_without_a_token_must_choose(drill_kind, tmp_path, capsys):
         assert contents_of(store) == state
 
 
+def test_drill_with_the_token_of_production(tmp_path):
+    """It looks like a move to other machines, so only production has to choose."""
+    production, drill = Site("production", tmp_path), Site("drill", tmp_path)
+    drill.identity["cluster_token"] = "production"
+    production.write("customer")
+    moved = drill.write("test")
+    with pytest.raises(ConfigError, match="other peer URLs"):
+        production.recover()
+    assert drill.recover() == moved
+
+
 def test_reader_without_a_token_beside_an_older_release(tmp_path):
     """A timeline without an owner is another deployment's if it ran at other URLs."""
     production = Site("production", tmp_path)

@@ -8,6 +8,7 @@ import pytest
 
 import revstore
 from revstore.errors import ConfigError, PoisonedError, StorageError
+from revstore.interfaces.listener import DEFAULT_TOKEN
 from revstore_archive import backlog, worker
 from tests.plugins.archive.support import take_over, write
 from tests.support.cluster import Cluster
@@ -63,6 +64,7 @@ def newest(tmp_path, url):
         ("production", PLACE, True),
         ("production", ELSEWHERE, True),
         ("renamed", PLACE, True),
+        (DEFAULT_TOKEN, ELSEWHERE, True),
         ("drill", ELSEWHERE, False),
     ],
 )
@@ -101,6 +103,31 @@ def test_old_disk_is_refused_at_every_start(newest, tmp_path, url):
     assert restored_state(url, tmp_path, timeline=timeline) == newest
     with revstore.open(tmp_path / "old") as store:
         assert store.get("key").value == b"common"
+
+
+@pytest.mark.parametrize(
+    ("flags", "is_copy"),
+    [
+        ({}, False),
+        ({"peer_urls": PLACE}, False),
+        ({"peer_urls": ELSEWHERE}, True),
+        ({"cluster_token": "drill"}, True),
+    ],
+)
+def test_old_disk_without_its_token(flags, is_copy, tmp_path, url):
+    """Only a flag with another value makes it a copy, and the newest disk always starts."""
+    identity = {"cluster_token": "production", "peer_urls": PLACE}
+    for name in ("old", "newest"):
+        with open_store(tmp_path / "a", url, **identity) as store:
+            store.put("key", name)
+        shutil.copytree(tmp_path / "a", tmp_path / name)
+    if is_copy:
+        with open_store(tmp_path / "old", url, **flags) as store:
+            store.put("key", "copy")
+    else:
+        with pytest.raises(ConfigError, match="behind its archive"):
+            open_store(tmp_path / "old", url, **flags)
+    open_store(tmp_path / "newest", url).close()
 
 
 def test_lost_lease_counts_as_a_change(tmp_path, url):
