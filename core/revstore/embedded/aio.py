@@ -89,6 +89,10 @@ class AsyncMemberConnection(AsyncConnection):
         # With another consensus, the store may live on in other members.
         return self.shell.settings.consensus.name == "solo"
 
+    @property
+    def has_quota(self) -> bool:
+        return self.shell.settings.quota_bytes > 0
+
     def clock(self) -> float:
         return native.monotonic()
 

@@ -1,7 +1,8 @@
 """Refuses writes before a store has filled its disk, so that it can still be compacted.
 
-A compaction needs room too: for its log entry, and for the pages that it rewrites. Unlike
-the quota, the guard raises no alarm, so writes resume as soon as there is room.
+A compaction needs room too: for its log entry, and for the pages that it rewrites.
+Neither a full disk nor the quota raises an alarm here, since the program could not clear
+it. Writes resume as soon as there is room.
 """
 
 from __future__ import annotations
@@ -42,12 +43,12 @@ class DiskGuard:
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
         self._room_bytes: float | None = None
-        self._is_over_quota = False
+        self._is_over_quota = True
         """The reason for the latest refusal."""
         self._merged_revision = 0
+        replica.reject_over_quota = self._reject
         if replica.backend.capabilities.persistent:
             replica.has_space = self._has_space
-            replica.reject_over_quota = self._reject
 
     def forget_room(self) -> None:
         """Let the next write measure the disk again."""
@@ -64,11 +65,8 @@ class DiskGuard:
         return growth <= self._room_bytes
 
     def _reject(self, fail: OnRejected) -> None:
-        if self._is_over_quota:
-            self._replica.space.reject(fail)
-        else:
-            fail(errors.DISK_FULL.fresh())
-            self._merge_if_useful()
+        fail((errors.NO_SPACE if self._is_over_quota else errors.DISK_FULL).fresh())
+        self._merge_if_useful()
 
     def _merge_if_useful(self) -> None:
         """Free the compacted rows. Without writes, an engine would never merge them."""
@@ -129,6 +127,5 @@ def _free_bytes(path: Path) -> float:
         status = os.statvfs(path)
     except OSError:
         return inf
-    # Root may use the blocks that are reserved for it.
-    blocks = status.f_bavail if os.geteuid() else status.f_bfree
-    return blocks * status.f_frsize if status.f_blocks else inf
+    # Not ``f_bfree`` for root: in a container, it may not use the reserved blocks.
+    return status.f_bavail * status.f_frsize if status.f_blocks else inf

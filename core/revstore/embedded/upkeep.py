@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 from revstore.embedded.deadlines import Deadlines
 from revstore.embedded.disk_guard import DiskGuard
 from revstore.embedded.history_warning import HistoryWarning
 from revstore.embedded.retention import Retention
+from revstore.embedded.stale_alarms import clear_stale_alarms
 from revstore.proto.membership_pb2 import ClusterMemberAttrSetRequest as Announcement
 from revstore.replica.startup.bootstrap import OpenMember
 from revstore.requests import Tag
@@ -34,7 +36,7 @@ class Upkeep:
             on_ready()
 
         self._switch_rules()
-        self._deadlines.start(on_caught_up)
+        self._deadlines.start(partial(clear_stale_alarms, self._replica, on_caught_up))
 
     def _switch_rules(self) -> None:
         """Leave the legacy rules by a logged entry, so that earlier ones replay as before.

@@ -81,6 +81,11 @@ class AsyncConnection(ABC):
         return False
 
     @property
+    def has_quota(self) -> bool:
+        """True if the program has opened the store with ``quota_bytes``."""
+        return False
+
+    @property
     def ttl_leases(self) -> dict[int, int]:
         """The IDs of the leases that were recently granted for ``ttl_s``, by deadline."""
         # ``cached_property`` takes a lock, which a forked child may inherit as held.

@@ -375,12 +375,15 @@ class AsyncBaseStore(AsyncView[V], AsyncClosing, Generic[V, W]):
 
         Defaults to the current revision, in which case it is always safe to repeat.
         With ``physical``, waits until the history has been removed from the backend.
+        A store that was opened with ``quota_bytes`` always waits, so that the next
+        write finds the room.
 
         Raises:
             CompactedError: the given revision was already compacted.
             FutureRevisionError: the store has not reached the revision.
         """
         call = self._connection.call
+        physical = physical or self._connection.has_quota
         if revision is not None:
             await call(calls.compact(revision, physical))
             return
