@@ -37,6 +37,8 @@ class SharedFiles:
         """Every process that has the store open holds a shared lock on it."""
         self.owner = self.folder / "owner"
         """The owner holds an exclusive lock on it, and writes its pid there."""
+        self.beacon = self.folder / "beacon"
+        """The owner locks it too. Testing ``owner`` itself could keep a new owner out."""
         self.process = self.folder / "process"
         """An owner process holds an exclusive lock on it, from before its start."""
         self.clients = self.folder / "clients"

@@ -7,7 +7,6 @@ import signal
 import socket
 import subprocess
 import sys
-from contextlib import suppress
 from types import SimpleNamespace
 
 import psutil
@@ -20,7 +19,13 @@ from revstore.embedded.settings import make_settings
 from revstore.embedded.sharing import client_files, client_shell, launch
 from revstore.plugin.manager import PluginManager
 from revstore.recipes import Lock, Queue
-from tests.core.sharing.opening import shared
+from tests.core.sharing.opening import (
+    client,
+    has_other_owner,
+    owner_of,
+    run_first_in_owner,
+    shared,
+)
 from tests.support.process import wait_for
 from tests.support.sharer import Sharer
 
@@ -28,16 +33,8 @@ pytestmark = pytest.mark.slow
 linux_only = pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
 
 
-def client(path, **options):
-    return revstore.open(path, shared="process", call_timeout_s=120, **options)
-
-
 def other_client(path):
     return Sharer(path, shared="process", call_timeout_s=120)
-
-
-def owner_of(path):
-    return psutil.Process(int(SharedFiles(path).owner.read_text()))
 
 
 def wait_for_end(path):
@@ -46,11 +43,6 @@ def wait_for_end(path):
 
 def wait_for_no_children(sharer):
     wait_for(lambda: not psutil.Process(sharer.pid).children(), "no children")
-
-
-def run_first_in_owner(monkeypatch, code):
-    program = launch.BOOTSTRAP.replace("main()", f"{code}\nmain()")
-    monkeypatch.setattr(launch, "BOOTSTRAP", program)
 
 
 def test_last_close_frees_the_directory(tmp_path):
@@ -147,12 +139,6 @@ def test_owner_is_replaced(tmp_path, end):
             wait_for(lambda: has_other_owner(tmp_path, first), "another owner")
             assert store.txn([held.holds], [revstore.Put("a", "1")]).succeeded
         assert watcher.next_event().value == b"1"
-
-
-def has_other_owner(path, first):
-    with suppress(OSError, ValueError, psutil.Error):
-        return owner_of(path) != first
-    return False
 
 
 def test_owner_inherits_no_pipe_or_socket(tmp_path):

@@ -1,7 +1,8 @@
 """Starts the owner process of ``shared="process"``, and hears how its start went.
 
 The process gets three descriptors: the request as stdin, a pipe for its report as stderr,
-and the lock on ``SharedFiles.process``. It closes the pipe once the store is served.
+and the lock on ``SharedFiles.process``. While it works on opening the store, it writes
+``PROGRESS_MARK`` to the pipe, and it closes the pipe once the store is served.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ import signal
 import sys
 from collections.abc import Mapping
 from contextlib import ExitStack, suppress
+from math import inf
 from pathlib import Path
 from typing import Any
 
@@ -20,7 +22,7 @@ import msgspec
 from revstore.common import native
 from revstore.common.fork import guard_forks, no_fork
 from revstore.common.platform import duplicate_above, resize_pipe, try_lock
-from revstore.common.shared_files import SharedFiles, is_locked
+from revstore.common.shared_files import SharedFiles
 from revstore.embedded.sharing.client_files import INSTALLATION
 from revstore.errors import ConfigError, RevstoreError, Unavailable
 from revstore.replica.settings import MemberSettings
@@ -32,6 +34,11 @@ ADVICE = (
 )
 ERROR_MARK = b"\0"
 """In the report, it separates any other output from a pickled error."""
+PROGRESS_MARK = b"\x01"
+LOAD_S = 5.0
+"""The time that Python gets to load revstore, before it can report any progress."""
+PROGRESS_S = 0.25
+"""The interval between two reports of progress."""
 LOCK_HANDLE = 3
 READ_BYTES = 1 << 16
 OUTPUT_CHARACTERS_MAX = 2000
@@ -58,17 +65,29 @@ main()"""
 class Launch:
     """An owner process that is starting."""
 
-    def __init__(self, python: str, report: int) -> None:
+    def __init__(self, python: str, report: int, timeout_s: float | None) -> None:
         self._python = python
         self._report = report
         self._output = b""
+        self._works_until = -inf
+        # The process counts ``timeout_s`` from its own start, and then reports an error.
+        wait_s = inf if timeout_s is None else timeout_s
+        self.due_at = native.monotonic() + LOAD_S + wait_s
+        """Until then, a process that reports nothing need not be stuck."""
         guard_forks(self)
+
+    @property
+    def is_working(self) -> bool:
+        """True if ``is_done`` has just read a report of progress."""
+        return native.monotonic() < self._works_until
 
     def is_done(self) -> bool:
         """Return True once the process has started or ended; then call ``error``."""
         with suppress(BlockingIOError):
             while data := os.read(self._report, READ_BYTES):
                 self._output += data
+                if PROGRESS_MARK in data:
+                    self._works_until = native.monotonic() + 2 * PROGRESS_S
             return True
         return False
 
@@ -77,6 +96,7 @@ class Launch:
         if mark:
             error: RevstoreError | None = pickle.loads(pickled)
             return error
+        output = output.replace(PROGRESS_MARK, b"")
         text = output.decode(errors="replace").strip()[-OUTPUT_CHARACTERS_MAX:]
         if not text:
             return Unavailable("the store's owner process ended while it was starting")
@@ -93,14 +113,12 @@ class Launch:
 def launch(
     files: SharedFiles, settings: MemberSettings, timeout_s: float | None
 ) -> Launch | None:
-    """Start an owner, unless there is one. ``timeout_s`` is that of ``open``.
+    """Start an owner, unless ``files.process`` is locked. ``timeout_s`` is ``open``'s.
 
     Raises:
         ConfigError: there is no Python to run it.
         OSError: the system is short of something.
     """
-    if is_locked(files.process) or is_locked(files.owner):
-        return None
     python = _find_python()
     # By name, because the package may have been upgraded since this process started.
     request = {
@@ -119,7 +137,7 @@ def launch(
         report, stderr = os.pipe()
         stack.callback(os.close, stderr)
         os.set_blocking(report, False)
-        started = Launch(python, report)
+        started = Launch(python, report, timeout_s)
         try:
             pid = _spawn(python, files, {0: stdin, 2: stderr, LOCK_HANDLE: lock})
         except BaseException:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import pickle
+import resource
 import signal
 import sys
 from contextlib import suppress
@@ -17,8 +18,9 @@ from revstore.common import logs, native, open_file_limit
 from revstore.common.platform import wait_for_shared_lock
 from revstore.common.shared_files import SharedFiles
 from revstore.embedded.promises import ThreadPromise
+from revstore.embedded.sharing.beacon import Beacon
 from revstore.embedded.sharing.client_files import live_clients
-from revstore.embedded.sharing.launch import ERROR_MARK
+from revstore.embedded.sharing.launch import ERROR_MARK, PROGRESS_MARK, PROGRESS_S
 from revstore.embedded.sharing.shell import SharedShell
 from revstore.errors import ClosedError, ConfigError, RevstoreError, StorageError
 from revstore.library.arguments import deadline_after
@@ -28,7 +30,9 @@ LOG = logs.get(__name__)
 
 ROTATION = logs.Rotation(maxsize=1, maxbackups=1)
 RETRY_S = 1.0
-PROGRESS_S = 1.0
+CLOSING_PROGRESS_S = 1.0
+WORK_MIN = 64
+"""This many page faults and disk blocks count as progress. Waiting causes next to none."""
 
 
 def main() -> NoReturn:
@@ -51,9 +55,13 @@ def main() -> NoReturn:
         except Exception as exc:
             _report(exc if isinstance(exc, RevstoreError) else StorageError(f"{exc!r}"))
         else:
-            _report(None)
             if shell.owned_head is None:
-                shell.close_soon()  # A process with ``shared=True`` was faster.
+                shell.close_soon()  # Another process was faster.
+            else:
+                # The inherited lock may have been taken for a suspended client's, and
+                # replaced. Or such a client shares it, and keeps it after our end.
+                Beacon(files.process)
+            _report(None)
             _wait_until_closed(shell, files)
     # The clients wait for this process to end, and it has nothing left to write.
     os._exit(0)
@@ -75,8 +83,21 @@ def _open(
     native.Thread(
         target=_close_after_clients, args=(shell, files, installation), daemon=True
     ).start()
-    opening.wait()
+    _report_progress_until(opening)
+    opening.value()
     return shell
+
+
+def _report_progress_until(opening: ThreadPromise) -> None:
+    """Keep the starter waiting during a long replay or conversion, but not if we hang."""
+    reported = 0
+    while not opening.wait_done(PROGRESS_S):
+        usage = resource.getrusage(resource.RUSAGE_SELF)
+        work = usage.ru_minflt + usage.ru_majflt + usage.ru_inblock + usage.ru_oublock
+        if work >= reported + WORK_MIN:
+            reported = work
+            with suppress(BrokenPipeError):  # The starter is gone.
+                os.write(sys.stderr.fileno(), PROGRESS_MARK)
 
 
 def _close_after_clients(
@@ -115,6 +136,6 @@ def _discard(handle: int) -> None:
 def _wait_until_closed(shell: SharedShell, files: SharedFiles) -> None:
     closed = ThreadPromise(shell)
     shell.when_closed(closed)
-    while not closed.wait_done(PROGRESS_S):
+    while not closed.wait_done(CLOSING_PROGRESS_S):
         if shell.closing:  # The archive's last uploads may take long.
             files.report_progress()

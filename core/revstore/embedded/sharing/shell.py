@@ -32,6 +32,7 @@ from revstore.embedded.lock_free_reads import HeadReader
 from revstore.embedded.promises import Promise, ThreadPromise
 from revstore.embedded.sharing import inherited_sockets, uwsgi_master
 from revstore.embedded.sharing.attachment import Attachment
+from revstore.embedded.sharing.beacon import Beacon
 from revstore.embedded.sharing.gathering import Gathering
 from revstore.embedded.sharing.registration import Registration
 from revstore.embedded.sharing.service import OwnerService
@@ -92,6 +93,7 @@ class SharedShell(EmbeddedShell):
         self._next_attempt = -inf
         """The earliest time for another takeover."""
         self._ownership: DirectoryLock | None = None
+        self._beacon: Beacon | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
         self._has_turn = False
         """True while a turn is scheduled or running."""
@@ -188,7 +190,7 @@ class SharedShell(EmbeddedShell):
 
     @property
     def _is_starting_owner(self) -> bool:
-        """True while another process opens the store for this one, which may take long."""
+        """True while a process that this one has started is seen to open the store."""
         return False
 
     def _try_lock(self) -> bool:
@@ -202,6 +204,8 @@ class SharedShell(EmbeddedShell):
             pass
         except OSError as exc:  # A full disk, or a lack of descriptors, may pass.
             self._note_obstacle(exc)
+        else:
+            self._beacon = Beacon(self._files.beacon)
         return self._ownership is not None
 
     def _try_take_over(self) -> Replica | None:
@@ -228,16 +232,22 @@ class SharedShell(EmbeddedShell):
 
     def _try_attach(self, opening: Promise, deadline: float) -> None:
         """Finish opening if another process serves the store."""
-        with suppress(NotSent):
-            self._transport.dial_blocking(
-                self._files.socket_url, PROBE_TIMEOUT_S
-            ).close()
+        if self._owner_answers():
             self._opening = None
             opening.finish(None)
             return
         if self.clock.now() >= deadline:
             silence = self.attachment.describe_silence()
             raise Unavailable(f"{silence}; if it is still starting, raise timeout_s")
+
+    def _owner_answers(self) -> bool:
+        try:
+            self._transport.dial_blocking(
+                self._files.socket_url, PROBE_TIMEOUT_S
+            ).close()
+        except NotSent:
+            return False
+        return True
 
     # ----- owning
 
@@ -367,6 +377,8 @@ class SharedShell(EmbeddedShell):
         ownership, self._ownership = self._ownership, None
         if ownership is not None:
             ownership.release(remove=True)
+        if self._beacon is not None:
+            self._beacon.close()
 
     def _fail(self, error: BaseException) -> None:
         if self._member is None and self.will_close:
