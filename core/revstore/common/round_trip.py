@@ -15,7 +15,7 @@ from uuid import UUID
 
 import msgspec
 
-from revstore.common.value_types import field_names, has_lax_equality
+from revstore.common.value_types import field_getters, field_names, has_lax_equality
 
 _SETS = (set, frozenset)
 _COLLECTIONS = (list, tuple, *_SETS)
@@ -30,10 +30,13 @@ class RoundTrip:
         """With ``converts``, plain data may come back as the type that was declared."""
         self._converts = converts
         self._trusts_equality = not has_lax_equality(declared)
+        self._getters = field_getters(declared)
 
     def difference(self, stored: Any, loaded: Any, path: str = "value") -> str:
         """Describe the first change; return "" if there is none."""
         if self._trusts_equality and stored == loaded:
+            return ""
+        if self._has_equal_fields(stored, loaded):
             return ""
         if isinstance(stored, _COLLECTIONS) and isinstance(loaded, _COLLECTIONS):
             loses_set = isinstance(stored, _SETS) and not isinstance(loaded, _SETS)
@@ -53,6 +56,16 @@ class RoundTrip:
         if type(stored) is type(loaded) or may_differ:
             return ""
         return _describe(stored, loaded, path)
+
+    def _has_equal_fields(self, stored: Any, loaded: Any) -> bool:
+        """Spare the slow walk through a record whose own ``==`` is of no use."""
+        getter = self._getters.get(type(stored))
+        if getter is None or type(loaded) is not type(stored):
+            return False
+        try:
+            return bool(getter(stored) == getter(loaded))
+        except AttributeError:  # A field with ``init=False`` may be unset.
+            return False
 
     def _is_same_scalar(self, stored: Any, loaded: Any) -> bool:
         if isinstance(stored, datetime) and isinstance(loaded, datetime):

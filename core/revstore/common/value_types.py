@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import operator
-from collections.abc import Iterable
-from contextlib import suppress
+from collections.abc import Callable, Iterable
 from functools import reduce
 from typing import Any, get_args, get_origin, get_type_hints
 
@@ -18,8 +17,7 @@ def classes_in(declared: Any) -> list[type]:
     for part in parts:
         inner = [get_origin(part), *get_args(part), getattr(part, "__value__", None)]
         if isinstance(part, type):
-            with suppress(NameError, TypeError):  # msgspec reports bad annotations.
-                inner += get_type_hints(part).values()
+            inner += _field_types(part)
         parts += [new for new in inner if new not in parts]
     return [part for part in parts if isinstance(part, type)]
 
@@ -41,13 +39,20 @@ def field_names(kind: Any) -> list[str] | None:
 
 def has_lax_equality(declared: Any) -> bool:
     """Return whether ``==`` may overlook a field, as when records compare their IDs."""
+    return any(map(_overlooks_a_field, classes_in(declared)))
+
+
+def field_getters(declared: Any) -> dict[type, Callable[[Any], Any]]:
+    """Return a getter of all fields for each record whose fields ``==`` can compare."""
+    getters: dict[type, Callable[[Any], Any]] = {}
     for kind in classes_in(declared):
-        code = getattr(kind.__eq__, "__code__", None)
-        if code is None or "__pydantic_fields_set__" in code.co_names:
-            continue  # A built-in comparison and Pydantic's own cover everything.
-        if not set(field_names(kind) or ()) <= set(code.co_names):
-            return True
-    return False
+        names = field_names(kind)
+        # A model may have extra fields, which differ from one object to the next.
+        if not names or hasattr(kind, "__pydantic_extra__"):
+            continue
+        if not any(map(has_lax_equality, _field_types(kind))):
+            getters[kind] = operator.attrgetter(*names)
+    return getters
 
 
 def infer_type(value: Any) -> Any:
@@ -64,6 +69,20 @@ def infer_type(value: Any) -> Any:
 
 def type_name(declared: Any) -> str:
     return declared.__name__ if isinstance(declared, type) else f"{declared}"
+
+
+def _field_types(kind: type) -> list[Any]:
+    try:
+        return list(get_type_hints(kind).values())
+    except (NameError, TypeError):  # msgspec reports bad annotations.
+        return []
+
+
+def _overlooks_a_field(kind: type) -> bool:
+    code = getattr(kind.__eq__, "__code__", None)
+    if code is None or f"{kind.__eq__.__module__}".startswith("pydantic."):
+        return False  # A built-in comparison and Pydantic's own cover everything.
+    return not set(field_names(kind) or ()) <= set(code.co_names)
 
 
 def _union(values: Iterable[Any]) -> Any:

@@ -61,6 +61,13 @@ class Row:
 
 
 @dataclass
+class Table:
+    """Its ``==`` relies on one that overlooks the contents."""
+
+    content: list[Row]
+
+
+@dataclass
 class Private:
     _content: Any
 
@@ -115,7 +122,7 @@ def normal(value):
         return list(map(normal, value))
     if isinstance(value, dict):
         return {key: normal(item) for key, item in value.items()}
-    if isinstance(value, Box | Model | Reading | Row | Private):
+    if isinstance(value, Box | Model | Reading | Row | Table | Private):
         return type(value), normal(value.content)
     return value if value == value else ...
 
@@ -133,6 +140,7 @@ def test_exactly_the_changed_values_are_refused(make, content):
         *cases,
         *((kind, kind(content)) for kind in (Box, Reading, Private)),
         (list[Row], [Row(content)]),
+        (Table, Table([Row(content)])),
         (Model, Model(content=content)),
     ]:
         try:
@@ -181,6 +189,16 @@ def test_refusals_name_a_codec_that_fits(codec, value, fitting):
     with pytest.raises(CodecError, match=f"such as {re.escape(fitting)}.*lossy=True"):
         copy(codec, value)
     assert copy(eval(fitting), value) == value
+
+
+@pytest.mark.parametrize(
+    "record", [Box(1), Reading(1), Row([1, 2]), Visit(ADA.born), Model(content=1)]
+)
+def test_unchanged_records_are_not_taken_apart(monkeypatch, record):
+    """That would make a put of many records ten times as slow."""
+    monkeypatch.delattr(RoundTrip, "_fields_difference")
+    data = Json(list[type(record)]).encode([record])
+    assert data == Json(list[type(record)], lossy=True).encode([record])
 
 
 def test_models_are_refused_by_default():
