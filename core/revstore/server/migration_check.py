@@ -31,7 +31,7 @@ ASPECTS = (
     Aspect.USERS,
     Aspect.ROLES,
 )
-"""The current data. Other differences, such as etcd 3.4's salts, are only reported."""
+"""The current data. Other differences, such as etcd 3.4's salts, allow the start."""
 
 
 class MigrationCheck:
