@@ -1,4 +1,29 @@
 # Three members, without TLS or authentication. Clients connect to http://revstore:2379.
+# Their pods need the label revstore-client=true; add it before you apply this file.
+---
+# A pod that can connect has full access. The network plugin must enforce policies.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: revstore
+spec:
+  podSelector:
+    matchLabels:
+      app.kubernetes.io/name: revstore
+  policyTypes: [Ingress]
+  ingress:
+    - ports: [{port: 2379}, {port: 2380}]
+      from:
+        - podSelector:
+            matchLabels:
+              app.kubernetes.io/name: revstore
+    - ports: [{port: 2379}]
+      from:
+        - podSelector:
+            matchLabels:
+              revstore-client: "true"
+    # Probes and metrics show no keys.
+    - ports: [{port: 2381}]
 ---
 # Gives each member a stable name. Members must find each other before they are ready.
 apiVersion: v1
@@ -41,7 +66,8 @@ metadata:
   name: revstore
 spec:
   serviceName: revstore-peers
-  # Must match --initial-cluster. Before lowering it, run 'revstore scale-down'.
+  # Must match --initial-cluster. Before lowering it, run 'revstore scale-down' in a pod
+  # of this set, because no other may reach the peer port.
   replicas: 3
   # No member is ready without a quorum, so they must start together.
   podManagementPolicy: Parallel

@@ -28,6 +28,9 @@ resources:
   requests: {cpu: 500m, memory: 512Mi}
 # An existing account, for example one that has a role for the archive's bucket.
 serviceAccountName: ""
+# More labels for the members' pods, which are the only ones that reach the bucket.
+# Azure gives a pod its account's role only with {azure.workload.identity/use: "true"}.
+podLabels: {}
 
 # The hooks that remove members and enable authentication.
 jobs:
@@ -35,6 +38,16 @@ jobs:
     requests: {cpu: 100m, memory: 128Mi}
   # For example, to keep out a sidecar that never exits.
   podAnnotations: {}
+
+# Without TLS, a pod that can connect has full access, so a network policy admits only the
+# pods of this namespace that have the label NAME-client=true, such as revstore-client=true.
+networkPolicy:
+  # true or false. Unset means true, unless the release has TLS and lists no clients.
+  # An upgrade of a release that admits more pods is refused until you choose.
+  enabled: null
+  # More clients, each like an item of a NetworkPolicy's 'from'. For example,
+  # {namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: shop}}}.
+  clients: []
 
 # Mutual TLS for clients and members. Choose it at installation.
 tls:

@@ -9,6 +9,7 @@ TIME = "2020-01-01T00:00:00Z"
 GROUPS = {
     "deployments": "apis/apps",
     "jobs": "apis/batch",
+    "networkpolicies": "apis/networking.k8s.io",
     "statefulsets": "apis/apps",
 }
 

@@ -17,6 +17,11 @@ ARCHIVE = "s3://bucket/prod?endpoint=http://127.0.0.1:9"
 SNAPSHOT = {"volume": {"persistentVolumeClaim": {"claimName": "a"}}, "path": "b.db"}
 OPTIONS = [
     {},
+    {
+        "networkPolicy": {
+            "clients": [{"namespaceSelector": {"matchLabels": {"a": "b"}}}]
+        }
+    },
     {"replicas": 1, "disruptionBudget": False, "enabled": True},
     {"backend": "rocksdb", "profile": "kubernetes", "autoCompactionRetention": ""},
     {"tls": {"enabled": True, "serverSecret": "a", "peerSecret": "b"}},
@@ -53,6 +58,7 @@ OPTIONS = [
         "image": {"pullSecrets": ["a"]},
         "storage": {"className": "b"},
         "serviceAccountName": "default",
+        "podLabels": {"a": "b", "c": True},
         "jobs": {"podAnnotations": {"a": "b"}},
         "extraVolumes": [{"name": "a", "configMap": {"name": "a"}}],
         "extraVolumeMounts": [{"name": "a", "mountPath": "/a"}],
@@ -80,6 +86,10 @@ def test_lint(values):
     [
         {"replica": 3},
         {"replicas": 0},
+        {"podLabels": {"app.kubernetes.io/instance": "a"}},
+        {"networkPolicy": {"enabled": False, "clients": [{"podSelector": {}}]}},
+        {"networkPolicy": {"clients": [{"podSelector": {"app": "a"}}]}},
+        {"networkPolicy": {"clients": [{}]}},
         {"extraArgs": ["--force-new-cluster"]},
         {"extraArgs": ["--peer-transport", "grpc"]},
         {"backend": "memory"},
@@ -111,13 +121,36 @@ def test_scaling_restarts_no_pod():
     assert three["template"] == five["template"]
 
 
+@pytest.mark.parametrize("value", ["true", True])
+def test_pod_labels(value):
+    """Each pod with the bucket's account has them, and the immutable selector does not."""
+    label = "azure.workload.identity/use"
+    values = {
+        "serviceAccountName": "archiver",
+        "podLabels": {label: value},
+        "archive": {"url": ARCHIVE},
+        "tls": {"enabled": True},
+        "auth": {"rootSecret": "a"},
+    }
+    specs = (item.get("spec", {}) for item in render(values))
+    pods = [spec["template"] for spec in specs if "template" in spec]
+    assert {
+        (pod["spec"].get("serviceAccountName"), pod["metadata"]["labels"].get(label))
+        for pod in pods
+    } == {("archiver", "true"), (None, None)}
+    selector = spec_of("StatefulSet", values)["selector"]
+    assert selector == spec_of("StatefulSet", {})["selector"]
+
+
 def tokens(values, namespace="test", name="revstore"):
     """Return the token of each pod and job; the last flag counts."""
     specs = (item.get("spec", {}) for item in render(values, namespace, name))
     pods = (spec["template"]["spec"] for spec in specs if "template" in spec)
+    containers = (pod["containers"][0] for pod in pods)
     flags = (
-        dict(argument.partition("=")[::2] for argument in pod["containers"][0]["args"])
-        for pod in pods
+        dict(argument.partition("=")[::2] for argument in container["args"])
+        for container in containers
+        if "command" not in container
     )
     return {each["--initial-cluster-token"] for each in flags}
 
@@ -201,7 +234,8 @@ def define_kind(api, kind, group):
 
 def try_create(api, item, status=201):
     prefix = "api" if item["apiVersion"] == "v1" else "apis"
-    path = f"/{prefix}/{item['apiVersion']}/namespaces/test/{item['kind'].lower()}s"
+    plural = f"{item['kind'].lower()}s".replace("policys", "policies")
+    path = f"/{prefix}/{item['apiVersion']}/namespaces/test/{plural}"
     api.call("POST", f"{path}?dryRun=All&fieldValidation=Strict", item, status)
 
 

@@ -37,6 +37,7 @@ REJECTED = [
     ({"nodeSelector": {"fast": True}}, "nodeSelector"),
     ({"tolerations": [{"key": "a", "operator": "Is"}]}, "operator"),
     ({"spread": {"topologyKeys": ["a b"]}}, "topologyKey"),
+    ({"podLabels": {"team": "a b"}}, "template.labels"),
     ({"serviceAccountName": "Revstore"}, "serviceAccountName"),
     ({"extraVolumes": [{"name": "tmp", "emptyDir": {}}]}, "uplicate"),
     ({"extraVolumeMounts": [{"name": "a", "mountPath": "/a"}]}, "Not found"),
@@ -76,6 +77,32 @@ def test_no_member_is_forgotten(helm):
     helm.run("install", CHART)
 
 
+def test_upgrade_never_closes_a_release_unasked(helm, first_chart):
+    """Once it is closed, it stays so without the value."""
+
+    def is_closed():
+        return bool(helm.get("networkpolicies")["items"])
+
+    is_current = first_chart == CHART
+    helm.run(
+        "install", first_chart, *["--set=networkPolicy.enabled=false"] * is_current
+    )
+    modes = ["--reset-values"]
+    if not is_current:
+        modes += ["--reuse-values", "--reset-then-reuse-values"]
+    for mode in modes:
+        helm.run("upgrade", CHART, mode, error="could cut off your clients")
+        assert (helm.jobs, is_closed()) == ([], False)
+    notes = helm.run(
+        "upgrade", CHART, "--reuse-values", "--set=networkPolicy.enabled=false"
+    )
+    assert "WARNING" in notes
+    assert not is_closed()
+    helm.run("upgrade", CHART, "--set=networkPolicy.enabled=true")
+    helm.run("upgrade", CHART, "--reset-values")
+    assert is_closed()
+
+
 def test_fixed_values(helm):
     """An upgrade that the members could not follow is refused before its hooks."""
     helm.run("install", CHART, "--set=tls.enabled=true,auth.rootSecret=a")
@@ -90,11 +117,13 @@ def test_rejected_upgrade_changes_nothing(helm, first_chart, tmp_path):
     """No job runs, and no list shrinks, until the API server accepts all values."""
     helm.run("install", first_chart)
     file = tmp_path / "values.json"
+    common = {"replicas": 1, "networkPolicy": {"enabled": True}}
     for values, error in REJECTED:
-        file.write_text(json.dumps(values | {"replicas": 1}))
+        file.write_text(json.dumps(values | common))
         helm.run("upgrade", CHART, f"--values={file}", error=error)
         assert (helm.jobs, helm.sizes()) == ([], (3, 3, 3)), values
-    helm.run("upgrade", CHART, "--reuse-values", "--set=replicas=1,backend=rocksdb")
+    changes = "--set=replicas=1,backend=rocksdb,networkPolicy.enabled=true"
+    helm.run("upgrade", CHART, "--reuse-values", changes)
     assert helm.sizes() == (1, 1, 1)
     assert helm.get("deployments")["items"] == []
 

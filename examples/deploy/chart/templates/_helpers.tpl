@@ -16,9 +16,25 @@
 {app.kubernetes.io/name: revstore, app.kubernetes.io/instance: {{ quote .Release.Name }}}
 {{- end }}
 
+{{/* The labels of a member's pod as JSON. '--set' turns the text "true" into a boolean. */}}
+{{- define "revstore.podLabels" -}}
+{{- $labels := include "revstore.labels" . | fromYaml -}}
+{{- range $key, $value := .Values.podLabels -}}
+{{- if hasKey $labels $key -}}
+{{- fail (printf "podLabels cannot set %s, by which the chart finds its pods; remove it" $key) -}}
+{{- end -}}
+{{- $_ := set $labels $key (toString $value) -}}
+{{- end -}}
+{{ toJson $labels }}
+{{- end }}
+
 {{/* The services and the disruption budget must not select a job's pod. */}}
+{{- define "revstore.jobLabels" -}}
+{app.kubernetes.io/name: revstore-job, app.kubernetes.io/instance: {{ quote .Release.Name }}}
+{{- end }}
+
 {{- define "revstore.jobMetadata" -}}
-labels: {app.kubernetes.io/name: revstore-job, app.kubernetes.io/instance: {{ quote .Release.Name }}}
+labels: {{ include "revstore.jobLabels" . }}
 annotations: {{ toJson .Values.jobs.podAnnotations }}
 {{- end }}
 

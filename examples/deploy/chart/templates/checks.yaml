@@ -5,6 +5,10 @@
 {{- if and (not .Values.tls.enabled) (or .Values.auth.rootSecret .Values.tls.issuer.name .Values.tls.serverSecret .Values.tls.peerSecret .Values.tls.caConfigMap) }}
 {{- fail "authentication and certificates need tls.enabled; without it, the peer port is open to all" }}
 {{- end }}
+{{- $network := include "revstore.network" . | fromJson }}
+{{- if and $network.clients (not $network.isEnabled) }}
+{{- fail "networkPolicy.clients would restrict nothing, because networkPolicy.enabled is false; remove one of them" }}
+{{- end }}
 {{- range .Values.extraArgs }}
 {{- if regexMatch "^--(force-new-cluster(-once)?|(initial|previous)-cluster)(=|$)" . }}
 {{- fail (printf "%s in extraArgs could split the cluster; use 'replicas', or one pod's annotation force-new-cluster" .) }}

@@ -26,7 +26,7 @@ spec:
     matchLabels: {{ toJson $labels }}
   template:
     metadata:
-      labels: {{ toJson $labels }}
+      labels: {{ include "revstore.podLabels" . | fromJson | merge dict $labels | toJson }}
       annotations: {{ toJson .Values.jobs.podAnnotations }}
     spec: {{ toJson $pod }}
 {{- end }}

@@ -23,7 +23,7 @@ spec:
   # Nothing in the template depends on the replicas, so scaling restarts no member.
   template:
     metadata:
-      labels: {{ include "revstore.labels" . }}
+      labels: {{ include "revstore.podLabels" . }}
     spec:
       {{- include "revstore.pod" . | nindent 6 }}
       serviceAccountName: {{ quote .Values.serviceAccountName }}
