@@ -19,7 +19,7 @@ from revstore.config.builder import ConfigBuilder, IgnoredValue
 from revstore.config.flags import RESTRICTIONS, SETTINGS
 from revstore.config.formats import parse_value
 from revstore.config.parser import KNOWN_FLAGS
-from revstore.plugin.listeners import is_listener_flag, listener_flags
+from revstore.plugin.listeners import is_listener_flag, listener_flags, listener_plugins
 
 SIMILARITY_MIN = 0.8
 """Two wrong letters in ten pass for a misspelling, but ETCD_CERT_DIR does not."""
@@ -44,6 +44,12 @@ _KEY_PAIRS = (
 _AUTO_TLS = {"auto-tls": "cert-file", "peer-auto-tls": "peer-cert-file"}
 _LISTENERS = (*security.LISTENERS["client"], *security.LISTENERS["peer"])
 _WILDCARD_LISTS = ("cors", "host-whitelist")
+_RESTORE_CHOICES = (
+    "restore-from",
+    "restore-to-time",
+    "restore-to-revision",
+    "restore-timeline",
+)
 _PROTECTIONS = frozenset(
     {
         *RESTRICTIONS,
@@ -52,6 +58,7 @@ _PROTECTIONS = frozenset(
         *_AUTO_TLS,
         *_LISTENERS,
         *_WILDCARD_LISTS,
+        *_RESTORE_CHOICES,
         "data-dir",
         "config-file",
     }
@@ -59,11 +66,11 @@ _PROTECTIONS = frozenset(
 
 
 def is_protection(name: str) -> bool:
-    """Return whether ignoring a setting can expose the data, or hide it."""
-    # A listener plugin's key file encrypts what it writes, such as the archive.
-    return name in _PROTECTIONS or (
-        name.endswith("-key-file") and is_listener_flag(name)
-    )
+    """Return whether ignoring a setting can expose the data, hide it, or lose it."""
+    if name in SETTINGS or not is_listener_flag(name):
+        return name in _PROTECTIONS
+    # These encrypt and keep what a listener plugin writes, such as the archive.
+    return name.endswith(("-key-file", "-retention")) or _enables_backups(name)
 
 
 def meant_setting(written: str) -> str:
@@ -85,6 +92,10 @@ def report(config: ConfigBuilder) -> None:
             config.warn_unsafe(f"{value.message}, which is unsafe; {value.remedy}")
         elif not value.is_reported:
             config.warnings.append(f"{value.message}; {value.remedy}")
+
+
+def _enables_backups(name: str) -> bool:
+    return any(each.name == name and each.restorer for each in listener_plugins())
 
 
 def _spellings() -> Iterator[tuple[str, str]]:
@@ -118,6 +129,8 @@ def _is_missing(value: IgnoredValue, config: ConfigBuilder) -> bool:
         return False
     if name == "config-file":
         return not config.has_file and os.path.isfile(text)
+    if not _would_act(name, text, config):
+        return False
     if name not in SETTINGS:
         return not config.listener_flags.get(name)
     setting = SETTINGS[name]
@@ -126,6 +139,21 @@ def _is_missing(value: IgnoredValue, config: ConfigBuilder) -> bool:
     except ValueError:
         return name not in _LISTENERS  # The value may ask for anything.
     return not _is_in_effect(name, wanted, config)
+
+
+def _would_act(name: str, text: str, config: ConfigBuilder) -> bool:
+    """Return whether a setting for backups or restores would change this start.
+
+    Backup scripts have variables with similar names, such as ETCD_ARCHIVE_DIR.
+    """
+    if name in _RESTORE_CHOICES:
+        has_source = name == "restore-from" or bool(config["restore-from"])
+        return has_source and not checks.has_data(config["data-dir"])
+    if _enables_backups(name):
+        return "://" in text
+    if name.endswith("-retention"):
+        return bool(config.listener_flags)
+    return True
 
 
 def _is_in_effect(name: str, wanted: Any, config: ConfigBuilder) -> bool:

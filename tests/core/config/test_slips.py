@@ -276,3 +276,39 @@ def test_commands_refuse(tmp_path, capsys, command):
     assert main([*command.split(), *flags]) == 1
     assert "change http://localhost:2379 to https" in capsys.readouterr().err
     assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("name", "value", "others"),
+    [
+        ("archive", "file:///backups", {}),
+        ("archive-retention", "90d", {"archive": "file:///backups"}),
+        ("restore-from", "backup.db", {}),
+        ("restore-to-time", "1h ago", {"restore-from": "file:///backups"}),
+        ("restore-to-revision", "41", {"restore-from": "file:///backups"}),
+        ("restore-timeline", "abc", {"restore-from": "file:///backups"}),
+    ],
+)
+def test_misspelled_backup_settings(tmp_path, name, value, others):
+    """A typo would make no backups, delete them early, or start with other data."""
+    others = others | {"data-dir": tmp_path / "data"}
+    flags = " ".join(f"--{key}={text}" for key, text in others.items())
+    lines = "".join(f"{key}: {text}\n" for key, text in others.items())
+    for typo in typos(name):
+        assert from_flags(flags, {variable(typo): value}).unsafe, typo
+        assert load(tmp_path, f"{lines}{typo}: {value}").unsafe, typo
+
+
+def test_variables_of_backup_tools(tmp_path):
+    """A script's variables and Kubernetes' service links stop no server."""
+    environ = {
+        "ETCD_ARCHIVE_DIR": "/backups",
+        "ETCD_ARCHIVE_RETENTION_DAYS": "7",
+        "ETCD_RESTORE_TIME": "60",
+        "ETCD_RESTORE_FILE": "backup.db",
+    }
+    for service in ("REVSTORE_ARCHIVE", "ETCD_RESTORE"):
+        environ[f"{service}_PORT"] = "tcp://127.0.0.1:9"
+        environ[f"{service}_SERVICE_HOST"] = "127.0.0.1"
+    assert not from_flags(f"--data-dir={tmp_path}", environ).unsafe
