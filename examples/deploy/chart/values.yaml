@@ -77,14 +77,15 @@ archive:
   credentialsSecret: ""
   # A Secret with the key 'archive.key', from 'revstore archive keygen'.
   keySecret: ""
-  # Restore the newest state if every member is empty; otherwise, they start a new store.
+  # Restore the newest state if every member is empty; otherwise, they exit if the
+  # archive has this release's data.
   restore: false
 
 # The data that a new release starts with, for a drill or a move. It is only read, and only
 # while all members and the release's own archive are empty. If that archive has data,
 # empty members restore it instead, as with archive.restore.
 # Without archive.url, a release that loses all its volumes starts from this source again:
-# it serves the old data as if nothing had happened, and every later write is lost.
+# it serves the old data under higher revisions, and every later write is lost.
 restoreFrom:
   # Another release's archive, such as s3://bucket/prod.
   url: ""
@@ -107,7 +108,8 @@ restoreFrom:
     # The file's path in the volume. User 10001 must be able to read it.
     path: ""
 
-  # Raise the revision and compact the history, so that clients drop their caches.
+  # The restore raises the revision, so that clients drop their caches. This is the
+  # amount; 0 chooses one by the clock.
   bumpRevision: 0
 
 # Keep the log in PostgreSQL; the members then need no volumes. Choose it at installation.
