@@ -97,11 +97,15 @@ def test_forcing_once(tmp_path):
         survivor, lost = cluster.members.values()
         cluster.ctl("put", "kept", "1")
         for member in (survivor, lost):
-            member.command.append("--force-new-cluster-once=1")
-        lose_directory(lost)
-        wait_for_text(survivor, "has not joined yet")
-        survivor.restart(kill=True)
-        cluster.await_ready(lost)
+            member.command.append("--force-new-cluster-once=0")
+        for number in (1, 2):
+            for member in (survivor, lost):
+                member.command[-1] = f"--force-new-cluster-once={number}"
+            lose_directory(lost)
+            wait_for_text(survivor, "has not joined yet")
+            survivor.restart(kill=True)
+            cluster.await_ready(lost)
+            assert "left over" not in survivor.run_log_text
         members = cluster.ctl("member", "list")
         cluster.kill()
         cluster.start()
