@@ -7,10 +7,7 @@ import errno
 import json
 import signal
 import socket
-import sys
-import time
-from collections.abc import Awaitable, Callable
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, ExitStack, suppress
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, ExitStack
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -19,23 +16,18 @@ from typing import Protocol, runtime_checkable
 
 import click
 
-from revstore.cli import output
 from revstore.client import connect
-from revstore.client.raw import STATUS, cancel_all
+from revstore.client.raw import cancel_all
 from revstore.errors import ConfigError, PluginError, RevstoreError
-from revstore.interfaces.channel import ChannelOptions
-from revstore.interfaces.transport import Transport
 from revstore.plugin import PluginManager
 from revstore.plugin.commands import find_commands
 from revstore.plugin.external_logs import find_driver, open_external_log
-from revstore.proto import rpc_pb2
+from revstore_demo.member import DemoMember
+from revstore_demo.monitor import Monitor, restart_advice
 from revstore_demo.samples import make_traffic, write_samples
 
 DEFAULT_PORT = 2379
 PORT_STEP = 10_000
-POLL_INTERVAL_S = 0.5
-STOP_TIMEOUT_S = 20.0
-START_TIMEOUT_S = 60.0
 
 
 @runtime_checkable
@@ -94,7 +86,8 @@ def demo(
     """Run a multi-member cluster on this machine until Ctrl-C.
 
     Each member is a separate process with its own backend. The output suggests commands
-    to try in a second terminal.
+    to try in a second terminal. Kill a member to see a failover; Enter or SIGUSR1 starts
+    it again.
     """
     names = [name.strip() for name in backends.split(",") if name.strip()]
     if not 1 <= len(names) <= 5:
@@ -176,57 +169,6 @@ def _is_in_use(host: str, port: int) -> bool:
     return False
 
 
-class DemoMember:
-    """A server process, and a channel for polling its status."""
-
-    def __init__(self, data_dir: Path, backend: str, host: str, port: int) -> None:
-        self.name = data_dir.name
-        self.backend = backend
-        self.data_dir = data_dir
-        self.log_path = data_dir.with_suffix(".log")
-        self.client_url = f"http://{host}:{port}"
-        self.tcp_url = f"tcp://{host}:{port - 1}"
-        self.peer_url = f"http://{host}:{port + 1}"
-
-    async def start(self, transport: Transport, cluster_flags: list[str]) -> None:
-        self._channel = transport.open_channel(self.tcp_url, ChannelOptions())
-        command = [
-            *(sys.executable, "-m", "revstore", "serve", *cluster_flags),
-            "--log-format=console",
-            f"--name={self.name}",
-            f"--data-dir={self.data_dir}",
-            f"--backend={self.backend}",
-            f"--listen-client-urls={self.client_url},{self.tcp_url}",
-            f"--listen-peer-urls={self.peer_url}",
-            f"--initial-advertise-peer-urls={self.peer_url}",
-        ]
-        with self.log_path.open("ab") as log:
-            # A new session shields members from Ctrl-C, so we can stop them one by one.
-            self.process = await asyncio.create_subprocess_exec(
-                *command, stdout=log, stderr=log, start_new_session=True
-            )
-
-    async def status(self) -> rpc_pb2.StatusResponse | None:
-        """Return the member's status, or None if it does not respond."""
-        try:
-            data = await self._channel.unary(
-                STATUS.path, b"", timeout_s=POLL_INTERVAL_S
-            )
-        except RevstoreError:
-            return None
-        return STATUS.response.FromString(data)
-
-    async def stop(self) -> None:
-        await self._channel.close()
-        if self.process.returncode is None:
-            self.process.terminate()
-            try:
-                await asyncio.wait_for(self.process.wait(), STOP_TIMEOUT_S)
-            except TimeoutError:
-                self.process.kill()
-                await self.process.wait()
-
-
 async def _run(
     members: list[DemoMember], flags: list[str], plugins: PluginManager, extras: Extras
 ) -> int:
@@ -239,44 +181,8 @@ async def _run(
             await member.start(plugins.make_transport("tcp", {}), flags)
             stack.push_async_callback(member.stop)
         stack.callback(click.echo, "stopping...")
-        return await _monitor(members, stop, partial(_welcome, members, extras, stack))
-
-
-async def _monitor(
-    members: list[DemoMember],
-    stop: asyncio.Event,
-    on_ready: Callable[[], Awaitable[None]],
-) -> int:
-    """Report startup, new leaders and exits until stopped; return the exit code."""
-    deadline = time.monotonic() + START_TIMEOUT_S
-    running, ready, leader = list(members), False, 0
-    while not stop.is_set():
-        for member in [m for m in running if m.process.returncode is not None]:
-            running.remove(member)
-            click.echo(f"{member.name} exited with status {member.process.returncode}")
-            if not ready:
-                log = member.log_path.read_text(errors="replace").splitlines()
-                click.echo("\n".join(f"    {line}" for line in log[-5:]))
-            if not ready or not running:
-                return output.FAILURE
-        responses = await asyncio.gather(*(member.status() for member in running))
-        statuses = {m.name: r for m, r in zip(running, responses, strict=True) if r}
-        if not ready and len(statuses) == len(members):
-            ready = True
-            await on_ready()
-        if not ready and time.monotonic() > deadline:
-            logs = ", ".join(str(member.log_path) for member in members)
-            click.echo(f"the members did not start in time; see {logs}")
-            return output.FAILURE
-        latest = max(statuses.values(), key=lambda s: s.raftTerm, default=None)
-        if ready and latest is not None and latest.leader not in (0, leader):
-            leader = latest.leader
-            names = {status.header.member_id: name for name, status in statuses.items()}
-            name = names.get(leader, f"{leader:x}")
-            click.echo(f"{name} is the leader for term {latest.raftTerm}")
-        with suppress(TimeoutError):
-            await asyncio.wait_for(stop.wait(), POLL_INTERVAL_S)
-    return output.OK
+        welcome = partial(_welcome, members, extras, stack)
+        return await Monitor(members, stop).run(welcome)
 
 
 async def _welcome(
@@ -297,12 +203,15 @@ async def _welcome(
         click.echo(f"no console: {error}")
     for member in members:
         urls = f"{member.client_url}  {member.tcp_url}"
-        click.echo(f"{member.name}  {member.backend:8}  {urls}  log {member.log_path}")
+        details = f"pid {member.process.pid}  log {member.log_path}"
+        click.echo(f"{member.name}  {member.backend:8}  {urls}  {details}")
     if address:
         click.echo(f"\nconsole: {address}")
     click.echo(f"\ntry:  export ETCDCTL_ENDPOINTS={endpoints}")
     click.echo("      revstore ctl put hello world")
     click.echo("      revstore ctl endpoint status")
+    click.echo(f"      kill {members[0].process.pid}  # stops {members[0].name}")
+    click.echo(f"to start stopped members again, {restart_advice()}")
     click.echo("press Ctrl-C to stop\n")
 
 

@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 import socket
+import subprocess
 from pathlib import Path
 
 import psutil
 import pytest
 
+import revstore
 from revstore.cli.main import main
 from tests.support.cluster import free_host
-from tests.support.process import REVSTORE, LoggingProcess
+from tests.support.process import REVSTORE, LoggingProcess, wait_for
 
 
 def count_servers(data_dir: Path) -> int:
@@ -42,6 +45,43 @@ def test_demo_runs_until_ctrl_c(tmp_path: Path) -> None:
         assert demo.wait() == 0
         assert "all members have stopped" in demo.log_text
         assert count_servers(data_dir) == 0
+
+
+@pytest.mark.slow
+def test_member_is_stopped_and_brought_back(tmp_path: Path) -> None:
+    """The printed process IDs stop a member; Enter and the printed signal restart it."""
+    host, log = free_host(), tmp_path / "demo.log"
+    command = [REVSTORE, "demo", f"--host={host}", f"--data-dir={tmp_path / 'data'}"]
+    command += ["--backends=lmdb", "--no-samples", "--no-console"]
+
+    def printed(pattern, number=0):
+        found = wait_for(lambda: re.findall(pattern, log.read_text())[number:], pattern)
+        return found[0]
+
+    with (
+        log.open("wb") as file,
+        subprocess.Popen(
+            command, stdin=subprocess.PIPE, stdout=file, bufsize=0
+        ) as demo,
+    ):
+        try:
+            url = printed(r"ETCDCTL_ENDPOINTS=(\S+)\n")
+            with revstore.connect(url, timeout_s=60) as client:
+                client.put("key", "kept")
+            os.kill(int(printed(r"kill (\d+) ")), signal.SIGKILL)
+            printed("to start m1 again")
+            demo.stdin.write(b"\n")
+            printed("m1 is back")
+            os.kill(int(printed(r"again, with pid (\d+)\n")), signal.SIGTERM)
+            os.kill(
+                int(printed(r"m1 again, run: kill -USR1 (\d+)\n", 1)), signal.SIGUSR1
+            )
+            printed("m1 is back", 1)
+            with revstore.connect(url, timeout_s=60) as client:
+                assert client.get("key").value == b"kept"
+        finally:
+            demo.terminate()
+    assert (demo.returncode, count_servers(tmp_path / "data")) == (0, 0)
 
 
 @pytest.mark.parametrize("flags", [["--backends=nope"], ["--peer-transport=nope"]])
