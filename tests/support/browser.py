@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 from urllib.parse import urlencode
 
@@ -48,7 +49,12 @@ class Browser:
         for argument in (*ARGUMENTS, f"--user-data-dir={profile}"):
             options.add_argument(argument)
         options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
-        self.driver = webdriver.Chrome(options, Service(str(CHROMEDRIVER)))
+        # Despite the profile, Chromium keeps crash reports and caches in the home.
+        homes = dict.fromkeys(
+            ("HOME", "XDG_CONFIG_HOME", "XDG_CACHE_HOME"), str(profile)
+        )
+        service = Service(str(CHROMEDRIVER), env=os.environ | homes)
+        self.driver = webdriver.Chrome(options, service)
         self.run = self.driver.execute_script
 
     def close(self):
