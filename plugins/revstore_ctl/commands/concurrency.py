@@ -15,7 +15,7 @@ import click
 from revstore import KeyValue
 from revstore.cli import output
 from revstore.errors import RevstoreError, UsageError
-from revstore.recipes import AsyncElection, AsyncHeldLock
+from revstore.recipes import AsyncElection, AsyncHeldLock, LockLostError
 from revstore_ctl.commands.session import Session, command
 from revstore_ctl.commands.values import decode, pair_fields, ttl_seconds
 
@@ -91,7 +91,9 @@ class _Holder:
             if pair is None or pair.create_revision != self._held.fence:
                 raise self._lost_error()
             if program:
-                return await self._run_program(pair, program)
+                code = await self._run_program(pair, program)
+                await self._release_after_program()
+                return code
             _print_pair(self._session, pair)
             await _first(self._fail_when_lost(pair), self._signals.get())
             return output.OK
@@ -127,6 +129,16 @@ class _Holder:
                 process.kill()
             code = await process.wait()
         return code if code >= 0 else 128 - code
+
+    async def _release_after_program(self) -> None:
+        """Report a loss that the watch has missed, as when this process was paused."""
+        assert self._held is not None
+        try:
+            await self._held.release()
+        except LockLostError:
+            raise self._lost_error() from None
+        except RevstoreError:
+            pass  # The lock was held to the end, and its lease expires by itself.
 
     async def _forward_signals(self, send: Callable[[int], None]) -> None:
         while True:

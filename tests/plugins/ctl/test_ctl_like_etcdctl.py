@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import re
 import shlex
@@ -156,6 +157,14 @@ def test_lost_lock_stops_the_command(url, ours):
         assert holder.wait() == 1
         assert holder.stdout.read() == ""  # The command has closed the pipe too.
         assert "lost lost: its lease expired or its key" in holder.stderr.read()
+
+
+def test_lock_lost_just_before_the_command_ends(url, ours, monkeypatch):
+    """The exit code is 1, even if the command ends before the watch reports the loss."""
+    watch = "revstore_ctl.commands.concurrency._Holder._fail_when_lost"
+    monkeypatch.setattr(watch, lambda *_: asyncio.Event().wait())
+    delete = shlex.join([*REVSTORE, f"--endpoints={url}", "--dial-timeout=60s", "del"])
+    ours(f"lock late -- sh -c {shlex.quote(f'{delete} $ETCD_LOCK_KEY; true')}", code=1)
 
 
 def test_signals_reach_the_command_before_the_release(url, ours):
