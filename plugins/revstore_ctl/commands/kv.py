@@ -9,12 +9,13 @@ from typing import Any
 
 import click
 
-from revstore import KeyValue, WatchEvent
+from revstore import KeyValue, PutResult, WatchEvent
 from revstore.cli import output
 from revstore.cli.output import bytes_fields
 from revstore.client import AsyncClient
 from revstore.client.raw import RANGE, make_pair, make_span, to_number
 from revstore.proto.rpc_pb2 import RangeRequest
+from revstore_ctl.commands.lost_leases import warn_if_leased, with_previous
 from revstore_ctl.commands.session import Line, Session, command
 from revstore_ctl.commands.value_view import ValueView, is_rendering, render_options
 from revstore_ctl.commands.values import Span, key_arguments, pair_fields, parse_id
@@ -136,19 +137,31 @@ async def _read_sorted(
 @command(None, "put")
 @click.argument("key")
 @click.argument("value", required=False)
-@click.option("--lease", default="0", help="Lease ID (hexadecimal) to attach.")
+@click.option("--lease", help="Lease ID (hexadecimal) to attach, or 0 for none.")
 @click.option("--prev-kv", is_flag=True, help="Print the previous key-value pair.")
 async def put(
-    session: Session, key: str, value: str | None, lease: str, prev_kv: bool
+    session: Session, key: str, value: str | None, lease: str | None, prev_kv: bool
 ) -> None:
-    """Set KEY to VALUE, which is read from standard input if omitted."""
+    """Set KEY to VALUE, which is read from standard input if omitted.
+
+    As in etcdctl, the key loses its lease unless --lease names it; a warning says so.
+    """
     content = sys.stdin.buffer.read() if value is None else value.encode()
-    result = await session.client.put(
-        key, content, lease=parse_id(lease), prev_kv=prev_kv
-    )
-    prev = pair_fields(result.prev) if result.prev else None
-    document = {"revision": result.revision, "prev": prev}
-    session.print(document, "OK", *session.pair_lines(result.prev))
+    lease_id = 0 if lease is None else parse_id(lease)
+
+    async def write(with_prev: bool) -> PutResult:
+        return await session.client.put(
+            key, content, lease=lease_id, prev_kv=prev_kv or with_prev
+        )
+
+    if lease is None:
+        result = await with_previous(write)
+        warn_if_leased(result.prev)
+    else:
+        result = await write(False)
+    shown = result.prev if prev_kv else None
+    document = {"revision": result.revision, "prev": shown and pair_fields(shown)}
+    session.print(document, "OK", *session.pair_lines(shown))
 
 
 @command(None, "del")

@@ -17,6 +17,7 @@ from revstore.cli import output
 from revstore.errors import ConfigError, RevstoreError, UsageError
 from revstore.interfaces.plugin_tools import escape, unescape, wrong_kind
 from revstore_ctl.commands.history import explain_revisions
+from revstore_ctl.commands.lost_leases import warn_of_permanent
 from revstore_ctl.commands.progress import show_progress
 from revstore_ctl.commands.session import (
     Session,
@@ -209,6 +210,7 @@ def import_keys(
                 await importer.check(is_dry_run=dry_run)
             # A progress bar would run into these lines.
             output.warn(*importer.objections.lines())
+            warn_of_permanent(importer.permanent_count)
             if not dry_run:
                 await _write(importer)
         counts = importer.counts

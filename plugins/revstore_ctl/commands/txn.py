@@ -6,8 +6,21 @@ import re
 import shlex
 import sys
 
-from revstore import Compare, Delete, DeleteResult, Get, Operation, Put, RangeResult
+from msgspec.structs import replace
+
+from revstore import (
+    Compare,
+    Delete,
+    DeleteResult,
+    Get,
+    Operation,
+    Put,
+    PutResult,
+    RangeResult,
+    TxnResult,
+)
 from revstore.errors import UsageError
+from revstore_ctl.commands.lost_leases import warn_if_leased, with_previous
 from revstore_ctl.commands.session import Line, Session, command
 from revstore_ctl.commands.values import pair_fields, parse_id
 
@@ -31,7 +44,13 @@ async def txn(session: Session) -> None:
     value("KEY") = "VALUE"; version, mod, create and lease compare numbers. The
     operations are get, put and del, as on the command line.
     """
-    result = await session.client.txn(*parse(sys.stdin.read()))
+    comparisons, *branches = parse(sys.stdin.read())
+
+    async def write(with_prev: bool) -> TxnResult:
+        asking = ([_ask_previous(op, with_prev) for op in ops] for ops in branches)
+        return await session.client.txn(comparisons, *asking)
+
+    result = await with_previous(write)
     lines: list[Line] = ["SUCCESS" if result.succeeded else "FAILURE"]
     responses: list[dict[str, object]] = []
     for response in result.results:
@@ -42,7 +61,8 @@ async def txn(session: Session) -> None:
         elif isinstance(response, DeleteResult):
             lines += ["", str(response.deleted)]
             responses.append({"deleted": response.deleted})
-        else:
+        elif isinstance(response, PutResult):
+            warn_if_leased(response.prev)
             lines += ["", "OK"]
             responses.append({"put": True})
     document = {"succeeded": result.succeeded, "revision": result.revision}
@@ -69,6 +89,12 @@ def parse(text: str) -> tuple[list[Compare], list[Operation], list[Operation]]:
         [_parse_operation(line) for line in parts[1]],
         [_parse_operation(line) for line in parts[2]],
     )
+
+
+def _ask_previous(operation: Operation, with_prev: bool) -> Operation:
+    if isinstance(operation, Put) and operation.lease == 0:
+        return replace(operation, prev_kv=with_prev)
+    return operation
 
 
 def _parse_comparison(line: str) -> Compare:

@@ -79,6 +79,8 @@ class Importer:
         self.counts = ImportCounts()
         self.objections = Objections()
         """``check`` collects them, for the keys that ``write`` would write."""
+        self.permanent_count = 0
+        """The keys that ``check`` found with a lease, and that will have none."""
         self.progress = progress
         self._client = client
         self._staged = staged
@@ -161,6 +163,8 @@ class Importer:
             if error != errors.PERMISSION_DENIED:
                 raise
             present = {}
+        leased = {key for key, pair in present.items() if pair.lease}
+        self.permanent_count += sum(r.key in leased and not r.lease for r in batch)
         old = {key: pair.value for key, pair in present.items()}
         return [
             ProposedWrite(each.key, each.value, old.get(each.key)) for each in batch
