@@ -12,6 +12,7 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
+from uuid import uuid4
 
 import hypothesis
 import pytest
@@ -89,6 +90,15 @@ def collect_garbage():
     gc.freeze()
     yield
     gc.collect()
+
+
+@pytest.fixture(scope="module", autouse=True)
+def state_directory(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    """Keep the commands' receipts out of the user's home, and of other modules."""
+    with pytest.MonkeyPatch.context() as patch:
+        path = tmp_path_factory.getbasetemp() / f"state-{uuid4().hex}"
+        patch.setenv("XDG_STATE_HOME", str(path))
+        yield
 
 
 @pytest.fixture(scope="session")

@@ -2,6 +2,7 @@
 
 No plan is kept between the two requests. ``apply`` makes it again at the preview's
 revision, so the writer's guards compare each key with what the preview showed.
+The runs of one action share a receipt, as those of ``ctl`` do, and its undo names that.
 """
 
 from __future__ import annotations
@@ -15,8 +16,7 @@ from typing import Annotated
 
 import msgspec
 
-from revstore.client import AsyncClient
-from revstore.client.raw import INT64_MAX
+from revstore.client.raw import INT64_MAX, Span
 from revstore.errors import CompactedError, RevstoreError, UsageError
 from revstore.interfaces.plugin_tools import escape, unescape
 from revstore_console import values
@@ -27,7 +27,6 @@ from revstore_console.wire import (
     Json,
     Query,
     RejectedError,
-    Revision,
     describe_error,
     format_id,
 )
@@ -40,7 +39,11 @@ from revstore_ctl.changes.planning import (
     plan_revert,
     select,
 )
+from revstore_ctl.changes.receipt import ActionReceipt
+from revstore_ctl.changes.receipts import NAME_PATTERN, Identity
+from revstore_ctl.changes.undoing import Undone, plan_undo
 from revstore_ctl.changes.writing import Writer
+from revstore_ctl.commands.undo_command import undo_caveats
 from revstore_ctl.objections import find_objections
 from revstore_ctl.progress import Progress
 from revstore_ctl.queries.diff import Difference
@@ -53,15 +56,23 @@ DIGEST_BATCH_STEPS = 1000
 
 PastRevision = Annotated[int, msgspec.Meta(ge=1, le=INT64_MAX)]
 """Not 0, which would mean the present."""
+Names = Annotated[list[str], msgspec.Meta(min_length=1, max_length=2)]
+"""Undoing a move takes two."""
+ReceiptName = Annotated[str, msgspec.Meta(pattern=NAME_PATTERN)]
 
 
 class Revert(Query, frozen=True, tag_field="kind", tag="revert"):
-    names: Annotated[list[str], msgspec.Meta(min_length=1, max_length=2)]
-    """Undoing a move takes two."""
+    names: Names
     is_prefix: bool
     to_revision: PastRevision
     leases: EndedLeases = EndedLeases.SKIP
-    until: Revision = 0
+
+
+class Undo(Query, frozen=True, tag_field="kind", tag="undo"):
+    names: Names
+    is_prefix: bool
+    receipt: ReceiptName
+    leases: EndedLeases = EndedLeases.SKIP
 
 
 class Copy(Query, frozen=True, tag_field="kind", tag="copy"):
@@ -76,7 +87,7 @@ class DeleteFolder(Query, frozen=True, tag_field="kind", tag="delete"):
     prefix: Annotated[str, msgspec.Meta(min_length=1)]
 
 
-Action = Revert | Copy | DeleteFolder
+Action = Revert | Undo | Copy | DeleteFolder
 
 
 class PreviewQuery(Query, frozen=True):
@@ -89,6 +100,10 @@ class RunQuery(Query, frozen=True):
     """The preview's ``digest``."""
 
 
+class OutcomeQuery(Query, frozen=True):
+    id: ReceiptName
+
+
 class ApplyQuery(RunQuery, frozen=True):
     action: Action
     revision: PastRevision
@@ -98,7 +113,7 @@ class ApplyQuery(RunQuery, frozen=True):
 async def preview(context: Context, query: PreviewQuery) -> AsyncGenerator[Json]:
     """Yield progress, and then what the action would change. Nothing is written."""
     tracker = Tracker()
-    work = _preview(context.client, query, tracker)
+    work = _preview(context, query, tracker)
     async with aclosing(tracker.follow(work)) as reports:
         async for report in reports:
             yield report
@@ -106,16 +121,20 @@ async def preview(context: Context, query: PreviewQuery) -> AsyncGenerator[Json]
 
 async def apply(context: Context, query: ApplyQuery) -> AsyncGenerator[Json]:
     """Yield progress, and then the outcome, whose ``failure`` is None on success."""
-    undo = _undo(query.action, query.revision)
+    receipt = await _open_receipt(context, query.action)
     action = msgspec.to_builtins(query.action)
     if isinstance(query.action, Revert):
         action["to_revision"] = str(query.action.to_revision)
-        action["until"] = str(query.action.until)
-    with context.runs.start(query.digest, action, undo) as run:
-        work = _apply(context.client, query, run)
+    undo = msgspec.to_builtins(Undo(*_targets(query.action), receipt.path.name))
+    run = Run(action, undo, receipt, context.runs.flags)
+    with context.runs.start(query.digest, run):
+        work = _apply(context, query, run)
         async with aclosing(run.tracker.follow(work)) as reports:
             async for report in reports:
-                yield report | run.describe()
+                if "progress" in report:
+                    yield report | run.describe()
+    # The page asks for the lists of actions as soon as it has the outcome.
+    yield report | run.describe()
 
 
 async def stop(context: Context, query: RunQuery) -> Json:
@@ -125,23 +144,27 @@ async def stop(context: Context, query: RunQuery) -> Json:
 
 
 async def interrupted(context: Context, _: Query) -> Json:
-    """Return the outcomes of the actions whose page went away."""
-    return {"outcomes": list(context.runs.interrupted.values())}
+    """Return the outcomes of the actions that stopped before their end."""
+    return {"outcomes": context.runs.outcomes(is_finished=False)}
 
 
-async def dismiss(context: Context, query: RunQuery) -> Json:
-    context.runs.interrupted.pop(query.digest, None)
+async def finished(context: Context, _: Query) -> Json:
+    """Return the outcomes of the other recent actions, oldest first."""
+    return {"outcomes": context.runs.outcomes(is_finished=True)}
+
+
+async def dismiss(context: Context, query: OutcomeQuery) -> Json:
+    context.runs.finish(query.id)
     return {}
 
 
-async def _preview(
-    client: AsyncClient, query: PreviewQuery, progress: Progress
-) -> Json:
-    names, is_prefix = _targets(query.action)
+async def _preview(context: Context, query: PreviewQuery, progress: Progress) -> Json:
+    client, (names, is_prefix) = context.client, _targets(query.action)
     span = select(unescape(names[0]), is_prefix)
     with open_plan(await current_revision(client, span)) as plan:
-        await _fill(plan, client, query.action, progress)
-        writer = Writer(client, plan)
+        await _fill(plan, context, query.action, progress)
+        receipt = await _open_receipt(context, query.action)
+        writer = Writer(client, plan, receipt)
         await writer.rehearse(progress)
         return {
             "revision": str(plan.revision),
@@ -156,16 +179,18 @@ async def _preview(
             "skipped_keys": list(map(escape, plan.skipped_keys)),
             "later": plan.later_count,
             "detached": plan.detached_count,
+            "permanent": plan.permanent_count,
             "is_atomic": writer.is_atomic,
-            "undo": _undo(query.action, plan.revision),
+            "is_resumed": bool(receipt.transactions),
+            "caveats": undo_caveats(receipt),
         }
 
 
-async def _apply(client: AsyncClient, query: ApplyQuery, run: Run) -> Json:
+async def _apply(context: Context, query: ApplyQuery, run: Run) -> Json:
     try:
         with open_plan(query.revision) as plan:
             try:
-                await _fill(plan, client, query.action, run.tracker)
+                await _fill(plan, context, query.action, run.tracker)
             except CompactedError as error:
                 message = "the store was compacted after the preview"
                 raise RejectedError(409, "conflict", message) from error
@@ -175,25 +200,30 @@ async def _apply(client: AsyncClient, query: ApplyQuery, run: Run) -> Json:
                     "a lease has ended or the action has changed since the preview"
                 )
                 raise RejectedError(409, "conflict", message)
-            run.writer, run.total = Writer(client, plan), plan.counts.total()
+            run.writer = Writer(context.client, plan, run.receipt)
+            run.planned = plan.counts
             await run.writer.rehearse(run.tracker)
             await run.writer.write(run.tracker)
+        if isinstance(query.action, Undo):
+            context.runs.forget(context.runs.receipts.read(query.action.receipt))
     except RevstoreError as error:
         return {"failure": describe_error(error)[1]}
     return {"failure": None}
 
 
 async def _fill(
-    plan: Plan, client: AsyncClient, action: Action, progress: Progress
+    plan: Plan, context: Context, action: Action, progress: Progress
 ) -> None:
+    client, spans = context.client, _spans(action)
     if isinstance(action, Revert):
-        spans = [select(unescape(name), action.is_prefix) for name in action.names]
         wanted = State(client, action.to_revision)
-        await plan_revert(
-            plan, client, spans, wanted, action.leases, progress, action.until
-        )
+        await plan_revert(plan, client, spans, wanted, action.leases, progress)
+    elif isinstance(action, Undo):
+        receipt = context.runs.receipts.read(action.receipt)
+        undone = Undone(receipt.before, receipt=receipt)
+        await plan_undo(plan, client, spans, undone, action.leases, progress)
     elif isinstance(action, DeleteFolder):
-        await plan_delete(plan, client, select(unescape(action.prefix), True), progress)
+        await plan_delete(plan, client, spans[0], progress)
     elif not await plan_copy(
         plan,
         client,
@@ -210,22 +240,33 @@ async def _fill(
 
 def _targets(action: Action) -> tuple[list[str], bool]:
     """Return the names that an action writes to, and True if they are prefixes."""
-    if isinstance(action, Revert):
+    if isinstance(action, Revert | Undo):
         return action.names, action.is_prefix
     if isinstance(action, DeleteFolder):
         return [action.prefix], True
     return [action.source] * action.move + [action.destination], action.is_prefix
 
 
-def _undo(action: Action, revision: int) -> Json:
-    """Return the action that takes back one that was previewed at ``revision``."""
+def _spans(action: Action) -> list[Span]:
     names, is_prefix = _targets(action)
-    return {
-        "kind": "revert",
-        "names": names,
-        "is_prefix": is_prefix,
-        "to_revision": str(revision),
-    }
+    return [select(unescape(name), is_prefix) for name in names]
+
+
+async def _open_receipt(context: Context, action: Action) -> ActionReceipt:
+    receipts = context.runs.receipts
+    return await receipts.open(context.client, _identify(action), _spans(action))
+
+
+def _identify(action: Action) -> Identity:
+    """Identify an action as ``ctl`` does, so that either can finish the other's."""
+    if isinstance(action, Revert):
+        return "revert", action.to_revision, 0
+    if isinstance(action, Undo):
+        return "undo", action.receipt
+    if isinstance(action, DeleteFolder):
+        return ("delete",)
+    verb = "move" if action.move else "copy"
+    return verb, unescape(action.source), unescape(action.destination)
 
 
 async def _digest(plan: Plan) -> str:

@@ -38,6 +38,7 @@ ROUTES = {
     "children": Route(keys.children, keys.PageQuery),
     "search": Route(keys.search, keys.SearchQuery),
     "search-values": Route(value_search.search, value_search.ValueSearchQuery),
+    "missing": Route(keys.missing, keys.KeysQuery),
     "revisions": Route(keys.revisions, Query),
     "key": Route(keys.read, keys.ValueQuery),
     "history": Route(keys.history, keys.KeyQuery),
@@ -54,5 +55,6 @@ ROUTES = {
     "apply": Route(actions.apply, actions.ApplyQuery, writes=True),
     "stop": Route(actions.stop, actions.RunQuery, writes=True),
     "interrupted": Route(actions.interrupted, Query, writes=True),
-    "dismiss": Route(actions.dismiss, actions.RunQuery, writes=True),
+    "finished": Route(actions.finished, Query, writes=True),
+    "dismiss": Route(actions.dismiss, actions.OutcomeQuery, writes=True),
 }

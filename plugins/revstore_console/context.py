@@ -31,7 +31,7 @@ class Context:
     allow_writes: bool
     source: str = field(default="", kw_only=True)
     """See ``Flags.source``."""
-    runs: Runs = field(default_factory=Runs, kw_only=True)
+    runs: Runs = field(kw_only=True)
 
 
 @asynccontextmanager
@@ -56,4 +56,7 @@ async def open_context(flags: Flags, allow_writes: bool) -> AsyncIterator[Contex
         scraper = Scraper(await enter(aiohttp.ClientSession()), tls)
         monitor = Monitor(Prober(probing, scraper, flags.dial_timeout))
         stack.push_async_callback(cancel_all, [asyncio.create_task(monitor.run())])
-        yield Context(client, monitor, user, allow_writes, source=flags.source)
+        runs = Runs(flags)
+        yield Context(
+            client, monitor, user, allow_writes, source=flags.source, runs=runs
+        )

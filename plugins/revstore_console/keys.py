@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 
@@ -21,6 +22,7 @@ from revstore_ctl.queries.reading import (
 
 HISTORY_VERSIONS = 20
 DIFFERENCES_MAX = 200
+LOOKUPS_AT_ONCE = 50
 
 
 class PrefixQuery(Query, frozen=True):
@@ -40,6 +42,10 @@ class SearchQuery(PageQuery, frozen=True):
 class KeyQuery(Query, frozen=True):
     key: str
     revision: Revision = 0
+
+
+class KeysQuery(Query, frozen=True):
+    keys: list[str]
 
 
 class ValueQuery(KeyQuery, frozen=True):
@@ -64,6 +70,16 @@ async def search(context: Context, query: SearchQuery) -> Json:
     text, prefix, start = map(unescape, (query.text, query.prefix, query.start))
     read = await make_reader(context.client, prefix)
     return await listing.search(read, text, prefix, start, query.revision)
+
+
+async def missing(context: Context, query: KeysQuery) -> Json:
+    """Return those of the keys that do not exist."""
+    found: list[str] = []
+    for start in range(0, len(query.keys), LOOKUPS_AT_ONCE):
+        batch = query.keys[start : start + LOOKUPS_AT_ONCE]
+        counts = await asyncio.gather(*map(context.client.count, map(unescape, batch)))
+        found += [key for key, count in zip(batch, counts, strict=True) if not count]
+    return {"keys": found}
 
 
 async def revisions(context: Context, _: Query) -> Json:

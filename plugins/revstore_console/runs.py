@@ -1,7 +1,8 @@
-"""The confirmed actions that are writing, and those that lost their page."""
+"""The confirmed actions that are writing, and the outcomes of the recent ones."""
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -10,77 +11,124 @@ from revstore.cli import output
 from revstore.interfaces.plugin_tools import escape, unescape
 from revstore_console.tracking import Tracker
 from revstore_console.wire import Json, RejectedError
+from revstore_ctl.changes.receipt import ActionReceipt
+from revstore_ctl.changes.receipts import Receipts
 from revstore_ctl.changes.writing import Writer
+from revstore_ctl.commands import Flags
+from revstore_ctl.commands.undo_command import undo_caveats, undo_command
 
-INTERRUPTED_MAX = 10
+ACTIONS_KEPT = 50
 
 
 @dataclass
 class Run:
-    """One confirmed action."""
+    """One confirmation of an action, which may take several."""
 
+    action: Json
     undo: Json
-    """The action that takes this one back."""
+    """The action that takes back all runs of this one."""
+    receipt: ActionReceipt
+    flags: Flags
     tracker: Tracker = field(default_factory=Tracker)
     writer: Writer | None = None
     """None until the plan is made."""
-    total: int | None = None
+    planned: Counter[str] | None = None
 
     def describe(self) -> Json:
-        """Return what has been written so far."""
-        undo = self.undo
-        if self.writer:
-            revision, until = map(str, self.writer.undo_revisions())
-            undo = undo | {"to_revision": revision, "until": until}
+        """Return what this run has written so far, and what all runs have."""
+        written = self.writer.written if self.writer else Counter[str]()
+        names = [unescape(name) for name in self.undo["names"]]
         return {
-            "written": self.writer.written_count if self.writer else 0,
-            "total": self.total,
+            "id": self.receipt.path.name,
+            "action": self.action,
+            "written": written.total(),
+            "done": dict(self.receipt.counts),
+            "left": None if self.planned is None else dict(self.planned - written),
             "is_uncertain": bool(self.writer and self.writer.is_uncertain),
-            "undo": undo,
+            "undo": self.undo if self.receipt.transactions else None,
+            "command": undo_command(
+                self.flags, self.receipt, names, self.undo["is_prefix"]
+            ),
+            "caveats": undo_caveats(self.receipt),
         }
 
 
 class Runs:
-    """Runs by the digest of their plan."""
+    """The active runs, and the last run of each recent action."""
 
-    def __init__(self) -> None:
-        self.interrupted: dict[str, Json] = {}
-        """The outcomes that no page has received, oldest first."""
+    def __init__(self, flags: Flags) -> None:
+        self.flags = flags
+        """The console's connection, which an undo command must repeat."""
+        self.receipts = Receipts()
         self._active: dict[str, Run] = {}
+        """By the digest of their plan."""
+        self._ended: dict[str, Json] = {}
+        """Outcomes by their ID, oldest first."""
+
+    def outcomes(self, *, is_finished: bool) -> list[Json]:
+        """Return the outcomes of the finished or the unfinished actions."""
+        ended = self._ended.values()
+        return [outcome for outcome in ended if outcome["is_finished"] == is_finished]
 
     @contextmanager
-    def start(self, digest: str, action: Json, undo: Json) -> Iterator[Run]:
-        """Yield a new run. If the block raises, keep its outcome and print it."""
-        if digest in self._active:
+    def start(self, digest: str, run: Run) -> Iterator[None]:
+        """Register a run during a with block. If the block raises, print the outcome."""
+        if digest in self._active or any(
+            other.receipt.path == run.receipt.path for other in self._active.values()
+        ):
             raise RejectedError(409, "busy", "another page is writing these changes")
-        run = self._active[digest] = Run(undo)
+        self._active[digest] = run
+        earlier = self._ended.pop(run.receipt.path.name, None)
         try:
-            yield run
+            yield
         except BaseException:
-            outcome = run.describe() | {"digest": digest, "action": action}
-            self.interrupted[digest] = outcome
-            if len(self.interrupted) > INTERRUPTED_MAX:
-                del self.interrupted[next(iter(self.interrupted))]
             # The console itself may be stopping, and then no page can ask.
-            output.warn(_explain(outcome))
+            output.warn(_explain(run.describe()))
+            self._remember(run, earlier)
             raise
+        else:
+            if run.receipt.transactions:
+                self._remember(run, earlier)
         finally:
             del self._active[digest]
+            self.receipts.keep(run.receipt)
 
     def stop(self, digest: str) -> None:
         """Make a run end after its current transaction, if it has not ended."""
         if run := self._active.get(digest):
             run.tracker.must_stop = True
 
+    def finish(self, name: str) -> None:
+        """Accept an unfinished action as it is. It can still be undone."""
+        outcome = self._ended.get(name)
+        if outcome and outcome["undo"]:
+            self.receipts.read(name).finish()
+            outcome["is_finished"] = True
+        elif outcome:
+            del self._ended[name]
+
+    def forget(self, receipt: ActionReceipt) -> None:
+        """Drop an action that has been undone."""
+        receipt.finish()
+        self._ended.pop(receipt.path.name, None)
+
+    def _remember(self, run: Run, earlier: Json | None) -> None:
+        outcome = run.describe() | {"is_finished": run.receipt.is_finished}
+        if earlier and outcome["left"] is None:
+            outcome["left"] = earlier["left"]
+        self._ended[outcome["id"]] = outcome
+        if len(self._ended) > ACTIONS_KEPT:
+            del self._ended[next(iter(self._ended))]
+
 
 def _explain(outcome: Json) -> str:
-    undo = outcome["undo"]
-    names = " and ".join(f"'{escape(unescape(name))}'" for name in undo["names"])
-    start = f"a change to {names} was interrupted"
-    if not (outcome["written"] or outcome["is_uncertain"]):
-        return f"{start}; nothing was written"
+    if not outcome["undo"]:
+        return "an action was interrupted; nothing was written"
+    names = [f"'{escape(unescape(name))}'" for name in outcome["undo"]["names"]]
+    done = sum(outcome["done"].values())
+    total = done + sum((outcome["left"] or {}).values())
     return (
-        f"{start}; wrote {outcome['written']:,} of {outcome['total']:,} keys"
-        f"{', and possibly one more transaction' * outcome['is_uncertain']}; "
-        f"to undo it, revert {names} to revision {undo['to_revision']}"
+        f"a change to {' and '.join(names)} was interrupted after {done:,} of "
+        f"{total:,} keys{', and possibly one more transaction' * outcome['is_uncertain']}"
+        f"; to undo it: {outcome['command']}"
     )

@@ -24,6 +24,8 @@ Step = Sequence[Difference]
 """Changes that must be in one transaction. Each key must still be its ``old``."""
 
 SKIPPED_KEYS_KEPT = 5
+_LATE = 1 << 48
+"""Added to the numbers of the changes that follow all others."""
 _SCHEMA = """CREATE TABLE changes
     (number INTEGER PRIMARY KEY, step INTEGER, key BLOB UNIQUE, change BLOB)"""
 _encode = msgspec.msgpack.Encoder().encode
@@ -53,6 +55,8 @@ class Plan:
         """The keys that an undo leaves as they are, because they changed again."""
         self.detached_count = 0
         """The keys that lose a lease because it has ended."""
+        self.permanent_count = 0
+        """The keys that have a lease, and are replaced by a version without one."""
         self.spans: Sequence[Span] = ()
         """The ranges whose whole contents the plan determines."""
         self.final_count = 0
@@ -60,9 +64,13 @@ class Plan:
         self.source = self.destination = b""
         """For a copy or a move, the start of each key before and after it."""
         self._database = database
+        self._change_count = 0
 
-    def add(self, *step: Difference) -> None:
-        """Append a step. A change to the same value and lease only guards its key."""
+    def add(self, *step: Difference, is_late: bool = False) -> None:
+        """Append a step. A change to the same value and lease only guards its key.
+
+        A late step follows all that are not, even those that are added after it.
+        """
         self.step_count += 1
         self.size_bytes += (size := step_bytes(step))
         if size > step_bytes(self.largest):
@@ -70,9 +78,18 @@ class Plan:
         for change in step:
             if not is_same(change.old, change.new):
                 self.counts[change.kind] += 1
+            if change.old and change.old.lease and change.new and not change.new.lease:
+                self.permanent_count += 1
+            self._change_count += 1
+            number = self._change_count + _LATE * is_late
             self._database.execute(
-                "INSERT INTO changes (step, key, change) VALUES (?, ?, ?)",
-                (self.step_count, change.key, _encode((change.old, change.new))),
+                "INSERT INTO changes VALUES (?, ?, ?, ?)",
+                (
+                    number,
+                    self.step_count,
+                    change.key,
+                    _encode((change.old, change.new)),
+                ),
             )
 
     def skip(self, key: bytes) -> None:

@@ -63,56 +63,17 @@ async def plan_revert(
     wanted: State,
     leases: EndedLeases = EndedLeases.SKIP,
     progress: Progress = no_progress,
-    until: int = 0,
 ) -> None:
-    """Plan to make the ranges equal to ``wanted``, in values and leases.
-
-    With ``until``, only the changes up to that revision are taken back.
-    """
-    spans = intersect(list(spans), ALL)
-    plan.spans = [] if until else spans
-    live, rows = _LiveLeases(client), 0
-    for span in spans:
+    """Plan to make the ranges equal to ``wanted``, in values and leases."""
+    plan.spans = intersect(list(spans), ALL)
+    restorer, rows = Restorer(plan, client, leases), 0
+    for span in plan.spans:
+        olds = each_pair(client, span, plan.revision)
         news = each_pair(wanted.client, span, wanted.revision)
-        if until:
-            joined = _undone(plan, client, span, until, news)
-        else:
-            joined = join_pairs(each_pair(client, span, plan.revision), news)
-        async with aclosing(joined):
+        async with aclosing(join_pairs(olds, news)) as joined:
             async for key, old, new in joined:
-                rows = _count(rows, progress)
-                if new and not is_same(old, new) and not await live.has(new.lease):
-                    if leases is EndedLeases.SKIP:
-                        plan.skip(key)
-                        new = old
-                    else:
-                        new = replace(new, lease=0)
-                        plan.detached_count += not is_same(old, new)
-                plan.final_count += new is not None and not until
-                if not is_same(old, new):
-                    plan.add(Difference(key, old, new))
-
-
-async def _undone(
-    plan: Plan,
-    client: AsyncClient,
-    span: Span,
-    until: int,
-    news: AsyncGenerator[KeyValue, None],
-) -> AsyncGenerator[tuple[bytes, KeyValue | None, KeyValue | None], None]:
-    """Join ``news`` with the present, for the keys that last changed by ``until``."""
-    joined = join_pairs(each_pair(client, span, until), news)
-    presents = each_pair(client, span, plan.revision)
-    async with aclosing(joined), aclosing(presents):
-        present = await anext(presents, None)
-        async for key, then, new in joined:
-            while present is not None and present.key < key:
-                present = await anext(presents, None)
-            old = present if present is not None and present.key == key else None
-            if (old and old.mod_revision) == (then and then.mod_revision):
-                yield key, old, new
-            elif not (is_same(then, new) or is_same(old, new)):
-                plan.later_count += 1
+                rows = count_row(rows, progress)
+                plan.final_count += await restorer.add(key, old, new) is not None
 
 
 async def plan_delete(
@@ -122,7 +83,7 @@ async def plan_delete(
     plan.spans, rows = [span], 0
     async with aclosing(each_pair(client, span, plan.revision)) as pairs:
         async for pair in pairs:
-            rows = _count(rows, progress)
+            rows = count_row(rows, progress)
             plan.add(Difference(pair.key, pair, None))
 
 
@@ -159,7 +120,7 @@ async def plan_copy(
     olds = each_pair(client, select(destination, is_prefix), plan.revision)
     async with aclosing(join_pairs(olds, copies())) as joined:
         async for key, old, new in joined:
-            rows = _count(rows, progress)
+            rows = count_row(rows, progress)
             if new is None:
                 continue
             found += 1
@@ -192,20 +153,39 @@ def _check_copy(origin: bytes, key: bytes, is_in_source: bool) -> None:
         )
 
 
-def _count(rows: int, progress: Progress) -> int:
+def count_row(rows: int, progress: Progress) -> int:
+    """Return ``rows`` plus one, and report the progress now and then."""
     if not rows % PROGRESS_ROWS:
         progress("comparing keys", rows)
     return rows + 1
 
 
-class _LiveLeases:
-    """Asks the server whether leases exist, and remembers recent answers."""
+class Restorer:
+    """Adds earlier versions to a plan, depending on whether their leases still exist."""
 
-    def __init__(self, client: AsyncClient) -> None:
-        self._client = client
+    def __init__(self, plan: Plan, client: AsyncClient, leases: EndedLeases) -> None:
+        self._plan, self._client, self._leases = plan, client, leases
         self._known: dict[int, bool] = {}
 
-    async def has(self, lease: int) -> bool:
+    async def add(
+        self,
+        key: bytes,
+        old: KeyValue | None,
+        new: KeyValue | None,
+        is_late: bool = False,
+    ) -> KeyValue | None:
+        """Plan to replace ``old`` with ``new``; return the pair that the key will have."""
+        if new and not is_same(old, new) and not await self._is_live(new.lease):
+            if self._leases is EndedLeases.SKIP:
+                self._plan.skip(key)
+                return old
+            new = replace(new, lease=0)
+            self._plan.detached_count += not is_same(old, new)
+        if not is_same(old, new):
+            self._plan.add(Difference(key, old, new), is_late=is_late)
+        return new
+
+    async def _is_live(self, lease: int) -> bool:
         if lease and lease not in self._known:
             if len(self._known) >= LEASES_CACHED_MAX:
                 self._known.clear()

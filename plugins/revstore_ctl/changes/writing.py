@@ -7,10 +7,12 @@ Invariants:
 2. A plan that the server accepts as one transaction is written as one.
 3. Every check that can be made in advance is made before the first write.
 4. ``write`` returns only if the plan's ranges held the wanted state after the last write.
+5. Every transaction that may have been applied is in the receipt.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import aclosing
 from functools import partial
@@ -23,6 +25,7 @@ from revstore.errors import ApiError, CompactedError, RevstoreError, Unavailable
 from revstore.interfaces.plugin_tools import escape
 from revstore_ctl.batches import Batches
 from revstore_ctl.changes.plan import Plan, Step, step_bytes
+from revstore_ctl.changes.receipt import ActionReceipt
 from revstore_ctl.progress import Progress, no_progress
 from revstore_ctl.queries.diff import Difference, each_pair, is_same
 from revstore_ctl.queries.events import read_events
@@ -47,20 +50,24 @@ class ConflictError(RevstoreError):
 class Writer:
     """Writes one plan: call ``rehearse``, and then ``write``."""
 
-    def __init__(self, client: AsyncClient, plan: Plan) -> None:
+    def __init__(self, client: AsyncClient, plan: Plan, receipt: ActionReceipt) -> None:
+        self.receipt = receipt
+        """The transactions of this run, and of the action's earlier ones."""
         self.is_atomic = False
         """True if the plan is one transaction; set by ``rehearse``."""
-        self.written_count = 0
-        """The keys whose writes were acknowledged."""
+        self.written = Counter[str]()
+        """The keys whose writes were acknowledged, by ``Difference.kind``."""
         self.is_uncertain = False
         """True if one more transaction may have been applied."""
         self.revision = plan.revision
         """The store's revision after the last transaction."""
-        self._before = self._after = plan.revision
-        """The revisions that enclose the known writes."""
-        self._own_revisions = 0
         self._client, self._plan = client, plan
         self._batches = Batches(step_bytes)
+
+    @property
+    def written_count(self) -> int:
+        """The number of keys in ``written``."""
+        return self.written.total()
 
     async def rehearse(self, progress: Progress = no_progress) -> None:
         """Have the server check limits and permissions. Raises: RevstoreError."""
@@ -87,16 +94,7 @@ class Writer:
         except CompactedError:
             latest = await current_revision(self._client, self._plan.spans[0])
             await self._verify(latest, progress)
-
-    def undo_revisions(self) -> tuple[int, int]:
-        """Return ``plan_revert``'s revision and ``until`` for undoing what was written."""
-        is_known = self.written_count and not self.is_uncertain
-        return self._before, self._after if is_known else 0
-
-    @property
-    def is_interleaved(self) -> bool:
-        """True if someone else has written between the ``undo_revisions``."""
-        return self._after - self._before > self._own_revisions
+        self.receipt.finish()
 
     async def _for_each(
         self,
@@ -131,9 +129,25 @@ class Writer:
         result = await self._retry(partial(self._client.txn, _guards(changes), []))
         if not result.succeeded:
             raise await self._conflict(changes)
-        self._before = self._after = self.revision = result.revision
+        self.revision = result.revision
 
     async def _commit(self, changes: Sequence[Difference]) -> None:
+        writes = list(filter(_writes, changes))
+        if not writes:
+            await self._send(changes)
+            return
+        sent = self.receipt.add(self.revision, writes)
+        try:
+            revision = await self._send(changes)
+        except BaseException:
+            if not self.is_uncertain:
+                self.receipt.settle(sent, is_applied=False)
+            raise
+        self.receipt.settle(sent, is_applied=True, revision=revision)
+        self.written.update(sent.counts)
+
+    async def _send(self, changes: Sequence[Difference]) -> int:
+        """Apply the changes; return their revision, or 0 if the response was lost."""
         operations, attempts = _operations(changes), 0
 
         async def send() -> tuple[bool, int]:
@@ -157,12 +171,7 @@ class Writer:
         if not (succeeded or (self.is_uncertain and await self._is_applied(changes))):
             raise await self._conflict(changes)
         self.is_uncertain, self.revision = False, revision
-        if operations:
-            if succeeded and not self.written_count:
-                self._before = revision - 1
-            self._after = revision
-            self._own_revisions += 1
-            self.written_count += len(operations)
+        return revision if succeeded else 0
 
     async def _find_trace(self, changes: Sequence[Difference]) -> int:
         """Return the store's revision if a key that was to be created has any history.

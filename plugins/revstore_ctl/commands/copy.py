@@ -97,4 +97,6 @@ async def _copy(
         if plan.skipped_count:
             output.warn(f"skipping {name_skipped(plan)} with another value or lease")
         names = [source, destination] if move else [destination]
-        return await preview_and_write(session, plan, Request(names, prefix, **choices))
+        identity = "move" if move else "copy", source, destination
+        request = Request(identity, names, prefix, **choices)
+        return await preview_and_write(session, plan, request)

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import json
-import shlex
 import sys
+from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import redirect_stdout
 from dataclasses import dataclass
@@ -17,12 +17,16 @@ from revstore.cli import output
 from revstore.errors import RevstoreError
 from revstore.interfaces.plugin_tools import escape
 from revstore_ctl.changes.plan import Plan
+from revstore_ctl.changes.planning import select
+from revstore_ctl.changes.receipts import Identity, Receipts
 from revstore_ctl.changes.writing import ConflictError, Writer
 from revstore_ctl.commands import Flags
 from revstore_ctl.commands.diff_view import diff_lines, print_lines
+from revstore_ctl.commands.lost_leases import warn_of_permanent
 from revstore_ctl.commands.progress import show_progress
 from revstore_ctl.commands.session import CommandFunction, Session, escaper
 from revstore_ctl.commands.signals import cancel_on_sigterm, interruptible
+from revstore_ctl.commands.undo_command import undo_caveats, undo_command
 from revstore_ctl.commands.value_view import reveal_option
 from revstore_ctl.commands.values import count_keys
 from revstore_ctl.objections import find_objections
@@ -35,6 +39,7 @@ _VERBS = {"added": "create", "changed": "change", "removed": "delete"}
 class Request:
     """A command's choices that are not part of its plan."""
 
+    identity: Identity
     names: Sequence[bytes]
     """The keys or prefixes that the plan writes to."""
     is_prefix: bool
@@ -57,35 +62,67 @@ def preview_options(function: CommandFunction) -> CommandFunction:
 
 async def preview_and_write(session: Session, plan: Plan, request: Request) -> int:
     """Return the exit code. Raises: RevstoreError, and says what was written."""
-    writer = Writer(session.client, plan)
-    undo = partial(_undo_command, session.flags, writer, request)
+    receipts = Receipts()
+    spans = [select(name, request.is_prefix) for name in request.names]
+    receipt = await receipts.open(session.client, request.identity, spans)
+    writer = Writer(session.client, plan, receipt)
+    undo = partial(
+        undo_command, session.flags, receipt, request.names, request.is_prefix
+    )
+    is_resumed = bool(receipt.transactions)
     must_write = bool(plan.counts) and not request.dry_run
     if not session.as_json or (must_write and not request.yes):
         with redirect_stdout(sys.stderr if session.as_json else sys.stdout):
             _print_plan(session.flags, plan, request)
+            if is_resumed:
+                click.echo("this continues an unfinished run; one undo covers both")
     with cancel_on_sigterm():
-        with show_progress() as progress:
-            await writer.rehearse(progress)
-            objections = await find_objections(plan.writes(), progress)
-        output.warn(*objections)
-        if plan.counts and not writer.is_atomic:
-            output.warn(
-                "this is too large for one transaction: other clients will see it half "
-                "done, and if it stops, running it again completes it"
-            )
+        await _check(writer, plan)
         if must_write:
             if not (request.yes or _confirm()):
                 raise RevstoreError("nothing was written; answer y, or add --yes")
             if not writer.is_atomic:  # A kill would leave no chance to print it.
+                receipt.start()
                 click.echo(f"to undo it, whole or in part: {undo()}", err=True)
             await _write(writer, plan, undo)
+        elif not request.dry_run:
+            receipt.finish()
+    if not request.dry_run:
+        receipts.keep(receipt)
+    if writer.is_atomic and receipt.is_contiguous and not is_resumed:
+        receipt.discard()
     if session.as_json:
         _print_document(plan, writer, request, undo())
-    elif writer.written_count:
-        click.echo(f"wrote {count_keys(writer.written_count)}\nto undo it: {undo()}")
     else:
-        click.echo("nothing was written")
+        click.echo(_describe_writes(writer.written))
+        if receipt.transactions:
+            click.echo(f"to undo it: {undo()}")
     return output.OK
+
+
+async def _check(writer: Writer, plan: Plan) -> None:
+    """Have the server check the plan, and print the warnings that precede the question."""
+    with show_progress() as progress:
+        await writer.rehearse(progress)
+        objections = await find_objections(plan.writes(), progress)
+    output.warn(*objections)
+    warn_of_permanent(plan.permanent_count)
+    if plan.counts and not writer.is_atomic:
+        output.warn(
+            "this is too large for one transaction: other clients will see it half "
+            "done, and if it stops, running it again completes it"
+        )
+
+
+def _describe_writes(written: Counter[str]) -> str:
+    total, removed = written.total(), written["removed"]
+    if not total:
+        return "nothing was written"
+    if removed == total:
+        return f"deleted {count_keys(total)}"
+    if removed:
+        return f"wrote {count_keys(total - removed)}, and deleted {removed:,}"
+    return f"wrote {count_keys(total)}"
 
 
 def _print_plan(flags: Flags, plan: Plan, request: Request) -> None:
@@ -121,10 +158,12 @@ async def _write(writer: Writer, plan: Plan, undo: Callable[[], str]) -> None:
     except BaseException as error:
         outcome = "nothing was written"
         if writer.written_count or writer.is_uncertain:
+            verb = "deleted" if set(plan.counts) == {"removed"} else "wrote"
             outcome = (
-                f"wrote {writer.written_count:,} of {count_keys(plan.counts.total())}"
+                f"{verb} {writer.written_count:,} of {count_keys(plan.counts.total())}"
                 f"{', and possibly one more transaction' * writer.is_uncertain}"
             )
+        if writer.receipt.transactions:
             click.echo(f"to undo it: {undo()}", err=True)
         advice = f"{outcome}; run the command again to see and write what remains"
         if isinstance(error, ConflictError):
@@ -132,27 +171,7 @@ async def _write(writer: Writer, plan: Plan, undo: Callable[[], str]) -> None:
         output.warn(advice)
         raise
     finally:
-        if writer.is_interleaved:
-            output.warn(
-                "other clients wrote between these transactions; the undo also takes "
-                "back what they changed in the same keys or prefixes, so read its preview"
-            )
-
-
-def _undo_command(flags: Flags, writer: Writer, request: Request) -> str:
-    """Return a shell command for the same cluster and user, without the password."""
-    revision, until = writer.undo_revisions()
-    words = ["revstore", "ctl", "revert", f"--to-revision={revision}"]
-    words += [f"--until={until}"] * bool(until)
-    words += ["--exact"] * (not request.is_prefix)
-    for name in ("endpoints", "user", "cacert", "cert", "key", "server_name"):
-        value = getattr(flags, name)
-        if value := value.partition(":")[0] if name == "user" else value:
-            words.append(f"--{name.replace('_', '-')}={value}")
-    words += ["--insecure-skip-tls-verify"] * flags.insecure_skip_tls_verify
-    names = [escape(name) for name in request.names]
-    words += ["--"] * any(name.startswith("-") for name in names)
-    return shlex.join([*words, *names])
+        output.warn(*undo_caveats(writer.receipt))
 
 
 def _print_document(plan: Plan, writer: Writer, request: Request, undo: str) -> None:
@@ -165,7 +184,7 @@ def _print_document(plan: Plan, writer: Writer, request: Request, undo: str) -> 
         "written": writer.written_count,
         "one_transaction": writer.is_atomic,
         "dry_run": request.dry_run,
-        "undo": undo if writer.written_count else None,
+        "undo": undo if writer.receipt.transactions else None,
     }
     click.echo(
         json.dumps(document, indent=2).removesuffix("\n}") + ',\n  "changes": [',

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 import click
@@ -13,10 +14,12 @@ from revstore.cli import output
 from revstore.cli.files import restore_flags
 from revstore.client import AsyncClient, connect
 from revstore.client.raw import ALL
-from revstore.errors import UsageError
+from revstore.errors import ConfigError, UsageError
 from revstore.interfaces.plugin_tools import split_url, unescape
 from revstore_ctl.changes.plan import Plan, open_plan
 from revstore_ctl.changes.planning import EndedLeases, State, plan_revert, select
+from revstore_ctl.changes.receipt import ActionReceipt
+from revstore_ctl.changes.undoing import Undone, plan_undo
 from revstore_ctl.commands.history import explain_revisions
 from revstore_ctl.commands.preview import (
     Request,
@@ -29,7 +32,7 @@ from revstore_ctl.commands.session import Session, command
 from revstore_ctl.commands.signals import cancel_on_sigterm, interruptible
 from revstore_ctl.commands.stored import MEMBER_OPTIONS, open_copy, take_member_flags
 from revstore_ctl.commands.values import count_keys
-from revstore_ctl.queries.reading import current_revision
+from revstore_ctl.queries.reading import current_revision, intersect
 
 COPY_TIMEOUT_S = 120.0
 
@@ -51,6 +54,12 @@ COPY_TIMEOUT_S = 120.0
     metavar="REV",
     help="Take back only the changes up to this revision, and keep later ones.",
 )
+@click.option(
+    "--receipt",
+    "receipt_path",
+    metavar="FILE",
+    help="Take back only the transactions in this receipt of a revert, copy or move.",
+)
 @click.option("--exact", is_flag=True, help="Each PREFIX is one key.")
 @click.option(
     "--leases",
@@ -66,6 +75,7 @@ async def revert(
     source: str | None,
     to_revision: int | None,
     until: int | None,
+    receipt_path: str | None,
     exact: bool,
     leases: str,
     **options: Any,
@@ -78,6 +88,9 @@ async def revert(
     flags = _take_source_flags(options, source, to_revision)
     if until and (source is not None or until < (to_revision or 0)):
         raise UsageError("--until needs an earlier --to-revision, and no --from")
+    if receipt_path and source is not None:
+        raise UsageError("--receipt needs the store's own history, and no --from")
+    receipt = _read_receipt(receipt_path) if receipt_path else None
     client, spans = session.client, [select(name, not exact) for name in prefixes]
     with cancel_on_sigterm(), ExitStack() as keeping_plan:
         async with _open_state(client, source, flags, to_revision) as wanted:
@@ -86,18 +99,23 @@ async def revert(
             readable = replace(session, client=wanted.client)
             async with explain_revisions(readable, prefixes[0]):
                 with show_progress() as progress:
-                    await plan_revert(
-                        plan,
-                        client,
-                        spans,
-                        wanted,
-                        EndedLeases(leases),
-                        progress,
-                        until or 0,
-                    )
+                    ended = EndedLeases(leases)
+                    if until or receipt:
+                        undone = Undone(wanted.revision, until or 0, receipt)
+                        await plan_undo(plan, client, spans, undone, ended, progress)
+                    else:
+                        await plan_revert(plan, client, spans, wanted, ended, progress)
         _warn(plan)
-        request = Request(prefixes, not exact, **options)
-        return await preview_and_write(session, plan, request)
+        identity = (
+            ("undo", receipt.path.name)
+            if receipt
+            else ("revert", wanted.revision, until or 0)
+        )
+        request = Request(identity, prefixes, not exact, **options)
+        code = await preview_and_write(session, plan, request)
+    if receipt and not request.dry_run and receipt.spans == intersect(spans, ALL):
+        receipt.finish()
+    return code
 
 
 _URL_FLAGS = {
@@ -137,6 +155,16 @@ def _take_source_flags(
     return member
 
 
+def _read_receipt(path: str) -> ActionReceipt:
+    try:
+        return ActionReceipt.read(Path(path))
+    except ConfigError as error:
+        raise ConfigError(
+            f"{error}; copy it from where the command ran, or omit --receipt to take "
+            "back also what others wrote to these keys meanwhile"
+        ) from error
+
+
 @asynccontextmanager
 async def _open_state(
     client: AsyncClient, source: str | None, flags: dict[str, Any], revision: int | None
@@ -162,6 +190,8 @@ def _warn(plan: Plan) -> None:
             f"{count_keys(plan.detached_count)} whose lease has ended will never expire"
         )
     if plan.later_count:
-        output.warn(f"skipping {count_keys(plan.later_count)} changed after --until")
+        output.warn(
+            f"skipping {count_keys(plan.later_count)} that changed again afterwards"
+        )
     if plan.spans and plan.counts["removed"] and not plan.final_count:
         output.warn("the wanted state has no such keys, so all of them are deleted")

@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 import gzip
 import json
+import shlex
 from contextlib import asynccontextmanager
 from random import Random
 
 import pytest
 
+from revstore.cli.main import main
 from revstore.client.aio import connect
 from revstore_console import tracking, value_search
 from tests.plugins.console.api import WriteGate
@@ -173,10 +175,26 @@ async def test_large_action_that_ends_early(target, monkeypatch, capsys, ending)
             while not (outcomes := (await api.call("interrupted"))["outcomes"]):  # noqa: ASYNC110
                 await asyncio.sleep(0.01)
             [outcome], gate.is_open = outcomes, True
-            assert "wrote 128 of 300 keys" in capsys.readouterr().err
+            assert "after 128 of 300 keys" in capsys.readouterr().err
         assert 0 < outcome["written"] == 300 - await store.count(prefix=prefix) < 300
         await perform(api, outcome["undo"])
         assert await store.count(prefix=prefix) == 300
+
+
+async def test_advised_command(target):
+    """The command in an outcome takes back all runs, in the console's own store."""
+    async with opened(target) as (api, store):
+        await store.put_many({"/advice/a": "1", "/advice/b": "2"})
+        action = {"kind": "delete", "prefix": "/advice/"}
+        plan = await api.call("preview", action=action)
+        await store.put("/advice/late", "3")
+        before = await contents(store, "/advice/")
+        assert (await perform(api, action, plan))["failure"]["kind"] == "conflict"
+        command = (await perform(api, action))["command"]
+        assert f"--endpoints={target[0]}" in command
+        arguments = [*shlex.split(command)[1:], "--yes", "--command-timeout=60s"]
+        assert await asyncio.to_thread(main, arguments) == 0
+        assert await contents(store, "/advice/") == before
 
 
 async def test_search_resumes_anywhere(target, monkeypatch):

@@ -70,11 +70,11 @@ def test_restore_a_version_and_undo(page, store):
     page.find("dialog .counts", "in one transaction")
     assert page.texts("dialog .counts .badge") == ["1 to change"]
     assert store.get("/version").value == b"bad"
-    confirm(page, "Restore", "Wrote 1 key")
+    confirm(page, "Restore", "Restored 1 key")
     assert store.get("/version").value == MARKUP.encode()
     page.click("dialog button", "Undo")
     page.find("dialog .diff .removed", MARKUP)
-    confirm(page, "Restore", "Wrote 1 key")
+    confirm(page, "Restore", "Restored 1 key")
     assert store.get("/version").value == b"bad"
     close(page)
     page.find(".history summary", "version 4")
@@ -90,7 +90,7 @@ def test_restore_a_deleted_key_whose_lease_has_ended(page, store):
     assert not page.texts("dialog .primary")
     page.click("dialog button", "Restore without a lease")
     page.find("dialog .notice", "will never expire")
-    confirm(page, "Restore", "Wrote 1 key")
+    confirm(page, "Restore", "Restored 1 key")
     assert (store.get("/expired").value, store.get("/expired").lease) == (b"value", 0)
     close(page)
 
@@ -109,7 +109,7 @@ def test_restore_a_folder_with_a_conflict(page, store):
     assert contents(store, "/f/") == {"/f/a": "theirs", "/f/c": "3"}
     page.click("dialog button", "Preview again")
     page.find("dialog .diff .removed", "theirs")
-    confirm(page, "Restore", "Wrote 3 keys")
+    confirm(page, "Restore", "Restored 2 keys, and deleted 1 key")
     assert contents(store, "/f/") == {"/f/a": "1", "/f/b": "2"}
     close(page)
     page.find("[aria-label='Live changes']")
@@ -125,13 +125,13 @@ def test_copy_and_rename_a_key_by_keyboard(page, store):
     assert page.driver.switch_to.active_element.text == "Cancel"
     page.press(Keys.SHIFT, Keys.TAB, Keys.TAB)
     page.press(Keys.ENTER)
-    page.find("dialog .notice", "Wrote 1 key")
+    page.find("dialog .notice", "Copied 1 key")
     close(page)
     page.click(".detail button", "Rename")
     replace_text(page, "#destination", "/k/taken", Keys.ENTER)
     page.find("dialog [role=alert]", "The destination is taken")
     page.click("dialog button", "Overwrite")
-    confirm(page, "Rename", "Wrote 2 keys")
+    confirm(page, "Rename", "Renamed 1 key")
     close(page)
     page.find(".detail h2", "/k/taken")
     assert contents(store, "/k/") == {f"/k/a{MARKUP}": "mine", "/k/taken": "mine"}
@@ -142,15 +142,18 @@ def test_copy_rename_and_delete_a_folder(page, store):
     store.put_many({"/d/a/1": "1", "/d/a/sub/2": "2", "/d/ab": "neighbor"})
     page.go("keys", prefix="/d/a/")
     page.find(".row.folder", "sub/")
-    for verb, destination, count in [("Copy", "/d/b", 2), ("Rename", "/d/c/", 4)]:
+    for verb, destination, done in [
+        ("Copy", "/d/b", "Copied"),
+        ("Rename", "/d/c/", "Renamed"),
+    ]:
         page.click("button", f"{verb} folder")
         replace_text(page, "#destination", destination, Keys.ENTER)
-        confirm(page, verb, f"Wrote {count} keys")
+        confirm(page, verb, f"{done} 2 keys")
         close(page)
     page.find(".breadcrumbs [aria-current]", "c/")
     assert contents(store, "/d/c/") == {"/d/c/1": "1", "/d/c/sub/2": "2"}
     page.click("button", "Delete folder")
-    confirm(page, "Delete", "Wrote 2 keys")
+    confirm(page, "Delete", "Deleted 2 keys")
     close(page)
     page.find(".rows", "No keys")
     assert list(contents(store, "/d/")) == ["/d/ab", "/d/b/1", "/d/b/sub/2"]
@@ -158,7 +161,7 @@ def test_copy_rename_and_delete_a_folder(page, store):
 
 @pytest.mark.long
 def test_large_action_is_stopped_and_interrupted(page, store, monkeypatch):
-    """Progress, a stop and a closed page each give the number of keys written."""
+    """A stop and a closed page each give the total so far, and one undo covers both."""
     for start in range(0, 500, 100):
         store.put_many({f"/big/{n:03}": "" for n in range(start, start + 100)})
     gate = WriteGate(monkeypatch)
@@ -174,20 +177,20 @@ def test_large_action_is_stopped_and_interrupted(page, store, monkeypatch):
     stops = "return performance.getEntriesByName(location.origin + '/api/stop').length"
     wait_for(lambda: page.run(stops), "the request to stop")
     gate.is_open = True
-    page.find("dialog .notice", "Wrote 256 of 500 keys")
+    page.find("dialog .notice", "Deleted 256 of 500 keys")
     gate.is_open = False
     page.click("dialog button", "Preview again")
     page.click("dialog .primary")
     page.find("dialog .progress", "128 of 244")
     page.driver.refresh()
-    page.find(".banners", "Wrote 128 of 244 keys")
+    page.find(".banners", "Deleted 384 of 500 keys")
     assert store.count(prefix="/big/") == 116
     gate.is_open = True
     page.click(".banners button", "Undo")
-    confirm(page, "Restore", "Wrote 128 keys")
+    confirm(page, "Restore", "Restored 384 keys")
     close(page)
     page.wait_gone(".banners .notice")
-    assert store.count(prefix="/big/") == 244
+    assert store.count(prefix="/big/") == 500
 
 
 def test_editor_warns_about_broken_json(page, store):

@@ -15,6 +15,7 @@ import pytest
 import revstore
 from revstore.client import AsyncClient, OutcomeUnknown
 from revstore.errors import Code
+from tests.plugins.ctl.changes import contents, fill, run_undo
 from tests.plugins.ctl.servers import ETCD_KIND, start
 from tests.support.process import wait_for
 from tests.support.server import start_server
@@ -27,22 +28,6 @@ pytestmark = pytest.mark.slow
 def ctl(cli, any_url):
     """Runs ``ctl`` against each kind of server."""
     return cli.ctl(any_url)
-
-
-def contents(store):
-    return {pair.key: (pair.value, pair.lease) for pair in store.range()}
-
-
-def fill(store, count, value="old", prefix="/app/"):
-    for first in range(0, count, TXN_OPS_MAX):
-        numbers = range(first, min(first + TXN_OPS_MAX, count))
-        store.put_many({f"{prefix}{n:04}": value for n in numbers})
-
-
-def run_undo(cli, text):
-    """Run the last command that a command's output offers."""
-    command = text.rpartition("to undo it: revstore ctl revert ")[2].splitlines()[0]
-    assert cli.run(f"ctl revert --yes {command}")[0] == 0
 
 
 def test_revert_and_its_undo(store, ctl, cli):
@@ -139,7 +124,7 @@ def test_every_answer_is_lost_once(store, ctl, monkeypatch):
     monkeypatch.setattr(AsyncClient, "txn", txn)
     monkeypatch.setattr("revstore_ctl.batches.ITEMS_MAX", 15)
     code, text, _ = ctl.run("move /app/ /new/ --prefix -y")
-    assert (code, "wrote 302 keys" in text) == (0, True)
+    assert (code, "wrote 151 keys, and deleted 151" in text) == (0, True)
     monkeypatch.undo()
     revisions = range(first, store.put("z", "").revision)
     assert {store.count(prefix="/", revision=n) for n in revisions} == {151}
@@ -158,7 +143,7 @@ def test_undo_keeps_what_others_wrote(store, ctl, cli, monkeypatch):
 
 @pytest.mark.parametrize("count", [1, 3 * TXN_OPS_MAX])
 def test_undo_beside_a_constant_writer(store, ctl, cli, monkeypatch, count):
-    """One transaction is undone exactly; several get a warning."""
+    """The undo keeps what is written between the transactions."""
     fill(store, count)
     send, numbers = AsyncClient.txn, itertools.count()
 
@@ -168,12 +153,12 @@ def test_undo_beside_a_constant_writer(store, ctl, cli, monkeypatch, count):
 
     with monkeypatch.context() as patch:
         patch.setattr(AsyncClient, "txn", txn)
-        code, text, errors = ctl.run("copy /app/ /new/ --prefix -y")
-    assert (code, "other clients wrote between" in errors) == (0, count > 1)
+        code, text, _ = ctl.run("copy /app/ /new/ --prefix -y")
+    assert (code, "--receipt" in text) == (0, count > 1)
     run_undo(cli, text)
     assert store.count(prefix="/new/0") == 0
-    assert (store.count(prefix="/new/theirs") == next(numbers)) == (count == 1)
-    assert "other clients wrote" not in ctl.run("copy /app/ /alone/ --prefix -y")[2]
+    assert store.count(prefix="/new/theirs") == next(numbers)
+    assert "--receipt" not in ctl.run("copy /app/ /alone/ --prefix -y")[1]
 
 
 def test_undo_keeps_a_key_that_was_written_again(store, ctl, cli):

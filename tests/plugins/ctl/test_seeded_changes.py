@@ -15,9 +15,11 @@ from revstore import errors
 from revstore.client import OutcomeUnknown
 from revstore_ctl.changes.plan import open_plan
 from revstore_ctl.changes.planning import State, plan_copy, plan_revert, select
+from revstore_ctl.changes.receipts import Receipts
 from revstore_ctl.changes.writing import ConflictError, Writer
 from revstore_ctl.queries.reading import current_revision
 from revstore_ctl.transfer.importer import Existing
+from tests.plugins.ctl.changes import run_undo
 from tests.support.servers.fixtures import TXN_OPS_MAX
 
 pytestmark = pytest.mark.slow
@@ -94,7 +96,8 @@ class Stage:
         self.theirs = {}
         with open_plan(await current_revision(self.other, SPAN)) as plan:
             await fill(plan)
-            writer = Writer(client, plan)
+            receipt = await Receipts().open(self.other, [plan.revision], [SPAN])
+            writer = Writer(client, plan, receipt)
             try:
                 await writer.rehearse()
                 await writer.write()
@@ -183,7 +186,7 @@ def test_result_or_conflict(store, any_url, scenario, long_run):
 
 
 def test_rerun_after_sigkill(own_store, revstore_url, cli):
-    """A killed process has printed the undo command, and a rerun completes its work."""
+    """A killed process has printed the undo command, and a rerun has one for both."""
     for start in range(0, 5000, TXN_OPS_MAX):
         own_store.put_many({f"a/{start + n}": "v" for n in range(TXN_OPS_MAX)})
     line = f"revert a/ --to-revision={own_store.revision} -y --keys-only"
@@ -202,5 +205,7 @@ def test_rerun_after_sigkill(own_store, revstore_url, cli):
         os.kill(process.pid, signal.SIGKILL)
         assert f"revert --to-revision={last} " in process.communicate()[1]
     own_store.sync()
-    assert cli.ctl(revstore_url).run(line)[0] == 0
-    assert own_store.count(prefix="a/") == 5000
+    code, text, _ = cli.ctl(revstore_url).run(line)
+    assert (code, own_store.count(prefix="a/")) == (0, 5000)
+    run_undo(cli, text)
+    assert own_store.count(prefix="a/") == 0

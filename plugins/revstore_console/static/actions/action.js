@@ -6,7 +6,7 @@ import { latestOnly } from "../tasks.js";
 import { openDialog } from "../widgets/dialog.js";
 import { button } from "../widgets/parts.js";
 import { failure } from "../widgets/states.js";
-import { hasWritten, outcomeView, previewView, progressView, titleOf, totalOf, verbOf } from "./views.js";
+import { outcomeView, previewView, progressView, titleOf, totalOf, verbOf } from "./views.js";
 
 // The event that the document gets after an action may have written.
 export const WRITTEN = "written";
@@ -21,6 +21,7 @@ export function startAction(first, onDone = null) {
   // Enter never confirms by accident: the focus goes to a field or to the last button.
   function display(content, ...buttons) {
     fill(dialog.body, content);
+    dialog.body.scrollTop = 0;
     fill(dialog.footer, buttons);
     (dialog.body.querySelector("input") ?? dialog.footer.lastElementChild).focus();
   }
@@ -53,7 +54,7 @@ export function startAction(first, onDone = null) {
       const plan = await lastOf(stream("preview", { action, reveal }, signal), progress.update);
       const content = previewView(action, plan, reveal, (changes, shown = reveal) => preview({ ...action, ...changes }, shown));
       const tone = action.kind === "delete" ? "primary danger" : "primary";
-      const confirm = totalOf(plan) > 0 && button(verbOf(action), singleClick(() => write(action, plan)), { class: tone });
+      const confirm = totalOf(plan.counts) > 0 && button(verbOf(action), singleClick(() => write(action, plan)), { class: tone });
       display(content, confirm, back(action), cancel());
     } catch (error) {
       if (signal.aborted) return;
@@ -66,7 +67,7 @@ export function startAction(first, onDone = null) {
   async function write(action, plan) {
     const progress = progressView();
     const { digest, revision } = plan;
-    let outcome = { written: 0, undo: plan.undo };
+    let outcome = { done: {} };
     dialog.setBusy(true);
     // A failure to stop also ends the stream, which reports it.
     display(progress.element, button("Stop", singleClick(() => call("stop", { digest }).catch(() => null))));
@@ -80,22 +81,20 @@ export function startAction(first, onDone = null) {
       outcome = { ...outcome, failure: error, is_lost: error.kind === "offline" };
     }
     dialog.setBusy(false);
-    conclude(action, { ...outcome, total: totalOf(plan) });
+    conclude(action, { ...outcome, left: outcome.left ?? plan.counts }, plan);
   }
 
-  function conclude(action, outcome) {
-    if (hasWritten(outcome)) {
-      done = outcome.failure || isUndoing ? null : action;
-      document.dispatchEvent(new Event(WRITTEN));
-    }
+  function conclude(action, outcome, plan) {
+    if (outcome.undo) done = outcome.failure || isUndoing ? null : action;
+    document.dispatchEvent(new Event(WRITTEN));
     function undo() {
       isUndoing = true;
       preview(outcome.undo);
     }
     display(
-      outcomeView(outcome),
+      outcomeView(action, outcome, plan),
       outcome.failure && button("Preview again", () => preview(action)),
-      hasWritten(outcome) && button("Undo", undo),
+      outcome.undo && button("Undo", undo),
       cancel(outcome.failure ? "Close" : "Done"),
     );
   }

@@ -1,12 +1,12 @@
-// Banners for the actions whose page was closed while they ran.
+// Banners for the actions that stopped before their end.
 
 import { call } from "../api.js";
 import { fill, h } from "../dom.js";
 import { repeat } from "../tasks.js";
 import { button } from "../widgets/parts.js";
 import { notice } from "../widgets/states.js";
-import { startAction } from "./action.js";
-import { amountOf, hasWritten, titleOf } from "./views.js";
+import { startAction, WRITTEN } from "./action.js";
+import { amountOf, titleOf } from "./views.js";
 
 const POLL_MS = 5000;
 
@@ -15,24 +15,25 @@ export function watchInterrupted(element, signal) {
 
   async function poll() {
     const { outcomes } = await call("interrupted", {}, signal);
-    const digests = outcomes.map((outcome) => outcome.digest).join();
-    if (digests !== shown) fill(element, outcomes.map(banner));
-    shown = digests;
+    const latest = JSON.stringify(outcomes);
+    if (latest !== shown) fill(element, outcomes.map(banner));
+    shown = latest;
   }
 
   function banner(outcome) {
     // If this fails, the banner stays.
-    const dismiss = () => call("dismiss", { digest: outcome.digest }, signal).then(poll).catch(() => null);
+    const dismiss = () => call("dismiss", { id: outcome.id }, signal).then(poll).catch(() => null);
     const controls = h(
       "div",
       { class: "controls" },
       button("Preview the rest", () => startAction(outcome.action, dismiss)),
-      hasWritten(outcome) && button("Undo", () => startAction(outcome.undo, dismiss)),
+      outcome.undo && button("Undo", () => startAction(outcome.undo)),
       button("Dismiss", dismiss, { class: "quiet" }),
     );
-    return notice("warn", ["Interrupted: ", titleOf(outcome.action)], h("p", {}, `${amountOf(outcome)}.`), controls);
+    return notice("warn", ["Interrupted: ", titleOf(outcome.action)], h("p", {}, `${amountOf(outcome.action, outcome)}.`), controls);
   }
 
   // The pages report the same errors.
   repeat(signal, POLL_MS, poll, () => null);
+  document.addEventListener(WRITTEN, () => poll().catch(() => null), { signal });
 }

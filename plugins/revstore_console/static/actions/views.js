@@ -12,28 +12,28 @@ const VERBS = { added: "create", changed: "change", removed: "delete" };
 const CHANGES_OPEN = 3;
 
 export function verbOf({ kind, move }) {
-  return { revert: "Restore", delete: "Delete", copy: move ? "Rename" : "Copy" }[kind];
+  return { revert: "Restore", undo: "Restore", delete: "Delete", copy: move ? "Rename" : "Copy" }[kind];
 }
 
 export function titleOf(action) {
   const verb = `${verbOf(action)} `;
+  if (action.kind === "undo") return ["Undo the changes to ", namesOf(action)];
   if (action.kind === "revert") return [verb, namesOf(action), ` to revision ${count(action.to_revision)}`];
   if (action.kind === "delete") return [verb, name(action.prefix)];
   return [verb, name(action.source), action.destination === undefined ? [] : [" to ", name(action.destination)]];
 }
 
-export function totalOf({ counts }) {
+export function totalOf(counts) {
   return Object.values(counts).reduce((sum, each) => sum + each, 0);
-}
-
-export function hasWritten(outcome) {
-  return Boolean(outcome.written || outcome.is_uncertain || outcome.is_lost);
 }
 
 // `revise(changes, reveal)` previews a variation of the action.
 export function previewView(action, plan, reveal, revise) {
-  const total = totalOf(plan);
+  const total = totalOf(plan.counts);
   const warnings = [plan.skipped > 0 && skipped(action, plan, revise), plan.detached > 0 && detached(plan, revise)];
+  if (plan.permanent) warnings.push(notice("warn", `${plural(plan.permanent, "key")} with a lease will lose it, and never expire`));
+  if (plan.is_resumed) warnings.push(notice("info", "This continues an unfinished action", h("p", {}, "One undo takes back all of it.")));
+  warnings.push(plan.caveats.map(caveat));
   for (const text of plan.objections) warnings.push(objection(text));
   if (plan.later) warnings.push(notice("warn", `Skipping ${plural(plan.later, "key")} that changed again afterwards`));
   if (!total) return [warnings, empty("Nothing to write", !plan.skipped && !plan.later && "The keys are already as this would leave them.")];
@@ -54,31 +54,53 @@ export function previewView(action, plan, reveal, revise) {
 // Return {element, update(report)}.
 export function progressView() {
   const [status, bar] = [loading("Starting"), h("div")];
-  function update({ progress: { phase, rows, total }, written }) {
+  function update({ progress: { phase, rows, total } }) {
     const done = rows > 0 ? `: ${count(rows)}${total ? ` of ${count(total)}` : ""}` : "";
     status.textContent = phase[0].toUpperCase() + phase.slice(1) + done;
-    fill(bar, total > 0 && meter([rows / total, "live"]), written > 0 && h("small", {}, `${plural(written, "key")} written so far`));
+    fill(bar, total > 0 && meter([rows / total, "live"]));
   }
   return { element: h("div", { class: "progress" }, status, bar), update };
 }
 
-export function outcomeView(outcome) {
-  const { failure, undo } = outcome;
-  const later = `to revision ${count(undo.to_revision)}, until that is compacted.`;
-  const advice = hasWritten(outcome) && h("p", { class: "muted" }, "To undo it later, restore ", namesOf(undo), ` ${later}`);
-  if (!failure) return [notice("good", `Wrote ${plural(outcome.written, "key")}`), advice];
+export function outcomeView(action, outcome, plan) {
+  const { failure, caveats = [] } = outcome;
+  const advice = outcome.undo && [caveats.map(caveat), undoAdvice(outcome)];
+  if (!failure) {
+    const skipped = plan.skipped + plan.later;
+    const rest = skipped > 0 && h("p", {}, `Skipped ${plural(skipped, "key")}, as the preview said.`);
+    return [notice("good", amountOf(action, outcome), rest), advice];
+  }
   const reason = h("p", {}, failure.kind === "conflict" && "Conflict: ", visible(failure.message));
   const lost = outcome.is_lost && h("p", {}, "The connection to the console broke. Its terminal shows how much was written.");
   const hint = failure.hint && h("p", { class: "muted" }, failure.hint);
-  return [notice(failure.kind === "stopped" ? "warn" : "bad", amountOf(outcome), lost || reason, hint), advice];
+  return [notice(failure.kind === "stopped" ? "warn" : "bad", amountOf(action, outcome), lost || reason, hint), advice];
 }
 
-// Return a sentence about how much an unfinished action wrote.
-export function amountOf(outcome) {
-  if (!hasWritten(outcome)) return "Nothing was written";
-  const amount = `${count(outcome.written)} of ${plural(outcome.total, "key")}`;
-  if (outcome.is_lost) return outcome.written ? `Wrote at least ${amount}` : "The outcome is unknown";
-  return `Wrote ${amount}${outcome.is_uncertain ? ", and possibly one more transaction" : ""}`;
+// Return a sentence about what all runs of an action have done.
+export function amountOf(action, outcome) {
+  const isDoubtful = outcome.is_lost || outcome.is_uncertain;
+  if (!totalOf(outcome.done)) return isDoubtful || outcome.undo ? "The outcome is unknown" : "Nothing was written";
+  const parts = tally(action, outcome.done).map(([verb, done], index) => {
+    const [, left] = tally(action, outcome.left ?? {})[index];
+    return done + left > 0 && `${verb} ${left ? `${count(done)} of ` : ""}${plural(done + left, "key")}`;
+  });
+  const text = parts.filter(Boolean).join(", and ") + (isDoubtful ? ", and possibly more" : "");
+  return text[0].toUpperCase() + text.slice(1);
+}
+
+// Return [verb, number of keys] for each effect of an action. A renamed key counts once.
+function tally({ kind, move }, { added = 0, changed = 0, removed = 0 }) {
+  if (kind === "copy") return [move ? ["renamed", removed] : ["copied", added + changed]];
+  return [["restored", added + changed], ["deleted", removed]];
+}
+
+function undoAdvice({ command }) {
+  const text = 'Until these revisions are compacted, you can undo all of this with "Undo an action", or with this command:';
+  return [h("p", { class: "muted" }, text), h("pre", { class: "value command" }, visible(command))];
+}
+
+function caveat(text) {
+  return notice("warn", "The undo has a limit", h("p", {}, visible(text)));
 }
 
 function namesOf({ names }) {

@@ -1,6 +1,7 @@
 // The Keys page. Its address has `prefix`, `q` (a search), `in`, `key`, `tab`, `rev` and `new`.
 
 import { WRITTEN } from "../actions/action.js";
+import { showRecentActions } from "../actions/recent.js";
 import { fill, h } from "../dom.js";
 import { browser } from "../keys/browser.js";
 import { differences, liveChanges } from "../keys/changes.js";
@@ -8,7 +9,7 @@ import { keyDetail, newKey } from "../keys/detail.js";
 import { revisionSlider } from "../keys/slider.js";
 import { go, href } from "../router.js";
 import { latestOnly } from "../tasks.js";
-import { heading } from "../widgets/parts.js";
+import { button, heading } from "../widgets/parts.js";
 
 export function keysPage(root, { params: initial, session, signal }) {
   let params = initial;
@@ -23,9 +24,9 @@ export function keysPage(root, { params: initial, session, signal }) {
   const list = browser(place, session, signal);
   const side = h("div", { class: "side" });
   const create = () => place.go({ new: "1", rev: "" });
-  const add = session.allow_writes && h("button", { class: "primary", onclick: create }, "New key");
+  const writes = session.allow_writes && [button("Undo an action", showRecentActions), button("New key", create, { class: "primary" })];
   const panes = h("div", { class: "panes" }, list.element, side);
-  fill(root, heading("Keys", "", slider.element, add), panes);
+  fill(root, heading("Keys", "", slider.element, writes), panes);
   let [live, detail] = [null, null];
 
   function onReport(report) {

@@ -1,0 +1,152 @@
+"""Plans to take back some revisions, and to keep what all others wrote.
+
+A key is restored only if one of those revisions wrote it last. It then gets the state
+that the last other revision left, which may be one between two of those revisions.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Container, Iterable, Sequence
+from contextlib import aclosing
+from typing import NamedTuple
+
+from revstore import KeyValue
+from revstore.client import AsyncClient
+from revstore.client.raw import ALL, Span
+from revstore.errors import ConfigError
+from revstore_ctl.changes.footprints import Footprints, read_footprints
+from revstore_ctl.changes.plan import Plan
+from revstore_ctl.changes.planning import EndedLeases, Restorer, count_row
+from revstore_ctl.changes.receipt import ActionReceipt
+from revstore_ctl.progress import Progress, no_progress
+from revstore_ctl.queries.diff import each_pair, is_same
+from revstore_ctl.queries.reading import OPEN_END, intersect
+
+
+class Undone(NamedTuple):
+    """The revisions to take back: those after ``after``, within the other two limits."""
+
+    after: int
+    until: int = 0
+    receipt: ActionReceipt | None = None
+
+
+async def plan_undo(
+    plan: Plan,
+    client: AsyncClient,
+    spans: Sequence[Span],
+    undone: Undone,
+    leases: EndedLeases = EndedLeases.SKIP,
+    progress: Progress = no_progress,
+) -> None:
+    """Plan to take back some revisions within the ranges.
+
+    Raises:
+        CompactedError, FutureRevisionError: a revision cannot be read.
+        ConfigError: the receipt is from another store.
+    """
+    spans = intersect(list(spans), ALL)
+    after, until, receipt = undone
+    after = max(after, receipt.before) if receipt else after
+    for revision in (after, until):
+        await client.count(spans[0][0], revision=revision)
+    history = read_footprints(
+        client, receipt.spans if receipt else spans, after, plan.revision, progress
+    )
+    async with history as footprints:
+        window = range(after + 1, (until or plan.revision) + 1)
+        own = _find_revisions(receipt, footprints, window) if receipt else window
+        undo = _Undo(plan, client, after, own, Restorer(plan, client, leases))
+        for span in spans:
+            await undo.add_span(span, footprints, progress)
+
+
+def _find_revisions(
+    receipt: ActionReceipt, footprints: Footprints, window: range
+) -> set[int]:
+    found = set()
+    for sent in receipt.transactions:
+        if not sent.revision:
+            found.add(footprints.find(sent.footprint, sent.after))
+        elif sent.revision < window.start:
+            continue
+        elif footprints.at(sent.revision) == sent.footprint:
+            found.add(sent.revision)
+        else:
+            raise ConfigError(
+                f"revision {sent.revision} is not the one in the receipt; connect to the "
+                "store that was changed, which must not have been restored since"
+            )
+    return {revision for revision in found if revision in window}
+
+
+class _Undo:
+    def __init__(
+        self,
+        plan: Plan,
+        client: AsyncClient,
+        after: int,
+        own: Container[int],
+        restorer: Restorer,
+    ) -> None:
+        self._plan, self._client, self._restorer = plan, client, restorer
+        self._after, self._own = after, own
+
+    async def add_span(
+        self, span: Span, footprints: Footprints, progress: Progress
+    ) -> None:
+        earlier = _Lookup(each_pair(self._client, span, self._after))
+        present = _Lookup(each_pair(self._client, span, self._plan.revision))
+        rows = 0
+        async with aclosing(earlier), aclosing(present):
+            for key, revisions in footprints.by_key():
+                rows = count_row(rows, progress)
+                source, is_last = self._trace(revisions)
+                if not source or not _contains(span, key):
+                    continue
+                if source == self._after:
+                    wanted = await earlier.find(key)
+                else:
+                    wanted = await self._client.get(key, revision=source)
+                now = await present.find(key)
+                if is_last:
+                    # Deletions wait, so that an unfinished undo of a move loses no value.
+                    await self._restorer.add(key, now, wanted, is_late=wanted is None)
+                elif not is_same(now, wanted):
+                    self._plan.later_count += 1
+
+    def _trace(self, revisions: Iterable[int]) -> tuple[int, bool]:
+        """Return the revision to restore a key from, and True if none other follows.
+
+        The revision is 0 if none of the key's changes is to be taken back.
+        """
+        source, other, is_last = 0, self._after, False
+        for revision in revisions:
+            is_last = revision in self._own
+            if is_last:
+                source = other
+            else:
+                other = revision
+        return source, is_last
+
+
+class _Lookup:
+    """Finds ascending keys in a sorted stream."""
+
+    def __init__(self, pairs: AsyncGenerator[KeyValue, None]) -> None:
+        self._pairs = pairs
+        self._next: KeyValue | None = None
+
+    async def find(self, key: bytes) -> KeyValue | None:
+        while self._next is None or self._next.key < key:
+            self._next = await anext(self._pairs, None)
+            if self._next is None:
+                return None
+        return self._next if self._next.key == key else None
+
+    async def aclose(self) -> None:
+        await self._pairs.aclose()
+
+
+def _contains(span: Span, key: bytes) -> bool:
+    return span[0] <= key and (span[1] == OPEN_END or key < span[1])
