@@ -3,6 +3,8 @@
 import { ApiError } from "./api.js";
 
 const RETRY_MS = 2000;
+const SETTLE_MS = 1000;
+const REST_FACTOR = 4;
 const TRANSIENT = ["offline", "unreachable", "token", "failed"];
 
 // Return a function that aborts the signal that it returned before, and makes a new one.
@@ -33,12 +35,36 @@ export async function repeat(parent, pauseMs, work, onError) {
       if (signal.aborted) continue;
       if (!(error instanceof ApiError)) throw error;
       onError(error);
-      if (!TRANSIENT.includes(error.kind)) return;
+      if (!isTransient(error)) return;
       await sleep(RETRY_MS);
     } finally {
       round.abort();
     }
   }
+}
+
+export function isTransient(error) {
+  return TRANSIENT.includes(error.kind);
+}
+
+// Return a function that has `work()` run soon. Each run is followed by a rest in proportion
+// to its duration, so that keeping a long list fresh is no load of its own.
+export function throttle(work, signal) {
+  let [isWanted, isActive] = [false, false];
+  return async () => {
+    isWanted = true;
+    if (isActive) return;
+    isActive = true;
+    while (isWanted) {
+      await sleep(SETTLE_MS);
+      if (signal.aborted) return;
+      isWanted = false;
+      const start = performance.now();
+      await work();
+      await sleep(REST_FACTOR * (performance.now() - start));
+    }
+    isActive = false;
+  };
 }
 
 export function debounce(action, delayMs, signal) {

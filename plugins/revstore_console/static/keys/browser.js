@@ -27,7 +27,7 @@ export function browser(place, session, signal) {
   const element = h("section", { class: "card browser", "aria-label": "Keys" }, h("div", { class: "search" }, input, scope), path, tools, rows);
   arrowKeys(rows, signal);
   document.addEventListener("keydown", focusOnSlash, { signal });
-  let [tree, shown] = [null, {}];
+  let [tree, results, shown] = [null, null, {}];
 
   function focusOnSlash(event) {
     if (event.key !== "/" || event.target.matches("input, textarea, dialog, dialog *")) return;
@@ -38,13 +38,25 @@ export function browser(place, session, signal) {
   function list(prefix, q, within) {
     const current = nextSignal();
     const title = (text) => h("h2", { class: "group" }, text);
+    const again = () => list(prefix, q, within);
     if (q && within === "values") {
-      tree = null;
-      return fill(rows, valueResults(place, current));
+      [tree, results] = [null, valueResults(place, current, again)];
+      return fill(rows, results.element);
     }
     tree = new Level(q && !q.startsWith(prefix) ? prefix + q : q || prefix, place, current, prefix);
+    results = q ? searchResults(place, current, again) : null;
     if (!q) fill(rows, tree.element);
-    else fill(rows, title("Starts with"), tree.element, title("Contains"), searchResults(place, current));
+    else fill(rows, title("Starts with"), tree.element, title("Contains"), results.element);
+  }
+
+  function reload() {
+    tree?.reload();
+    if (!shown.rev) results?.apply({ events: [], hasGap: true });
+  }
+
+  function apply(report) {
+    tree?.apply(report);
+    results?.apply(report);
   }
 
   function update() {
@@ -56,6 +68,8 @@ export function browser(place, session, signal) {
     if (within !== shown.within) refresh(scope, choice("Search in", SCOPES, within, setScope));
     refresh(path, breadcrumbs(prefix, (each) => place.href({ prefix: each, q: "", key: "" })));
     if (session.allow_writes && (prefix !== shown.prefix || rev !== shown.rev)) fill(tools, folderButtons(place));
+    // After "Focus", the next Tab leads to the folder's actions.
+    if (prefix !== shown.prefix && rows.contains(document.activeElement)) path.querySelector("[aria-current]")?.focus();
     if (prefix !== shown.prefix || q !== shown.q || (q && (rev !== shown.rev || within !== shown.within))) {
       list(prefix, q, within);
     } else if (rev !== shown.rev) tree.reload();
@@ -67,5 +81,5 @@ export function browser(place, session, signal) {
     }
   }
 
-  return { element, update, reload: () => tree?.reload(), apply: (report) => tree?.apply(report) };
+  return { element, update, reload, apply };
 }

@@ -1,17 +1,20 @@
 // The changes under a prefix: as they happen, or since an earlier revision.
 
+import { WRITTEN } from "../actions/action.js";
 import { call, stream } from "../api.js";
 import { h, refresh } from "../dom.js";
 import { clock, count, plural, size } from "../format.js";
-import { repeat } from "../tasks.js";
+import { isTransient, repeat } from "../tasks.js";
 import { name } from "../text.js";
 import { badge, button, card, table } from "../widgets/parts.js";
 import { empty, failure, loading, show } from "../widgets/states.js";
 import { differenceButton, kindBadge } from "./difference.js";
 
 const ROWS_MAX = 100;
+const POLL_MS = 5000;
 
-// `onReport` receives {events, hasGap}; after a gap, any key may have changed.
+// `onReport` receives {events, hasGap, hasMissed}. After a gap, any key may have changed;
+// `hasMissed` means that some have.
 export function liveChanges(place, signal, onReport) {
   const content = h("div", { class: "feed" }, loading("Starting a watch"));
   let [rows, isPaused] = [[], false];
@@ -47,12 +50,19 @@ export function liveChanges(place, signal, onReport) {
       const time = Date.now() / 1000;
       rows = joinRepeats([...added.map((row) => ({ ...row, time, times: 1 })), ...rows]).slice(0, ROWS_MAX);
       if (isFirst || (added.length && !isPaused)) draw();
-      onReport({ events: report.events, hasGap: isFirst || report.flooded || report.omitted > 0 });
+      const hasMissed = report.flooded || report.omitted > 0;
+      onReport({ events: report.events, hasGap: isFirst || hasMissed, hasMissed });
       isFirst = false;
     }
   }
 
-  repeat(signal, 1000, follow, (error) => refresh(content, failure(error)));
+  function onError(error) {
+    refresh(content, failure(error));
+    // A user who may read only a part of the prefix gets no watch, so the lists are polled.
+    if (!isTransient(error)) repeat(signal, POLL_MS, () => onReport({ events: [], hasGap: true }));
+  }
+
+  repeat(signal, 1000, follow, onError);
   return card("Live changes", pause, content);
 }
 
@@ -63,18 +73,23 @@ export function differences(place, signal) {
     const changes = kind === "removed" ? { key } : { key, rev: "", tab: "history" };
     return h("a", { href: place.href(changes) }, name(key));
   };
-  show(content, signal, async () => {
+  const reload = () => show(content, signal, load);
+
+  async function load() {
     const { keys, more, current } = await call("differences", { prefix, revision }, signal);
-    if (!keys.length) return empty("No differences", "These keys are the same today.");
+    if (!keys.length) return empty("No differences", `These keys are the same at revision ${count(current)}.`);
     const columns = [
       ["Change", ({ kind }) => kindBadge(kind), "whole"],
       ["Key", link, "wide"],
       ["", ({ key }) => differenceButton(key, revision, current), "action"],
     ];
-    const rest = `Only the first ${keys.length} are listed; 'revstore ctl diff' prints all.`;
-    return [table(columns, keys), more && h("p", { class: "muted padded" }, rest)];
-  });
-  return card("Changed since this revision", "", content);
+    const rest = more && ` Only the first ${keys.length} are listed; 'revstore ctl diff' prints all.`;
+    return [table(columns, keys), h("p", { class: "muted padded" }, `As of revision ${count(current)}.`, rest)];
+  }
+
+  document.addEventListener(WRITTEN, reload, { signal });
+  reload();
+  return card("Changed since this revision", button("Refresh", reload), content);
 }
 
 function revisionBefore({ version, mod_revision: revision }) {

@@ -3,35 +3,45 @@
 import { call } from "../api.js";
 import { fill, h } from "../dom.js";
 import { plural } from "../format.js";
-import { failure, loading } from "../widgets/states.js";
+import { announce, failure, loading } from "../widgets/states.js";
+import { resultList } from "./results.js";
 import { keyRow, moreRow } from "./tree.js";
 
 // The scan pauses after this many matches or keys, until the user asks for more.
 const MATCHES_PER_RUN = 100;
 const KEYS_PER_RUN = 250_000;
 
-export function searchResults(place, signal) {
+// Return {element, apply(report)}.
+export function searchResults(place, signal, searchAgain) {
   const { prefix = "", q: text, rev: revision = "0" } = place.get();
   const footer = h("li");
-  let [start, scanned, matches] = ["", 0, 0];
+  const mayMatch = ({ key, version }, isListed) => version === "1" && !isListed && key.toLowerCase().includes(text.toLowerCase());
+  const list = resultList({ footer, signal, mayMatch, searchAgain, onRemoved: () => isPaused && summarize() });
+  let [start, scanned, isPaused] = ["", 0, false];
 
   async function run() {
-    const [matchesMax, scannedMax] = [matches + MATCHES_PER_RUN, scanned + KEYS_PER_RUN];
-    while (start !== null && matches < matchesMax && scanned < scannedMax) {
+    const [matchesMax, scannedMax] = [list.size() + MATCHES_PER_RUN, scanned + KEYS_PER_RUN];
+    isPaused = false;
+    while (start !== null && list.size() < matchesMax && scanned < scannedMax) {
       fill(footer, loading(`Searched ${plural(scanned, "key")}`));
       try {
         const page = await call("search", { prefix, text, start, revision }, signal);
-        footer.before(...page.entries.map(({ key }) => h("li", {}, keyRow(key, prefix, place))));
-        [start, scanned, matches] = [page.next, scanned + page.scanned, matches + page.entries.length];
+        list.add(page.entries.map(({ key }) => keyRow(key, prefix, place)));
+        [start, scanned] = [page.next, scanned + page.scanned];
       } catch (error) {
-        return signal.aborted || fill(footer, failure(error, run));
+        return signal.aborted || announce(footer, failure(error, run));
       }
     }
-    const found = `${plural(matches, "key")} found`;
+    isPaused = true;
+    summarize();
+  }
+
+  function summarize() {
+    const found = `${plural(list.size(), "key")} found`;
     if (start === null) fill(footer, h("p", { class: "muted none", role: "status" }, found));
     else fill(footer, moreRow(`${found} so far; search further`, run));
   }
 
   run();
-  return h("ul", { class: "level" }, footer);
+  return list;
 }

@@ -2,11 +2,10 @@
 
 import { call } from "../api.js";
 import { fill, h } from "../dom.js";
-import { latestOnly } from "../tasks.js";
+import { latestOnly, throttle } from "../tasks.js";
 import { name, relative } from "../text.js";
 import { failure, loading } from "../widgets/states.js";
 
-const RELOAD_MS = 1000;
 // A slow server sends short pages. Below this many entries, the next one follows unasked.
 const ENTRIES_MIN = 50;
 
@@ -18,6 +17,15 @@ export function keyRow(key, prefix, place) {
 
 export function moreRow(text, onclick) {
   return h("button", { type: "button", class: "row more", tabindex: "-1", onclick }, text);
+}
+
+// Remove a row's list item. If it has the focus, a neighbor gets it.
+export function removeRow(item) {
+  if (item.contains(document.activeElement)) {
+    const neighbors = [item.nextElementSibling, item.previousElementSibling, item.parentElement.closest("li")];
+    neighbors.map((each) => each?.querySelector(".row")).find(Boolean)?.focus();
+  }
+  item.remove();
 }
 
 // The entries directly under one prefix. Their names are shown without `base`.
@@ -32,13 +40,13 @@ export class Level {
   // fetches them too.
   #wanted = 1;
   #isReplacing = false;
-  #isStale = false;
-  #timer = 0;
+  #reloadSoon;
   #revealed = "";
 
   constructor(prefix, place, signal, base = prefix) {
     Object.assign(this, { prefix, place, signal, base, nextSignal: latestOnly(signal) });
     this.element = h("ul", { class: "level" }, this.#footer);
+    this.#reloadSoon = throttle(() => this.#load(""), signal);
     fill(this.#footer, loading());
     this.#load("");
   }
@@ -63,20 +71,8 @@ export class Level {
   apply(report) {
     const events = report.events.filter((event) => event.key.startsWith(this.prefix));
     const isStale = (event) => event.type === "delete" || !this.#items.has(this.#entryFor(event.key));
-    this.#isStale ||= report.hasGap || events.some(isStale);
-    this.#reloadSoon();
+    if (report.hasGap || events.some(isStale)) this.#reloadSoon();
     for (const { level } of this.#open.values()) level.apply({ ...report, events });
-  }
-
-  #reloadSoon() {
-    // Reloading many pages for each change would be a load of its own.
-    if (!this.#isStale || this.#timer || this.#next !== null || this.#items.size > 1000) return;
-    this.#timer = setTimeout(async () => {
-      this.#isStale = false;
-      await this.#load("");
-      this.#timer = 0;
-      this.#reloadSoon();
-    }, RELOAD_MS);
   }
 
   #showMore() {
@@ -124,7 +120,7 @@ export class Level {
       if (kept.has(key)) continue;
       if (this.#open.has(key)) this.#toggle(key);
       this.#items.delete(key);
-      element.remove();
+      removeRow(element);
     }
   }
 
@@ -147,7 +143,7 @@ export class Level {
     const narrow = () => this.place.go({ prefix: key, q: "", key: "" });
     return [
       h("button", { ...attributes, onclick: () => this.#toggle(key) }, label),
-      h("button", { type: "button", class: "narrow", title: "Show only this prefix", "aria-label": `Show only ${key}`, onclick: narrow }, "Focus"),
+      h("button", { type: "button", class: "narrow", tabindex: "-1", title: "Show only this prefix", "aria-label": `Show only ${key}`, onclick: narrow }, "Focus"),
     ];
   }
 

@@ -5,16 +5,19 @@ import { fill, h } from "../dom.js";
 import { count, plural } from "../format.js";
 import { latestOnly } from "../tasks.js";
 import { marked } from "../text.js";
-import { failure, loading } from "../widgets/states.js";
+import { announce, failure, loading } from "../widgets/states.js";
+import { resultList } from "./results.js";
 import { keyRow, moreRow } from "./tree.js";
 
-export function valueResults(place, signal) {
+// Return {element, apply(report)}.
+export function valueResults(place, signal, searchAgain) {
   const { prefix = "", q: text, rev: revision = "0" } = place.get();
   const nextSignal = latestOnly(signal);
   const status = h("div");
   const toggle = moreRow("", () => (isRunning ? pause() : run()));
   const footer = h("li", {}, status, toggle);
-  let [start, scanned, matches, partial, isRunning] = ["", 0, 0, 0, false];
+  const list = resultList({ footer, signal, searchAgain, mayMatch: () => true, onRemoved: () => isRunning || summarize() });
+  let [start, scanned, partial, isRunning] = ["", 0, 0, false];
 
   async function run() {
     const current = nextSignal();
@@ -23,10 +26,9 @@ export function valueResults(place, signal) {
     fill(status, progress);
     try {
       for await (const report of stream("search-values", { prefix, text, start, revision }, current)) {
-        footer.before(...report.matches.map((match) => h("li", {}, matchRow(match, prefix, place))));
+        list.add(report.matches.map((match) => matchRow(match, prefix, place)));
         start = report.next;
         scanned += report.scanned;
-        matches += report.matches.length;
         partial += report.partial;
         progress.textContent = `Searched ${plural(scanned, "value")}`;
       }
@@ -34,7 +36,7 @@ export function valueResults(place, signal) {
     } catch (error) {
       if (current.aborted) return;
       pause();
-      status.append(failure(error));
+      announce(status.appendChild(h("div")), failure(error));
     }
   }
 
@@ -42,14 +44,18 @@ export function valueResults(place, signal) {
     nextSignal();
     [isRunning, toggle.textContent] = [false, "Search further"];
     if (start === null) toggle.remove();
-    const found = `${plural(matches, "key")} found in ${plural(scanned, "value")}${start === null ? "" : " so far"}`;
+    summarize();
+  }
+
+  function summarize() {
+    const found = `${plural(list.size(), "key")} found in ${plural(scanned, "value")}${start === null ? "" : " so far"}`;
     const cut = partial > 0 && ` ${plural(partial, "value")} could not be searched in full: too large, or not rendered.`;
     const skipped = h("small", {}, "Hidden fields, such as Secrets' data, are not searched.", cut);
     fill(status, h("p", { class: "muted none", role: "status" }, found, skipped));
   }
 
   run();
-  return h("ul", { class: "level" }, footer);
+  return list;
 }
 
 function matchRow({ key, line, count: times, before, match, after }, prefix, place) {

@@ -42,6 +42,12 @@ export function failure(error, retry) {
   );
 }
 
+// Fill an element with the response to a click, and scroll to it: it may be far from the button.
+export function announce(element, ...content) {
+  fill(element, content);
+  element.firstElementChild?.scrollIntoView({ block: "nearest" });
+}
+
 // Fill an element with the result of `load()`, or with the reason that there is none.
 export async function show(element, signal, load) {
   fill(element, loading());
@@ -49,7 +55,7 @@ export async function show(element, signal, load) {
     const content = await load();
     if (!signal.aborted) fill(element, content);
   } catch (error) {
-    if (!signal.aborted) fill(element, failure(error, () => show(element, signal, load)));
+    if (!signal.aborted) announce(element, failure(error, () => show(element, signal, load)));
   }
 }
 
