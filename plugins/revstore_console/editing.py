@@ -6,6 +6,7 @@ from revstore import Compare, Delete
 from revstore.hookspecs import ProposedWrite
 from revstore.interfaces.plugin_tools import unescape
 from revstore_console.context import Context
+from revstore_console.leases import LeaseId
 from revstore_console.wire import Json, Query, RejectedError, Revision
 from revstore_ctl.objections import find_objections
 
@@ -20,6 +21,8 @@ class DeleteQuery(Query, frozen=True):
 
 class PutQuery(DeleteQuery, frozen=True, kw_only=True):
     value: bytes
+    lease: LeaseId = "0"
+    """The lease for a key that does not exist."""
 
 
 async def put(context: Context, query: PutQuery) -> Json:
@@ -33,7 +36,7 @@ async def put(context: Context, query: PutQuery) -> Json:
         key,
         query.value,
         if_revision=query.mod_revision,
-        lease=pair.lease if pair else 0,
+        lease=pair.lease if pair else int(query.lease, 16),
     )
     if result is None:
         raise _conflict(query)

@@ -9,7 +9,7 @@ import { count, size } from "../format.js";
 import { href } from "../router.js";
 import { name } from "../text.js";
 import { button } from "../widgets/parts.js";
-import { empty, failure, notice, objection, show } from "../widgets/states.js";
+import { announce, empty, failure, notice, objection, show } from "../widgets/states.js";
 import { editor } from "./editor.js";
 import { history } from "./history.js";
 import { valueViewer } from "./value.js";
@@ -41,7 +41,7 @@ export function keyDetail({ place, session, signal, onWrite }) {
       return empty(`This key ${when}`, "Its history may have earlier values.");
     }
     const changes = () => [
-      button("Edit", edit),
+      button("Edit", edit, { class: "edit" }),
       copyButtons(key, false, place),
       button("Delete", remove, { class: "danger" }),
     ];
@@ -63,20 +63,26 @@ export function keyDetail({ place, session, signal, onWrite }) {
       if (!whole) load();
       return whole;
     } catch (error) {
-      if (!signal.aborted) fill(message, failure(error));
+      if (!signal.aborted) announce(message, failure(error));
       return null;
     }
   }
 
   function written() {
     onWrite();
-    load();
+    closeEditor();
+  }
+
+  async function closeEditor() {
+    await load();
+    // The user may have moved on while the value was read.
+    if (document.activeElement.contains(body)) body.querySelector(".edit")?.focus();
   }
 
   function edit() {
     if (pair.value !== null) return openEditor(pair);
     const proceed = button("Show them and edit", async () => openEditor(await fetchWhole()));
-    fill(message, notice("info", "The editor shows the stored bytes, including the hidden fields", proceed));
+    announce(message, notice("info", "The editor shows the stored bytes, including the hidden fields", proceed));
     proceed.focus();
   }
 
@@ -86,7 +92,8 @@ export function keyDetail({ place, session, signal, onWrite }) {
     isEditing = true;
     fill(message);
     const bytes = fromBase64(stored.value);
-    fill(body, editor({ key, bytes, modRevision: stored.mod_revision, signal, onSaved: written, onCancel: load }));
+    const { mod_revision: modRevision, lease } = stored;
+    fill(body, editor({ key, bytes, modRevision, lease, signal, onSaved: written, onCancel: closeEditor }));
     body.querySelector("textarea")?.focus();
   }
 
@@ -101,18 +108,21 @@ export function keyDetail({ place, session, signal, onWrite }) {
       written();
     } catch (error) {
       if (signal.aborted) return;
-      if (error.kind !== "objection") return fill(message, failure(error), button("Reload", load));
+      if (error.kind !== "objection") return announce(message, failure(error), button("Reload", load));
       const proceed = button("Delete anyway", () => sendDeletion({ ...query, check: false }));
-      fill(message, objection(`${error.message}\nNothing was deleted.`, proceed));
+      announce(message, objection(`${error.message}\nNothing was deleted.`, proceed));
     }
   }
 
   async function apply(report) {
-    const isChanged = report.events.some((event) => event.key === key);
+    const isNews = (event) => BigInt(event.mod_revision) > BigInt(pair?.mod_revision ?? 0);
+    let isChanged = report.events.some((event) => event.key === key && isNews(event));
     if (isEditing || isReading || !(isChanged || report.hasGap)) return;
     const isInUse = hasSelection(body) || body.matches(":has(:focus-visible)") || body.querySelector("pre")?.scrollTop;
     if (tab === "history" || pair?.size > FOLLOW_BYTES_MAX || isInUse) {
-      if (isChanged && !message.firstChild) fill(message, notice("info", "This key has changed", button("Reload", load)));
+      // A gap may hide the key's deletion.
+      if (!isChanged && pair) isChanged = (await call("missing", { keys: [key] }, signal).catch(() => null))?.keys.length > 0;
+      if (isChanged && !isEditing && !message.firstChild) fill(message, notice("info", "This key has changed", button("Reload", load)));
       return;
     }
     isReading = true;

@@ -1,4 +1,4 @@
-// The form that creates or edits a key. It saves only over the revision that it shows.
+// The form that creates or edits a key. It saves only over a revision that it has shown.
 
 import { call } from "../api.js";
 import { decode, fromBase64, toBase64 } from "../bytes.js";
@@ -7,7 +7,7 @@ import { count, size } from "../format.js";
 import { guardLeaving, mayLeave } from "../router.js";
 import { visible } from "../text.js";
 import { button } from "../widgets/parts.js";
-import { failure, notice, objection } from "../widgets/states.js";
+import { announce, failure, notice, objection } from "../widgets/states.js";
 import { notationFor, NOTATIONS } from "./draft.js";
 import { isJson, jsonProblem } from "./json.js";
 import { valueViewer } from "./value.js";
@@ -16,81 +16,106 @@ import { valueViewer } from "./value.js";
 const EDIT_BYTES_MAX = 256 * 1024;
 
 // A `modRevision` of "0" creates a key, and `key` is then only a suggestion.
-export function editor({ key, bytes, modRevision, signal, onSaved, onCancel }) {
+export function editor({ key, bytes, modRevision, lease = "", signal, onSaved, onCancel }) {
   const keyField = h("input", { id: "new-key", value: key, required: true, spellcheck: "false", autocomplete: "off" });
-  const value = valueField(bytes);
-  const message = h("div");
-  const submit = h("button", { class: "primary" }, "Save");
-  let isDirty = false;
+  const message = h("div", { class: "message" });
+  const value = valueField(bytes, (text) => announce(message, notice("warn", text)));
+  // A basis is the state that a save replaces: {revision, bytes}, and for a deleted key its `lease`.
+  const opened = { revision: modRevision, bytes };
+  // The last conflict: {basis, refused}, with the value that was not saved.
+  let conflict = null;
+  let [isDirty, isSaving] = [false, false];
   keyField.setSelectionRange(key.length, key.length);
+  keyField.addEventListener("input", forgetConflict);
   guardLeaving(() => isDirty && !signal.aborted);
 
-  // Save, unless that would replace valid JSON with something else.
-  function checkAndSave(expected, replaced) {
-    const text = decode(value.bytes());
-    const problem = isJson(decode(replaced) ?? "") && (text === null ? "It is not UTF-8." : jsonProblem(text));
-    if (!problem) return save(expected);
-    const detail = [h("p", {}, "The stored value is valid JSON. Nothing was saved."), h("p", { class: "muted" }, visible(problem))];
-    fill(message, notice("warn", "This is not valid JSON", detail, button("Save anyway", () => save(expected))));
-    message.scrollIntoView({ block: "nearest" });
+  function forgetConflict() {
+    [conflict, lease] = [null, ""];
+    fill(message);
   }
 
-  async function save(expected, check = true) {
+  // Save, unless that would replace valid JSON with something else.
+  function checkAndSave(basis) {
+    const text = decode(value.bytes());
+    const problem = isJson(decode(basis.bytes) ?? "") && (text === null ? "It is not UTF-8." : jsonProblem(text));
+    if (!problem) return save(basis);
+    const detail = [h("p", {}, "The stored value is valid JSON. Nothing was saved."), h("p", { class: "muted" }, visible(problem))];
+    announce(message, notice("warn", "This is not valid JSON", detail, button("Save anyway", () => save(basis))));
+  }
+
+  async function save(basis, check = true) {
+    if (isSaving) return;
     const target = modRevision === "0" ? keyField.value : key;
-    submit.disabled = true;
+    const query = { key: target, value: toBase64(value.bytes()), mod_revision: basis.revision, lease: basis.lease, check };
+    isSaving = true;
     try {
-      await call("put", { key: target, value: toBase64(value.bytes()), mod_revision: expected, check }, signal);
+      await call("put", query, signal);
       isDirty = false;
       onSaved(target);
     } catch (error) {
       if (signal.aborted) return;
-      if (error.kind === "objection") return showObjection(error.message, expected);
-      fill(message, failure(error));
-      if (error.kind === "conflict") await showConflict(target).catch(() => null);
+      if (error.kind === "objection") return showObjection(error.message, basis);
+      conflict = null;
+      announce(message, failure(error));
+      if (error.kind === "conflict") await showConflict(target, query.value).catch(() => null);
     } finally {
-      submit.disabled = false;
+      isSaving = false;
     }
   }
 
-  function showObjection(text, expected) {
-    fill(message, objection(`${text}\nNothing was saved.`, button("Save anyway", () => save(expected, false))));
-    message.scrollIntoView({ block: "nearest" });
+  function showObjection(text, basis) {
+    announce(message, objection(`${text}\nNothing was saved.`, button("Save anyway", () => save(basis, false))));
     // The consent is only for the key and the value that were checked.
-    submit.form.addEventListener("input", () => fill(message), { once: true });
+    form.addEventListener("input", () => fill(message), { once: true });
   }
 
-  async function showConflict(target, viewing = { reveal: false }) {
+  async function showConflict(target, refused, viewing = { reveal: false }) {
     const read = async (reveal) => (await call("key", { key: target, reveal }, signal)).pair;
     const pair = await read(viewing.reveal);
-    const onReveal = (reveal) => showConflict(target, { ...viewing, reveal }).catch(() => null);
-    const theirs = pair?.value ? fromBase64(pair.value) : bytes;
-    const state = pair ? `was written at revision ${count(pair.mod_revision)}, with the value below` : "has been deleted";
-    const overwrite = button(pair ? "Overwrite it" : "Create it again", () => checkAndSave(pair?.mod_revision ?? "0", theirs));
-    fill(
+    if (!pair) return showDeletion(refused);
+    const basis = { revision: pair.mod_revision, bytes: pair.value ? fromBase64(pair.value) : bytes };
+    const onReveal = (reveal) => showConflict(target, refused, { ...viewing, reveal }).catch(() => null);
+    const state = `The key was written at revision ${count(pair.mod_revision)}, with the value below.`;
+    const expiry = pair.lease !== lease && (pair.lease ? ` It has the lease ${pair.lease}.` : " It has lost its lease, and will never expire.");
+    const advice = h("p", {}, state, expiry, " Your text is kept: merge the two, and save again.");
+    [conflict, lease] = [{ basis, refused }, pair.lease];
+    announce(
       message,
-      notice("bad", "Not saved", h("p", {}, `The key ${state}. Your text is kept.`), overwrite),
-      pair && valueViewer(pair, viewing, { onReveal, fetchWhole: () => read(true).catch(() => null) }),
+      notice("bad", "Not saved", advice, button("Overwrite it", () => checkAndSave(basis))),
+      valueViewer(pair, viewing, { onReveal, fetchWhole: () => read(true).catch(() => null) }),
     );
-    keyField.addEventListener("input", () => fill(message), { once: true });
+  }
+
+  async function showDeletion(refused) {
+    const hasEnded = Boolean(lease) && (await call("lease", { id: lease }, signal)).ttl_s < 0;
+    const basis = { revision: "0", bytes, lease: lease && !hasEnded ? lease : undefined };
+    const expiry = hasEnded ? ` Its lease ${lease} has ended, so a new key would never expire.` : lease && ` A new key gets its lease ${lease}.`;
+    const create = button(hasEnded ? "Create it without a lease" : "Create it again", () => checkAndSave(basis));
+    // Only that button makes the key permanent, and never Save.
+    conflict = hasEnded ? null : { basis, refused };
+    announce(message, notice("bad", "Not saved", h("p", {}, "The key has been deleted.", expiry, " Your text is kept."), create));
   }
 
   function onsubmit(event) {
     event.preventDefault();
-    checkAndSave(modRevision, bytes);
+    // A second click on Save is no merge, and must not replace the other value.
+    const isMerged = conflict && conflict.refused !== toBase64(value.bytes());
+    checkAndSave(isMerged ? conflict.basis : opened);
   }
 
-  return h(
+  const form = h(
     "form",
     { class: "editor", onsubmit, oninput: () => (isDirty = true) },
+    message,
     modRevision === "0" && [h("label", { for: "new-key" }, "Key"), keyField],
     value.element,
-    h("div", { class: "controls" }, submit, button("Cancel", () => mayLeave() && onCancel())),
-    message,
+    h("div", { class: "controls submit" }, h("button", { class: "primary" }, "Save"), button("Cancel", () => mayLeave() && onCancel())),
   );
+  return form;
 }
 
 // Return {element, bytes()} for a value that is typed, or read from a file.
-function valueField(initial) {
+function valueField(initial, refuse) {
   const area = h("textarea", { id: "draft", rows: 14, spellcheck: "false", autocapitalize: "off" });
   const help = h("small");
   const options = Object.entries(NOTATIONS).map(([value, { label }]) => h("option", { value }, label));
@@ -121,7 +146,7 @@ function valueField(initial) {
     } else if (NOTATIONS[wanted].toText(value) !== null) use(wanted, value);
     else {
       select.value = notation;
-      help.textContent = `That notation cannot hold these bytes. ${NOTATIONS[notation].help}`;
+      refuse("That notation cannot hold these bytes");
     }
   }
 
