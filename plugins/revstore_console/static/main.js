@@ -3,6 +3,7 @@
 import { watchInterrupted } from "./actions/interrupted.js";
 import { call, takeToken } from "./api.js";
 import { fill, h } from "./dom.js";
+import { keepFocus } from "./focus.js";
 import { clusterPage } from "./pages/cluster.js";
 import { keysPage } from "./pages/keys.js";
 import { leasesPage } from "./pages/leases.js";
@@ -89,6 +90,7 @@ function showSession(found) {
 }
 
 startTheme(document.getElementById("theme"));
+keepFocus();
 addEventListener("hashchange", route);
 // Another tab has received the token of a restarted console.
 addEventListener("storage", (event) => {

@@ -1,4 +1,4 @@
-// Keyboard use of the tree: one tab stop, and the arrow keys within it.
+// Keyboard use of the tree: the arrow keys choose a row, and Tab visits only that row and its button.
 
 export function arrowKeys(container, signal) {
   const rows = () => [...container.querySelectorAll(".row")];
@@ -6,11 +6,14 @@ export function arrowKeys(container, signal) {
   function keepOneStop(preferred) {
     const all = rows();
     const stop = preferred ?? all.find((row) => row.tabIndex === 0) ?? all[0];
-    for (const row of all) row.tabIndex = row === stop ? 0 : -1;
+    for (const row of all) {
+      row.tabIndex = row === stop ? 0 : -1;
+      if (row.nextElementSibling?.matches(".narrow")) row.nextElementSibling.tabIndex = row.tabIndex;
+    }
   }
 
   function move(event) {
-    const [all, row] = [rows(), event.target];
+    const [all, row] = [rows(), event.target.matches(".narrow") ? event.target.previousElementSibling : event.target];
     const index = all.indexOf(row);
     if (index < 0 || event.altKey || event.ctrlKey || event.metaKey) return;
     const parent = row.closest("ul").closest("li")?.querySelector(".row");

@@ -37,6 +37,8 @@ export function revisionSlider(place, signal) {
   function update() {
     const { rev = "" } = place.get();
     element.classList.toggle("past", Boolean(rev));
+    // A disabled button would drop the focus.
+    if (!rev && document.activeElement === latest) range.focus();
     latest.disabled = !rev;
     if (isMoving) return;
     if (document.activeElement !== field) field.value = rev;

@@ -1,4 +1,4 @@
-// A line plot of recent values, with a legend that follows the pointer.
+// A line plot of recent values, with a legend that follows the pointer or the arrow keys.
 
 import { fill, h, onResize, svg } from "../dom.js";
 import { clock } from "../format.js";
@@ -8,11 +8,12 @@ const HEIGHT = 150;
 const MARGIN = { left: 66, right: 6, top: 8, bottom: 20 };
 const SPANS_S = [60, 120, 300];
 const GAP_S = 15;
+const KEY_STEP = 12;
 
 // Return {element, update(points, series)}. A point has a `time`, and a series is
 // [label, function of a point]. `base` is 1024 for an axis of bytes.
 export function plot({ title, aside, format, missing, base = 1000 }, signal) {
-  const area = h("div", { class: "plot" });
+  const area = h("div", { class: "plot", tabindex: "0", role: "group", "aria-label": `${title}; the arrow keys select a time` });
   const legend = h("ul", { class: "legend" });
   let [points, series, pointer] = [[], [], null];
 
@@ -47,6 +48,15 @@ export function plot({ title, aside, format, missing, base = 1000 }, signal) {
     draw();
   }
 
+  function step(event) {
+    const by = { ArrowLeft: -KEY_STEP, ArrowRight: KEY_STEP }[event.key];
+    if (!by || event.altKey) return;
+    event.preventDefault();
+    point(Math.max(MARGIN.left, Math.min((pointer ?? area.clientWidth) + by, area.clientWidth)));
+  }
+
+  area.addEventListener("keydown", step);
+  area.addEventListener("blur", () => point(null));
   area.addEventListener("pointermove", (event) => {
     point(event.clientX - area.getBoundingClientRect().left);
   });
