@@ -1,6 +1,7 @@
 // Numbers for people.
 
 const SIZE_UNITS = ["B", "KiB", "MiB", "GiB", "TiB"];
+const TIME_UNITS = [[86400, "day"], [3600, "h"], [60, "min"], [1, "s"]];
 
 // Format a whole number, or a 64-bit one in a string, with all its digits.
 export function count(value) {
@@ -25,9 +26,17 @@ export function size(bytes) {
 export function duration(seconds) {
   if (seconds < 1) return `${rate(seconds * 1000)} ms`;
   if (seconds < 120) return `${rate(seconds)} s`;
-  if (seconds < 7200) return `${Math.round(seconds / 60)} min`;
-  if (seconds < 172800) return `${Math.round(seconds / 3600)} h`;
-  return `${count(seconds / 86400)} days`;
+  return wholeSeconds(Math.floor(seconds));
+}
+
+// Format a time in its two largest units. It is never rounded up.
+export function wholeSeconds(seconds) {
+  if (seconds < 120) return `${seconds} s`;
+  const index = TIME_UNITS.findIndex(([length]) => seconds >= length);
+  const [[large, largeName], [small, smallName]] = TIME_UNITS.slice(index);
+  const [whole, rest] = [Math.floor(seconds / large), Math.floor((seconds % large) / small)];
+  const first = largeName === "day" ? plural(whole, "day") : `${whole} ${largeName}`;
+  return rest ? `${first} ${rest} ${smallName}` : first;
 }
 
 export function ago(unixTime) {
@@ -36,6 +45,10 @@ export function ago(unixTime) {
 
 export function percent(fraction) {
   return fraction > 0 && fraction < 0.01 ? "<1%" : `${Math.round(fraction * 100)}%`;
+}
+
+export function dateAndClock(unixTime) {
+  return new Date(unixTime * 1000).toLocaleString("en-GB", { dateStyle: "medium", timeStyle: "long" });
 }
 
 export function clock(unixTime) {

@@ -2,7 +2,7 @@
 
 import { call } from "../api.js";
 import { fill, h, refresh } from "../dom.js";
-import { count, duration, plural } from "../format.js";
+import { count, dateAndClock, plural, wholeSeconds } from "../format.js";
 import { href } from "../router.js";
 import { repeat } from "../tasks.js";
 import { name } from "../text.js";
@@ -29,24 +29,26 @@ function list({ leases, count: total, next }, { source }) {
   if (!leases.length) return empty("No leases", "Clients grant them for locks and registrations.");
   const columns = [
     ["ID", ({ id }) => h("a", { href: href("leases", { id }), class: "whole" }, name(id))],
-    source ? ["Granted", (lease) => seconds(lease.granted_s), "whole"] : ["Time left", timeLeft, "whole"],
+    source ? ["Granted", (lease) => wholeSeconds(lease.granted_s), "whole"] : ["Time left", timeLeft, "whole"],
+    !source && ["Ends, unless renewed", end, "whole"],
     ["Keys", (lease) => keys(lease), "wide"],
   ];
   const more = next && h("a", { href: href("leases", { start: next }) }, "Next page");
-  return card(plural(total, "lease"), more, table(columns, leases));
+  return card(plural(total, "lease"), more, table(columns.filter(Boolean), leases));
 }
 
 function details(lease, { source }) {
   if (lease.ttl_s < 0) return empty("No such lease", "It has expired or was revoked.");
+  const left = source ? ["unknown"] : [wholeSeconds(lease.ttl_s), `ends ${end(lease)}, unless renewed`];
   return [
-    tiles(["Time left", source ? "unknown" : seconds(lease.ttl_s)], ["Granted", seconds(lease.granted_s)]),
+    tiles(["Time left", ...left], ["Granted", wholeSeconds(lease.granted_s)]),
     card("Keys", lease.count ? count(lease.count) : "", h("div", { class: "padded" }, keys(lease))),
   ];
 }
 
 function timeLeft({ ttl_s: left, granted_s: granted }) {
   if (left < 0) return "expired";
-  return h("div", {}, `${seconds(left)} of ${seconds(granted)}`, meter([left / granted, "live"]));
+  return h("div", {}, `${wholeSeconds(left)} of ${wholeSeconds(granted)}`, meter([left / granted, "live"]));
 }
 
 function keys({ keys: listed, count: total }) {
@@ -55,6 +57,6 @@ function keys({ keys: listed, count: total }) {
   return h("div", {}, listed.map((key) => h("div", {}, keyLink(key))), rest);
 }
 
-function seconds(value) {
-  return value < 120 ? `${value} s` : duration(value);
+function end({ ttl_s: left }) {
+  return left >= 0 && dateAndClock(Date.now() / 1000 + left);
 }
