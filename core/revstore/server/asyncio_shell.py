@@ -52,6 +52,7 @@ from revstore.replica.startup.bootstrap import (
     open_member,
 )
 from revstore.replica.startup.datadir import has_data
+from revstore.replica.startup.neighbors import check_no_store_nearby
 from revstore.server.apply_rules import RulesMonitor
 from revstore.server.background import start_task
 from revstore.server.etcd import peering_class
@@ -159,6 +160,8 @@ class AsyncNode:
                 from revstore.server.join import request_membership
 
                 joining = await request_membership(settings, peers)
+            if joining is None and not consensus.capabilities.external_log:
+                check_no_store_nearby(settings)
             if joining is None and settings.listener_flags:
                 from revstore.server.empty_start import check_new_member
 

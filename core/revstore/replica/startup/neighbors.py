@@ -26,15 +26,15 @@ def check_no_store_nearby(settings: MemberSettings) -> None:
 
     Directories side by side are separate stores, unless only their suffixes differ.
     """
-    if _is_store(settings.data_dir):
-        return  # If it is etcd's, opening it says how to migrate it.
+    if _is_store(settings.data_dir) or os.path.isfile(settings.data_dir):
+        return  # If it is etcd's or a file, opening it says what to do with it.
     path = Path(os.path.abspath(settings.data_dir))
     for relation, other in _candidates(path):
         if _is_store(other):
             raise ConfigError(
                 f"refusing to create an empty store in {path}, {relation} "
-                f"{_advice(settings, path, other)}. To start an empty store, choose a --data-dir "
-                "elsewhere, or move that directory away"
+                f"{_advice(settings, path, other)}. To start an empty store, choose a "
+                "--data-dir elsewhere, or move that directory away"
             )
     with suppress(OSError):
         if any(any(path.glob(pattern)) for pattern in PARTS):
