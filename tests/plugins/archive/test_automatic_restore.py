@@ -15,6 +15,7 @@ from revstore.server import initial_restore
 from revstore.server.initial_restore import Source, automatic_bump
 from revstore.server.member_settings import member_settings
 from tests.plugins.archive.support import write
+from tests.support.cluster import Cluster
 from tests.support.process import run_command, wait_for
 from tests.support.servers.postgres import PostgresCluster, running_server
 from tests.support.stores.archives import (
@@ -23,6 +24,7 @@ from tests.support.stores.archives import (
     run,
     spans,
     state_of,
+    wait_archived,
 )
 
 NOW_US = 1_800_000_000 * 10**6
@@ -76,6 +78,34 @@ def test_no_revision_is_used_twice(source, tmp_path, url):
             assert store.compact_revision == store.revision > seen
             seen = [store.put("key", "lost") for _ in range(20)][-1].revision
         shutil.rmtree(tmp_path / "new")
+
+
+@pytest.mark.slow
+def test_members_agree_on_the_new_revision(tmp_path, url):
+    """Every backend takes the large number, and ends a watch from before the restore."""
+    (tmp_path / "archive").mkdir(exist_ok=True)
+    flags = ["--auto-membership", f"--archive={url}", "--restore-if-empty"]
+    with Cluster(tmp_path, flags=flags) as cluster:
+        cluster.start()
+        cluster.ctl("put", "key", "archived")
+        wait_archived(url, 2)
+        cluster.kill()
+        for member in cluster.members.values():
+            shutil.rmtree(member.data_dir)
+        cluster.start()
+        cluster.ctl("put", "other", "new")
+        states = []
+        for member in cluster.members.values():
+            with revstore.connect(member.tcp_url) as client:
+                assert client.get("other").mod_revision > 10**6
+                assert client.get("key").mod_revision == 2
+                states.append((client.revision, client.hash_kv().hash))
+                with (
+                    pytest.raises(revstore.WatchCanceled, match="compacted"),
+                    client.watch("key", start_revision=3) as watcher,
+                ):
+                    watcher.next_event(timeout_s=60)
+        assert states == states[:1] * 3
 
 
 @pytest.mark.slow

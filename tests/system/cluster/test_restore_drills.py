@@ -39,7 +39,7 @@ def lose_all_disks(cluster):
 
 def revision_of(cluster):
     with revstore.connect(cluster.running()[0].url) as client:
-        return client.revision
+        return client.maintenance.status().revision
 
 
 def wait_for_uploads(root, revision):
