@@ -314,7 +314,8 @@ class ServerConfig:
     )
     restore_bump_revision: int = _restore(
         0,
-        "Add this to the revision of restore-from, and mark its history as compacted.",
+        "Add this to the revision of restore-from; 0 raises it to the Unix time in "
+        "microseconds. Either way, its history is marked as compacted.",
         low=0,
         high=BUMP_MAX,
     )
