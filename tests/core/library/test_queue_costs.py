@@ -169,6 +169,7 @@ async def test_back_offs_end_before_a_bookmark(store, monkeypatch):
         monkeypatch.setattr(module, "CATCH_UP_S", 0)
     async with await queue.take(0) as job:
         assert job.value == b"4"
+    await store.delete(prefix="many/")
     for lease in await store.leases():
         await store.revoke(lease)
 

@@ -149,6 +149,7 @@ def test_beside_release_0_4(server_urls, tmp_path):
         assert not Lock(store, "old").acquire(0)
         assert [job.value for job in queue.jobs(0)] == [b"free"]
         assert store.count(prefix=f"jobs/claims/{3:016}") == 0
+        store.delete(prefix="jobs/")
         for lease in store.leases():
             store.revoke(lease)
 
@@ -174,6 +175,7 @@ def test_beside_release_0_5(server_urls, tmp_path, monkeypatch):
         store.delete(f"jobs/claims/{2:016}")
         taken = {(job.value, job.attempts) for job in queue.jobs(0)}
         assert taken == {(b"bad", 4), (b"from 0.5", 1)}
+        store.delete(prefix="jobs/")
         for lease in store.leases():
             store.revoke(lease)
 

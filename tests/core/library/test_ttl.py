@@ -62,9 +62,24 @@ async def test_writes_share_a_lease(store, clock):
     lease = await store.time_to_live((await store.get("a")).lease, keys=True)
     assert sorted(lease.keys) == [b"a", b"b", b"c"]
     assert HOUR <= lease.granted_ttl_s <= HOUR + 4
+    await store.delete(start="b")
     await store.revoke(lease.id)
     await store.put("a", "3", ttl_s=HOUR)
     await store.revoke((await store.get("a")).lease)
+
+
+async def test_a_keys_lease_does_not_reach_its_neighbours(store, clock):
+    """Ending or extending one session must not do the same to all of that moment."""
+    await store.put("ada", "", ttl_s=HOUR)
+    await store.put("grace", "", ttl_s=HOUR)
+    lease = (await store.get("ada")).lease
+    with pytest.raises(UsageError, match=r"2 keys .* call delete"):
+        await store.revoke(lease)
+    with pytest.raises(UsageError, match="write the key again"):
+        await store.keep_alive(lease)
+    assert (await store.delete("ada")).deleted == 1
+    assert (await store.get("grace")).lease == lease
+    await store.revoke(lease)
 
 
 def test_bad_ttls(revstore_store):

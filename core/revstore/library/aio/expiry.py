@@ -72,6 +72,35 @@ async def call_with_ttls(
             ttl_min_s = max(ttl_min_s, 2 * elapsed_s)
 
 
+async def check_revocable(connection: AsyncConnection, lease_id: int) -> None:
+    """Raise UsageError if the lease's keys have only their deadline in common."""
+    if not _is_deadline(connection, lease_id):
+        return
+    info = await connection.call(calls.time_to_live(lease_id, True))
+    if len(info.keys) > 1:
+        raise UsageError(
+            f"{len(info.keys)} keys that were written with ttl_s share this lease, and "
+            "revoking it would delete them all; call delete() for those that you mean"
+        )
+
+
+def check_renewable(connection: AsyncConnection, lease_id: int) -> None:
+    """Raise UsageError for a deadline: a renewal would move it for no key, or for all."""
+    if _is_deadline(connection, lease_id):
+        raise UsageError(
+            "this lease is the deadline of keys that were written with ttl_s, and "
+            "cannot be renewed; write the key again with ttl_s"
+        )
+
+
+def _is_deadline(connection: AsyncConnection, lease_id: int) -> bool:
+    if connection.keeps_deadlines:
+        return lease_id in ttl_leases.DEADLINE_IDS
+    # A server may assign an ID of this range too, so only our own are certain.
+    is_in_range = lease_id in ttl_leases.SERVER_IDS
+    return is_in_range and lease_id in connection.ttl_leases.values()
+
+
 async def _grant(connection: AsyncConnection, tick: int, now: float) -> int:
     if connection.keeps_deadlines:
         lease_id = ttl_leases.DEADLINE_IDS[tick]

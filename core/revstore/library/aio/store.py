@@ -15,7 +15,12 @@ from revstore.deprecated.stores import old_reads, old_store
 from revstore.errors import UsageError
 from revstore.library import calls
 from revstore.library.aio.connection import AsyncConnection
-from revstore.library.aio.expiry import call_with_ttls, write_with_ttl
+from revstore.library.aio.expiry import (
+    call_with_ttls,
+    check_renewable,
+    check_revocable,
+    write_with_ttl,
+)
 from revstore.library.aio.lease import AsyncLease
 from revstore.library.aio.watch import AsyncWatcher
 from revstore.library.api_errors import typed_error
@@ -447,12 +452,23 @@ class AsyncBaseStore(AsyncView[V], AsyncClosing, Generic[V, W]):
         return lease.keep() if keep else lease
 
     async def revoke(self, lease: SupportsIndex) -> None:
-        """Revoke a lease and delete its keys. Raises: LeaseNotFoundError."""
+        """Revoke a lease and delete its keys.
+
+        Raises:
+            LeaseNotFoundError: it has ended already.
+            UsageError: it is the deadline of several keys that have a ``ttl_s``.
+        """
+        await check_revocable(self._connection, to_number(lease, "lease"))
         await self._connection.call(calls.revoke(lease))
 
     async def keep_alive(self, lease: SupportsIndex) -> int:
-        """Renew a lease once; return its TTL, or 0 if it no longer exists."""
-        return await self._connection.renew(to_number(lease, "lease"))
+        """Renew a lease once; return its TTL, or 0 if it no longer exists.
+
+        Raises UsageError if it is the deadline of keys that have a ``ttl_s``.
+        """
+        lease_id = to_number(lease, "lease")
+        check_renewable(self._connection, lease_id)
+        return await self._connection.renew(lease_id)
 
     async def time_to_live(
         self, lease: SupportsIndex, *, keys: bool = False

@@ -20,7 +20,12 @@ from revstore.library.arguments import Span, make_explicit_span, make_span, to_n
 from revstore.library.conversion import BYTES, CodecConverter, Converter
 from revstore.library.rows import Rows
 from revstore.library.sync.connection import Connection
-from revstore.library.sync.expiry import call_with_ttls, write_with_ttl
+from revstore.library.sync.expiry import (
+    call_with_ttls,
+    check_renewable,
+    check_revocable,
+    write_with_ttl,
+)
 from revstore.library.sync.lease import Lease
 from revstore.library.sync.watch import Watcher
 from revstore.library.txn import Compare, ExpiringPuts, Operation, Put
@@ -441,12 +446,23 @@ class BaseStore(View[V], Closing, Generic[V, W]):
         return lease.keep() if keep else lease
 
     def revoke(self, lease: SupportsIndex) -> None:
-        """Revoke a lease and delete its keys. Raises: LeaseNotFoundError."""
+        """Revoke a lease and delete its keys.
+
+        Raises:
+            LeaseNotFoundError: it has ended already.
+            UsageError: it is the deadline of several keys that have a ``ttl_s``.
+        """
+        check_revocable(self._connection, to_number(lease, "lease"))
         self._connection.call(calls.revoke(lease))
 
     def keep_alive(self, lease: SupportsIndex) -> int:
-        """Renew a lease once; return its TTL, or 0 if it no longer exists."""
-        return self._connection.renew(to_number(lease, "lease"))
+        """Renew a lease once; return its TTL, or 0 if it no longer exists.
+
+        Raises UsageError if it is the deadline of keys that have a ``ttl_s``.
+        """
+        lease_id = to_number(lease, "lease")
+        check_renewable(self._connection, lease_id)
+        return self._connection.renew(lease_id)
 
     def time_to_live(self, lease: SupportsIndex, *, keys: bool = False) -> LeaseInfo:
         """Return a lease's remaining TTL and, optionally, its keys."""
