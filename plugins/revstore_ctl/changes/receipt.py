@@ -63,11 +63,11 @@ class ActionReceipt:
         """The disjoint ranges that the action writes to."""
         self.is_partial = is_partial
         """True if an earlier run is left out, because it has been compacted."""
+        self.is_started = False
         self.is_finished = False
         self.problem = ""
         """The reason why the file is incomplete, if it is."""
         self._revision = revision
-        self._has_header = False
         self._sent: dict[tuple[int, int], SentTransaction] = {}
 
     @classmethod
@@ -81,7 +81,7 @@ class ActionReceipt:
         if not lines or not isinstance(header := lines[0], _Header):
             raise ConfigError(escape(f"{path} is not a receipt"))
         receipt = cls(path, header.spans, header.revision, header.is_partial)
-        receipt._has_header = True
+        receipt.is_started = True
         for line in lines:
             receipt._take(line)
         return receipt
@@ -121,8 +121,8 @@ class ActionReceipt:
 
     def start(self) -> None:
         """Create the file, unless it exists."""
-        if not self._has_header:
-            self._has_header = True
+        if not self.is_started:
+            self.is_started = True
             self._append(_Header(self.spans, self._revision, self.is_partial))
 
     def add(self, after: int, writes: Sequence[Difference]) -> SentTransaction:
@@ -143,7 +143,7 @@ class ActionReceipt:
 
     def finish(self) -> None:
         """End the action, so that the same command starts a new one."""
-        if self._has_header and not self.is_finished:
+        if self.is_started and not self.is_finished:
             self._append(_End())
 
     def discard(self) -> None:

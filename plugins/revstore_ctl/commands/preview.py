@@ -70,6 +70,8 @@ async def preview_and_write(session: Session, plan: Plan, request: Request) -> i
         undo_command, session.flags, receipt, request.names, request.is_prefix
     )
     is_resumed = bool(receipt.transactions)
+    # Even a run that wrote nothing may have printed an undo that names the file.
+    may_be_named = receipt.is_started
     must_write = bool(plan.counts) and not request.dry_run
     if not session.as_json or (must_write and not request.yes):
         with redirect_stdout(sys.stderr if session.as_json else sys.stdout):
@@ -89,7 +91,7 @@ async def preview_and_write(session: Session, plan: Plan, request: Request) -> i
             receipt.finish()
     if not request.dry_run:
         receipts.keep(receipt)
-    if writer.is_atomic and receipt.is_contiguous and not is_resumed:
+    if writer.is_atomic and receipt.is_contiguous and not may_be_named:
         receipt.discard()
     if session.as_json:
         _print_document(plan, writer, request, undo())

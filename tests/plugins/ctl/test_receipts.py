@@ -62,6 +62,22 @@ def test_key_that_arrives_between_runs(own_store, ctl, cli, monkeypatch):
     assert "continues" not in ctl.run(MOVE)[1]
 
 
+def test_undo_printed_by_a_run_that_wrote_nothing(own_store, ctl, cli, monkeypatch):
+    """It also takes back the next run, even if that needs only one transaction."""
+
+    async def refuse(*_):
+        raise RevstoreError("interrupted")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Writer, "_commit", refuse)
+        [undo] = re.findall("whole or in part: revstore (.*)", ctl.run(MOVE)[2])
+    own_store.delete(prefix="/z/")
+    own_store.put("/z/only", "x")
+    ctl.out(MOVE)
+    cli.out(f"{undo} -y")
+    assert list(contents(own_store)) == [b"/z/only"]
+
+
 def test_undo_restores_before_it_deletes(own_store, ctl, cli, monkeypatch):
     """An interrupted undo of a move leaves every value somewhere in the store."""
     undo = ctl.run(MOVE)[1].rpartition("to undo it: revstore ")[2].strip()
