@@ -79,6 +79,7 @@ class Runs:
             raise RejectedError(409, "busy", "another page is writing these changes")
         self._active[digest] = run
         earlier = self._ended.pop(run.receipt.path.name, None)
+        self._drop_empty_runs(run.action)
         try:
             yield
         except BaseException:
@@ -111,6 +112,12 @@ class Runs:
         """Drop an action that has been undone."""
         receipt.finish()
         self._ended.pop(receipt.path.name, None)
+
+    def _drop_empty_runs(self, action: Json) -> None:
+        """Drop the runs that wrote nothing, which share no receipt with the next one."""
+        for name, outcome in list(self._ended.items()):
+            if outcome["action"] == action and not outcome["undo"]:
+                del self._ended[name]
 
     def _remember(self, run: Run, earlier: Json | None) -> None:
         outcome = run.describe() | {"is_finished": run.receipt.is_finished}

@@ -177,22 +177,19 @@ class Pages:
         if "error" in plan:
             assert "has no keys" in plan["error"]["message"]
             return True, None
-        for outcome in (await self.api.call("interrupted"))["outcomes"]:
-            if not outcome["undo"]:
-                await self.api.call("dismiss", id=outcome["id"])
-        earlier = (await self.api.call("interrupted"))["outcomes"]
         self.stage.rate, self.digest = rate, plan["digest"]
         query = {"action": action, "revision": plan["revision"], "digest": self.digest}
         self.request = asyncio.create_task(self.api.call("apply", **query))
         with suppress(asyncio.CancelledError):
             outcome = await self.request
             return outcome["failure"] is None, outcome["undo"]
-        return False, await self.wait_for_banner(earlier)
+        return False, await self.wait_for_banner(action)
 
-    async def wait_for_banner(self, earlier):
+    async def wait_for_banner(self, action):
+        """Return the banner's undo. An action has no banner while it runs."""
         while True:
             for outcome in (await self.api.call("interrupted"))["outcomes"]:
-                if outcome not in earlier:
+                if action.items() <= outcome["action"].items():
                     return outcome["undo"]
             await asyncio.sleep(0.005)
 
