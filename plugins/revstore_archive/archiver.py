@@ -31,6 +31,7 @@ class Archiver(Listener):
 
     def start(self, feed: Feed) -> None:
         options, stopwatch = self._options, Stopwatch(self._options.retention_s)
+        options.archive.bucket.prepare()
         self._feed = feed
         self._backlog = backlog.Backlog(feed.start)
         self._journal = Journal(feed.directory, self._backlog)

@@ -53,7 +53,7 @@ class Bucket(ABC):
 
     @abstractmethod
     def put(self, name: str, data: bytes, *, replace: bool = False) -> bool:
-        """Write an object atomically; return False if it exists and must stay."""
+        """Write an object atomically; return False if it exists, without ``replace``."""
 
     @abstractmethod
     def folders(self, folder: str) -> list[str]:
@@ -70,6 +70,9 @@ class Bucket(ABC):
     @abstractmethod
     def delete(self, folder: str, names: Sequence[str]) -> None:
         """Delete objects of one folder, if they exist."""
+
+    def prepare(self) -> None:  # noqa: B027 - most buckets need nothing
+        """Raise ConfigError if this process cannot make requests."""
 
     def proved_folders(self) -> list[str]:
         """Return the top folders, from a listing that is known to be complete."""

@@ -21,6 +21,7 @@ from revstore_archive.objects import (
     Head,
     MissingObjectError,
     SegmentHeader,
+    numbered,
 )
 from revstore_archive.pieces import NUMBER, Piece, list_pieces, single
 from revstore_archive.times import format_time, now_us, parse_time
@@ -191,6 +192,20 @@ def read_head(archive: Archive, span: str, problems: list[str]) -> int:
     return -1
 
 
+def write_mark(archive: Archive, span: str, number: int) -> None:
+    """Record that a segment was written, without overwriting anything."""
+    archive.write(f"{span}/marked", Head(number))
+    archive.write(f"{span}/marks/{numbered(number)}", Head(number))
+
+
+def read_marks(archive: Archive, span: str) -> list[int]:
+    """Return the numbers of a span's marks, in order."""
+    if archive.bucket.get(f"{span}/marked") is None:  # A listing costs more.
+        return []
+    names = archive.bucket.objects(f"{span}/marks")
+    return [int(name) for name in names if NUMBER.fullmatch(name)]
+
+
 def is_overtaken(archive: Archive, span: str, number: int) -> bool:
     """Return whether the head shows that a segment that is new to us was written."""
     return read_head(archive, span, []) >= number
@@ -251,7 +266,7 @@ def _find_last(
 def _look_for_last(
     archive: Archive, span: str, problems: list[str]
 ) -> tuple[int, SegmentHeader | None, bool]:
-    head = read_head(archive, span, problems)
+    head = max([read_head(archive, span, problems), *read_marks(archive, span)])
     last = max([head, *(piece.last for piece in list_pieces(archive, span, head + 1))])
     # Unlike an empty listing, "not found" cannot be a proxy's page in disguise.
     for _ in range(SEGMENTS_PER_HEAD):

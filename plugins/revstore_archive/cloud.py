@@ -7,10 +7,6 @@ from contextlib import contextmanager, suppress
 from datetime import timedelta
 from typing import Any
 
-import obstore
-from obstore.exceptions import AlreadyExistsError, BaseError, NotFoundError
-from obstore.store import from_url
-
 from revstore.errors import ConfigError, StorageError
 from revstore.interfaces.plugin_tools import SplitUrl, native
 from revstore_archive.buckets import (
@@ -20,7 +16,14 @@ from revstore_archive.buckets import (
     TransientError,
     stat_by_pages,
 )
-from revstore_archive.cloud_errors import explain, is_panic, summary
+from revstore_archive.cloud_errors import (
+    explain,
+    is_panic,
+    is_taken,
+    status_of,
+    summary,
+)
+from revstore_archive.cloud_library import from_url, imported, load_obstore
 from revstore_archive.cloud_settings import read_settings
 
 SILENCE_S = 30.0
@@ -33,6 +36,7 @@ RETRIES = 2
 """Few, because the callers retry by themselves."""
 PROBE = "zz-revstore-probe"
 """Sorts after every timeline."""
+CHECKSUM = {"checksum_algorithm": "sha256"}
 
 
 class CloudBucket(Bucket):
@@ -41,34 +45,46 @@ class CloudBucket(Bucket):
     is_remote = True
 
     def __init__(self, url: SplitUrl) -> None:
-        """Raises: ConfigError."""
+        """Raises: ConfigError, PluginError."""
         self.url = url.public.rstrip("/")
-        self._settings = read_settings(url)
-        self._stores: dict[float, Any] = {}
+        self._scheme = url.scheme
+        self._settings = settings = read_settings(url)
+        self._stores: dict[tuple[Any, float, bool], Any] = {}
         self._upload_rate: float = UPLOAD_BYTES_PER_S
+        self._has_checksums = settings.has_checksums
+        """Object Lock requires them, but some other S3 servers reject them."""
         try:
-            parse: Any = from_url
-            self._location = parse(self.url, config=self._settings.config)
-            self._store = self._open(SILENCE_S)
+            self._location = from_url(
+                self.url,
+                config=settings.config,
+                credential_provider=settings.credentials,
+            )
+            self._open(imported, SILENCE_S)  # It checks the client's settings.
         except BaseException as exc:
-            if isinstance(exc, BaseError | ValueError | KeyError) or is_panic(exc):
+            kinds = (imported.exceptions.BaseError, ValueError, KeyError)
+            if isinstance(exc, kinds) or is_panic(exc):
                 raise ConfigError(f"cannot use {self.url}: {summary(exc)}") from None
             raise
 
-    def _open(self, silence_s: float) -> Any:
+    def prepare(self) -> None:
+        load_obstore()
+
+    def _open(self, obstore: Any, silence_s: float, has_checksums: bool = False) -> Any:
         """Return a client; each has its own timeouts."""
-        if silence_s not in self._stores:
-            _, overrides, client, credentials = self._settings
-            silence = timedelta(seconds=silence_s)
+        key = obstore, silence_s, has_checksums
+        if key not in self._stores:
+            location, settings = self._location, self._settings
+            client, silence = settings.client, timedelta(seconds=silence_s)
             timeouts = {"timeout": NO_TIMEOUT, "read_timeout": silence}
-            self._stores[silence_s] = type(location := self._location)(
+            defaults = CHECKSUM if has_checksums else {}
+            self._stores[key] = getattr(obstore.store, type(location).__name__)(
                 prefix=location.prefix,
-                config=location.config | overrides,
+                config=defaults | location.config | settings.overrides,
                 client_options=client if "timeout" in client else timeouts | client,
                 retry_config={"max_retries": RETRIES, "retry_timeout": silence},
-                credential_provider=credentials and (lambda: credentials),
+                credential_provider=settings.credentials,
             )
-        return self._stores[silence_s]
+        return self._stores[key]
 
     def get(self, name: str) -> bytes | None:
         chunks: list[bytes] = []
@@ -76,8 +92,9 @@ class CloudBucket(Bucket):
             size = sum(map(len, chunks))
             options: Any = {"range": {"offset": size}} if size else {}
             try:
-                with self._errors("read"), suppress(FileNotFoundError, NotFoundError):
-                    response = obstore.get(self._store, name, options=options)
+                with self._request("read") as obstore, _suppress_missing(obstore):
+                    store = self._open(obstore, SILENCE_S)
+                    response = obstore.get(store, name, options=options)
                     chunks.extend(map(bytes, response.stream(min_chunk_size=1)))
                     return b"".join(chunks)
                 return None
@@ -90,7 +107,7 @@ class CloudBucket(Bucket):
         while silence_s < SILENCE_S / 2 + len(data) / self._upload_rate:
             silence_s *= 2
         try:
-            is_written = self._put(self._open(silence_s), name, data, replace)
+            is_written = self._put(silence_s, name, data, replace)
         except TransientError:
             is_large = len(data) > SILENCE_S * UPLOAD_BYTES_PER_S_MIN
             if is_large and native.monotonic() - started_at >= silence_s:
@@ -100,17 +117,31 @@ class CloudBucket(Bucket):
         self._upload_rate = min(max(self._upload_rate, rate), UPLOAD_BYTES_PER_S)
         return is_written
 
-    def _put(self, store: Any, name: str, data: bytes, replace: bool) -> bool:
-        mode: Any = "overwrite" if replace else "create"
-        with self._errors("write to"):
+    def _put(self, silence_s: float, name: str, data: bytes, replace: bool) -> bool:
+        mode = "overwrite" if replace else "create"
+
+        def send(obstore: Any, has_checksums: bool) -> bool:
+            store = self._open(obstore, silence_s, has_checksums)
             try:
                 obstore.put(store, name, data, mode=mode, use_multipart=False)
-            except AlreadyExistsError as exc:
-                # Only on Azure does this status mean that the object exists.
-                if "status code: 409" in f"{exc}" and not self.url.startswith("az:"):
+            except obstore.exceptions.AlreadyExistsError as exc:
+                # obstore raises this for every 409, also for a refused overwrite.
+                if replace or not is_taken(self._scheme, exc):
                     raise
                 return False
-        return True
+            return True
+
+        with self._request("write to") as obstore:
+            has_checksums = self._has_checksums
+            try:
+                return send(obstore, has_checksums)
+            except obstore.exceptions.BaseError as exc:
+                if has_checksums or self._scheme != "s3" or status_of(exc) != 400:
+                    raise
+            # Servers word their demand for a checksum differently, so try one.
+            is_written = send(obstore, has_checksums=True)
+            self._has_checksums = True
+            return is_written
 
     def folders(self, folder: str) -> list[str]:
         return self._children(folder)[0]
@@ -128,23 +159,26 @@ class CloudBucket(Bucket):
         return folders
 
     def _children(self, folder: str) -> tuple[list[str], list[str]]:
-        with self._errors("list"):
-            listing = obstore.list_with_delimiter(self._store, folder or None)
+        with self._request("list") as obstore:
+            store = self._open(obstore, SILENCE_S)
+            listing = obstore.list_with_delimiter(store, folder or None)
         objects = [_last_part(item["path"]) for item in listing["objects"]]
         return sorted(map(_last_part, listing["common_prefixes"])), objects
 
     def objects(self, folder: str, after: str = "") -> list[str]:
-        with self._errors("list"):
+        with self._request("list"):
             paths = (path for page in self._pages(folder, after) for path in page)
             return sorted(path for path in paths if path and "/" not in path)
 
     def stat(self, folder: str, paths: Collection[str]) -> dict[str, Stat]:
-        with self._errors("list"):
+        with self._request("list"):
             return stat_by_pages(lambda at: next(self._pages(folder, at), {}), paths)
 
     def _pages(self, folder: str, after: str) -> Iterator[dict[str, Stat]]:
         offset = f"{folder}/{after}" if after else None
-        pages = obstore.list(self._store, folder, offset=offset, chunk_size=PAGE_NAMES)
+        obstore = load_obstore()
+        store = self._open(obstore, SILENCE_S)
+        pages = obstore.list(store, folder, offset=offset, chunk_size=PAGE_NAMES)
         for page in pages:
             yield {
                 item["path"][len(folder) + 1 :]: Stat(
@@ -156,20 +190,26 @@ class CloudBucket(Bucket):
     def delete(self, folder: str, names: Sequence[str]) -> None:
         for start in range(0, len(names), PAGE_NAMES):
             paths = [f"{folder}/{name}" for name in names[start : start + PAGE_NAMES]]
-            with (
-                self._errors("delete from"),
-                suppress(FileNotFoundError, NotFoundError),
-            ):
-                obstore.delete(self._store, paths)
+            with self._request("delete from") as obstore, _suppress_missing(obstore):
+                obstore.delete(self._open(obstore, SILENCE_S), paths)
 
     @contextmanager
-    def _errors(self, action: str) -> Iterator[None]:
+    def _request(self, action: str) -> Iterator[Any]:
+        """Yield this process's obstore, and turn its errors into ours."""
+        obstore = load_obstore()
+        if self._settings.credentials is not None:
+            self._settings.credentials()  # obstore would hide whether an error may pass.
         try:
-            yield
+            yield obstore
         except BaseException as exc:
-            if isinstance(exc, BaseError | OSError | ValueError) or is_panic(exc):
+            kinds = (obstore.exceptions.BaseError, OSError, ValueError)
+            if isinstance(exc, kinds) or is_panic(exc):
                 raise explain(action, self.url, exc) from None
             raise
+
+
+def _suppress_missing(obstore: Any) -> suppress:
+    return suppress(FileNotFoundError, obstore.exceptions.NotFoundError)
 
 
 def _last_part(path: str) -> str:

@@ -13,6 +13,8 @@ from revstore_archive.buckets import TransientError
 
 _STATUS = re.compile(r"status code: ((\d{3})[\w ]*)")
 _TRANSIENT_RESPONSE = re.compile(r"^(40[89]|4[29]9|5(?!01|05))|<Code>RequestTimeout<")
+_LASTING_CONFLICT = re.compile(r"BlobArchived|BlobImmutable")
+_AZURE_CODE = re.compile(r"<Code>(\w+)<")
 
 
 def explain(action: str, url: str, exc: BaseException) -> StorageError:
@@ -21,7 +23,9 @@ def explain(action: str, url: str, exc: BaseException) -> StorageError:
     details = " ".join(str(exc).split())
     if status := _STATUS.search(details):
         response = details[status.start(1) :]
-        if _TRANSIENT_RESPONSE.search(response) and "BlobArchived" not in response:
+        if _TRANSIENT_RESPONSE.search(response) and not _LASTING_CONFLICT.search(
+            response
+        ):
             cause = f"the server responds {status[1].strip()}"
             return TransientError(text, cause, is_response=True)
         return StorageError(text)
@@ -46,6 +50,21 @@ def explain(action: str, url: str, exc: BaseException) -> StorageError:
     cause = "".join(reasons[-1]) if reasons else "the connection has failed"
     cause = "the server did not respond in time" if "TimedOut" in details else cause
     return TransientError(f"{text}: {cause}", cause, is_response=False)
+
+
+def status_of(exc: BaseException) -> int:
+    """Return the status of the server's response, or 0."""
+    status = _STATUS.search(str(exc))
+    return int(status[2]) if status else 0
+
+
+def is_taken(scheme: str, exc: BaseException) -> bool:
+    """Return whether a creation's AlreadyExistsError means what it says."""
+    if status_of(exc) != 409:
+        return True
+    # Elsewhere, it is a concurrent request. Azure also uses it for a container's state.
+    code = _AZURE_CODE.search(str(exc))
+    return scheme == "az" and (code is None or code[1].startswith("Blob"))
 
 
 def summary(exc: BaseException) -> str:

@@ -9,11 +9,13 @@ from __future__ import annotations
 import os
 import re
 from collections import Counter
+from collections.abc import Callable
 from typing import Any, NamedTuple
 from urllib.parse import unquote, urlsplit
 
 from revstore.errors import ConfigError
 from revstore.interfaces.plugin_tools import SplitUrl, absolute_path, read_text
+from revstore_archive.google_credentials import find_tokens
 
 USER_KEYS = {
     "s3": ("access_key_id", "secret_access_key"),
@@ -63,8 +65,11 @@ class Settings(NamedTuple):
     overrides: dict[str, str]
     """Settings that obstore accepts only in a constructor, and in upper case."""
     client: dict[str, Any]
-    credentials: dict[str, Any] | None
-    """The URL's, which obstore would otherwise mix with the environment's."""
+    credentials: Callable[[], dict[str, Any]] | None
+    """Returns the URL's, which obstore would otherwise mix with the environment's, or
+    those that it cannot read. Raises StorageError."""
+    has_checksums: bool
+    """True if the server is known to accept an upload's checksum."""
 
 
 def check_exact(url: SplitUrl, text: str) -> None:
@@ -91,7 +96,7 @@ def check_exact(url: SplitUrl, text: str) -> None:
 
 
 def read_settings(url: SplitUrl) -> Settings:
-    """Raises: ConfigError."""
+    """Raises: ConfigError, PluginError."""
     scheme = url.scheme
     config = {_name(name): value for name, value in url.query.items()}
     if scheme == "s3" and "token" in config:
@@ -114,9 +119,20 @@ def read_settings(url: SplitUrl) -> Settings:
     client.setdefault("allow_http", any(e.startswith("http://") for e in endpoints))
     is_overridden = scheme == "s3" and S3_ENDPOINT in os.environ
     overrides = {S3_ENDPOINT: endpoints[0]} if is_overridden else {}
-    if credentials := _credentials(scheme, config):
+    credentials: Callable[[], dict[str, Any]] | None = None
+    if fixed := _credentials(scheme, config):
         config.setdefault("skip_signature", "false")
-    return Settings(config, overrides, client, credentials)
+        credentials = fixed.copy
+    elif scheme == "gs":
+        credentials = find_tokens(config)
+    has_checksums = scheme == "s3" and is_amazon(endpoints[0])
+    return Settings(config, overrides, client, credentials, has_checksums)
+
+
+def is_amazon(endpoint: str) -> bool:
+    """Return whether an S3 endpoint, which is empty by default, is Amazon's own."""
+    host = urlsplit(endpoint).hostname
+    return host is None or host.endswith(".amazonaws.com")
 
 
 def _name(setting: str) -> str:

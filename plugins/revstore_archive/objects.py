@@ -5,6 +5,8 @@
     TIMELINE/SPAN/log/NUMBER        a segment; number 0 has no entries
     TIMELINE/SPAN/merged/LAST-FIRST the segments with these numbers, as one
     TIMELINE/SPAN/head              the number of a recent segment
+    TIMELINE/SPAN/marks/NUMBER      the same, if the bucket refuses to overwrite the head
+    TIMELINE/SPAN/marked            says that the span has marks
     TIMELINE/SPAN/bases/ID          a base backup's header, written after its parts
     TIMELINE/SPAN/parts/ID/NUMBER   a piece of a file in etcd's snapshot format
 

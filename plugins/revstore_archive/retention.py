@@ -18,7 +18,7 @@ from revstore.interfaces.plugin_tools import native
 from revstore_archive import catalog
 from revstore_archive.catalog import Span
 from revstore_archive.clocks import Stopwatch
-from revstore_archive.objects import Archive, BaseHeader
+from revstore_archive.objects import Archive, BaseHeader, numbered
 from revstore_archive.options import Options
 from revstore_archive.pieces import list_pieces
 from revstore_archive.times import now_us
@@ -113,9 +113,12 @@ def _delete_span(archive: Archive, span: str) -> None:
     delete_unfinished(archive, span)
     archive.bucket.delete(span, ["head"])
     _delete_segments(archive, span, inf)
+    archive.bucket.delete(span, ["marked"])
 
 
 def _delete_segments(archive: Archive, span: str, before: float) -> None:
+    marks = [numbered(n) for n in catalog.read_marks(archive, span) if n < before]
+    archive.bucket.delete(f"{span}/marks", marks)
     paths = sorted(p.path for p in list_pieces(archive, span) if p.last < before)
     for folder in ("merged", "log"):
         names = [path.partition("/")[2] for path in paths if path.startswith(folder)]

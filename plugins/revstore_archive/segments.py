@@ -181,11 +181,13 @@ class Segments:
                 state.head = number
         except TransientError:
             raise
-        except StorageError as exc:  # Overwriting may need the permission to delete.
+        except StorageError as exc:  # The bucket is immutable, or we may not delete.
             if self._refused_head is None:
                 LOG.warn(
                     f"segments are not merged while the head cannot be updated: {exc}"
                 )
+            # Without it, nothing would show that the newest segments are lost.
+            catalog.write_mark(self._archive, span, number)
             self._refused_head = state.tail
 
     def upload_to(self, state: WriterState, index: int) -> Tail | None:

@@ -2,13 +2,9 @@
 
 import json
 import os
-import shutil
 import signal
 import subprocess
-import sys
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, suppress
-from http.client import HTTPConnection
 
 import pytest
 
@@ -16,6 +12,7 @@ import revstore
 from tests.support.etcd import free_ports
 from tests.support.process import wait_for
 from tests.support.repository import REPOSITORY
+from tests.support.web_servers import is_serving, make_command, request
 
 GUNICORN = "gunicorn -w4 -b 127.0.0.1:{port} --timeout 120 visit_counter:app"
 UWSGI = (
@@ -40,31 +37,6 @@ SERVERS = {
     "uwsgi-all-hooks": f"{UWSGI} {RECYCLING} --py-call-uwsgi-fork-hooks",
 }
 VISITS = 200
-
-
-def make_command(program, *arguments):
-    if program != "uwsgi":
-        return [sys.executable, "-m", program, *arguments]
-    # Debian names a link after each Python plugin, and pip installs beside Python.
-    uwsgi = shutil.which(f"uwsgi_python3{sys.version_info.minor}") or shutil.which(
-        "uwsgi", path=os.path.dirname(sys.executable)
-    )
-    if uwsgi is None:
-        pytest.skip("needs uWSGI for this Python (Debian: uwsgi-plugin-python3)")
-    return [uwsgi, "--virtualenv", sys.prefix, *arguments]
-
-
-def request(port, method):
-    with closing(HTTPConnection("127.0.0.1", port, timeout=120)) as connection:
-        connection.request(method, "/visits")
-        response = connection.getresponse()
-        return response.status, response.read()
-
-
-def is_serving(port):
-    with suppress(ConnectionRefusedError):
-        return request(port, "GET")[0] == 405
-    return False
 
 
 @pytest.mark.slow

@@ -8,6 +8,7 @@ import pytest
 from revstore.errors import StorageError
 from revstore_archive import worker
 from revstore_archive.buckets import DirectoryBucket
+from tests.plugins.archive.clouds import running_cloud
 from tests.plugins.archive.support import running_minio, s3_url
 
 
@@ -21,6 +22,14 @@ def url(tmp_path):
 def minio_port(tmp_path_factory):
     with running_minio(tmp_path_factory.mktemp("minio")) as port:
         yield port
+
+
+@pytest.fixture
+def cloud():
+    """A mock of the three clouds' buckets."""
+    pytest.importorskip("obstore")
+    with running_cloud() as cloud:
+        yield cloud
 
 
 @pytest.fixture(params=["file", "s3"])

@@ -1,0 +1,110 @@
+"""Gives each process an obstore that works in it.
+
+obstore's extension module starts one Tokio runtime, and a forked child inherits that
+without its threads: every request would hang, and no timeout would fire. The runtime
+cannot be restarted, but the system's loader takes a copy of the module's file for
+another library, with a runtime of its own. See docs/design/archive.md.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import tempfile
+from collections.abc import Callable
+from contextlib import suppress
+from importlib import import_module
+from importlib.machinery import ExtensionFileLoader, ModuleSpec
+from importlib.util import module_from_spec
+from pathlib import Path
+from typing import IO, Any
+
+from revstore.errors import ConfigError
+from revstore.interfaces.plugin_tools import native
+
+ADVICE = (
+    'open the store with shared="process", start workers with "spawn", or use the '
+    "archive only after the fork"
+)
+
+_is_foreign = "obstore" in sys.modules
+"""The application has imported it, and may have done so before a fork."""
+imported: Any = import_module("obstore")
+"""It can check settings in any process. For requests, use ``load_obstore``."""
+from_url = imported.store.from_url
+_submodules = {
+    name: module
+    for name, module in list(sys.modules.items())
+    if name.startswith("obstore.")
+}
+_importer_pid = os.getpid()
+_by_pid: dict[int, Any] = {}
+
+
+def load_obstore() -> Any:
+    """Return obstore's functions, with its ``store`` and ``exceptions``.
+
+    Raises:
+        ConfigError: this is a forked child, and it cannot load a copy.
+    """
+    pid = os.getpid()
+    if pid not in _by_pid:
+        _by_pid[pid] = _choose(is_forked=pid != _importer_pid)
+    return _by_pid[pid]
+
+
+def _choose(is_forked: bool) -> Any:
+    if not is_forked and not _is_foreign:
+        return imported
+    try:
+        return _load_copy()
+    except ImportError as exc:
+        if not is_forked:
+            return imported
+        raise ConfigError(
+            "archive: this process was forked from one that has used a bucket, and "
+            f"cannot load obstore again ({exc}); {ADVICE}"
+        ) from None
+
+
+def _load_copy() -> Any:
+    """Raises: ImportError."""
+    if sys.platform != "linux":
+        # macOS's libraries for certificates and proxies crash in a forked child.
+        raise ImportError("that needs Linux")
+    # A container's temporary directory may be read-only, or mounted noexec.
+    with suppress(ImportError):
+        return _load_from(_memory_file)
+    return _load_from(_temporary_file)
+
+
+def _memory_file() -> tuple[IO[bytes], str]:
+    if not hasattr(os, "memfd_create"):  # As in conda-forge's builds.
+        raise OSError("no memfd_create")
+    handle = os.memfd_create("obstore")
+    # The loader knows a library by its path, so an ancestor's must not be repeated.
+    return open(handle, "wb"), f"/proc/self/fd/{'./' * len(_by_pid)}{handle}"
+
+
+def _temporary_file() -> tuple[IO[bytes], str]:
+    file = tempfile.NamedTemporaryFile(prefix="obstore-")  # noqa: SIM115
+    return file, file.name
+
+
+def _load_from(create: Callable[[], tuple[IO[bytes], str]]) -> Any:
+    extension = native.internal("obstore", imported, "_obstore")
+    try:
+        file, path = create()
+        with file:
+            file.write(Path(extension.__file__).read_bytes())
+            file.flush()
+            loader = ExtensionFileLoader(extension.__name__, path)
+            copy: Any = module_from_spec(ModuleSpec(loader.name, loader, origin=path))
+            loader.exec_module(copy)
+    except OSError as exc:
+        raise ImportError(f"{exc}") from None
+    finally:
+        # The copy registers itself under the original's names.
+        sys.modules.update(_submodules)
+    copy.store = native.internal("obstore", copy, "_store")
+    return copy

@@ -1,0 +1,113 @@
+"""Google's application default credentials of the types that obstore does not read.
+
+These are the files of workload and workforce identity federation, and of gcloud's
+impersonation. google-auth turns them into tokens.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import warnings
+from datetime import UTC
+from pathlib import Path
+from typing import Any
+
+from revstore.errors import ConfigError, PluginError, StorageError
+from revstore.interfaces.plugin_tools import install_hint, native
+from revstore_archive.buckets import TransientError
+from revstore_archive.cloud_errors import summary
+
+OBSTORE_TYPES = ("service_account", "authorized_user")
+SCOPES = ["https://www.googleapis.com/auth/cloud-platform"]
+TIMEOUT_S = 30.0
+_ACCOUNT_VARIABLE = re.compile(
+    r"(GOOGLE_)?SERVICE_ACCOUNT(_PATH|_KEY)?|GOOGLE_BEARER_TOKEN"
+)
+
+
+class GoogleTokens:
+    """A credential provider for obstore. Creating one makes no request."""
+
+    def __init__(self, path: Path, content: dict[str, Any]) -> None:
+        """Raises: ConfigError, PluginError."""
+        try:
+            import google.auth.credentials
+            import google.auth.transport.requests
+        except ImportError as exc:
+            text = f"the credentials in {path} need google-auth; install it with"
+            raise PluginError(f"{text}: {install_hint('archive')}") from exc
+        self._auth: Any = google.auth
+        self._path = path
+        self._lock = native.Lock()
+        self._status = 0
+        """Of the token service's last response."""
+        try:
+            with warnings.catch_warnings():
+                # It warns against files from strangers, but this one is the operator's.
+                warnings.simplefilter("ignore", DeprecationWarning)
+                # With scopes, it would also ask Google for the project's ID.
+                found, _ = self._auth.load_credentials_from_dict(content)
+            add_scopes = self._auth.credentials.with_scopes_if_required
+            self._credentials = add_scopes(found, SCOPES)
+        except Exception as exc:  # A malformed file raises all kinds.
+            raise ConfigError(f"archive: cannot use {path}: {summary(exc)}") from None
+
+    def __call__(self) -> dict[str, Any]:
+        """Return a current token. Raises: StorageError."""
+        with self._lock:
+            if not self._credentials.valid:
+                self._refresh()
+            expiry = self._credentials.expiry
+            return {
+                "token": self._credentials.token,
+                "expires_at": expiry and expiry.replace(tzinfo=UTC),
+            }
+
+    def _refresh(self) -> None:
+        self._status = 0
+        try:
+            self._credentials.refresh(self._request)
+        except Exception as exc:  # So does a malformed response.
+            text = f"cannot get a token with {self._path}: {summary(exc)}"
+            if isinstance(exc, self._auth.exceptions.TransportError):
+                cause = "the token service is unreachable"
+                raise TransientError(text, cause, is_response=False) from None
+            if self._status in (408, 429) or self._status >= 500:
+                cause = f"the token service responds {self._status}"
+                raise TransientError(text, cause, is_response=True) from None
+            raise StorageError(text) from None
+
+    def _request(self, *arguments: Any, **options: Any) -> Any:
+        """Note the status, which google-auth's errors leave out."""
+        send = self._auth.transport.requests.Request()
+        response = send(*arguments, **options | {"timeout": TIMEOUT_S})
+        self._status = response.status
+        return response
+
+
+def find_tokens(config: dict[str, str]) -> GoogleTokens | None:
+    """Return None if obstore finds the credentials itself.
+
+    Raises: ConfigError, PluginError.
+    """
+    if any(name.startswith("service_account") for name in config):
+        return None
+    if any(map(_ACCOUNT_VARIABLE.fullmatch, os.environ)):
+        return None
+    path = Path(config.get("application_credentials") or _default_path())
+    try:
+        content = json.loads(path.read_bytes())
+    except (OSError, ValueError):  # obstore reports a file that it needs.
+        return None
+    if not isinstance(content, dict) or content.get("type") in OBSTORE_TYPES:
+        return None
+    return GoogleTokens(path, content)
+
+
+def _default_path() -> str:
+    gcloud = "~/.config/gcloud/application_default_credentials.json"
+    return os.environ.get("GOOGLE_APPLICATION_CREDENTIALS") or os.path.expanduser(
+        gcloud
+    )
