@@ -99,6 +99,7 @@ def logged_errors(member):
 def test_secured_upgrade_loses_and_refuses_nothing(
     tmp_path, leader_turn, membership, long_run
 ):
+    """Writes, watches and leases go on, and the archive restores all of it."""
     old_program = release(RELEASE, tmp_path / "release")
     archive = tmp_path / "archive"
     archive.mkdir()
