@@ -90,7 +90,7 @@ def build(output: Path | None, flags: Sequence[str] = OPTIMIZED) -> list[Path]:
         record.parent.mkdir(parents=True, exist_ok=True)
         record.write_bytes(b"unfinished build")
         with ThreadPoolExecutor(os.cpu_count()) as pool:
-            list(pool.map(lambda m: _compile(sources[m], m, flags), outdated))
+            list(pool.map(lambda m: _compile(sources[m], shared, m, flags), outdated))
     record.write_bytes(b"\n".join(lines.values()))
     return list(sources)
 
@@ -116,12 +116,14 @@ def _describe(source: Path, record: Path) -> bytes:
     return b"%d %b" % (crc32(source.read_bytes()), name)
 
 
-def _compile(source: Path, module: Path, flags: Sequence[str]) -> None:
+def _compile(
+    source: Path, shared: Sequence[Path], module: Path, flags: Sequence[str]
+) -> None:
     module.parent.mkdir(parents=True, exist_ok=True)
     # Relative names let a copy of the sources, such as the sdist, find the results.
     inputs = [
         (path.relative_to(ROOT).as_posix(), path.read_bytes())
-        for path in (source, *_shared_sources())
+        for path in (source, *shared)
     ]
     with TemporaryDirectory(dir=module.parent) as scratch:
         code, draft = Path(scratch, f"{source.stem}.c"), Path(scratch, module.name)
