@@ -54,7 +54,10 @@ def test_stores_of_releases_keep_their_measure(archive, tmp_path):
     for _ in range(2):
         with revstore.open(directory) as store:
             stats = store.run(lambda replica: replica.backend.stats())
-        assert 0 < stats.earlier_in_use_bytes <= stats.size_in_use_bytes
+        if archive.parent.name == "f6a60307":  # It already counted the real size.
+            assert stats.earlier_in_use_bytes is None
+        else:
+            assert 0 < stats.earlier_in_use_bytes <= stats.size_in_use_bytes
 
 
 def fill_in_overlapping_tables(directory):

@@ -39,7 +39,8 @@ def test_restore_a_cluster(tmp_path: Path) -> None:
             prepare(member, "restore", file)
         cluster.start()
         with Api(cluster.members["b"].address) as api:
-            assert dump_state(api.log_in()) == before
+            # A restore leaves out the NOSPACE alarm.
+            assert dump_state(api.log_in()) == before | {"alarms": []}
             # The helper that adds members cannot authenticate.
             api("Auth/AuthDisable")
             cluster.add("d", "memory", learner=False)
