@@ -76,9 +76,8 @@ class Configuration:
         unset = msgspec.structs.asdict(member_settings(load_config({}, {})))
         for flag, field in OTHER_DEFAULTS.items():
             if loaded.origins[flag] != DEFAULT_ORIGIN:
-                unset[field] = (
-                    None  # Even the server's default counts, if it is written.
-                )
+                # Even the server's default counts, if it is written.
+                unset[field] = None
         return {name: value for name, value in given.items() if value != unset[name]}
 
     def _load(self, flags: Mapping[str, str]) -> LoadedConfig:
