@@ -52,9 +52,6 @@ RENDERERS_GROUP = "revstore.renderers"
 API_VERSION = 2
 """The current plugin API version; see ``docs/plugins/imports.md``."""
 
-API_VERSION_OLDEST = 1
-"""Oldest version that this release supports."""
-
 DEPLOYMENT = "deployment"
 """The key of the new member's ``Deployment`` in a ``Restorer``'s values, if it is known."""
 

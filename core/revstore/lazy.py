@@ -24,7 +24,7 @@ def lazy_names(
 
     def get(name: str) -> Any:
         if name not in origins:
-            return import_module("revstore.deprecated.names").old_name(package, name)
+            raise AttributeError(f"module {package!r} has no attribute {name!r}")
         submodule, attribute = origins[name]
         module = import_module(f"revstore.{submodule}")
         value = getattr(module, attribute) if attribute else module

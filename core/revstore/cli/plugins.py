@@ -22,8 +22,9 @@ from revstore.common import logs
 from revstore.common.extras import arrow_obstacle, install_hint
 from revstore.common.suggest import did_you_mean
 from revstore.errors import PluginError
+from revstore.hookspecs import API_VERSION
 from revstore.plugin.doctor import diagnose
-from revstore.plugin.load import TRACE_VARIABLE, api_version
+from revstore.plugin.load import TRACE_VARIABLE
 from revstore.plugin.manager import PluginManager
 from revstore.plugin.options import is_secret, redact_options
 from revstore.plugin.report import PluginReport
@@ -166,7 +167,7 @@ def _details(
     except PluginError as exc:
         return detail | {"detail": str(exc)}
     detail["extra"] = plugin.extra
-    detail["api_version"] = api_version(plugin, report.distribution)
+    detail["api_version"] = plugin.api_version or API_VERSION
     detail["capabilities"] = {
         name: value.name if isinstance(value, Enum) and not as_json else value
         for name, value in asdict(plugin.capabilities).items()

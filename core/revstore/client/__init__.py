@@ -5,15 +5,11 @@ A client has every ``Store`` method, plus methods to administer the cluster.
 
 from __future__ import annotations
 
-from functools import partial
-from typing import TYPE_CHECKING
-
 from revstore.client.aio import AsyncClient, connect
 from revstore.client.retry import OutcomeUnknown
 from revstore.client.sync import Client
 from revstore.client.sync import connect as connect_sync
 from revstore.client.values import Alarm, AuthStatus, Member, Permission, Status
-from revstore.deprecated.names import old_name
 from revstore.interfaces.channel import ChannelTls
 
 __all__ = [
@@ -29,6 +25,3 @@ __all__ = [
     "connect",
     "connect_sync",
 ]
-
-if not TYPE_CHECKING:
-    __getattr__ = partial(old_name, __name__)

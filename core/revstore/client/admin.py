@@ -27,7 +27,6 @@ from revstore.client.values import (
 )
 from revstore.common.alarm_names import alarm_type
 from revstore.common.paths import AnyPath
-from revstore.deprecated.stores import old_permissions
 from revstore.errors import ApiError, Code, CorruptionError, Unavailable, UsageError
 from revstore.library import calls, methods
 from revstore.library.arguments import make_explicit_span
@@ -216,7 +215,6 @@ class Maintenance(_AdminService):
             spool.discard()
 
 
-@old_permissions
 class AuthAdmin(_AdminService):
     """User and role management, available as ``client.auth``.
 

@@ -10,7 +10,7 @@ from google.protobuf.message import Message
 from msgspec import UNSET, UnsetType
 
 from revstore.client.admin import AuthAdmin, Cluster, Maintenance
-from revstore.client.caller import Caller, CallOptions
+from revstore.client.caller import CallOptions
 from revstore.client.connection import (
     AsyncClusterConnection,
     ResourceOwner,
@@ -24,7 +24,6 @@ from revstore.client.endpoints import (
 from revstore.client.pool import OpenChannel
 from revstore.codecs import Codec, check_codec
 from revstore.common.closing import AsyncOpening
-from revstore.deprecated.stores import old_client
 from revstore.errors import UsageError
 from revstore.interfaces.channel import ChannelOptions, ChannelTls
 from revstore.library.aio.store import AsyncBaseStore, AsyncStore, AsyncTypedStore
@@ -37,7 +36,6 @@ KEEPALIVE_S = 10.0
 KEEPALIVE_TIMEOUT_S = 5.0
 
 
-@old_client
 class AsyncClient(AsyncStore):
     """A cluster client, bound to one event loop.
 
@@ -190,18 +188,11 @@ async def open_client(
     except BaseException:
         await caller.pool.close()
         raise
-    return client_for(caller, call_options, settings)
+    owner = ResourceOwner(settings, call_options)
+    owner.adopt(caller)
+    return AsyncClient(AsyncClusterConnection(owner, call_options))
 
 
 def connection_of(client: AsyncClient) -> AsyncClusterConnection:
     """Return the connection, with the client's ``caller`` and its call ``options``."""
     return client._connection
-
-
-def client_for(
-    caller: Caller, options: CallOptions, settings: DialSettings | None = None
-) -> AsyncClient:
-    """Return a client that owns ``caller`` and closes it."""
-    owner = ResourceOwner(settings, options)
-    owner.adopt(caller)
-    return AsyncClient(AsyncClusterConnection(owner, options))

@@ -21,8 +21,6 @@ from revstore.client.process_thread import ProcessThread
 from revstore.codecs import Codec, check_codec
 from revstore.common import native
 from revstore.common.paths import AnyPath
-from revstore.deprecated.arguments import translate_here
-from revstore.deprecated.stores import old_client
 from revstore.errors import Unavailable
 from revstore.interfaces.channel import ChannelTls
 from revstore.library.aio.connection import AsyncFeed, AsyncRenewal
@@ -46,7 +44,6 @@ class BlockingProxy:
         method = getattr(self._target, name)
 
         def call(*args: Any, **kwargs: Any) -> Any:
-            args = translate_here(method, args, kwargs)
             if inspect.isasyncgenfunction(method):
                 return _iterate(self._thread.get(), method(*args, **kwargs))
             return self._thread.get().run(method, *args, **kwargs)
@@ -148,7 +145,6 @@ class ThreadRenewal(Renewal):
             self._thread.run(_call, self._inner.stop)
 
 
-@old_client
 class Client(Store):
     """A cluster client; raises the same errors as ``AsyncClient``."""
 

@@ -184,7 +184,6 @@ class ServerConfig:
             "",
             "read-heavy",
             "large-data",
-            "write-heavy",
             "network-disk",
             "kubernetes",
             "embedded",

@@ -67,6 +67,3 @@ PROFILES: dict[str, Profile] = {
         {"backend": "lmdb", "auto-compaction-retention": "10s"},
     ),
 }
-PROFILES["write-heavy"] = msgspec.structs.replace(
-    PROFILES["large-data"], summary="An older name for large-data."
-)

@@ -15,7 +15,6 @@ from revstore.common import native
 from revstore.common.closing import warn_unclosed
 from revstore.common.fork import same_process
 from revstore.common.paths import AnyPath
-from revstore.deprecated.stores import old_embedded_store
 from revstore.embedded import jobs
 from revstore.embedded.feeds import RenewalFeed, WatchFeed, decode_responses
 from revstore.embedded.jobs import Job, JobFactory
@@ -251,7 +250,6 @@ class AsyncMemberRenewal(AsyncRenewal):
         self._shell.post_call(self._feed.close)
 
 
-@old_embedded_store
 class AsyncEmbeddedStore(AsyncStore):
     """An in-process store, as returned by ``open``."""
 

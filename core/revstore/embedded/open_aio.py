@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar, Unpack, overload
 from revstore.codecs import Codec, check_codec
 from revstore.common.closing import AsyncOpening
 from revstore.common.paths import AnyPath
-from revstore.deprecated.stores import drop_old_settings
 from revstore.embedded.aio import AsyncEmbeddedStore, AsyncMemberConnection
 from revstore.embedded.options import OpenOptions, OpenSettings
 from revstore.embedded.settings import make_shared_shell, make_shell
@@ -86,7 +85,6 @@ def open_store(
         LockedError: the directory is open elsewhere.
         StorageError: the data is corrupt or unreadable.
     """
-    drop_old_settings(options)
     return AsyncOpening(_open(path, codec, shared, options))
 
 

@@ -16,7 +16,6 @@ from revstore.common import native
 from revstore.common.closing import warn_unclosed
 from revstore.common.fork import same_process
 from revstore.common.paths import AnyPath
-from revstore.deprecated.stores import old_embedded_store
 from revstore.embedded import jobs
 from revstore.embedded.feeds import RenewalFeed, WatchFeed, decode_responses
 from revstore.embedded.jobs import Job, JobFactory
@@ -248,7 +247,6 @@ class MemberRenewal(Renewal):
         self._shell.post_call(self._feed.close)
 
 
-@old_embedded_store
 class EmbeddedStore(Store):
     """An in-process store, as returned by ``open``."""
 

@@ -79,12 +79,6 @@ from typing import Protocol, TypeVar
 import msgspec
 
 from revstore.common.closing import Closing
-from revstore.deprecated.arguments import OldFields
-from revstore.deprecated.plugins import (
-    old_backend,
-    old_capabilities,
-    old_keyspace_batch,
-)
 
 KEY_BYTES_MAX = 5 << 20
 """The longest key that every backend must accept (B-03)."""
@@ -115,8 +109,7 @@ class Durability(IntEnum):
     """The write survives power loss (B-06)."""
 
 
-@old_capabilities
-class BackendCapabilities(msgspec.Struct, frozen=True, metaclass=OldFields):
+class BackendCapabilities(msgspec.Struct, frozen=True):
     """A backend's guarantees, used by both core and the conformance suite."""
 
     durability_max: Durability
@@ -155,7 +148,6 @@ class BackendStats(msgspec.Struct, frozen=True):
     so that an upgrade does not make the store read-only."""
 
 
-@old_keyspace_batch
 class KeyspaceBatch:
     """A batch's changes to one keyspace; B-02 defines their order."""
 
@@ -349,7 +341,6 @@ class Snapshot(Closing):
         """Release the view. Idempotent. Raises: nothing."""
 
 
-@old_backend
 class Backend(ABC):
     """An open engine with a fixed set of keyspaces.
 

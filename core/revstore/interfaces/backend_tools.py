@@ -11,14 +11,12 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 from revstore.common.directory_lock import DirectoryLock
 from revstore.common.fork import guard_forks, make_immortal
 from revstore.common.gil import paced
 from revstore.common.kernels import Kernel
-from revstore.deprecated.names import old_name
 from revstore.errors import UsageError
 from revstore.interfaces.backend import (
     KEY_BYTES_MAX,
@@ -44,9 +42,6 @@ __all__ = [
     "paced",
     "survey",
 ]
-
-if not TYPE_CHECKING:
-    __getattr__ = partial(old_name, __name__)
 
 FORKED = (
     "this backend was opened before a fork and cannot be used in the child; "

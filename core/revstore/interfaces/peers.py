@@ -73,8 +73,6 @@ from random import Random
 import msgspec
 
 from revstore.common.histogram import NETWORK_BOUNDS_S, Histogram
-from revstore.deprecated.arguments import OldFields
-from revstore.deprecated.plugins import old_peer_tls
 from revstore.errors import UsageError
 from revstore.interfaces.transport import HttpHandler, TlsLimits, Transport
 
@@ -105,8 +103,7 @@ LANE_LIMITS: tuple[LaneLimits, LaneLimits, LaneLimits] = (
 """The default limits, indexed by lane."""
 
 
-@old_peer_tls
-class PeerTls(msgspec.Struct, frozen=True, metaclass=OldFields):
+class PeerTls(msgspec.Struct, frozen=True):
     """Peer TLS settings. Files are PEM.
 
     Each side checks the other's certificate against the trusted CA, the allowlists and

@@ -7,7 +7,6 @@ from itertools import chain
 from typing import Any, TypeVar
 
 from revstore.common.closing import AsyncClosing, Closing
-from revstore.deprecated.stores import old_rows
 from revstore.errors import CodecError
 
 T = TypeVar("T")
@@ -61,7 +60,6 @@ class Rows(Closing, Iterator[T]):
             close()
 
 
-@old_rows
 class AsyncRows(AsyncClosing, AsyncIterator[T]):
     """Iterator over pairs or events; a context manager.
 

@@ -16,8 +16,6 @@ from typing import Any, Generic, Never, SupportsIndex
 
 import msgspec
 
-from revstore.deprecated.arguments import OldFields, key_and_end
-from revstore.deprecated.values import old_compare
 from revstore.errors import UsageError
 from revstore.library.arguments import Span, make_explicit_span, to_number
 from revstore.library.conversion import Converter
@@ -85,8 +83,7 @@ class Delete(Operation[Never], frozen=True):
     prev_kv: bool = False
 
 
-@old_compare
-class Compare(msgspec.Struct, Generic[W_co], frozen=True, metaclass=OldFields):
+class Compare(msgspec.Struct, Generic[W_co], frozen=True):
     """A transaction condition; create one with a class method."""
 
     key: Key
@@ -210,9 +207,6 @@ def _fill_lifetime(
 
 
 def _span(op: Get | Delete) -> Span:
-    if op.key is not None and op.end is not None and op.start is None:
-        selection = key_and_end(type(op).__name__, op.key, op.end)
-        op = type(op)(prefix=op.prefix, **selection)
     return make_explicit_span(op.key, op.prefix, op.start, op.end)
 
 

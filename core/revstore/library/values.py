@@ -12,8 +12,6 @@ from urllib.parse import quote_from_bytes, unquote_to_bytes
 
 import msgspec
 
-from revstore.deprecated.arguments import OldFields
-from revstore.deprecated.values import old_put_result, old_txn_result
 from revstore.errors import RevstoreError, UsageError
 from revstore.proto import kv_pb2, rpc_pb2
 
@@ -148,7 +146,6 @@ class WatchBatch(msgspec.Struct, Generic[V], frozen=True):
     events: tuple[WatchEvent[V], ...]
 
 
-@old_put_result
 class PutResult(msgspec.Struct, Generic[V], frozen=True, gc=False):
     """Result of ``put``."""
 
@@ -173,8 +170,7 @@ class RangeResult(msgspec.Struct, Generic[V], frozen=True):
     more: bool
 
 
-@old_txn_result
-class TxnResult(msgspec.Struct, Generic[V], frozen=True, metaclass=OldFields):
+class TxnResult(msgspec.Struct, Generic[V], frozen=True):
     """Result of ``txn``, with one result for each operation that was run."""
 
     succeeded: bool

@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
-
-from msgspec.structs import replace
-
 from revstore.common import logs
 from revstore.errors import ConfigError
-from revstore.interfaces.consensus import Consensus, ConsensusCapabilities
+from revstore.interfaces.consensus import ConsensusCapabilities
 from revstore.types import ConfState
 
 LOG = logs.get(__name__)
@@ -18,22 +14,6 @@ _RISKS = {
     "check_quorum": "an isolated leader keeps its clients waiting",
 }
 """What operators should expect from a cluster that lacks each capability."""
-
-
-def adapt_version_1(consensus: Consensus) -> None:
-    """Let every request through to a plugin for API version 1.
-
-    That version does not promise that omitted capabilities are unsupported.
-    """
-    if consensus.capabilities.multi_member:
-        with suppress(AttributeError):  # A read-only property is taken at its word.
-            consensus.capabilities = replace(
-                consensus.capabilities,
-                learner=True,
-                transfer_leader=True,
-                joint=True,
-                lease_read=True,
-            )
 
 
 def check_membership(

@@ -11,13 +11,17 @@ import msgspec
 import pluggy
 
 from revstore import hookspecs
-from revstore.deprecated.warn import warn_at
 from revstore.errors import PluginError
-from revstore.hookspecs import API_VERSION, API_VERSION_OLDEST, GROUP, Plugin
+from revstore.hookspecs import API_VERSION, GROUP, Plugin
 from revstore.plugin.kinds import HOOKS, TYPES, get_kind
 from revstore.plugin.sources import CORE_DISTRIBUTION, Source
 
 TRACE_VARIABLE = "REVSTORE_TRACE_PLUGINS"
+
+_PORT_ADVICE = (
+    "upgrade the plugin, or follow 'API versions' in docs/plugins/imports.md and "
+    f"declare api_version={API_VERSION}"
+)
 
 _log = logging.getLogger(__name__)
 
@@ -51,28 +55,21 @@ def load_source(source: Source, *, trace: bool = False) -> list[Plugin]:
                 "descriptor must have the same name"
             )
         if not plugin.api_version and source.distribution != CORE_DISTRIBUTION:
-            old = f"{where}: a descriptor without api_version"
-            warn_at(plugin.factory, old, f"add api_version={API_VERSION_OLDEST}")
+            raise PluginError(f"{where} declares no api_version; {_PORT_ADVICE}")
         if get_kind(plugin) in kinds:
             raise PluginError(f"{where} registers two {get_kind(plugin)} plugins")
         kinds.add(get_kind(plugin))
     return plugins
 
 
-def api_version(plugin: Plugin, distribution: str) -> int:
-    """Return the API version that a plugin targets, even if it declares none."""
-    is_builtin = distribution == CORE_DISTRIBUTION
-    return plugin.api_version or (API_VERSION if is_builtin else API_VERSION_OLDEST)
-
-
 def check_descriptor(plugin: Plugin, where: str) -> None:
     """Raise a PluginError, prefixed with ``where``, if the descriptor is invalid."""
     version = plugin.api_version or API_VERSION
-    if not API_VERSION_OLDEST <= version <= API_VERSION:
-        advice = "upgrade revstore" if version > API_VERSION else "upgrade the plugin"
+    if version != API_VERSION:
+        advice = "upgrade revstore" if version > API_VERSION else _PORT_ADVICE
         raise PluginError(
             f"{where} targets plugin API version {version}, but this release "
-            f"supports versions {API_VERSION_OLDEST} to {API_VERSION}; {advice}"
+            f"supports version {API_VERSION}; {advice}"
         )
     if not plugin.name or not isinstance(plugin.name, str):
         raise PluginError(f"{where} has no name")

@@ -32,11 +32,10 @@ from revstore.interfaces.backend import Backend
 from revstore.interfaces.consensus import Consensus, ConsensusStart
 from revstore.interfaces.transport import Transport, TransportCapabilities
 from revstore.interfaces.wal import Wal
-from revstore.plugin.consensus_capabilities import adapt_version_1, check_membership
+from revstore.plugin.consensus_capabilities import check_membership
 from revstore.plugin.kinds import KINDS, TYPES, Kind, get_kind
 from revstore.plugin.load import (
     TRACE_VARIABLE,
-    api_version,
     check_descriptor,
     load_source,
 )
@@ -168,9 +167,6 @@ class PluginManager:
     ) -> Consensus:
         """Create a consensus instance that can handle the stored membership."""
         consensus = cast(Consensus, self._make("consensus", name, options, start))
-        plugin, source = self._find("consensus", name)
-        if api_version(plugin, source.distribution) == 1:
-            adapt_version_1(consensus)
         check_membership(name, consensus.capabilities, start.conf_state)
         return consensus
 

@@ -66,8 +66,7 @@ async def txn(session: Session) -> None:
             lines += ["", "OK"]
             responses.append({"put": True})
     document = {"succeeded": result.succeeded, "revision": result.revision}
-    # "answers" is the deprecated name of "responses".
-    session.print({**document, "responses": responses, "answers": responses}, *lines)
+    session.print({**document, "responses": responses}, *lines)
 
 
 def parse(text: str) -> tuple[list[Compare], list[Operation], list[Operation]]:

@@ -32,7 +32,7 @@ def results():
 
 def test_every_profile_has_evidence():
     """A new profile needs a measurement; `cache` is about history, not a backend."""
-    assert set(PROFILES) == {*EVIDENCE, NETWORK_PROFILE, "cache", "write-heavy"}
+    assert set(PROFILES) == {*EVIDENCE, NETWORK_PROFILE, "cache"}
 
 
 def test_network_disk_uses_the_backend_that_the_guide_chooses_there():
@@ -73,11 +73,10 @@ def test_write_heavy_spares_the_disk(results, cost):
 
 def test_released_profiles_keep_their_backend():
     """Another backend would refuse the directories that a profile has created."""
-    names = *EVIDENCE, "write-heavy"
-    assert {name: PROFILES[name].settings["backend"] for name in names} == {
+
+    assert {name: PROFILES[name].settings["backend"] for name in EVIDENCE} == {
         "read-heavy": "lmdb",
         "large-data": "rocksdb",
-        "write-heavy": "rocksdb",
         "kubernetes": "lmdb",
         "embedded": "lmdb",
     }

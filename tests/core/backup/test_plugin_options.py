@@ -35,7 +35,7 @@ def data(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
         capabilities=CAPABILITIES,
         factory=open_far,
         options=Options,
-        api_version=1,
+        api_version=2,
     )
 
     def with_plugin(self: PluginManager, *args: Any, **kwargs: Any) -> None:

@@ -49,7 +49,7 @@ def test_example_file_loads(tmp_path: Path) -> None:
     assert loaded.plugin_options["backend"] == {"readers_max": 4096}
 
 
-@pytest.mark.parametrize("name", sorted(PROFILES.keys() - {"write-heavy"}))
+@pytest.mark.parametrize("name", sorted(PROFILES))
 def test_profile_values_are_documented(name: str) -> None:
     """Each profile setting has a row with its value and a reason."""
     section = page("profiles.md").partition(f"\n## {name}\n")[2].partition("\n## ")[0]

@@ -112,7 +112,7 @@ def test_source_precedence_and_origins(tmp_path: Path) -> None:
     """The precedence is default < profile < file < ETCD_ < REVSTORE_ < flag."""
     file = toml(
         tmp_path,
-        '[server]\nprofile = "write-heavy"\nname = "f"\nmax-txn-ops = 1\n'
+        '[server]\nprofile = "large-data"\nname = "f"\nmax-txn-ops = 1\n'
         "compaction-batch-limit = 7\n",
     )
     environ = {
@@ -123,7 +123,7 @@ def test_source_precedence_and_origins(tmp_path: Path) -> None:
     }
     loaded = load("--name=g", file=file, environ=environ)
     config, origins = loaded.config, loaded.origins
-    assert (config.backend, origins["backend"]) == ("rocksdb", "profile write-heavy")
+    assert (config.backend, origins["backend"]) == ("rocksdb", "profile large-data")
     assert config.compaction_batch_limit == 7
     assert origins["compaction-batch-limit"] == f"{file}:5"
     assert config.max_txn_ops == 2

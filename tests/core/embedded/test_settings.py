@@ -75,7 +75,7 @@ def test_empty_file_changes_nothing(tmp_path):
 
 def test_precedence(tmp_path):
     """Arguments beat the file, which beats the profile; options merge one by one."""
-    text = 'backend = "memory"\nmax-txn-ops = 2\nprofile = "write-heavy"\n'
+    text = 'backend = "memory"\nmax-txn-ops = 2\nprofile = "large-data"\n'
     file = write(tmp_path, text)
     settings = make_settings(tmp_path, config=file, wal_options={"segment_bytes": 9})
     assert (settings.backend.name, settings.max_txn_ops) == ("memory", 2)
@@ -88,7 +88,7 @@ def test_directory_beats_profile_but_not_file(tmp_path):
     """A profile never makes existing data unreadable; an explicit conflict is an error."""
     directory = tmp_path / "data"
     revstore.open(directory, backend="memory").close()
-    assert make_settings(directory, profile="write-heavy").backend.name == "memory"
+    assert make_settings(directory, profile="large-data").backend.name == "memory"
     with pytest.raises(ConfigError, match="memory"):
         revstore.open(directory, config=write(tmp_path, 'backend = "lmdb"'))
 
@@ -96,9 +96,9 @@ def test_directory_beats_profile_but_not_file(tmp_path):
 @pytest.mark.parametrize(
     ("arguments", "warning"),
     [
-        ({"profile": "write-heavy"}, "keeps 'memory'"),
-        ({"profile": "write-heavy", "backend": "memory"}, ""),
-        ({"profile": "write-heavy", "convert_backend": True}, ""),
+        ({"profile": "large-data"}, "keeps 'memory'"),
+        ({"profile": "large-data", "backend": "memory"}, ""),
+        ({"profile": "large-data", "convert_backend": True}, ""),
         ({"auto_compaction_mode": "revision"}, "has no effect"),
         ({"auto_compaction_mode": "revision", "auto_compaction_retention": 5}, ""),
     ],
@@ -134,7 +134,7 @@ def test_directories_from_the_file(tmp_path):
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        ({"profile": "write-hevy"}, "write-heavy"),
+        ({"profile": "large-dta"}, "large-data"),
         ({"profile": 3}, "profile"),
         ({"config": "absent.toml"}, "absent.toml"),
         ({"config": "server.toml"}, "max-txn-ops"),

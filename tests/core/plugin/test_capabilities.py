@@ -23,14 +23,14 @@ class Plain(RaftConsensus):
     capabilities = ConsensusCapabilities(multi_member=True)
 
 
-def register(manager, version):
+def register(manager):
     manager.register(
         ConsensusPlugin(
             name="plain",
             summary="",
             capabilities=Plain.capabilities,
             factory=lambda start, _: Plain(start),
-            api_version=version,
+            api_version=2,
         )
     )
 
@@ -39,8 +39,8 @@ def register(manager, version):
 def serve(manager, tmp_path):
     shell = VirtualShell(tmp_path)
 
-    def serve(version):
-        register(manager, version)
+    def serve():
+        register(manager)
         shell.serve(plugins=manager, consensus=PluginChoice("plain"))
         shell.advance(0.5)
         return shell
@@ -52,7 +52,7 @@ def serve(manager, tmp_path):
 @pytest.mark.slow
 def test_undeclared_features_are_refused(serve):
     """Requests for a learner or a transfer fail with the plugin's name."""
-    shell, errors = serve(2), []
+    shell, errors = serve(), []
     shell.replica.change_members(LEARNER, errors.append)
     shell.replica.transfer_leader(7, errors.append)
     assert [error.message for error in errors] == [
@@ -62,22 +62,12 @@ def test_undeclared_features_are_refused(serve):
 
 
 @pytest.mark.slow
-def test_version_1_plugin_still_gets_every_request(serve):
-    """Capabilities were not enforced in version 1, so omitting them changes nothing."""
-    shell, errors = serve(1), []
-    shell.replica.change_members(LEARNER, errors.append)
-    shell.settle()
-    assert errors == [None]
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(("version", "is_trusted"), [(1, True), (2, False)])
-def test_only_a_declared_lease_skips_the_quorum(serve, version, is_trusted):
+def test_only_a_declared_lease_skips_the_quorum(serve):
     """With other members, ``read_index_now`` counts only if leases are declared."""
-    replica = serve(version).replica
+    replica = serve().replica
     assert replica.reads.can_serve_now()
     replica.is_only_member = False
-    assert replica.reads.can_serve_now() is is_trusted
+    assert not replica.reads.can_serve_now()
 
 
 @pytest.mark.parametrize(
@@ -89,7 +79,7 @@ def test_only_a_declared_lease_skips_the_quorum(serve, version, is_trusted):
 )
 def test_stored_membership_must_be_supported(manager, members, feature):
     """A plugin cannot take over a cluster whose membership it would miscount."""
-    register(manager, 2)
+    register(manager)
     start = ConsensusStart(1, HardState(), members, 0, EmptyLog(), Random(0))
     with pytest.raises(ConfigError, match=f"uses {feature}, which consensus 'plain'"):
         manager.make_consensus("plain", start)
@@ -97,7 +87,7 @@ def test_stored_membership_must_be_supported(manager, members, feature):
 
 def test_missing_safeguards_are_logged(manager, caplog):
     """Operators learn at startup that a cluster has no pre-vote or quorum check."""
-    register(manager, 2)
+    register(manager)
     start = ConsensusStart(1, HardState(), ConfState((1, 2)), 0, EmptyLog(), Random(0))
     manager.make_consensus("plain", start)
     missing = [record.fields["capability"] for record in caplog.records]

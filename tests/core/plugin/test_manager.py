@@ -15,7 +15,7 @@ import pytest
 from revstore.errors import ConfigError, PluginError, StorageError, UsageError
 from revstore.hookspecs import WalPlugin
 from revstore.interfaces.wal import WalCapabilities
-from revstore.plugin import KINDS, OptionText, PluginManager, PluginReport, load
+from revstore.plugin import KINDS, OptionText, PluginManager, PluginReport
 from revstore.plugin.sources import BUILTIN
 from tests.support.repository import REPOSITORY
 
@@ -136,19 +136,16 @@ def test_builtin_shadows_third_party_plugin(site: Any) -> None:
 @pytest.mark.parametrize(
     ("api", "message"),
     [
-        (1, "version 1, .* supports versions 2 to 3; upgrade the plugin"),
-        (4, "version 4, .* supports versions 2 to 3; upgrade revstore"),
+        (0, "declares no api_version; upgrade the plugin, .* api_version=2"),
+        (1, "version 1, .* supports version 2; upgrade the plugin, .* api_version=2"),
+        (3, "version 3, .* supports version 2; upgrade revstore"),
     ],
 )
-def test_unsupported_api_version(
-    site: Any, monkeypatch: pytest.MonkeyPatch, api: int, message: str
-) -> None:
-    """Only API versions within the supported range are accepted."""
-    monkeypatch.setattr(load, "API_VERSION_OLDEST", 2)
-    monkeypatch.setattr(load, "API_VERSION", 3)
+def test_unsupported_api_version(site: Any, api: int, message: str) -> None:
+    """Only the current API version is accepted, and other plugins still load."""
     site.wal("other", api=api)
-    site.wal("older", api=2)
-    assert PluginManager({}).find("wal", "older").api_version == 2
+    site.wal("current", api=2)
+    assert PluginManager({}).find("wal", "current").api_version == 2
     with pytest.raises(PluginError, match=message):
         PluginManager({}).find("wal", "other")
 

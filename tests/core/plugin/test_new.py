@@ -188,10 +188,3 @@ def test_doctor_compares_signatures(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Renamed, "__abstractmethods__", frozenset())
     with pytest.raises(PluginError, match=r"Renamed.get\(self, table.* must match"):
         check_signatures(Renamed(), Snapshot)  # type: ignore[abstract]
-
-
-def test_plugin_should_declare_api_version(site: Any) -> None:
-    """A plugin without a version loads with a warning that says what to add."""
-    site.wal("vague", api=0)
-    with pytest.warns(DeprecationWarning, match="add api_version=1"):
-        assert PluginManager({}).find("wal", "vague").name == "vague"

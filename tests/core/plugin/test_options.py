@@ -51,7 +51,7 @@ BACKEND = """
     def revstore_register_backend(register):
         register(BackendPlugin(
             name="remote", summary="x", capabilities=CAPABILITIES, factory=make,
-            options=Options, flag_options={"unsafe-no-fsync": "relaxed"}, api_version=1,
+            options=Options, flag_options={"unsafe-no-fsync": "relaxed"}, api_version=2,
         ))
 """
 TRANSPORT = """
@@ -70,7 +70,7 @@ TRANSPORT = """
     @hookimpl
     def revstore_register_transport(register):
         register(TransportPlugin(
-            name="wire", summary="x", factory=make, options=Options, api_version=1,
+            name="wire", summary="x", factory=make, options=Options, api_version=2,
             capabilities=PluginManager().find("transport", "tcp").capabilities,
         ))
 """

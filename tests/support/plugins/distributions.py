@@ -62,7 +62,7 @@ class Site:
         body: str = "raise OSError(5, 'no')",
         registered: str = "",
         extra: str = "",
-        api: int = 1,
+        api: int = 2,
     ) -> None:
         """Install a WAL plugin whose factory runs ``body``."""
         source = WAL_TEMPLATE.format(

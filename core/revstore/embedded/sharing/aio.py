@@ -274,9 +274,6 @@ class AsyncSharedStore(AsyncEmbeddedStore):
             row = await self._connection.run_job(head.fetch(raw))
         return None if row is None else decode_pair(raw, row)
 
-    # No release has offered this method's old form on a shared store.
-    hash_kv = AsyncStore.hash_kv
-
     @property
     def is_owner(self) -> bool:
         """True if this process runs the store. It does until it closes or fails."""

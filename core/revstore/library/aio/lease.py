@@ -6,7 +6,6 @@ import os
 from contextlib import suppress
 from typing import Any, Self
 
-from revstore.deprecated.stores import old_lease
 from revstore.errors import LeaseNotFoundError, Unavailable, UsageError
 from revstore.library import calls
 from revstore.library.aio.connection import AsyncConnection, AsyncRenewal
@@ -18,7 +17,6 @@ INHERITED = (
 )
 
 
-@old_lease
 class AsyncLease:
     """A lease returned by ``store.lease``; revoked on leaving a ``with`` block.
 

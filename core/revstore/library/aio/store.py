@@ -11,7 +11,6 @@ from revstore import errors
 from revstore.codecs import Codec
 from revstore.common.closing import AsyncClosing, opening
 from revstore.common.paths import AnyPath
-from revstore.deprecated.stores import old_reads, old_store
 from revstore.errors import UsageError
 from revstore.library import calls
 from revstore.library.aio.connection import AsyncConnection
@@ -54,7 +53,6 @@ BATCH_KEYS_MAX = 128
 COMPACTION_RETRIES = 5
 
 
-@old_reads
 class AsyncView(Generic[V]):
     """Read-only view of a store at one revision, returned by ``store.at``.
 
@@ -234,7 +232,6 @@ class AsyncView(Generic[V]):
         return events_table([event async for event in events], self._converter.codec)
 
 
-@old_store
 class AsyncBaseStore(AsyncView[V], AsyncClosing, Generic[V, W]):
     """Base class of ``AsyncStore`` and ``AsyncTypedStore``."""
 

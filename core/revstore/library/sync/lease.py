@@ -7,7 +7,6 @@ import os
 from contextlib import suppress
 from typing import Any, Self
 
-from revstore.deprecated.stores import old_lease
 from revstore.errors import LeaseNotFoundError, Unavailable, UsageError
 from revstore.library import calls
 from revstore.library.arguments import deadline_after, time_left
@@ -19,7 +18,6 @@ INHERITED = (
 )
 
 
-@old_lease
 class Lease:
     """A lease returned by ``store.lease``; revoked on leaving a ``with`` block.
 

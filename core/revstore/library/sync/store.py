@@ -12,7 +12,6 @@ from revstore import errors
 from revstore.codecs import Codec
 from revstore.common.closing import Closing
 from revstore.common.paths import AnyPath
-from revstore.deprecated.stores import old_reads, old_store
 from revstore.errors import UsageError
 from revstore.library import calls
 from revstore.library.api_errors import typed_error
@@ -55,7 +54,6 @@ BATCH_KEYS_MAX = 128
 COMPACTION_RETRIES = 5
 
 
-@old_reads
 class View(Generic[V]):
     """Read-only view of a store at one revision, returned by ``store.at``.
 
@@ -233,7 +231,6 @@ class View(Generic[V]):
         return events_table(list(events), self._converter.codec)
 
 
-@old_store
 class BaseStore(View[V], Closing, Generic[V, W]):
     """Base class of ``Store`` and ``TypedStore``."""
 
