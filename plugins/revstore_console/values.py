@@ -8,9 +8,10 @@ from __future__ import annotations
 import asyncio
 from bisect import bisect_left
 
+from rapidfuzz.distance import Prefix
+
 from revstore import KeyValue
 from revstore_console.wire import Json, describe_pair
-from revstore_ctl.line_diff import common_start
 from revstore_ctl.rendering import diff_values, render
 
 DIFF_LINES_MAX = 500
@@ -73,7 +74,7 @@ def _excerpt(text: str, others: list[str]) -> str:
     """Return the part where a text departs from the most similar of sorted others."""
     at = bisect_left(others, text)
     neighbors = others[max(at - 1, 0) : at + 1]
-    same = max((common_start(text, each) for each in neighbors), default=0)
+    same = max((Prefix.similarity(text, each) for each in neighbors), default=0)
     start = max(same - DIFF_LEAD_COLUMNS, 0)
     end = start + DIFF_COLUMNS_MAX
     return "\u2026" * (start > 0) + text[start:end] + "\u2026" * (end < len(text))

@@ -15,7 +15,6 @@ from revstore.cli import output
 from revstore.hookspecs import ProposedWrite
 from revstore.interfaces.plugin_tools import escape
 from revstore.plugin.renderers import find_renderers
-from revstore_ctl.line_diff import diff_texts
 from revstore_ctl.renderers import Outcome, Renderers, to_text
 
 CHARACTERS_MAX = 2 << 20
@@ -70,6 +69,8 @@ def diff_values(
     The diff has no file header. Notes in parentheses follow it, one to a line, for
     changes that it cannot show.
     """
+    from revstore_ctl.line_diff import diff_texts  # RapidFuzz takes 30 ms to load.
+
     texts = to_text(old), to_text(new)
     before, after = _render(key, old, reveal), _render(key, new, reveal)
     if not all(

@@ -102,10 +102,10 @@ def patch(old, lines):
     return new + old[at:]
 
 
-@pytest.mark.parametrize("steps_max", [-20, 0, 4000])
-def test_a_value_diff_turns_the_old_text_into_the_new(steps_max, monkeypatch):
+@pytest.mark.parametrize("comparisons_max", [0, 4000])
+def test_a_value_diff_turns_the_old_text_into_the_new(comparisons_max, monkeypatch):
     """Trimming and the fallback for long changes keep the diff valid."""
-    monkeypatch.setattr(line_diff, "STEPS_MAX", steps_max)
+    monkeypatch.setattr(line_diff, "COMPARISONS_MAX", comparisons_max)
     for seed in range(300):
         random = Random(seed)
         words = ["a", "b", "@@ -1 c", *map(str, range(seed % 2 * 40))]
@@ -130,20 +130,23 @@ def test_distant_changes_give_a_short_diff(period):
     assert [line for line in lines if line[0] in "+-"] == ["-a", "+b", "-b", "+a"]
 
 
-def test_a_hard_diff_takes_bounded_steps_and_keeps_the_easy_part(monkeypatch):
-    """Unique lines still match after the search has given up."""
-    random, steps = Random(1), []
-    monkeypatch.setattr(line_diff, "STEPS_MAX", 5000)
-    after_edit = line_diff._after_edit
-    monkeypatch.setattr(
-        line_diff, "_after_edit", lambda *a: steps.append(0) or after_edit(*a)
-    )
+def test_a_hard_diff_keeps_the_easy_part():
+    """Thousands of changes do not make the lines after them count as replaced."""
+    random = Random(1)
     unique = list(map(str, range(1000)))
     old, new = (random.choices("abc", k=2000) + unique + [end] for end in "ab")
     lines = line_diff.diff_texts("\n".join(old), "\n".join(new))
     assert patch(old, lines) == new
     assert not any(line[1:] == "500" for line in lines)
-    assert len(steps) < 2 * (5000 + 6002)
+
+
+def test_only_the_changed_part_of_a_diff_is_limited(monkeypatch):
+    """Past the limit, the lines from the first change to the last count as replaced."""
+    monkeypatch.setattr(line_diff, "COMPARISONS_MAX", 9)
+    for middle, expected in (("m", "-a +A -b +B"), ("mn", "-a -m -n -b +A +m +n +B")):
+        old, new = ("\n".join(f"xxx{a}{middle}{b}yyy") for a, b in ("ab", "AB"))
+        lines = line_diff.diff_texts(old, new)
+        assert [line for line in lines if line[0] in "+-"] == expected.split()
 
 
 def test_json_is_compared_by_field_without_hiding_any_change():
