@@ -331,7 +331,7 @@ def _after_install(change: Callable[[Backend], None]) -> Sequence[Patch]:
     def changed_step(self: Installation) -> bool:
         finished = step(self)
         if finished:
-            change(self._backend)
+            change(self._refill.backend)
         return finished
 
     return [(Installation, "step", changed_step)]
@@ -387,7 +387,7 @@ def snapshot_state_first() -> Sequence[Patch]:
             batch.delete_range(keyspace, b"", None)
         for keyspace, rows in reversed(list(self._reader.batches())):
             batch.keyspace(keyspace).puts.extend(rows.pairs())
-            self._backend.write(batch, Durability.ORDERED)
+            self._refill.backend.write(batch, Durability.ORDERED)
             yield False
             batch = WriteBatch()
 

@@ -14,7 +14,7 @@ the cluster version negotiated with etcd members, and the valid downgrade target
 CLUSTER_VERSION = ETCD_API_VERSION.rpartition(".")[0] + ".0"
 """Cluster versions must end in .0; even etcd 3.7.1 rejects a version of 3.7.1."""
 
-DATA_FORMAT = 2
+DIRECTORY_FORMAT = 2
 """Version of the data directory. Since 2, its log may hold entries that were applied by
 etcd's rules, which earlier releases would replay to another state."""
 ROW_FORMAT = 3

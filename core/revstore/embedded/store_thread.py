@@ -318,6 +318,10 @@ class EmbeddedShell:
         while not self._should_exit(replica):
             self._run_once(replica)
 
+    def _on_converted_batch(self) -> None:
+        if self.will_close:
+            raise ClosedError("the conversion of the store was canceled")
+
     def _open_member(self) -> Replica:
         open_stores.wait_until_released(self)
         check_in_place(self.settings.data_dir)
@@ -341,6 +345,7 @@ class EmbeddedShell:
                     mode=self.mode,
                     random=SystemRandom(),
                     unix_time=native.time(),
+                    on_batch=self._on_converted_batch,
                 )
                 break
             except LockedError as exc:

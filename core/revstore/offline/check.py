@@ -14,6 +14,7 @@ from revstore.common.damage import ADVICE
 from revstore.common.file_kinds import wrong_kind
 from revstore.errors import ConfigError, CorruptionError, DivergedError
 from revstore.interfaces.backend import Pair
+from revstore.migrations.old_rows import check_view
 from revstore.offline.member_files import InspectionView, MemberFiles
 from revstore.plugin.manager import PluginManager
 from revstore.replica.damage.rebuild import is_rebuilding, publishes
@@ -32,7 +33,6 @@ from revstore.replica.startup.stopped_member import (
 from revstore.state.apply.cluster import ClusterState
 from revstore.state.apply.entries import decode_log_id, decode_metadata
 from revstore.state.mvcc import tables
-from revstore.state.mvcc.scrub import check_view
 
 OnProgress = Callable[[float], None]
 """Called with the fraction of the work that is done."""

@@ -7,6 +7,7 @@ from pathlib import Path
 
 from revstore.common.file_kinds import wrong_kind
 from revstore.errors import ConfigError
+from revstore.migrations import migrate
 from revstore.offline.datadir import open_existing
 from revstore.replica.damage.repair_files import check_in_place
 from revstore.replica.startup.bootstrap import PluginFactory, read_applied_index
@@ -41,6 +42,7 @@ def defragment(
         before = backend.stats().size_bytes
         # The member's quota is unknown here, and it may allow no more than this.
         backend.set_quota(before)
+        migrate(backend)
         store = Store(backend, StoreOptions(compaction_hashes=False))
         while store.compaction_pending():
             if not store.compaction_step():

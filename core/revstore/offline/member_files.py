@@ -15,6 +15,7 @@ from revstore.errors import ConfigError, CorruptionError, LockedError
 from revstore.interfaces.backend import Backend, Pair, Snapshot
 from revstore.interfaces.inspection import BackendInspection, Gap, LogInspection
 from revstore.interfaces.wal import Wal, WalRecovery
+from revstore.migrations.copies import ConvertingRefill
 from revstore.plugin.manager import PluginManager
 from revstore.replica.damage.repair_files import check_in_place
 from revstore.replica.startup.datadir import ID_FILE, LOCK, MEMBER, check_ids
@@ -144,7 +145,8 @@ class MemberFiles:
         )
         self._stack.callback(backend.close)
         try:
-            with closing(Installation(backend, inbox.open("rb"))) as installation:
+            installation = Installation(backend, inbox.open("rb"), ConvertingRefill)
+            with closing(installation):
                 index, state = installation.header.index, self.state()
                 if (state is not None and state.applied_index >= index) or (
                     self.recovery is not None and index > self.recovery.snapshot.index

@@ -41,6 +41,7 @@ from revstore.common.terminal import escape
 from revstore.errors import ConfigError, CorruptionError
 from revstore.interfaces.backend import Backend
 from revstore.interfaces.wal import Wal
+from revstore.migrations.copies import copy_store
 from revstore.offline import datadir
 from revstore.offline.etcd_tail import check_tail
 from revstore.proto.raft_internal_pb2 import InternalRaftRequest
@@ -58,7 +59,6 @@ from revstore.replica.startup.stopped_member import (
 from revstore.state.apply import entries
 from revstore.state.apply.cluster import ClusterState
 from revstore.state.mvcc.options import StoreOptions
-from revstore.state.mvcc.row_copy import copy_rows
 from revstore.state.mvcc.store import Store
 from revstore.types import Entry, EntryType
 
@@ -156,7 +156,7 @@ def _open_revstore(
         )
 
     def load(progress: Progress, backend: Backend) -> Store:
-        copy_rows(old_backend, backend, progress)
+        copy_store(old_backend, backend, progress)
         return Store(backend, StoreOptions(compaction_hashes=False))
 
     return wal, load

@@ -22,8 +22,10 @@ from revstore.backup import file as backup_file
 from revstore.backup.load import load_history, load_store
 from revstore.backup.readable import ReadableBackup
 from revstore.errors import CorruptionError, StorageError
-from revstore.interfaces.backend import Backend, Durability, Pair, WriteBatch
+from revstore.interfaces.backend import Backend, Pair
 from revstore.interfaces.wal import WalRecovery
+from revstore.migrations.copies import load_rows
+from revstore.migrations.old_rows import check_view
 from revstore.offline.check import OnProgress, Report, check, check_member, no_progress
 from revstore.offline.datadir import BuildResult, check_is_new, describe_moves
 from revstore.offline.member_files import (
@@ -47,23 +49,13 @@ from revstore.state.apply.dispatch import decode_entry
 from revstore.state.auth.state import AuthState
 from revstore.state.mvcc import tables
 from revstore.state.mvcc.batches import RowBatch
-from revstore.state.mvcc.checked import checked
-from revstore.state.mvcc.meta_row import (
-    PLAIN_FORMAT,
-    STATE_KEY,
-    StoreState,
-    encode_state,
-    plain_state,
-)
+from revstore.state.mvcc.meta_row import StoreState
 from revstore.state.mvcc.records import decode_kv
-from revstore.state.mvcc.scrub import check_view
 from revstore.state.mvcc.store import Store
-from revstore.state.mvcc.upgrade import convert_format_1
 from revstore.types import Entry, EntryType
 
 LOST_LEASE_TTL_S = 300
 """TTL of a lease that is granted again because only its keys survived."""
-BATCH_BYTES = 4 << 20
 SELF_CONTAINED = ("lmdb", "rocksdb", "segment")
 """The plugins whose files stay in their directory, whatever their options are."""
 
@@ -262,23 +254,7 @@ def _intact_rows(files: MemberFiles) -> Iterator[tuple[str, list[Pair]]]:
 
 def _copy_store(files: MemberFiles, state: StoreState, engine: Backend) -> Store:
     """Copy an intact store with its history, as a snapshot would."""
-    backend = checked(engine)
-    durability = min(Durability.ORDERED, engine.capabilities.durability_max)
-    backend.begin_replace(durability)
-    batch, size = WriteBatch(), 0
-    for keyspace, rows in _intact_rows(files):
-        batch.keyspace(keyspace).puts.extend(rows)
-        size += sum(len(key) + len(row) for key, row in rows)
-        if size >= BATCH_BYTES:
-            backend.write(batch, durability)
-            batch, size = WriteBatch(), 0
-    backend.write(batch, durability)
-    if state.format < PLAIN_FORMAT:
-        convert_format_1(backend, state)
-    else:
-        batch = WriteBatch()
-        batch.put(tables.META, STATE_KEY, plain_state(encode_state(state)))
-        backend.write(batch, durability)
+    load_rows(_intact_rows(files), state, engine)
     return Store(engine)
 
 

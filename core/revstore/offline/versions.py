@@ -15,6 +15,7 @@ from revstore.backup.load import read_state
 from revstore.common.platform import try_lock
 from revstore.errors import ConfigError, CorruptionError, LockedError
 from revstore.interfaces.backend import Pair
+from revstore.migrations.old_rows import check_view
 from revstore.offline.member_files import InspectionView, MemberFiles
 from revstore.plugin.manager import PluginManager
 from revstore.proto.kv_pb2 import KeyValue
@@ -22,7 +23,6 @@ from revstore.replica.startup.stopped_member import SourceOptions
 from revstore.state.mvcc import tables
 from revstore.state.mvcc.changes import decode_change
 from revstore.state.mvcc.meta_row import PLAIN_FORMAT
-from revstore.state.mvcc.scrub import check_view
 
 ETCD_DATABASE = Path("member", "snap", "db")
 

@@ -200,8 +200,10 @@ def finish_install(backend: Backend, wal: Wal, inbox: Inbox) -> None:
     if file is None:
         inbox.clear()
         return
+    from revstore.migrations.copies import ConvertingRefill  # Few starts need it.
+
     try:
-        installation = Installation(backend, file)
+        installation = Installation(backend, file, ConvertingRefill)
     except CorruptionError as exc:
         raise CorruptionError(
             f"the snapshot this member was installing is corrupt: {exc}; "

@@ -25,6 +25,7 @@ from revstore.common.platform import boot_id
 from revstore.errors import (
     INSTALLING,
     ApiError,
+    ClosedError,
     ConfigError,
     CorruptionError,
     DivergedError,
@@ -500,13 +501,21 @@ class AsyncNode:
                 await asyncio.sleep(LINGER_HEARTBEATS * settings.heartbeat_s)
 
 
-async def _open_in_thread(opening: Callable[[], OpenMember]) -> OpenMember:
+async def _open_in_thread(opening: Callable[..., OpenMember]) -> OpenMember:
     """Open a member while the loop goes on answering probes."""
-    opened = asyncio.get_running_loop().run_in_executor(None, opening)
+    is_canceled = False
+
+    def on_batch() -> None:
+        if is_canceled:
+            raise ClosedError("the conversion of the store was canceled")
+
+    work = partial(opening, on_batch=on_batch)
+    opened = asyncio.get_running_loop().run_in_executor(None, work)
     try:
         return await asyncio.shield(opened)
     except asyncio.CancelledError:
-        # The thread cannot be interrupted, so close what it opens.
+        # Only a conversion can be interrupted, so close what the thread opens.
+        is_canceled = True
         with suppress(RevstoreError):
             await asyncio.to_thread(close_member, await opened)
         raise

@@ -16,7 +16,6 @@ from revstore.state.mvcc.layers import Layers
 from revstore.types import Entry, EntryType
 from tests.core.apply.member import open_member
 from tests.support.requests import ops
-from tests.support.stores.rows import to_format_2
 
 OUT_OF_MEMORY = DecodeError("Error parsing message with type 'x': Arena alloc failed")
 LOCAL = [
@@ -61,11 +60,9 @@ def test_engine_errors_are_local(shell, monkeypatch):
         shell.replica.machine.apply(Tag.PUT, ops.put(b"new").request_put, None)
 
 
-def test_errors_are_local_until_all_rows_have_checksums(shell, monkeypatch):
-    """An unverified row could be the cause of any exception."""
-    store = shell.replica.store
-    store.flush()
-    to_format_2(store.backend.engine)
+def test_errors_are_local_once_damage_is_known(shell, monkeypatch):
+    """A damaged row could be the cause of any exception."""
+    shell.replica.store.backend.damage = CorruptionError("found earlier")
     monkeypatch.setattr(txn, "delete_key", Mock(side_effect=ValueError("bad row")))
     with pytest.raises(ValueError, match="bad row"):
         shell.replica.machine.apply(Tag.TXN, TXN, None)

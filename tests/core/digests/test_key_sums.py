@@ -5,7 +5,6 @@ from __future__ import annotations
 from random import Random
 
 import pytest
-from msgspec.structs import replace
 
 from revstore.common.steps import finish
 from revstore.interfaces.backend import Durability, WriteBatch
@@ -15,7 +14,7 @@ from revstore.state.mvcc.key_sums import KeySums
 from revstore.state.mvcc.log_loader import LogLoader
 from revstore.state.mvcc.options import StoreOptions
 from revstore.state.mvcc.store import Store
-from revstore.state.mvcc.tables import CURRENT, REPLACED, put_key
+from revstore.state.mvcc.tables import REPLACED, put_key
 from tests.support.stores.backends import open_backend
 
 
@@ -89,13 +88,10 @@ def test_etcds_format(tmp_path, seed):
 
 
 def test_unknown_sums(tmp_path):
-    """Rows ahead of their flush hide the history, and a conversion hides both sums."""
+    """Rows ahead of their flush hide the history."""
     store = Store(open_backend("memory", tmp_path))
     batch = WriteBatch()
     batch.put(REPLACED, put_key(2, b"k"), b"row")
     store.backend.write(batch, Durability(0))
     store.renew_snapshot()
     assert flushed_sums(store) == (0, None)
-    view = store.layers.snapshot
-    view.ledger = replace(view.ledger, unconverted={CURRENT: b""})
-    assert flushed_sums(store) == (None, None)

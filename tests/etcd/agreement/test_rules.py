@@ -16,7 +16,7 @@ from revstore.requests import Tag
 from revstore.server.apply_rules import Program, choose_rules
 from revstore.state.apply.entries import RequestEncoder
 from revstore.state.auth.passwords import from_entry, verify_password
-from revstore.version import DATA_FORMAT
+from revstore.version import DIRECTORY_FORMAT
 from tests.support.members.fixtures import member
 from tests.support.requests import log_entries
 from tests.support.stores import released_data
@@ -181,4 +181,4 @@ def test_opened_directory_is_closed_to_legacy_releases(tmp_path):
     directory = released_data.unpack(archive, tmp_path)
     revstore.open(directory).close()
     manifest = json.loads((directory / "revstore.json").read_text())
-    assert manifest["format"] == DATA_FORMAT > 1
+    assert manifest["format"] == DIRECTORY_FORMAT > 1

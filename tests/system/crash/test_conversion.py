@@ -1,10 +1,11 @@
-"""A kill or a power cut between any two system calls of a change of backend."""
+"""A kill or a power cut between any two system calls of a conversion."""
 
 import shutil
 from random import Random
 
 import pytest
 
+import revstore
 from revstore.replica.startup.manifest import manifest_backend
 from revstore.replica.startup.open_marker import remove_marker
 from revstore_conformance.simulated_disk import EVERYTHING
@@ -14,6 +15,7 @@ from revstore_conformance.system_calls import (
     record,
     unavailable_reason,
 )
+from tests.support.stores import released_data
 from tests.support.stores.converting import (
     FILLED,
     backends_of,
@@ -71,3 +73,27 @@ def test_one_whole_store_remains(tmpfs_path, long_run, old, new):
             assert contents(store) == expected, f"seed {SEED}, disk {number}"
         assert backends_of(cut / "data") == {backend}
     assert survivors == {old, new}
+
+
+@pytest.mark.sample("lmdb-8fb6e99")
+@pytest.mark.parametrize("release", ["8fb6e99", "2bec8c6d"])
+@pytest.mark.parametrize("backend", ["lmdb", "rocksdb"])
+def test_old_rows_are_converted_whole(tmpfs_path, long_run, release, backend):
+    """The next start finishes the conversion of a release's rows."""
+    name = f"embedded-{backend}-closed"
+    archive = released_data.DATA / release / f"{name}.tar.gz"
+    expected = released_data.expected(archive)["contents"]
+    root, trace, cut = (tmpfs_path / part for part in ("root", "trace", "cut"))
+    root.mkdir()
+    record(["tests.support.stores.migrating", f"{archive}", f"{root}"], trace)
+    random = Random(SEED)
+    number = 0
+    for number, disk in enumerate(crashed_disks(root, trace, random)):
+        if not long_run and random.random() > SHORT_SHARE / 2:
+            continue
+        shutil.rmtree(cut, ignore_errors=True)
+        disk.dump(root, cut)
+        remove_marker(cut / name)
+        with revstore.open(cut / name) as store:
+            assert contents(store) == expected, f"seed {SEED}, disk {number}"
+    assert number > 40

@@ -44,6 +44,26 @@ def accounts(client):
     }
 
 
+def change(store):
+    """Write on top of the old data, and return the new contents."""
+    before = store.count(prefix="")
+    lease = min(store.leases())
+    leased = store.time_to_live(lease, keys=True).keys
+    store.revoke(lease)
+    store.put(next(iter(store.range(prefix=""))).key, "overwritten")
+    store.compact(store.revision - 1, physical=True)
+    assert store.count(prefix="") == before - len(leased)
+    return contents(store)
+
+
+def check_embedded(directory, wanted):
+    with revstore.open(directory) as store:
+        assert contents(store) == wanted["contents"]
+        changed = change(store)
+    with revstore.open(directory) as store:
+        assert contents(store) == changed
+
+
 def serve(directory, backend):
     """Start a server that flushes only when it stops."""
     return start_server(

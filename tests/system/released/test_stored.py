@@ -9,28 +9,9 @@ from tests.support.releases import RELEASE
 from tests.support.stores import released_data
 from tests.support.stores.released_data import expected, files
 from tests.system.released import stored
+from tests.system.released.stored import change, check_embedded
 
 pytestmark = pytest.mark.slow
-
-
-def change(store):
-    """Write on top of the old data, and return the new contents."""
-    before = store.count(prefix="")
-    lease = min(store.leases())
-    leased = store.time_to_live(lease, keys=True).keys
-    store.revoke(lease)
-    store.put(next(iter(store.range(prefix=""))).key, "overwritten")
-    store.compact(store.revision - 1, physical=True)
-    assert store.count(prefix="") == before - len(leased)
-    return released_data.contents(store)
-
-
-def check_embedded(directory, wanted):
-    with revstore.open(directory) as store:
-        assert released_data.contents(store) == wanted["contents"]
-        changed = change(store)
-    with revstore.open(directory) as store:
-        assert released_data.contents(store) == changed
 
 
 def check_server(directory, backend, wanted):

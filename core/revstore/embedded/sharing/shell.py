@@ -221,6 +221,10 @@ class SharedShell(EmbeddedShell):
             self._next_attempt = self.clock.now() + RETRY_S
             return None
 
+    def _on_converted_batch(self) -> None:
+        super()._on_converted_batch()
+        self._files.report_progress()  # Other processes then keep waiting.
+
     def _was_closed(self) -> bool:
         return self._files.reopened.exists()
 

@@ -14,7 +14,7 @@ from typing import Any
 from revstore.common.steps import Job, Steps, off_loop
 from revstore.interfaces.backend import Backend
 from revstore.replica.shared_state import ReplicaView
-from revstore.state.mvcc.scrub import Scrub, check_view
+from revstore.state.mvcc.scrub import Scrub
 
 TIME_SHARE_MAX = 0.02
 """The fraction of the time that the scrub may use."""
@@ -27,6 +27,8 @@ STEP_LOG_BYTES = 64 << 10
 
 def verify_rows(backend: Backend) -> None:
     """Verify all rows of a stopped member. Raises: CorruptionError, StorageError."""
+    from revstore.migrations.old_rows import check_view  # Not needed at startup.
+
     with backend.snapshot() as snapshot:
         for part in check_view(snapshot):
             if part.findings:

@@ -37,14 +37,16 @@ class ExternalStart(NamedTuple):
     """0 if the store does not exist."""
 
 
-def recover(
+def check(
     settings: MemberSettings,
     wal: Wal,
-    store: Store,
-    random: Random,
+    has_kept_data: bool,
     external: ExternalStart,
-) -> tuple[ConsensusStart, int]:
-    """Return the consensus state and the cluster ID. Raises: ConfigError."""
+) -> None:
+    """Raise ConfigError unless the directory is a cache of this store.
+
+    ``has_kept_data`` is True if the backend is persistent, and has applied entries.
+    """
     path, consensus = settings.data_dir, settings.consensus.name
     metadata = wal.recovery().metadata
     _, cluster_id = entries.decode_metadata(metadata)
@@ -61,7 +63,7 @@ def recover(
             "start with an empty directory"
         )
     if not external.cluster_id and settings.force_new_cluster:
-        if not store.applied_index or not store.backend.capabilities.persistent:
+        if not has_kept_data:
             raise ConfigError(
                 f"--force-new-cluster creates the store from data directory {path}, "
                 "but its backend has no data; use another member's directory"
@@ -72,6 +74,17 @@ def recover(
             f"{consensus} options name a store that does not exist; check them. If the "
             "store was lost, --force-new-cluster creates it from this directory"
         )
+
+
+def recover(
+    settings: MemberSettings,
+    wal: Wal,
+    store: Store,
+    random: Random,
+    external: ExternalStart,
+) -> tuple[ConsensusStart, int]:
+    """Return the consensus state and the cluster ID, after ``check``."""
+    _, cluster_id = entries.decode_metadata(wal.recovery().metadata)
     election_ticks = round(settings.election_timeout_s / settings.heartbeat_s)
     start = ConsensusStart(
         id=member_id(settings, cluster_id),

@@ -22,6 +22,7 @@ from pathlib import Path
 from random import Random
 from typing import Any, NamedTuple, Protocol
 
+from revstore import migrations
 from revstore.common import logs
 from revstore.common.damage import damaged
 from revstore.common.urls import same_urls
@@ -62,6 +63,7 @@ from revstore.replica.snapshots import finish_install
 from revstore.replica.startup.conf_entries import (
     add_voter,
     append_changes,
+    draft_store,
     force_new_cluster,
     logged_removals,
 )
@@ -161,11 +163,13 @@ def open_member(
     mode: Mode = MANUAL,
     joining: JoinInfo | None = None,
     external: cache.ExternalStart | None = None,
+    on_batch: migrations.OnBatch = migrations.go_on,
 ) -> OpenMember:
     """Open a member's data and create its replica, which the shell must pump.
 
     A newly created data directory is removed on failure. If ``threaded`` is true, the
-    log gets its own thread. ``unix_time`` is used only to derive IDs.
+    log gets its own thread. ``unix_time`` is used only to derive IDs. ``on_batch`` is
+    called while an earlier release's data is converted.
 
     Raises:
         ConfigError: the settings do not match the directory.
@@ -198,6 +202,7 @@ def open_member(
             unix_time=unix_time,
             joining=joining,
             external=external,
+            on_batch=on_batch,
             has_log=not directory.is_new
             and joining in (None, IDS_FROM_LOG)
             and plugins.find("wal", settings.wal.name).capabilities.persistent,
@@ -235,6 +240,7 @@ def open_replica(
     mode: Mode = MANUAL,
     joining: JoinInfo | None = None,
     external: cache.ExternalStart | None = None,
+    on_batch: migrations.OnBatch = migrations.go_on,
     has_log: bool = False,
 ) -> Replica:
     """Like ``open_member``, but for storage that is simulated or already locked.
@@ -251,6 +257,13 @@ def open_replica(
             threaded,
             on_error,
         )
+        check = partial(_check_start, settings, backend, wal, initial, external)
+        if migrations.is_due(backend):
+            from revstore.migrations.old_rows import read_keyspace
+
+            # A conversion cannot be undone, so a start that is refused must make none.
+            check(lambda keyspace: draft_store(read_keyspace(backend, keyspace)))
+            migrations.migrate(backend, on_batch)
         store_options = StoreOptions(
             compaction_batch_limit=settings.compaction_batch_limit,
             compaction_hashes=(
@@ -261,6 +274,7 @@ def open_replica(
             range_tombstones=mode.uses_steps,
         )
         store = Store(backend, store_options)
+        check(lambda _: store)
         if external is None:
             start, cluster_id = _recover(
                 settings, wal, store, initial, random, storage.notes, unix_time
@@ -333,6 +347,58 @@ def _initial_identity(
     return initial, entries.encode_metadata(local_id, cluster_id, log_id)
 
 
+def _check_start(
+    settings: MemberSettings,
+    backend: Backend,
+    wal: Wal,
+    initial: Members,
+    external: cache.ExternalStart | None,
+    store_with: Callable[[str], Store],
+) -> None:
+    """Refuse data that does not fit the settings. Nothing is changed.
+
+    ``store_with`` returns the store, or a stand-in that has a system keyspace.
+    """
+    applied = read_applied_index(backend)
+    if external is None:
+        cluster = ClusterState(store_with(tables.CLUSTER))
+        _check_member(settings, wal, cluster, applied, initial)
+    else:
+        has_kept_data = bool(applied) and backend.capabilities.persistent
+        cache.check(settings, wal, has_kept_data, external)
+
+
+def _check_member(
+    settings: MemberSettings,
+    wal: Wal,
+    cluster: ClusterState,
+    applied: int,
+    initial: Members,
+) -> None:
+    """Check invariant 4. Raises: ConfigError, OutdatedError."""
+    metadata = wal.recovery().metadata
+    cache.check_not_cache(settings, metadata)
+    local_id, _ = entries.decode_metadata(metadata)
+    if not local_id:
+        raise ConfigError(
+            f"data directory {settings.data_dir} was only partly created; "
+            "remove it and start again"
+        )
+    log_id = entries.decode_log_id(metadata)
+    is_partial = is_rebuilding(cluster, local_id, log_id)
+    if settings.force_new_cluster:
+        if is_partial and not has_published(wal, applied, log_id):
+            raise ConfigError(
+                f"the member in {settings.data_dir} has not finished its repair, so "
+                "its data is incomplete; use --force-new-cluster on another member"
+            )
+    elif cluster.is_outdated():
+        raise OutdatedError(f"data directory {settings.data_dir} is outdated")
+    # Neither the flags nor a partly rebuilt member list need have this member's ID.
+    if not is_partial:
+        _check_owner(settings, local_id, initial, cluster)
+
+
 def _recover(
     settings: MemberSettings,
     wal: Wal,
@@ -342,35 +408,16 @@ def _recover(
     notes: repair.Files | None,
     unix_time: float,
 ) -> tuple[ConsensusStart, int]:
-    """Validate or bootstrap the log; return the consensus state and the cluster ID."""
+    """Bootstrap or force the log; return the consensus state and the cluster ID."""
     recovery = wal.recovery()
-    cache.check_not_cache(settings, recovery.metadata)
     local_id, cluster_id = entries.decode_metadata(recovery.metadata)
-    if not local_id:
-        raise ConfigError(
-            f"data directory {settings.data_dir} was only partly created; "
-            "remove it and start again"
-        )
     hard_state = recovery.hard_state
     log_id = entries.decode_log_id(recovery.metadata)
+    is_empty = wal.last_index() == 0 and store.applied_index == 0
     is_partial = is_rebuilding(ClusterState(store), local_id, log_id)
-    if is_partial:
-        is_incomplete = not has_published(wal, store.applied_index, log_id)
-        if settings.force_new_cluster and is_incomplete:
-            raise ConfigError(
-                f"the member in {settings.data_dir} has not finished its repair, so "
-                "its data is incomplete; use --force-new-cluster on another member"
-            )
-    elif initial and wal.last_index() == 0 and store.applied_index == 0:
+    if initial and is_empty and not is_partial:
         changes = [add_voter(member) for member in initial]
         hard_state = append_changes(wal, changes, BOOTSTRAP_TERM, vote=0)
-    if (
-        ClusterState(store).is_outdated() and not settings.force_new_cluster
-    ):  # Invariant 4.
-        raise OutdatedError(f"data directory {settings.data_dir} is outdated")
-    # Neither the flags nor a partly rebuilt member list need have this member's ID.
-    if not is_partial:
-        _check_owner(settings, local_id, initial, store)
     if notes is not None and read_forcings(notes):
         drop_unconfirmed_forcings(notes, logged_removals(wal, store))
     if settings.force_new_cluster and wal.last_index():
@@ -475,10 +522,9 @@ def initial_member_id(settings: MemberSettings, members: Members) -> int:
 
 
 def _check_owner(
-    settings: MemberSettings, local_id: int, initial: Members, store: Store
+    settings: MemberSettings, local_id: int, initial: Members, cluster: ClusterState
 ) -> None:
-    """Check invariant 4. Raises: ConfigError."""
-    cluster = ClusterState(store)
+    """Check that the data is this member's. Raises: ConfigError."""
     urls = set(settings.peer_urls)
     if not GivenFlags.of(settings).peer_urls and len(settings.initial_cluster) < 2:
         return  # Without the flags, the default URL says nothing about this member.

@@ -17,9 +17,10 @@ from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress
 
 from revstore.common import logs
-from revstore.common.clock import MonotonicClock
 from revstore.errors import ClosedError, ConfigError, CorruptionError, StorageError
 from revstore.interfaces.backend import Backend
+from revstore.migrations import migrate
+from revstore.migrations.progress import ProgressLog
 from revstore.plugin.manager import PluginManager
 from revstore.replica.damage.repair_files import RepairFiles, check_in_place
 from revstore.replica.damage.scrubber import verify_rows
@@ -35,13 +36,11 @@ from revstore.replica.startup.stopped_member import (
     save_for_startup,
 )
 from revstore.state.apply.entries import decode_metadata
-from revstore.state.mvcc.checked import checked
 from revstore.state.mvcc.row_copy import Summary, copy_rows, summarize
 from revstore.state.mvcc.tables import KEYSPACES
 
 LOG = logs.get(__name__)
 
-REPORT_INTERVAL_S = 5.0
 ROW_OVERHEAD_BYTES = 16
 SPACE_FACTOR = 1.25
 """An estimate for an engine that does not compress. If the disk fills up anyway, the
@@ -105,11 +104,16 @@ class _Conversion:
         self._source = source
         self._name = settings.backend.name
         self._path = source.directory.path / MEMBER / self._name
-        self._progress = _ProgressLog(is_canceled)
+        self._is_canceled = is_canceled
+        self._progress = ProgressLog("bytes", self._check_canceled)
+
+    def _check_canceled(self) -> None:
+        if self._is_canceled():
+            raise ClosedError("the conversion of the backend was canceled")
 
     def run(self) -> None:
         directory = self._source.directory
-        checked(self._source.backend).upgrade()
+        migrate(self._source.backend, self._check_canceled)
         self._progress.begin("reading")
         expected = summarize(self._source.backend, self._progress.add)
         directory.drop_other_backend()
@@ -202,31 +206,3 @@ class _Conversion:
         if backend.capabilities.persistent:
             backend.sync()  # It is still the store, and a marker says that it is safe.
         wal.save_snapshot(position)  # A start ignores a snapshot without its marker.
-
-
-class _ProgressLog:
-    """Logs how far each pass has come, and stops it if it is canceled."""
-
-    def __init__(self, is_canceled: Callable[[], bool]) -> None:
-        self._is_canceled = is_canceled
-        self._clock = MonotonicClock()
-
-    def begin(self, step: str, total_bytes: int = 0) -> None:
-        self._step = step
-        self._total_bytes = total_bytes
-        self._done_bytes = 0
-        self._report()
-
-    def add(self, size: int) -> None:
-        if self._is_canceled():
-            raise ClosedError("the conversion of the backend was canceled")
-        self._done_bytes += size
-        if self._clock.now() >= self._reported_at + REPORT_INTERVAL_S:
-            self._report()
-
-    def _report(self) -> None:
-        self._reported_at = self._clock.now()
-        fields = {"bytes": self._done_bytes}
-        if self._total_bytes:
-            fields["percent"] = 100 * self._done_bytes // self._total_bytes
-        LOG.info("conversion progress", step=self._step, **fields)

@@ -19,8 +19,8 @@ The server and the embedded library share this layout. Invariants:
    ``revstore.json.new``. An interrupted or failed creation is rolled back.
 2. The log and backend directories record the data directory's ID. This detects
    subdirectories copied from elsewhere, as well as an unmounted WAL disk.
-3. An existing directory is not changed before ``complete``, apart from its lock
-   and a ``conversion``.
+3. An existing directory is not changed before ``complete``, apart from its lock,
+   a ``conversion`` and ``migrations``.
 """
 
 from __future__ import annotations
@@ -43,6 +43,7 @@ from revstore.common.platform import (
     sync_file,
 )
 from revstore.errors import ConfigError, StorageError
+from revstore.migrations import mark_manifest
 from revstore.replica.startup.hints import migrate_command
 from revstore.replica.startup.manifest import (
     MANIFEST,
@@ -62,7 +63,7 @@ from revstore.replica.startup.open_marker import (
     remove_marker,
     set_marker,
 )
-from revstore.version import DATA_FORMAT, revstore_version
+from revstore.version import DIRECTORY_FORMAT, revstore_version
 
 __all__ = [
     "ID_FILE",
@@ -198,7 +199,7 @@ class DataDir:
         directory_id = secrets.token_hex(8)
         self._unfinished = True
         manifest = {
-            "format": DATA_FORMAT,
+            "format": DIRECTORY_FORMAT,
             "backend": backend,
             "wal": wal,
             "revstore": revstore_version(),
@@ -233,12 +234,10 @@ class DataDir:
 
     def _mend(self) -> None:
         """Rewrite the small files that are damaged, lost or in an older format."""
-        manifest = read_manifest(self.path)
-        is_older = int(manifest["format"]) < DATA_FORMAT
-        if is_older:
-            manifest |= {"format": DATA_FORMAT, "revstore": revstore_version()}
+        stored = read_manifest(self.path)
+        manifest = mark_manifest(stored)
         save_spare(self.path, manifest)
-        if is_older or not is_intact(self.path):
+        if manifest != stored or not is_intact(self.path):
             write_file(self.path / MANIFEST, json.dumps(manifest, indent=2))
         for subdir in (self.backend_path, self.wal_path):
             if _read_id(subdir) != manifest.get("id"):
@@ -304,7 +303,9 @@ class DataDir:
         write_file(self.path / MANIFEST, json.dumps(manifest, indent=2))
         (self.path / SPARE).unlink(missing_ok=True)
         sync_directory(self.path / MEMBER)
-        manifest.update(backend=name, format=DATA_FORMAT, revstore=revstore_version())
+        manifest.update(
+            backend=name, format=DIRECTORY_FORMAT, revstore=revstore_version()
+        )
         write_file(self.path / MANIFEST, json.dumps(manifest, indent=2))
 
     def drop_other_backend(self) -> None:

@@ -14,7 +14,7 @@ from zlib import crc32
 
 from revstore.common.damage import damaged
 from revstore.errors import CorruptionError, FormatError
-from revstore.version import DATA_FORMAT
+from revstore.version import DIRECTORY_FORMAT
 
 MANIFEST = "revstore.json"
 UNFINISHED = "revstore.json.new"
@@ -53,10 +53,10 @@ def read_manifest(path: Path, name: str = MANIFEST) -> Manifest:
 
 
 def _check_format(path: Path, manifest: Manifest) -> None:
-    if (version := int(manifest["format"])) > DATA_FORMAT:
+    if (version := int(manifest["format"])) > DIRECTORY_FORMAT:
         raise FormatError(
             f"data directory {path} has format {version}, but this version supports up "
-            f"to {DATA_FORMAT}; upgrade revstore (the data was written by "
+            f"to {DIRECTORY_FORMAT}; upgrade revstore (the data was written by "
             f"{manifest.get('revstore', 'a newer version')})"
         )
 

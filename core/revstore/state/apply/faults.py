@@ -29,6 +29,6 @@ def is_deterministic(exc: Exception, store: Store) -> bool:
         return exc.message != errors.INSTALLING.message
     if isinstance(exc, OSError) or is_out_of_memory(exc):
         return False
-    # An engine's own exceptions arrive as StorageError. So if all rows are verified,
-    # the cause is the entry or the replicated state.
-    return isinstance(exc, _BAD_VALUES) and store.backend.is_verified
+    # An engine's own exceptions arrive as StorageError. So if no row is damaged, the
+    # cause is the entry or the replicated state.
+    return isinstance(exc, _BAD_VALUES) and store.backend.damage is None

@@ -23,7 +23,6 @@ from revstore.interfaces.backend import Pair
 from revstore.state.mvcc.checked_view import CHECKS, CheckedView, damaged
 from revstore.state.mvcc.checksums import (
     EMPTY,
-    Ledger,
     Tally,
     checksums,
     mask_of,
@@ -182,15 +181,15 @@ def _with_resume(batch: RowBatch, rows: int, bytes_max: int) -> Scanned:
     return batch, batch.keys[-1] + b"\0" if is_full else None
 
 
-def add_to_tally(tally: Tally, ledger: Ledger, keyspace: str, batch: RowBatch) -> Tally:
-    """Return a tally with those of a batch's rows that the ledger covers.
+def add_to_tally(tally: Tally, keyspace: str, batch: RowBatch) -> Tally:
+    """Return a tally with a batch's rows added.
 
     Kernel: ``checks_kernel.sum_checksums`` (tests/system/kernels/compare_history.py).
     """
-    if CHECKS.code is not None and keyspace not in ledger.unconverted:
+    if CHECKS.code is not None:
         added = CHECKS.code.sum_checksums(batch, seed_of(keyspace), mask_of(keyspace))
         return Tally(tally.rows + len(batch), tally.checksum_sum + added)
-    return tally.plus(checksums(keyspace, ledger.covered(keyspace, batch.pairs())))
+    return tally.plus(checksums(keyspace, batch.pairs()))
 
 
 def find_checksums(
@@ -242,7 +241,7 @@ class KeyspaceReader:
         batch, resume = read_batch(view, name, self._position, None, rows, bytes_max)
         self._position = resume
         self._fitting_rows = fitting_rows(len(batch), batch.size_bytes, bytes_max)
-        self._tally = add_to_tally(self._tally, view.ledger, name, batch)
+        self._tally = add_to_tally(self._tally, name, batch)
         expected = view.ledger.tally(name)
         if resume is None and name != META and self._tally != expected:
             raise damaged(view, tally_finding(name, self._tally, expected))

@@ -68,7 +68,7 @@ def log_batches(
             pause_if_due()
     ledger = view.ledger
     written = ledger.tally(CHANGES).rows + ledger.tally(SUPERSEDED).rows
-    if count != written and not ledger.unconverted:
+    if count != written:
         problem = f"found {count} changes, but {written} were written"
         raise damaged(view, Finding(CHANGES, problem))
 

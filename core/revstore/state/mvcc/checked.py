@@ -4,8 +4,7 @@ Invariants:
 
 1. Every batch carries the META row, whose ledger describes the rows after the batch.
    Only while the contents are being replaced is the ledger kept in memory instead.
-2. Opening writes nothing. A store in data format 2 becomes format 3 with its first
-   batch, and ``convert_step`` then seals the old rows, in key order.
+2. Opening writes nothing.
 3. ``lock`` is held during a write, so its holder sees the rows and the notifications of
    ``followers`` in step.
 """
@@ -40,7 +39,6 @@ from revstore.state.mvcc.checksums import EMPTY, Ledger, Tally, checksums, seal
 from revstore.state.mvcc.key_filter import KeyFilter
 from revstore.state.mvcc.meta_row import (
     FORMAT,
-    PLAIN_FORMAT,
     STATE_KEY,
     StoreState,
     decode_state,
@@ -49,13 +47,6 @@ from revstore.state.mvcc.meta_row import (
 )
 from revstore.state.mvcc.tables import CURRENT, META
 
-CONVERT_ROWS = 20_000
-CONVERT_BYTES = 8 << 20
-"""Limits of one conversion step."""
-_SMALL_ROW_BYTES = 200
-"""Smaller rows are deleted and inserted again. Growing in place, they would split every
-full page of a B-tree in half; a page of larger rows usually has room."""
-_CHUNK = 64
 _REMOVE_ROWS = 2048
 _FREE_INLINE_MAX = 30_000
 _EVERYTHING: tuple[bytes, bytes | None] = (b"", None)
@@ -124,15 +115,8 @@ class CheckedBackend(Backend):
         if self.on_damage is not None:
             self.on_damage(error)
 
-    @property
-    def is_verified(self) -> bool:
-        """True if every row has a checksum, and no damage has been found."""
-        with self.snapshot() as view:
-            is_covered = not view.ledger.sealed or not view.ledger.unconverted
-        return is_covered and self.damage is None
-
     def snapshot(self) -> CheckedView:
-        """See ``Backend.snapshot``. Also raises FormatError for newer data."""
+        """See ``Backend.snapshot``. Also raises FormatError for other formats."""
         key_filter = self._key_filter  # It must be current when the view opens.
         try:
             view = self.engine.snapshot()
@@ -192,15 +176,6 @@ class CheckedBackend(Backend):
                     staged.keep_state()
             self._commit(staged, durability)
 
-    def upgrade(self) -> None:
-        """Convert the rows from data format 1, if necessary. Also raises FormatError."""
-        with self.engine.snapshot() as view:
-            row = view.get(META, STATE_KEY)
-        if row is not None and (state := decode_state(row)).format < PLAIN_FORMAT:
-            from revstore.state.mvcc.upgrade import convert_format_1
-
-            convert_format_1(self.engine, state)
-
     def append(
         self,
         parts: Sequence[SortedRows],
@@ -227,18 +202,6 @@ class CheckedBackend(Backend):
                     delta.added_keys += map(_get_key, stored)
                     delta.added += ledger.stored_checksums(part.keyspace, stored)
                     follower.on_write(part.keyspace, delta)
-
-    def convert_step(self) -> None:
-        """Convert a bounded number of rows from data format 2, if any remain."""
-        with self.lock:
-            with self.snapshot() as view:
-                if not view.ledger.unconverted:
-                    return
-                staged = _Staged(view)
-                staged.keep_state()
-                staged.convert()
-            level = min(Durability.ORDERED, self.capabilities.durability_max)
-            self._commit(staged, level)
 
     def _commit(self, staged: _Staged, durability: Durability) -> None:
         ledger = staged.ledger()
@@ -314,7 +277,6 @@ class _Staged:
 
     def __init__(self, view: CheckedView) -> None:
         self._view = view
-        self._unconverted = dict(view.ledger.unconverted)
         self.batch = WriteBatch()
         self.deltas: dict[str, Delta] = {}
         self.state: StoreState | None = None
@@ -331,7 +293,7 @@ class _Staged:
             tally = EMPTY if delta.cleared else old.tally(name)
             tallies[name] = tally.plus(delta.added, delta.removed)
         tallies = {name: t for name, t in sorted(tallies.items()) if t != EMPTY}
-        return replace(old, tallies=tallies, unconverted=self._unconverted)
+        return replace(old, tallies=tallies)
 
     def add(
         self, name: str, changes: KeyspaceBatch, known: Mapping[bytes, bytes | None]
@@ -342,10 +304,9 @@ class _Staged:
         delta = self.deltas[name] = Delta()
         if _EVERYTHING in changes.delete_ranges:
             delta.cleared = True
-            self._unconverted.pop(name, None)
         elif puts or changes.deletes:
             # History is appended, and keys after the last row need no lookup.
-            end = self._tallied_end(name)
+            end = self._end(name)
             for part in chunks(
                 puts, 0, bisect_left(puts, end, key=_get_key), _REMOVE_ROWS
             ):
@@ -354,11 +315,10 @@ class _Staged:
             deletes = list(dict.fromkeys(paced(changes.deletes)))
             for keys in chunks(deletes, size=_REMOVE_ROWS):
                 self._remove(name, list(filter(end.__gt__, keys)), known)
-        count = len(puts)
-        if name in self._unconverted:
-            count = bisect_left(puts, self._unconverted[name], key=_get_key)
-        self._seal(name, puts[:count])
-        staged.puts += puts[count:]
+        sums, sealed = seal(name, puts, has_suffix=self._view.ledger.sealed)
+        delta.added_keys += map(_get_key, paced(puts))
+        delta.added += sums
+        staged.puts += sealed
 
     def normalize(self, name: str, changes: KeyspaceBatch) -> KeyspaceBatch:
         """Return equivalent changes that ``add`` accepts."""
@@ -374,10 +334,8 @@ class _Staged:
         normal.puts = sorted(puts.items())
         return normal
 
-    def _tallied_end(self, name: str) -> bytes:
-        """Return a key that is greater than those of all tallied rows."""
-        if name in self._unconverted:
-            return self._unconverted[name]
+    def _end(self, name: str) -> bytes:
+        """Return a key that is greater than those of all stored rows."""
         for pairs in self._view.scan(name, b"", None, reverse=True, limit=1):
             return pairs[0][0] + b"\0"
         return b""
@@ -394,35 +352,6 @@ class _Staged:
         delta = self.deltas[name]
         delta.removed_keys += [*map(_get_key, old), *stored_keys]
         delta.removed += checksums(name, old) + stored_checksums
-
-    def _seal(self, name: str, rows: Sequence[Pair]) -> None:
-        """Stage puts in data format 3."""
-        delta = self.deltas[name]
-        sums, sealed = seal(name, rows, has_suffix=self._view.ledger.sealed)
-        delta.added_keys += map(_get_key, paced(rows))
-        delta.added += sums
-        self.batch.keyspace(name).puts += sealed
-
-    def convert(self) -> None:
-        """Stage the conversion of the next rows."""
-        rows_left, bytes_left = CONVERT_ROWS, CONVERT_BYTES
-        for name, start in list(self._unconverted.items()):
-            self.deltas[name] = Delta()
-            staged = self.batch.keyspace(name)
-            for pairs in self._view.scan(name, start, None, chunk=_CHUNK):
-                pause_if_due()
-                self._seal(name, pairs)
-                size = sum(len(key) + len(value) for key, value in pairs)
-                if not self._view.ledger.sealed:
-                    staged.puts.clear()
-                elif size < _SMALL_ROW_BYTES * len(pairs):
-                    staged.deletes += map(_get_key, pairs)
-                self._unconverted[name] = pairs[-1][0] + b"\0"
-                rows_left -= len(pairs)
-                bytes_left -= size
-                if rows_left <= 0 or bytes_left <= 0:
-                    return
-            del self._unconverted[name]
 
     def free(self) -> None:
         """Free a large batch in chunks, because requests wait for the GIL."""

@@ -36,7 +36,6 @@ from revstore.state.mvcc.checksums import (
     EMPTY,
     Ledger,
     Tally,
-    seed_of,
     unseal,
 )
 from revstore.state.mvcc.findings import Finding, row_finding, tally_finding
@@ -75,7 +74,7 @@ def checked_view(snapshot: Snapshot) -> CheckedView:
 
     Raises:
         CorruptionError: the META row is damaged or lost.
-        FormatError: the data was written by a newer version.
+        FormatError: the data is not in the current format.
         StorageError: the backend failed.
     """
     if isinstance(snapshot, CheckedView):
@@ -129,7 +128,7 @@ class CheckedView(Snapshot):
         self._sealed = ledger.sealed
         self._seeds: dict[str, int] = {}
         """The results of ``_seed``."""
-        self._key_filter = None if CURRENT in ledger.unconverted else key_filter
+        self._key_filter = key_filter
         self._gaps: dict[str, list[tuple[bytes, bytes | None]]] = {}
         """By keyspace, the last two gaps that were verified: a scan needs two."""
 
@@ -325,16 +324,13 @@ class CheckedView(Snapshot):
         self.engine.close()
 
     def _seed(self, keyspace: str) -> int:
-        """Return a keyspace's seed if all its rows are sealed, otherwise 0."""
+        """See ``Ledger.seed``. The first call audits the keyspace (invariant 3)."""
         seed = self._seeds.get(keyspace)
         if seed is None:
-            ledger = self.ledger
-            seed = 0
-            if ledger.sealed and keyspace not in (META, *ledger.unconverted):
-                seed = seed_of(keyspace)
-                if keyspace not in self._audited:
-                    self._audit(keyspace)
-                    self._audited.add(keyspace)
+            seed = self.ledger.seed(keyspace)
+            if seed and keyspace not in self._audited:
+                self._audit(keyspace)
+                self._audited.add(keyspace)
             self._seeds[keyspace] = seed
         return seed
 

@@ -15,14 +15,12 @@ from struct import Struct
 from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
-from google.protobuf.message import DecodeError
 from google_crc32c import extend
 
 from revstore.common.gil import paced
 from revstore.common.kernels import Kernel
 from revstore.interfaces.backend import Pair
-from revstore.state.mvcc.records import decode_kv
-from revstore.state.mvcc.tables import CURRENT, REPLACED
+from revstore.state.mvcc.tables import META
 
 if TYPE_CHECKING:
     from revstore.state.mvcc import flush_kernel
@@ -59,37 +57,29 @@ class Ledger(msgspec.Struct, frozen=True, kw_only=True):
     sealed: bool
     """True if values end with a checksum; False if the engine has its own."""
     tallies: dict[str, Tally] = {}
-    """The tally of each keyspace's converted rows."""
-    unconverted: dict[str, bytes] = {}
-    """By keyspace, the key from which rows are still in data format 2: neither sealed
-    nor tallied."""
+
+    @property
+    def rows_total(self) -> int:
+        """The number of rows in all keyspaces, or 0 if that is not known."""
+        return sum(tally.rows for tally in self.tallies.values())
 
     def tally(self, keyspace: str) -> Tally:
         return self.tallies.get(keyspace, EMPTY)
 
-    def covers(self, keyspace: str, key: bytes) -> bool:
-        """Return whether a row with this key is in data format 3."""
-        start = self.unconverted.get(keyspace)
-        return start is None or key < start
-
-    def covered(self, keyspace: str, pairs: list[Pair]) -> list[Pair]:
-        """Return the pairs that are in data format 3."""
-        start = self.unconverted.get(keyspace)
-        return pairs if start is None else [pair for pair in pairs if pair[0] < start]
+    def seed(self, keyspace: str) -> int:
+        """Return a keyspace's seed if its rows are sealed, otherwise 0."""
+        return seed_of(keyspace) if self.sealed and keyspace != META else 0
 
     def is_intact(self, keyspace: str, key: bytes, stored: bytes) -> bool:
-        """Return whether a stored row matches its checksum or, without one, parses."""
+        """Return whether a stored row matches its checksum."""
         if not self.sealed:
             return True
-        if not self.covers(keyspace, key):
-            return _is_well_formed(keyspace, key, stored)
         seed = seed_of(keyspace)
         return len(stored) >= CHECKSUM_BYTES and extend(seed, key + stored) == seed
 
     def value(self, keyspace: str, key: bytes, stored: bytes) -> bytes:
         """Return a stored row's value, without verifying it."""
-        is_sealed = self.sealed and self.covers(keyspace, key)
-        return stored[:-CHECKSUM_BYTES] if is_sealed else stored
+        return stored[:-CHECKSUM_BYTES] if self.sealed else stored
 
     def unsealed(self, keyspace: str, stored: list[Pair]) -> list[Pair]:
         """Return stored rows without their checksums, and without verifying them."""
@@ -99,22 +89,10 @@ class Ledger(msgspec.Struct, frozen=True, kw_only=True):
 
     def stored_checksums(self, keyspace: str, stored: list[Pair]) -> Sequence[int]:
         """Return the checksums with which stored rows were tallied."""
-        stored = self.covered(keyspace, stored)
         if not self.sealed:
             return checksums(keyspace, stored)
         decode = int.from_bytes
         return [decode(value[-CHECKSUM_BYTES:], "little") for _, value in stored]
-
-
-def _is_well_formed(keyspace: str, key: bytes, row: bytes) -> bool:
-    """Check what can be checked of a row in data format 2, before it is sealed."""
-    if keyspace not in (CURRENT, REPLACED):
-        return True
-    try:
-        pair = decode_kv(row)
-    except DecodeError:
-        return False
-    return pair.key == key if keyspace == CURRENT else key.endswith(pair.key)
 
 
 @cache

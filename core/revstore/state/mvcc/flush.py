@@ -93,7 +93,6 @@ class FlushJob:
     def run(self) -> None:
         """Write the batch, storing any exception in ``error``."""
         try:
-            self._backend.convert_step()
             self._prewrite_replaced()
             batch = self._batch()
             started = perf_counter()

@@ -12,12 +12,11 @@ from revstore.state.mvcc.tables import CURRENT
 def count_keys(layers: Layers) -> int | None:
     """Return the number of live keys, or None if only a scan could tell.
 
-    That is the case while a snapshot is being installed, and while rows are being
-    converted from an older data format. The keys under a range tombstone count until it
-    has been expanded.
+    That is the case while a snapshot is being installed. The keys under a range
+    tombstone count until it has been expanded.
     """
     view = layers.snapshot
-    if not isinstance(view, CheckedView) or CURRENT in view.ledger.unconverted:
+    if not isinstance(view, CheckedView):
         return None
     count = view.ledger.tally(CURRENT).rows
     for overlay in filter(None, (layers.active, layers.flushing)):

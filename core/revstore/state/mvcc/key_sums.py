@@ -36,11 +36,6 @@ class KeySums:
         Raises:
             StorageError: the backend failed.
         """
-        if not view.ledger.unconverted:
-            self._read_tallies(view, later)
-        self.is_read = True
-
-    def _read_tallies(self, view: CheckedView, later: Sequence[Event]) -> None:
         live = view.ledger.tally(CURRENT).checksum_sum
         history = view.ledger.tally(REPLACED).checksum_sum
         for events in chunks(later, size=_CHUNK_EVENTS):
@@ -50,6 +45,7 @@ class KeySums:
         self.live = live
         if self._has_exact_history(view):
             self.history = history
+        self.is_read = True
 
     def _has_exact_history(self, view: CheckedView) -> bool:
         state = read_state(view)

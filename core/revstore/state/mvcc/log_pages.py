@@ -194,8 +194,7 @@ class LogReader:
     def _superseded(
         self, view: CheckedView, start: Position, stop: Position
     ) -> list[Event]:
-        ledger = view.ledger
-        if not ledger.tally(SUPERSEDED).rows and SUPERSEDED not in ledger.unconverted:
+        if not view.ledger.tally(SUPERSEDED).rows:
             return []
         bounds = log_key(start[0], 0, False), log_key(*stop, False)
         chunks = view.scan(SUPERSEDED, *bounds)

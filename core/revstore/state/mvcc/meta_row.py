@@ -3,7 +3,8 @@
 Invariants:
 
 1. The row is written in the same atomic batch as the effects that it describes.
-2. Older formats are accepted; newer ones are rejected.
+2. An older format's row can be decoded, but gives no ledger, so no store can be built
+   on it before ``migrations`` has run. Newer formats are rejected.
 3. The row is JSON in every format, so that any version can read the format number. From
    format 3 on, its last field is the CRC-32C of everything before that field.
 """
@@ -21,7 +22,7 @@ from revstore.version import ROW_FORMAT
 
 FORMAT = ROW_FORMAT
 PLAIN_FORMAT = 2
-"""The same layout without checksums. Format 1 stored each value twice (``upgrade``)."""
+"""The same layout without checksums, in which snapshots carry their rows."""
 STATE_KEY = b"state"
 
 _CRC_FIELD = b',"crc":"%08x"}'
@@ -56,8 +57,19 @@ class _Version(msgspec.Struct):
     crc: msgspec.Raw = msgspec.Raw()
 
 
+class _Cursors(msgspec.Struct):
+    unconverted: dict[str, msgspec.Raw] = {}
+
+
+class _Conversion(msgspec.Struct):
+    """The part of the row that shows an unfinished conversion to this format."""
+
+    ledger: _Cursors | None = None
+
+
 _decode = msgspec.json.Decoder(StoreState).decode
 _decode_version = msgspec.json.Decoder(_Version).decode
+_decode_conversion = msgspec.json.Decoder(_Conversion).decode
 
 
 def encode_state(state: StoreState) -> bytes:
@@ -109,23 +121,18 @@ def read_state(snapshot: Snapshot) -> StoreState:
     """Read a backend's state. An empty backend is treated as a new store.
 
     Raises:
-        FormatError: the data was written by an older or newer version.
+        FormatError: the data was written by a newer version.
         CorruptionError: the row cannot be read.
         StorageError: the backend failed.
     """
     row = snapshot.get(META, STATE_KEY)
     state = StoreState() if row is None else decode_state(row)
-    if state.format < PLAIN_FORMAT:
-        raise FormatError(
-            f"the store has data format {state.format} instead of {FORMAT}: start a"
-            " server on it, or open it as a library, to convert it"
-        )
     return msgspec.structs.replace(state, ledger=msgspec.UNSET)
 
 
-def legacy_ledger(sealed: bool) -> Ledger:
-    """Return the ledger of a store in which no row has been converted."""
-    return Ledger(sealed=sealed, unconverted=dict.fromkeys(ROW_KEYSPACES, b""))
+def oldest_format(snapshot: Snapshot) -> int:
+    """Return the format of an engine's oldest rows. Raises: as ``read_ledger``."""
+    return _examine(snapshot)[0]
 
 
 def read_ledger(snapshot: Snapshot, sealed: bool = True) -> Ledger:
@@ -133,16 +140,28 @@ def read_ledger(snapshot: Snapshot, sealed: bool = True) -> Ledger:
 
     Raises:
         CorruptionError: the META row is damaged or lost.
-        FormatError: the data was written by a newer version.
+        FormatError: the data is not in the current format.
         StorageError: the backend failed.
     """
+    version, ledger = _examine(snapshot)
+    if version < FORMAT:
+        raise FormatError(
+            f"the store has rows in data format {version} instead of {FORMAT}: start a"
+            " server on it, or open it as a library, to convert it"
+        )
+    return Ledger(sealed=sealed) if ledger is msgspec.UNSET else ledger
+
+
+def _examine(snapshot: Snapshot) -> tuple[int, Ledger | msgspec.UnsetType]:
     row = snapshot.get(META, STATE_KEY)
     if row is not None:
-        ledger = decode_state(row).ledger
-        return legacy_ledger(sealed) if ledger is msgspec.UNSET else ledger
+        state = decode_state(row)
+        cursors = _decode_conversion(row).ledger
+        is_plain = cursors is None or bool(cursors.unconverted)
+        return min(state.format, PLAIN_FORMAT if is_plain else FORMAT), state.ledger
     names = (META, *ROW_KEYSPACES)
     used = [name for name in names if snapshot.scan_keys(name, b"", None, 1)]
     # In data format 2, REPLACED could be written before the first META row.
     if used not in ([], [REPLACED]):
         raise CorruptionError(f"the meta row is lost, but there are rows in {used}")
-    return Ledger(sealed=sealed, unconverted=dict.fromkeys(used, b""))
+    return PLAIN_FORMAT if used else FORMAT, msgspec.UNSET

@@ -172,8 +172,7 @@ class _Page:
 
 def _has_superseded_after(view: CheckedView, revision: int) -> bool:
     """See invariant 2. The tally of most stores shows that without a read."""
-    ledger = view.ledger
-    if SUPERSEDED not in ledger.unconverted and not ledger.tally(SUPERSEDED).rows:
+    if not view.ledger.tally(SUPERSEDED).rows:
         return False
     return bool(view.scan_keys(SUPERSEDED, log_key(revision + 1, 0, False), None, 1))
 

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 
 from revstore.common.kernels import Kernel
 from revstore.common.steps import Steps
-from revstore.errors import CorruptionError
+from revstore.errors import CorruptionError, FormatError
 from revstore.interfaces.backend import Backend, Durability, Pair, WriteBatch
 from revstore.state.mvcc.batches import RowBatch
 from revstore.state.mvcc.checked import checked
@@ -29,7 +29,12 @@ from revstore.state.mvcc.checksums import (
     mask_of,
     seed_of,
 )
-from revstore.state.mvcc.meta_row import STATE_KEY, StoreState, encode_state
+from revstore.state.mvcc.meta_row import (
+    PLAIN_FORMAT,
+    STATE_KEY,
+    StoreState,
+    encode_state,
+)
 from revstore.state.mvcc.tables import META, ROW_KEYSPACES
 
 if TYPE_CHECKING:
@@ -46,7 +51,7 @@ class Refill:
     """Call ``clear``, then ``add``, then ``finish``. All raise StorageError."""
 
     def __init__(self, backend: Backend) -> None:
-        self._backend = checked(backend)
+        self.backend = checked(backend)
         self._ordered = min(Durability.ORDERED, backend.capabilities.durability_max)
         self._parts: list[_StoredRows] = []
         self._batch_bytes = 0
@@ -56,12 +61,12 @@ class Refill:
 
     def clear(self) -> Steps[None]:
         """Delete all rows, with one write per step."""
-        self._backend.begin_replace(self._ordered)
+        self.backend.begin_replace(self._ordered)
         yield
         for keyspace in ROW_KEYSPACES:
             batch = WriteBatch()
             batch.delete_range(keyspace, b"", None)
-            self._backend.write(batch, self._ordered)
+            self.backend.write(batch, self._ordered)
             yield
 
     def add(self, keyspace: str, rows: RowBatch) -> bool:
@@ -72,7 +77,7 @@ class Refill:
         """
         if not rows:
             return False
-        has_suffix = not self._backend.capabilities.checksums
+        has_suffix = not self.backend.capabilities.checksums
         floor = self._floors.get(keyspace, b"")
         part = _StoredRows(keyspace, rows, floor, has_suffix)
         self._floors[keyspace] = rows.keys[-1] + b"\0"
@@ -88,18 +93,24 @@ class Refill:
         """Write the rows that are still in memory; return False if there are none."""
         if not self._parts:
             return False
-        self._backend.append(self._parts, self._tallies, self._ordered)
+        self.backend.append(self._parts, self._tallies, self._ordered)
         self._parts = []
         self._batch_bytes = 0
         return True
 
     def finish(self, state: StoreState, durability: Durability) -> None:
-        """Write the state row, as durably as asked if the backend supports that."""
+        """Write the state row, as durably as asked if the backend supports that.
+
+        Raises:
+            FormatError: the rows have an older layout; see ``migrations.copies``.
+        """
+        if state.format < PLAIN_FORMAT:
+            raise FormatError(f"rows in data format {state.format} need a conversion")
         self.flush()
         batch = WriteBatch()
         batch.put(META, STATE_KEY, encode_state(state))
-        level = min(durability, self._backend.capabilities.durability_max)
-        self._backend.write(batch, level)
+        level = min(durability, self.backend.capabilities.durability_max)
+        self.backend.write(batch, level)
 
 
 class _StoredRows:

@@ -5,12 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
-import msgspec
-
 from revstore.interfaces.backend import Backend, Durability, Snapshot
 from revstore.state.mvcc.batches import RowBatch, scan_batches
 from revstore.state.mvcc.checked_view import checked_view
-from revstore.state.mvcc.meta_row import FORMAT, StoreState, read_state
+from revstore.state.mvcc.meta_row import StoreState, read_state
 from revstore.state.mvcc.refill import Refill
 from revstore.state.mvcc.tables import ROW_KEYSPACES
 
@@ -30,7 +28,7 @@ class Summary(NamedTuple):
 def copy_rows(source: Backend, target: Backend, progress: Progress) -> None:
     """Replace the target's contents durably. Raises: StorageError."""
     with source.snapshot() as snapshot:
-        state = _read_state(snapshot)
+        state = read_state(snapshot)
         refill = Refill(target)
         for _ in refill.clear():
             pass
@@ -49,12 +47,7 @@ def summarize(backend: Backend, progress: Progress) -> Summary:
             rows += len(batch)
             size_bytes += batch.size_bytes
             crcs[keyspace] = batch.extend_crc(crcs[keyspace])
-        return Summary(_read_state(snapshot), rows, size_bytes, crcs)
-
-
-def _read_state(snapshot: Snapshot) -> StoreState:
-    # A copy has checksums, even if its source is older than those.
-    return msgspec.structs.replace(read_state(snapshot), format=FORMAT)
+        return Summary(read_state(snapshot), rows, size_bytes, crcs)
 
 
 def _read_batches(

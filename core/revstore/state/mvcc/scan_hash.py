@@ -42,7 +42,7 @@ def start_scan_hash(
     ledger = view.ledger
     if view.has_trees or SUMS.code is None:
         return None
-    if ledger.unconverted or ledger.tally(SUPERSEDED).rows:
+    if ledger.tally(SUPERSEDED).rows:
         SUMS.decline("unusual")
         return None
     rows = ledger.tally(CURRENT).rows + ledger.tally(REPLACED).rows

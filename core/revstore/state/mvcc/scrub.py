@@ -31,7 +31,7 @@ from revstore.state.mvcc.checked_view import CheckedView, damaged
 from revstore.state.mvcc.checksums import EMPTY, Ledger
 from revstore.state.mvcc.findings import Finding, row_finding, tally_finding
 from revstore.state.mvcc.history import find_written_rows
-from revstore.state.mvcc.meta_row import legacy_ledger, read_ledger
+from revstore.state.mvcc.meta_row import read_ledger
 from revstore.state.mvcc.tables import CHANGES, CURRENT, META, ROW_KEYSPACES
 
 STEP_BYTES = 1 << 20
@@ -77,7 +77,7 @@ class _Walk:
             scanned = read_in_place(quiet, name, self.position, None, rows, STEP_BYTES)
             if scanned:
                 batch, resume = scanned
-                self.tally = add_to_tally(self.tally, view.ledger, name, batch)
+                self.tally = add_to_tally(self.tally, name, batch)
                 self.position = resume or self.position
                 return batch, None if resume else self.finish(view.ledger)
         try:
@@ -148,10 +148,6 @@ def _look_up(engine: Snapshot, name: str, pairs: list[Pair]) -> list[bytes | Non
         return [_look_up(engine, name, [pair])[0] for pair in pairs]
 
 
-def _rows_total(ledger: Ledger) -> int:
-    return 0 if ledger.unconverted else sum(t.rows for t in ledger.tallies.values())
-
-
 class Scrub:
     """One pass over a store that is in use. It must be closed.
 
@@ -198,7 +194,7 @@ class Scrub:
         walk = walks[0]
         try:
             with self._backend.snapshot() as view:
-                self.rows_total = _rows_total(view.ledger)
+                self.rows_total = view.ledger.rows_total
                 batch, found = walk.read(view, rows)
             self.rows += len(batch)
             self.bytes += batch.size_bytes
@@ -245,20 +241,22 @@ def verify_view(view: CheckedView) -> Iterator[tuple[str, RowBatch]]:
             yield name, batch
 
 
-def check_view(snapshot: Snapshot) -> Iterator[Part]:
+def check_view(
+    snapshot: Snapshot, read: Callable[[Snapshot], Ledger] = read_ledger
+) -> Iterator[Part]:
     """Check all rows of a read view in bounded steps. Damage is yielded, not raised.
 
     Raises:
-        FormatError: the data was written by a newer version.
+        FormatError: ``read`` does not know the data's format.
         StorageError: the backend failed for a reason other than damage.
     """
     engine = snapshot.engine if isinstance(snapshot, CheckedView) else snapshot
     try:
-        ledger, has_tallies = read_ledger(engine), True
+        ledger, has_tallies = read(engine), True
     except CorruptionError as exc:
         yield Part(META, [], [Finding(META, f"{exc}")], 0)
         ledger, has_tallies = _guess_ledger(engine), False
-    total = _rows_total(ledger)
+    total = ledger.rows_total
     walks = {name: _Walk(name) for name in ROW_KEYSPACES}
     for name, walk in walks.items():
         for intact, found in _check_keyspace(engine, ledger, walk):
@@ -329,7 +327,7 @@ def _guess_ledger(engine: Snapshot) -> Ledger:
             for pairs in engine.scan(name, b"", None, limit=_CHUNK):
                 if any(sealed.is_intact(name, *pair) for pair in pairs):
                     return sealed
-    return legacy_ledger(sealed=False)
+    return Ledger(sealed=False)
 
 
 def _lost_keys(engine: Snapshot, ledger: Ledger) -> Iterator[list[Finding]]:

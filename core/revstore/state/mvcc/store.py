@@ -63,7 +63,7 @@ class Store:
         """Open the store in a backend.
 
         Raises:
-            FormatError: the data was written by a newer version.
+            FormatError: the data is not in the current format; see ``migrations``.
             CorruptionError: the META row cannot be read.
             StorageError: the backend failed.
         """
@@ -81,7 +81,6 @@ class Store:
         """Load the state from the backend."""
         backend = self.backend
         options = self._options
-        backend.upgrade()
         snapshot = backend.snapshot()
         try:
             state = read_state(snapshot)
@@ -104,7 +103,6 @@ class Store:
         """True if a transaction is partially applied. Until it is complete, reads use
         the revision before it, and nothing is flushed. Set by ``run_step``."""
         self._layers = Layers(snapshot, state.revision, self.pace)
-        self._layers.active.dirty = bool(snapshot.ledger.unconverted)
         self._job: FlushJob | None = None
         self._dirty_since: float | None = None
         self._drained = 0
@@ -567,11 +565,8 @@ class Store:
         self._job = None
         layers = self._layers
         old = layers.snapshot
-        snapshot = self.backend.snapshot()
-        layers.end_flush(snapshot, job.state.revision)
+        layers.end_flush(self.backend.snapshot(), job.state.revision)
         old.close()
-        if snapshot.ledger.unconverted:
-            layers.active.dirty = True  # Each flush converts some rows.
         self._size_next_flush()
         if job.durability >= Durability.SYNC and self.backend.capabilities.persistent:
             self.durable_index = job.state.applied_index

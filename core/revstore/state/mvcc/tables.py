@@ -39,7 +39,7 @@ SYSTEM_KEYSPACES: tuple[str, ...] = (LEASE, ALARM, AUTH, CLUSTER)
 
 FORMAT_1_LOG = "log"
 FORMAT_1_INDEX = "index"
-"""Legacy keyspaces from data format 1; emptied by ``upgrade``."""
+"""Legacy keyspaces from data format 1; emptied by ``migrations``."""
 
 SUPERSEDED = FORMAT_1_LOG
 """Changes overwritten by a later change to the same key in the same revision, keyed as

@@ -13,31 +13,34 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Generator
-from typing import BinaryIO
+from typing import TYPE_CHECKING, BinaryIO
 
 from revstore.errors import CorruptionError
 from revstore.interfaces.backend import Backend, Durability
-from revstore.state.mvcc.checked import checked
-from revstore.state.mvcc.meta_row import (
-    PLAIN_FORMAT,
-    STATE_KEY,
-    StoreState,
-    decode_state,
-)
+from revstore.state.mvcc.meta_row import STATE_KEY, StoreState, decode_state
 from revstore.state.mvcc.tables import META
 from revstore.state.snapshot.reader import SnapshotReader, verify_snapshot
+
+if TYPE_CHECKING:
+    from revstore.state.mvcc.refill import Refill
 
 
 class Installation:
     """Installs a snapshot step by step. Close it, even after an error."""
 
-    def __init__(self, backend: Backend, file: BinaryIO) -> None:
+    def __init__(
+        self, backend: Backend, file: BinaryIO, refill_type: type[Refill] | None = None
+    ) -> None:
         """Verify the snapshot and take ownership of ``file``. Writes nothing.
+
+        A stored snapshot may be of any release, and needs a ``ConvertingRefill``.
 
         Raises: the same errors as ``verify_snapshot`` and ``SnapshotReader``.
         """
+        from revstore.state.mvcc.refill import Refill  # Not needed at startup.
+
         self._file = file
-        self._backend = checked(backend)
+        self._refill = (refill_type or Refill)(backend)
         try:
             self._expected_rows = verify_snapshot(file)
             self._reader = SnapshotReader(file)
@@ -59,9 +62,7 @@ class Installation:
 
     def _run(self) -> Generator[bool, None, None]:
         """Yield False after each batch but the last."""
-        from revstore.state.mvcc.refill import Refill  # Not needed at startup.
-
-        refill = Refill(self._backend)
+        refill = self._refill
         for _ in refill.clear():
             yield False
         meta_rows: dict[bytes, bytes] = {}
@@ -73,13 +74,7 @@ class Installation:
         state = self._check_rows(meta_rows)
         if refill.flush():
             yield False
-        if state.format < PLAIN_FORMAT:
-            # The sender is running an older version of revstore.
-            from revstore.state.mvcc.upgrade import convert_format_1
-
-            convert_format_1(self._backend, state)
-        else:
-            refill.finish(state, Durability.SYNC)
+        refill.finish(state, Durability.SYNC)
 
     def _check_rows(self, meta_rows: dict[bytes, bytes]) -> StoreState:
         rows_read = self._reader.rows

@@ -89,7 +89,7 @@ def write_rows(
 
 
 def _without_ledger(meta: RowBatch) -> RowBatch:
-    """Rows are sent without checksums, so that older members can install them."""
+    """Rows are sent without checksums, which depend on the receiver's engine."""
     return RowBatch.of([(key, plain_state(row)) for key, row in meta.pairs()])
 
 

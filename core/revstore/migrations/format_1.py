@@ -1,4 +1,4 @@
-"""Upgrades stores from data format 1, which stored each value twice.
+"""Converts data format 1, which stored each value twice, to format 2.
 
 Format 1 kept every change and its row in ``log``, keyed as in etcd's ``key`` bucket.
 ``index``, keyed as in VERSIONS, pointed to the row that each change replaced. Its
@@ -15,13 +15,15 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 
 import msgspec
 
-from revstore.common import logs
 from revstore.errors import CorruptionError
 from revstore.interfaces.backend import Backend, Durability, Pair, Snapshot, WriteBatch
+from revstore.migrations import OnBatch
+from revstore.migrations.old_rows import count_rows, open_view
+from revstore.migrations.progress import ProgressLog
 from revstore.proto.varint import read_varint, varint
 from revstore.state.mvcc.changes import (
     FIRST_PUT,
@@ -34,6 +36,7 @@ from revstore.state.mvcc.meta_row import (
     STATE_KEY,
     StoreState,
     encode_state,
+    read_state,
 )
 from revstore.state.mvcc.records import decode_key, decode_version
 from revstore.state.mvcc.tables import (
@@ -50,30 +53,41 @@ from revstore.state.mvcc.tables import (
     version_key,
 )
 
-LOG = logs.get(__name__)
-
 BATCH_ROWS = 10_000
 BATCH_BYTES = 4 << 20
 _CHUNK = 64
 
 
-def convert_format_1(backend: Backend, state: StoreState) -> None:
-    """Convert an engine's rows from data format 1 to format 2, then write ``state``.
+def convert(engine: Backend, on_batch: OnBatch) -> None:
+    """Convert a store. Raises: CorruptionError, StorageError."""
+    with engine.snapshot() as snapshot:
+        state = read_state(snapshot)
+    convert_rows(engine, state, on_batch)
+
+
+def convert_rows(backend: Backend, state: StoreState, on_batch: OnBatch) -> None:
+    """Convert the rows that ``state`` describes, and then write it.
 
     Raises:
         CorruptionError: the data is inconsistent.
         StorageError: the backend failed.
     """
-    with backend.snapshot() as snapshot:
-        LOG.info("converting the store", format=state.format, to=PLAIN_FORMAT)
-        level = min(Durability.ORDERED, backend.capabilities.durability_max)
-        cleanup_batch = WriteBatch()
-        for keyspace in (CHANGES, REPLACED, VERSIONS):
-            # Delete any rows left over from an interrupted conversion.
-            cleanup_batch.delete_range(keyspace, b"", None)
-        backend.write(cleanup_batch, level)
-        for batch in _batches(snapshot, state):
-            backend.write(batch, level)
+    progress = ProgressLog("rows", on_batch)
+    with open_view(backend) as view:
+        progress.begin("rewriting the history", count_rows(view, FORMAT_1_LOG, b""))
+    level = min(Durability.ORDERED, backend.capabilities.durability_max)
+    cleanup_batch = WriteBatch()
+    for keyspace in (CHANGES, REPLACED, VERSIONS):
+        # Delete any rows left over from an interrupted conversion.
+        cleanup_batch.delete_range(keyspace, b"", None)
+    backend.write(cleanup_batch, level)
+    start: bytes | None = b""
+    while start is not None:
+        # A view that stayed open would keep the engine from reusing pages.
+        with open_view(backend) as view:
+            batch, rows, start = _next_batch(view, start, state.finished)
+        backend.write(batch, level)
+        progress.add(rows)
     final_batch = WriteBatch()
     for keyspace in (FORMAT_1_LOG, FORMAT_1_INDEX):
         final_batch.delete_range(keyspace, b"", None)
@@ -82,20 +96,20 @@ def convert_format_1(backend: Backend, state: StoreState) -> None:
     backend.write(
         final_batch, min(Durability.SYNC, backend.capabilities.durability_max)
     )
-    LOG.info("finished converting the store")
 
 
-def _batches(snapshot: Snapshot, state: StoreState) -> Iterator[WriteBatch]:
+def _next_batch(
+    snapshot: Snapshot, start: bytes, finished: int
+) -> tuple[WriteBatch, int, bytes | None]:
+    """Return a batch, the number of log rows that it converts, and where to go on."""
     batch = WriteBatch()
     rows = size = 0
-    for pairs in snapshot.scan(FORMAT_1_LOG, b"", None, chunk=_CHUNK):
+    for pairs in snapshot.scan(FORMAT_1_LOG, start, None, chunk=_CHUNK):
         rows += len(pairs)
-        size += _convert(snapshot, pairs, state.finished, batch)
+        size += _convert(snapshot, pairs, finished, batch)
         if rows >= BATCH_ROWS or size >= BATCH_BYTES:
-            yield batch
-            batch = WriteBatch()
-            rows = size = 0
-    yield batch
+            return batch, rows, pairs[-1][0] + b"\0"
+    return batch, rows, None
 
 
 def _convert(
