@@ -1,6 +1,6 @@
 """Checks, on a follower, that the leader's changes reach the archive.
 
-It reads the archive instead of asking the leader, which may be etcd or an older release,
+It reads the archive instead of asking the leader, which may be etcd,
 or may archive to another URL.
 """
 

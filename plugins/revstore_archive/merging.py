@@ -72,7 +72,7 @@ class Merger:
         merged = Piece(group[0].first, group[-1].last)
         header, body = self._join(segments)
         name, data = f"{chain.span}/{merged.path}", msgspec.msgpack.encode(body)
-        chain.archive.write(name, header, data, format=max(header.lowest_format, 2))
+        chain.archive.write(name, header, data)
         chain.merged = {*chain.merged.difference(group), merged}
         chain.sizes[merged.path] = total
         self._replaced[merged] = group

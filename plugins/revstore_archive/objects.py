@@ -14,10 +14,9 @@ An object is a format line, a line of JSON, a body, and the SHA-256 of its name 
 of that. The body is gzip, inside age if there is a key. Every later format must keep
 the first line and the checksum. Only ``head`` is ever overwritten.
 
-An object has the lowest format that is safe, with fields that older readers ignore, so
-that members of two releases can take turns as leader. Format 2 is for merged segments,
-and for segments whose logins are left out. Format 3 is for segments whose entries are
-applied by etcd's rules, which a cluster adopts once all its members know them.
+A release may add fields, which the previous one ignores, so that members of both can take
+turns as leader. Objects of formats 1 and 2 read like those of format 3; they only lack
+the entries that their releases would have misread.
 """
 
 from __future__ import annotations
@@ -114,14 +113,9 @@ class SegmentHeader(msgspec.Struct, frozen=True):
     has_peers: bool | None = None
     """``Feed.has_peers``; releases before 0.5 do not record it."""
     has_etcd_rules: bool = False
-    """``Feed.has_etcd_rules``."""
+    """``Feed.has_etcd_rules``. 0.6.0 chooses a merged segment's format by it."""
     deployment: Deployment | None = None
     """The timeline's owner; releases before 0.6 neither record nor keep it."""
-
-    @property
-    def lowest_format(self) -> int:
-        """Readers of an earlier format would replay the entries to another state."""
-        return 3 if self.has_etcd_rules else 1
 
     @property
     def is_from_cluster(self) -> bool:
@@ -204,19 +198,13 @@ class Archive:
         """A small object that could be read."""
 
     def write(
-        self,
-        name: str,
-        header: object,
-        body: bytes = b"",
-        *,
-        replace: bool = False,
-        format: int = 1,
+        self, name: str, header: object, body: bytes = b"", *, replace: bool = False
     ) -> bool:
         """Write an object; return False if it exists."""
         if body:
             body = _compress(body)
             body = body if self._keys is None else self._keys.encrypt(body)
-        start = b"revstore-archive %d\n%b\n" % (format, msgspec.json.encode(header))
+        start = b"revstore-archive %d\n%b\n" % (FORMAT, msgspec.json.encode(header))
         digest = hashlib.sha256(name.encode() + start)
         digest.update(body)
         data = b"".join((start, body, digest.digest()))

@@ -21,7 +21,7 @@ from revstore.errors import StorageError
 from revstore.interfaces.listener import Feed
 from revstore.interfaces.plugin_tools import get_logger, native
 from revstore_archive import catalog
-from revstore_archive.backlog import Backlog, Changes, is_request
+from revstore_archive.backlog import Backlog, Changes
 from revstore_archive.buckets import ConflictError, TransientError
 from revstore_archive.catalog import Tail
 from revstore_archive.clocks import Stopwatch, order_times
@@ -211,13 +211,8 @@ class Segments:
             return False
         data = requests(changes.entries)
         header, body = self._encode(tail.header, changes, data)
-        # A reader of format 1 would take a segment without its logins for a stranger's.
-        pairs = zip(changes.entries, data, strict=True)
-        has_login = b"" in data and any(is_request(e) and not d for e, d in pairs)
         new_tail = Tail(tail.span, tail.number + 1, header)
-        if self._write(
-            new_tail, body, max(header.lowest_format, 2 if has_login else 1)
-        ):
+        if self._write(new_tail, body):
             state.sizes.append((new_tail.number, len(body)))
             self._confirm(state, new_tail)
         else:
@@ -251,12 +246,12 @@ class Segments:
         )
         return header, body
 
-    def _write(self, tail: Tail, body: bytes = b"", format: int = 1) -> bool:
+    def _write(self, tail: Tail, body: bytes = b"") -> bool:
         """Create a segment; return False if its number was taken (invariant 1)."""
         archive = self._archive
         self.receipt.add_attempt(tail.span, tail.header)
         name = f"{tail.span}/{single(tail.number).path}"
-        if not archive.write(name, tail.header, body, format=format):
+        if not archive.write(name, tail.header, body):
             return False
         self.last_upload_us = now_us()
         # Uploads go on without permission to read; a base needs this check to succeed.

@@ -5,7 +5,7 @@ its data can vote twice in a term, or for a candidate that lacks a committed ent
 new leader's log may then differ from a committed entry, even at the same index and
 term. These checks make a follower stop instead of serving its side of that history.
 
-The evidence travels in fields that etcd and older releases neither set nor read.
+The evidence travels in fields that etcd neither sets nor reads.
 """
 
 from __future__ import annotations

@@ -19,8 +19,6 @@ BEFORE_DEPLOYMENTS = "e396f682"
 """0.5.0, the last release that records neither its deployment nor a forced recovery."""
 LEGACY_RELEASE = "c02c13a8"
 """0.4.0, the last release that applies log entries by the legacy rules."""
-UPGRADABLE = (RELEASE, LEGACY_RELEASE)
-"""The releases from which the tests upgrade a running cluster."""
 ROOTS = ("core", "plugins", "backends", "transports")
 FIND_PACKAGES = (
     "import importlib.util, sys\n"

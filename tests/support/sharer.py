@@ -19,8 +19,8 @@ for line in sys.stdin:
 class Sharer(Closing):
     """It evaluates expressions, and ends without closing ``store`` itself."""
 
-    def __init__(self, path, **options):
-        command = [sys.executable, "-c", PROGRAM, path, repr(options)]
+    def __init__(self, path, environment=(), **options):
+        command = [*environment, sys.executable, "-c", PROGRAM, path, repr(options)]
         pipe = subprocess.PIPE
         self._process = subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True)
         self.pid = self._process.pid

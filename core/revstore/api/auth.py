@@ -248,9 +248,7 @@ def _authenticate(
         login = raft_internal_pb2.InternalAuthenticateRequest(
             name=name, simple_token=replica.auth.tokens.make_prefix()
         )
-        # Releases up to 0.4 make the same check from the header, on every member.
-        info = AuthInfo(name, check.revision)
-        replica.propose(Tag.AUTHENTICATE, login.SerializeToString(), login, done, info)
+        replica.propose(Tag.AUTHENTICATE, login.SerializeToString(), login, done)
 
     replica.read(context.then(attempt))
 

@@ -10,7 +10,6 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import islice
-from math import ceil
 from typing import Any
 
 from revstore import errors
@@ -62,9 +61,7 @@ def methods(replica: Replica) -> list[Method]:
 class _Grants(Writes):
     def __init__(self, replica: Replica) -> None:
         super().__init__(replica, Tag.LEASE_GRANT, lambda request: None)
-        # With an odd number of ticks, this can be a second above ``lessor.min_ttl_s``.
-        # Releases up to 0.4 raise a TTL to it when they apply the entry.
-        self._min_ttl_s = ceil(1.5 * replica.settings.election_timeout_s)
+        self._min_ttl_s = replica.lessor.min_ttl_s
 
     def read(self, message: bytes) -> tuple[bytes, Any]:
         """Only parse the request, since ``payloads`` encodes it anyway."""

@@ -12,7 +12,6 @@ Under the queue's name, for the job with the number N::
                        stays in ``items``, under a claim without a lease
 
 Idle workers may also have a leased key each under ``.idle/``.
-Releases up to 0.4 know the first three, so their workers also respect a back-off.
 """
 
 from __future__ import annotations

@@ -34,7 +34,6 @@ from revstore.errors import (
     Unavailable,
 )
 from revstore.plugin.manager import PluginManager
-from revstore.proto.membership_pb2 import ClusterMemberAttrSetRequest as Announcement
 from revstore.replica.batching import Pump
 from revstore.replica.damage import repair
 from revstore.replica.damage.repair_files import RepairFiles
@@ -57,8 +56,8 @@ from revstore.replica.startup.neighbors import check_no_store_nearby
 from revstore.server.apply_rules import RulesMonitor
 from revstore.server.background import start_task
 from revstore.server.etcd import peering_class
-from revstore.server.legacy_fence import LegacyFence
 from revstore.server.messenger import PeerMessenger
+from revstore.server.old_releases import ReleaseCheck, serve_program
 
 if TYPE_CHECKING:
     from revstore.server.external.session import ExternalSession
@@ -117,6 +116,7 @@ class AsyncNode:
         self.can_rejoin = False
         """True if a removed member joins again by itself; set it in ``on_opened``."""
         self._identity: IdentityMonitor | None = None
+        self._releases: ReleaseCheck | None = None
 
     @classmethod
     async def open(
@@ -216,9 +216,8 @@ class AsyncNode:
             start_listeners(replica)
         if self._files.read_note(repair.SUSPECT) is not None:
             await self._verify()
-        monitor = RulesMonitor(replica)
         if peers is not None:
-            self.peering = await self._join(peers, random, monitor)
+            self.peering = await self._join(peers, random)
             repair.connect_to_contacts(self._files, replica, self.peering)
         migration_check = None
         is_migrated = self._files.read_note(repair.MIGRATED) is not None
@@ -228,6 +227,8 @@ class AsyncNode:
             migration_check = MigrationCheck(replica, self.peering)
         self._tick()
         await self._wait_until_ready()
+        if self._releases is not None:
+            await self._releases.check_before_serving()
         # As in etcd, a new member skips this: all its data has just come from a peer.
         if replica.settings.initial_corrupt_check and had_data:
             await self._check_corruption()
@@ -235,30 +236,30 @@ class AsyncNode:
             await migration_check.run()
         if is_migrated:
             repair.try_note(self._files, repair.MIGRATED, None)
+        monitor = RulesMonitor(replica, self._releases)
         await self._announce(monitor)
         self.run_until_closed(monitor.run())
         replica.on_members = self._save_contacts
         self._save_contacts()
         self._has_started = True
 
-    async def _join(
-        self, peers: PeerSettings, random: Random, monitor: RulesMonitor
-    ) -> Peering:
+    async def _join(self, peers: PeerSettings, random: Random) -> Peering:
         """Listen for peers, and begin to check this member's identity and theirs."""
         replica = self.replica
-        if self._external is not None:  # There, the log decides who is a member.
-            return await self._external.join(replica, peers, random)
         messenger = PeerMessenger(peers, replica.settings.election_timeout_s)
-        process = SystemRandom().getrandbits(63)
-        self._identity = IdentityMonitor(
-            replica, self._files, messenger, process, can_rejoin=self.can_rejoin
-        )
-        peering = await peering_class(peers.transport).join(replica, peers, random)
-        self.run_until_closed(self._identity.run(peering))
-        # etcd's protocol has no connections that would show a member's restart.
-        if not peers.transport.capabilities.etcd_peers:
-            LegacyFence(replica, peering)
-            monitor.has_fence = True
+        serve_program(replica)
+        peering: Peering
+        if self._external is not None:  # There, the log decides who is a member.
+            peering = await self._external.join(replica, peers, random)
+        else:
+            process = SystemRandom().getrandbits(63)
+            self._identity = IdentityMonitor(
+                replica, self._files, messenger, process, can_rejoin=self.can_rejoin
+            )
+            peering = await peering_class(peers.transport).join(replica, peers, random)
+            self.run_until_closed(self._identity.run(peering))
+        self._releases = ReleaseCheck(replica, peering, messenger)
+        self.run_until_closed(self._releases.run())
         return peering
 
     def run_until_closed(self, work: Coroutine[None, None, None]) -> None:
@@ -292,6 +293,8 @@ class AsyncNode:
             error = INSTALLING if is_rebuilding else await self._try_read()
             if self.peering is not None and self.peering.obstacle:
                 raise ConfigError(self.peering.obstacle)
+            if self._releases is not None:
+                self._releases.check_while_starting()
             is_accepted = self._identity is None or self._identity.may_serve()
             is_ready = error is None and is_accepted and self.may_serve()
             if is_ready and self.replica.listeners.are_ready():
@@ -333,9 +336,7 @@ class AsyncNode:
         Clients use the member list to find other members.
         """
         while not self.replica.stopped:
-            rules = Announcement.UNCHANGED
-            if self.replica.auth.is_legacy:
-                rules = await monitor.find_change()
+            rules = await monitor.find_change()
             announced = asyncio.Event()
             announce(self.replica, announced.set, rules)
             await announced.wait()

@@ -10,7 +10,7 @@ import pytest
 from tests.support.cluster import Cluster
 from tests.support.etcd import tool
 from tests.support.process import run_command
-from tests.support.releases import UPGRADABLE, release
+from tests.support.releases import RELEASE, release
 from tests.support.servers.content import Api, fill
 from tests.support.servers.digests import (
     FREQUENT,
@@ -85,12 +85,11 @@ def test_beside_etcd_with_a_bumped_revision(tmp_path):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("commit", UPGRADABLE)
-def test_beside_an_earlier_release(tmp_path, commit):
+def test_beside_an_earlier_release(tmp_path):
     """During a rolling upgrade, the new member reports a difference."""
     with Cluster(tmp_path, ["lmdb", "lmdb"]) as cluster:
         old, new = cluster.members.values()
-        old.command = [*release(commit, tmp_path / "release"), *old.command[1:]]
+        old.command = [*release(RELEASE, tmp_path / "release"), *old.command[1:]]
         new.command = cluster.command(new, FREQUENT)
         cluster.start()
         cluster.ctl("put", "key", "right")

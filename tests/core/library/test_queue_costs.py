@@ -108,7 +108,7 @@ async def test_a_job_costs_at_most_twice_as_much(one_by_one, long_run):
 
 @pytest.mark.parametrize("seed", range(3))
 def test_a_bookmark_misses_no_job(seed, monkeypatch):
-    """Another client takes, frees and finishes jobs as release 0.4 does, and compacts."""
+    """Another client takes, frees and finishes jobs, and compacts."""
     monkeypatch.setattr(sync_search, "FEW_CLAIMS", 2)
     monkeypatch.setattr(sync_search, "REVISIONS_PER_CLAIM", 1000)
     chance, bookmarks = random.Random(seed), 0

@@ -16,7 +16,7 @@ from revstore.recipes import Counter, Lock, Queue
 from tests.support.etcd import NO_TOOLS, tool
 from tests.support.process import wait_for
 from tests.support.programs import run_program, run_python
-from tests.support.releases import release
+from tests.support.releases import RELEASE, release
 
 pytestmark = pytest.mark.slow
 
@@ -50,22 +50,6 @@ if pid:
         assert lock.acquire(0)
 store.close()
 """
-RELEASED = """
-import sys, revstore
-from revstore.recipes import Lock, Queue
-
-with revstore.connect(sys.argv[1]) as store:
-    assert not Lock(store, "new").acquire(0)
-    assert Lock(store, "old", ttl_s=600).acquire(0)
-    queue = Queue(store, "jobs", ttl_s=600)
-    assert not hasattr(queue, "dead_jobs")
-    for job in queue.jobs(0):
-        with job:
-            print(job.value.decode())
-    queue.put("claimed")
-    queue.put("free")
-    queue.take()
-"""
 WORKER = """
 import sys, revstore
 from revstore.recipes import Queue
@@ -75,7 +59,7 @@ with revstore.connect(sys.argv[1]) as store:
     for job in queue.jobs(0):
         job.put_back() if job.value == b"bad" else job.done()
         print(job.value.decode(), job.attempts)
-    queue.put("from 0.5")
+    queue.put("from the old worker")
 """
 
 
@@ -130,36 +114,12 @@ def test_a_child_holds_nothing_of_its_parent(tmp_path):
     run_python("-c", FORK, cwd=tmp_path)
 
 
-def test_beside_release_0_4(server_urls, tmp_path):
-    """Both respect each other's locks and claims, and old workers respect a back-off."""
-    *environment, _ = release("c02c13a8", tmp_path)
-    url = server_urls["http"]
-    with revstore.connect(url) as store:
-        store.delete(prefix="")
-        queue = Queue(store, "jobs", ttl_s=600, backoff_s=600)
-        for value in ("backs off", "running", "failed once"):
-            queue.put(value)
-        queue.take().put_back()
-        queue.take().put_back()
-        queue.take()
-        queue.take().put_back()
-        with Lock(store, "new"):
-            output = run_program(*environment, sys.executable, "-c", RELEASED, url)
-        assert output == "failed once\n"
-        assert not Lock(store, "old").acquire(0)
-        assert [job.value for job in queue.jobs(0)] == [b"free"]
-        assert store.count(prefix=f"jobs/claims/{3:016}") == 0
-        store.delete(prefix="jobs/")
-        for lease in store.leases():
-            store.revoke(lease)
-
-
-def test_beside_release_0_5(server_urls, tmp_path, monkeypatch):
+def test_beside_the_previous_release(server_urls, tmp_path, monkeypatch):
     """Both count the same attempts, and a bookmark follows what the old worker does."""
     monkeypatch.setattr("revstore.recipes.sync.search.FEW_CLAIMS", 0)
     monkeypatch.setattr("revstore.recipes.sync.search.REVISIONS_PER_CLAIM", 1000)
     monkeypatch.delenv("REVSTORE_PREVIOUS", raising=False)
-    *environment, _ = release("e396f682", tmp_path)
+    *environment, _ = release(RELEASE, tmp_path)
     url = server_urls["http"]
     with revstore.connect(url) as store:
         store.delete(prefix="")
@@ -174,7 +134,7 @@ def test_beside_release_0_5(server_urls, tmp_path, monkeypatch):
         assert output == "bad 3\ngood 3\n"
         store.delete(f"jobs/claims/{2:016}")
         taken = {(job.value, job.attempts) for job in queue.jobs(0)}
-        assert taken == {(b"bad", 4), (b"from 0.5", 1)}
+        assert taken == {(b"bad", 4), (b"from the old worker", 1)}
         store.delete(prefix="jobs/")
         for lease in store.leases():
             store.revoke(lease)

@@ -18,6 +18,8 @@ from revstore.replica.auto_membership.resident import Resident
 from revstore.replica.peers.calls import NOT_SENT, PeerCalls
 from revstore.replica.peers.peering import Peering
 from revstore.requests import MemberChange, MemberChangeKind
+from revstore.server.old_releases import PROGRAM, serve_program
+from revstore.version import revstore_version
 from tests.support.members.virtual_cluster import VirtualCluster
 
 POD = "http://db-0.db-peers.prod.svc:2380"
@@ -96,7 +98,7 @@ def test_calls_need_a_seat(cluster):
     leader = cluster["a"].replica
     leader.calls.serve("echo", lambda sender, body, respond: respond(body))
 
-    def call_as(sender):
+    def call_as(sender, name="echo"):
         def send(to, payload):
             leader.receive_call(sender, payload)
             return True
@@ -106,10 +108,13 @@ def test_calls_need_a_seat(cluster):
         links.send = lambda to, lane, payload: caller.receive(leader.member_id, payload)
         Peering(leader).use(links)
         results = []
-        caller.call(leader.member_id, "echo", b"secret", 1.0, results.append)
+        caller.call(leader.member_id, name, b"secret", 1.0, results.append)
         return results
 
     assert call_as(7) == [b"secret"]
     enable_auth(cluster["a"])
     assert call_as(7) == [NOT_SENT]
     assert call_as(leader.member_id) == [b"secret"]
+    # A leader that joined while this member was down asks this before it sends entries.
+    serve_program(leader)
+    assert call_as(7, PROGRAM) == [revstore_version().encode()]

@@ -7,12 +7,13 @@ import pytest
 from revstore.errors import Unavailable
 from revstore.replica.identity.monitor import IdentityMonitor
 from revstore.server.apply_rules import RulesMonitor
+from revstore.server.old_releases import ReleaseCheck
 from tests.support.members.nodes import TIMEOUT_S, make_urls, open_node
 
 
-@pytest.mark.parametrize("component", [IdentityMonitor, RulesMonitor])
+@pytest.mark.parametrize("component", [IdentityMonitor, ReleaseCheck, RulesMonitor])
 async def test_failed_task_stops_the_member(component, tmp_path, monkeypatch, caplog):
-    """One of these tasks runs before the member serves, and one afterwards."""
+    """Two of these tasks run before the member serves, and one afterwards."""
 
     has_failed = asyncio.Event()
 

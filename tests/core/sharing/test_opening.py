@@ -19,6 +19,7 @@ from revstore_net import unix_paths
 from revstore_tcp.blocking import TcpBlockingLink
 from tests.core.sharing.opening import shared
 from tests.support.process import wait_for
+from tests.support.releases import BEFORE_DEPLOYMENTS, RELEASE, release
 from tests.support.sharer import Sharer
 
 
@@ -52,6 +53,26 @@ def test_conflicting_settings(tmp_path, options, text):
         with pytest.raises(errors.ConfigError, match=text):
             shared(tmp_path, **options)
     shared(tmp_path).close()
+
+
+@pytest.mark.slow
+def test_release_before_the_previous_is_refused(tmp_path, monkeypatch):
+    """Its processes go on, and the previous release can replace them one by one."""
+    monkeypatch.delenv("REVSTORE_PREVIOUS", raising=False)
+    data = tmp_path / "data"
+    *too_old, _ = release(BEFORE_DEPLOYMENTS, tmp_path / "old")
+    *previous, _ = release(RELEASE, tmp_path / "previous")
+    with Sharer(data, too_old) as first:
+        with pytest.raises(errors.ConfigError, match="close the store in all of them"):
+            shared(data)
+        first.evaluate("store.put('key', 'old').revision")
+        with Sharer(data, previous) as second:
+            first.exit()
+            with shared(data) as store:
+                second.exit()
+                assert store.get("key").value == b"old"
+                with Sharer(data, previous) as third:
+                    assert third.evaluate("store.count()") == 1
 
 
 @pytest.mark.parametrize("is_first_shared", [False, True])

@@ -11,7 +11,7 @@ from tests.etcd.agreement.traffic import Traffic
 from tests.support.cluster import Cluster
 from tests.support.differential.harness import get_seed
 from tests.support.process import REVSTORE
-from tests.support.releases import LEGACY_RELEASE, RELEASE, UPGRADABLE, release
+from tests.support.releases import LEGACY_RELEASE, RELEASE, release
 from tests.support.requests.random_logged import WEIGHTS
 from tests.support.servers.mixed_cluster import ETCD, NEEDS_ETCD, MixedCluster
 
@@ -76,15 +76,14 @@ def test_members_agree_with_etcd(tmp_path, tokens, long_run):
             check_run(traffic, long_run)
 
 
-@pytest.mark.sample(f"{LEGACY_RELEASE}-simple-tcp", f"{RELEASE}-signed-etcd")
+@pytest.mark.sample("signed-etcd")
 @pytest.mark.parametrize(("tokens", "peers"), [("simple", "tcp"), ("signed", "etcd")])
-@pytest.mark.parametrize("commit", UPGRADABLE)
-def test_members_agree_through_an_upgrade(tmp_path, commit, tokens, peers, long_run):
-    """The states stay equal, and etcd's rules take over after the last legacy member.
+def test_members_agree_through_an_upgrade(tmp_path, tokens, peers, long_run):
+    """The states stay equal while members of both releases take turns as the leader.
 
     Each member is killed, so the new release replays its log and what it has missed.
     """
-    old_program = release(commit, tmp_path / "release")
+    old_program = release(RELEASE, tmp_path / "release")
     options = (*flags(tokens, tmp_path), f"--peer-transport={peers}")
     with Cluster(tmp_path, ("lmdb", "rocksdb", "memory"), options) as cluster:
         members = list(cluster.members.values())
@@ -99,15 +98,36 @@ def test_members_agree_through_an_upgrade(tmp_path, commit, tokens, peers, long_
                 traffic.send(ROUND_REQUESTS // 3)
                 member.kill()
                 traffic.send(ROUND_REQUESTS // 3, others)
-                if commit == LEGACY_RELEASE:
-                    assert not any(SWITCHED in each.log_text for each in members)
                 member.command = cluster.command(member)
                 member.start()
                 for number in range(LONG_ROUNDS // 3 if long_run else 1):
                     traffic.make_leader(members[(number + 1) % 3])
                     traffic.send(ROUND_REQUESTS)
                     traffic.check_agreement()
-            for member in members:
-                if commit == LEGACY_RELEASE:
-                    member.wait_for_log(lambda text: SWITCHED in text or None, 60)
             check_run(traffic, long_run)
+
+
+def test_members_agree_after_a_stop_from_the_legacy_rules(tmp_path):
+    """All members are killed, so each replays its log before etcd's rules take over."""
+    old_program = release(LEGACY_RELEASE, tmp_path / "release")
+    backends = "lmdb", "rocksdb", "memory"
+    with Cluster(tmp_path, backends, flags("simple", tmp_path)) as cluster:
+        members = list(cluster.members.values())
+        for member in members:
+            member.command = [*old_program, *member.command[1:]]
+        cluster.start()
+        with Traffic(members, get_seed(3)) as traffic:
+            traffic.enable_auth()
+            traffic.send(ROUND_REQUESTS)
+            traffic.make_leader(members[1])
+            members[0].kill()
+            traffic.send(ROUND_REQUESTS, members[1:])
+            cluster.kill()
+            for member in members:
+                member.command = cluster.command(member)
+            cluster.start()
+            for member in members:
+                member.wait_for_log(lambda text: SWITCHED in text or None, 60)
+            traffic.check_agreement()
+            traffic.send(ROUND_REQUESTS)
+            traffic.check_agreement()

@@ -13,7 +13,8 @@ from revstore.proto.auth_pb2 import Permission, Role
 from revstore.proto.membership_pb2 import ClusterMemberAttrSetRequest as Announcement
 from revstore.proto.raft_internal_pb2 import InternalRaftRequest
 from revstore.requests import Tag
-from revstore.server.apply_rules import Program, choose_rules
+from revstore.server.apply_rules import choose_rules
+from revstore.server.old_releases import Program
 from revstore.state.apply.entries import RequestEncoder
 from revstore.state.auth.passwords import from_entry, verify_password
 from revstore.version import DIRECTORY_FORMAT
@@ -69,11 +70,10 @@ def test_log_decides_the_rules(member, log, is_legacy):
     ("others", "rules"),
     [
         ("", "ETCD_SORTED"),
-        ("CURRENT CURRENT", "ETCD_SORTED"),
-        ("CURRENT LEGACY", "LEGACY"),
-        ("CURRENT UNKNOWN", "UNCHANGED"),
-        ("LEGACY UNKNOWN", "UNCHANGED"),
-        ("ETCD LEGACY UNKNOWN", "ETCD"),
+        ("RECENT PREVIOUS", "ETCD_SORTED"),
+        ("RECENT TOO_OLD", "UNCHANGED"),
+        ("RECENT UNKNOWN", "UNCHANGED"),
+        ("ETCD TOO_OLD UNKNOWN", "ETCD"),
     ],
 )
 def test_members_decide_the_rules(others, rules):

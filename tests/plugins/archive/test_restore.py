@@ -290,11 +290,13 @@ def test_verify_compares_hashes(url, tmp_path, capsys, monkeypatch):
     assert "but the store had" in run(capsys, "archive", "verify", url, status=1)
 
 
-def test_newer_format_is_refused(url, tmp_path):
+def test_newer_format_is_refused(url, tmp_path, monkeypatch):
     """An archive from a later release asks for an upgrade."""
     open_store(":memory:", url).close()
     head = f"{spans(url)[0].name}/head"
-    open_archive(url, {}).write(head, objects.Head(0), replace=True, format=99)
+    with monkeypatch.context() as patch:
+        patch.setattr(objects, "FORMAT", 99)
+        open_archive(url, {}).write(head, objects.Head(0), replace=True)
     with pytest.raises(FormatError, match="upgrade revstore"):
         revstore.restore(url, tmp_path / "new")
 

@@ -17,7 +17,7 @@ from revstore_postgres.temporary import find_programs
 from tests.plugins.postgres.support import lost_marks
 from tests.support.cluster import MemberProcess
 from tests.support.process import REVSTORE, wait_for
-from tests.support.releases import RELEASE, UPGRADABLE, release
+from tests.support.releases import LEGACY_RELEASE, RELEASE, release
 from tests.support.servers.postgres import (
     PostgresCluster,
     connect,
@@ -113,16 +113,14 @@ def test_copy_is_independent(kind, older, tmp_path, request, long_run):
         assert {leader, follower, newcomer} <= set(cluster.running())
 
 
-@pytest.mark.sample(RELEASE)
-@pytest.mark.parametrize("commit", [BEFORE_ORIGINS, *UPGRADABLE])
-def test_rolling_upgrade(cluster: PostgresCluster, commit, tmp_path):
+def test_rolling_upgrade(cluster: PostgresCluster, tmp_path):
     """Both releases serve side by side, with a leader from either, and lose nothing."""
-    old_program = release(commit, tmp_path / "release")
+    old_program = release(RELEASE, tmp_path / "release")
     cluster.flags += PATIENT
     members = list(cluster.members.values())
     for member in members:
         run_as(old_program, cluster, member)
-    assert (members[0].data_dir / origin.FILE).exists() == (commit != BEFORE_ORIGINS)
+    assert (members[0].data_dir / origin.FILE).exists()
     acknowledged, stop = [], Event()
 
     def write(member: MemberProcess, client) -> None:
@@ -172,6 +170,25 @@ def test_rolling_upgrade(cluster: PostgresCluster, commit, tmp_path):
         with connect(member) as client:
             once = {pair.key for pair in client.range(prefix="") if pair.version == 1}
             assert set(acknowledged) <= once
+
+
+def test_release_before_the_previous_is_refused(cluster: PostgresCluster, tmp_path):
+    """A new member does not follow it, and a new leader does not serve it."""
+    old_program = release(LEGACY_RELEASE, tmp_path / "release")
+    cluster.flags += PATIENT
+    old, new, _ = cluster.members.values()
+    run_as(old_program, cluster, old)
+    assert "these members run an older release" in cluster.refusal(new)
+    with connect(old) as client:
+        client.put("kept", "1")
+    assert old.stop() == 0
+    cluster.run(new)
+    old.spawn()
+    new.wait_for_log(lambda log: "ignoring a member that runs a release" in log or None)
+    old.kill()
+    cluster.run(old)
+    with connect(old) as client:
+        assert client.get("kept").value == b"1"
 
 
 def test_old_member_stays_with_tables_in_a_later_schema(tmp_path, old_program):

@@ -216,29 +216,22 @@ def test_resumed_leader_starts_its_leases(members: ExternalCluster) -> None:
     assert [entry.data for entry in members.history] == [b"", b""]
 
 
-def test_follower_of_the_last_release_must_read_the_log(
-    members: ExternalCluster,
-) -> None:
-    """A follower that does not vouch for its leader is served once it has a new entry."""
+def test_follower_must_vouch_for_its_leader(members: ExternalCluster) -> None:
+    """It is served only while it says that it has seen this leader write."""
     leader = members.elect()
-    consensus, before = leader.consensus, len(members.history)
-    term = consensus.status().term
+    consensus, term = leader.consensus, leader.consensus.status().term
 
-    def send_heartbeat(index: int) -> None:
+    def propose(log_term: int) -> tuple[bool, bool]:
+        entries = (Entry(0, 0, b"x"),)
         consensus.step(
-            Message(MessageType.HEARTBEAT_RESP, leader.id, 9, term, index=index)
+            Message(MessageType.PROP, leader.id, 9, term, log_term, entries=entries)
         )
         members.settle()
+        return consensus.is_peer(9), leader.has(b"x")
 
-    consensus.step(
-        Message(MessageType.PROP, leader.id, 9, entries=(Entry(0, 0, b"x"),))
-    )
     members.transcript = []
-    for _ in range(3):
-        send_heartbeat(before)
-    assert (consensus.is_peer(9), leader.has(b"x")) == (False, False)
+    assert propose(0) == propose(term + 1) == (False, False)
     assert all(m.to != 9 for ready in members.transcript for m in ready.messages)
-    send_heartbeat(before + 1)
-    assert (consensus.is_peer(9), leader.has(b"x")) == (True, True)
+    assert propose(term) == (True, True)
     members.tick(ELECTION_TICKS + 1)
     assert not consensus.is_peer(9)

@@ -7,7 +7,7 @@ import shutil
 import pytest
 
 from tests.support.cluster import Cluster, MemberProcess, free_host
-from tests.support.releases import UPGRADABLE, release
+from tests.support.releases import RELEASE, release
 
 pytestmark = [pytest.mark.etcd, pytest.mark.slow]
 
@@ -116,10 +116,9 @@ def test_forcing_once(tmp_path):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("commit", UPGRADABLE)
-def test_adoption_in_a_rolling_upgrade(tmp_path, commit):
+def test_adoption_in_a_rolling_upgrade(tmp_path):
     """Members of a release keep their seats, despite lost disks and stale flags."""
-    old_program = release(commit, tmp_path / "release")
+    old_program = release(RELEASE, tmp_path / "release")
     with Cluster(tmp_path, ("lmdb",) * 3) as cluster:
         for member in cluster.members.values():
             member.command[:1] = old_program

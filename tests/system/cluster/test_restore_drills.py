@@ -149,7 +149,7 @@ def test_token_changes_on_postgres(tmp_path):
 
 
 @pytest.mark.long
-def test_rolling_upgrade_adopts_the_timeline(tmp_path):
+def test_upgrade_adopts_the_timeline(tmp_path):
     """Leaders of two releases write one span, which ends up with a deployment."""
     old = release(BEFORE_DEPLOYMENTS, tmp_path / "release")
     with deployment(tmp_path, "production", 3, *own_archive(tmp_path)) as cluster:
@@ -157,11 +157,14 @@ def test_rolling_upgrade_adopts_the_timeline(tmp_path):
         for member in members:
             member.command = [*old, *member.command[1:]]
         cluster.start()
-        for revision, member in enumerate(members, 2):
+        cluster.ctl("put", "key", "old")
+        wait_for_uploads(tmp_path, 2)
+        for member in members:
+            member.stop()
             member.command = cluster.command(member)
-            member.restart()
-            cluster.ctl("put", "key", member.name)
-            wait_for_uploads(tmp_path, revision)
+        cluster.start()
+        cluster.ctl("put", "key", "new")
+        wait_for_uploads(tmp_path, 3)
     (span,) = spans(f"file://{tmp_path}/archive")
     assert span.last.deployment.token == "production"
 

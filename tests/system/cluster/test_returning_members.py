@@ -1,14 +1,12 @@
-"""Servers that come back after a forced recovery, or with an old release."""
+"""Servers that come back after a forced recovery."""
 
 from __future__ import annotations
-
-import shutil
 
 import pytest
 
 from tests.support.cluster import Cluster
 from tests.support.process import wait_for
-from tests.support.releases import BEFORE_DEPLOYMENTS, LEGACY_RELEASE, release
+from tests.support.releases import BEFORE_DEPLOYMENTS, release
 
 pytestmark = [pytest.mark.etcd, pytest.mark.slow]
 
@@ -105,37 +103,3 @@ def test_running_majority_outlives_a_forced_member(tmp_path):
         for member in majority:
             cluster.await_ready(member)
             assert cluster.ctl("get", "kept", on=member) == "kept\n1\n"
-
-
-def test_member_that_went_back_is_fenced(tmp_path):
-    """It never serves, the rules stay, and a second upgrade brings it back."""
-    old_program = release(LEGACY_RELEASE, tmp_path / "release")
-    with Cluster(tmp_path, ("lmdb",) * 3) as cluster:
-        last = cluster.members["c"]
-        new_command, old_command = last.command, [*old_program, *last.command[1:]]
-        last.command = old_command
-        cluster.start()
-        last.stop()
-        shutil.copytree(last.data_dir, tmp_path / "before")
-        last.command = new_command
-        last.start()
-        cluster.ctl("put", "kept", "1", on=last)
-        last.stop()
-        peers = cluster.running()
-        switches = [peer.log_text.count("switched the apply rules") for peer in peers]
-        assert all(switches)
-
-        shutil.rmtree(last.data_dir)
-        (tmp_path / "before").rename(last.data_dir)
-        last.command = old_command
-        last.spawn()
-        report = "gone back to revstore 0.4"
-        wait_for(lambda: any(report in p.log_text for p in peers) or None, "the fence")
-        cluster.ctl("put", "kept", "2", on=peers)
-        last.kill()
-        assert READY not in last.run_log_text
-        assert switches == [p.log_text.count("switched the apply rules") for p in peers]
-
-        last.command = new_command
-        last.start()
-        assert cluster.ctl("get", "kept", "--consistency=s", on=last) == "kept\n2\n"

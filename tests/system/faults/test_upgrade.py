@@ -11,7 +11,7 @@ import revstore
 from tests.support.cluster import Cluster, MemberProcess
 from tests.support.faults.load import Load
 from tests.support.faults.verify import verify_history
-from tests.support.releases import RELEASE, UPGRADABLE, release
+from tests.support.releases import RELEASE, release
 
 pytestmark = [pytest.mark.etcd, pytest.mark.slow, pytest.mark.timeout(900)]
 
@@ -48,14 +48,13 @@ async def upgrade_under_load(
         await load.close()
 
 
-@pytest.mark.sample(f"{RELEASE}-first")
+@pytest.mark.sample("first")
 @pytest.mark.parametrize("leader_turn", ["first", "last"])
-@pytest.mark.parametrize("commit", UPGRADABLE)
 def test_upgrade_loses_nothing(
-    tmp_path: Path, commit: str, leader_turn: str, long_run: bool
+    tmp_path: Path, leader_turn: str, long_run: bool
 ) -> None:
     """No write, event or lease is lost, whichever release leads the mixed cluster."""
-    old_program = release(commit, tmp_path / "release")
+    old_program = release(RELEASE, tmp_path / "release")
     with Cluster(tmp_path, flags=FLAGS) as cluster:
         members = list(cluster.members.values())
         for member in members:

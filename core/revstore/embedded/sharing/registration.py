@@ -21,6 +21,7 @@ from revstore.common.platform import make_durable, try_lock
 from revstore.common.shared_files import SharedFiles
 from revstore.errors import ConfigError, LockedError, StorageError
 from revstore.replica.settings import MemberSettings, PluginChoice
+from revstore.version import PREVIOUS_RELEASE
 
 ATTEMPTS_MAX = 2000
 RETRY_S = 0.005
@@ -49,7 +50,9 @@ class Registration:
                 handle = os.open(files.settings, os.O_RDWR | os.O_CREAT, 0o600)
                 self._file = os.fdopen(handle, "r+b", buffering=0)
                 guard_forks(self)
-            _check_equal(files, ours, self._join(files, ours))
+            theirs = self._join(files, ours)
+            self._check_release(files, theirs)
+            _check_equal(files, ours, theirs)
         except BaseException as exc:
             self.close()
             if isinstance(exc, OSError):
@@ -79,6 +82,19 @@ class Registration:
         raise LockedError(
             f"{files.settings} is locked or damaged; close the store in all processes"
         )
+
+    def _check_release(self, files: SharedFiles, theirs: dict[str, Any]) -> None:
+        """Refuse to join the processes of 0.5.0, which lacks this setting and that lock."""
+        if "deployment" in theirs:
+            return
+        # The first process may be long gone, and its successors upgraded one by one.
+        self._in_use.release()
+        if InUseLock.is_free(files.directory):
+            raise ConfigError(
+                f"the processes that share {files.directory} run a release before "
+                f"{PREVIOUS_RELEASE}; close the store in all of them first"
+            )
+        self._in_use.acquire(files.directory)
 
     def check_in_place(self) -> None:
         """Raise StorageError if the path no longer leads to the store that we joined."""
@@ -146,7 +162,7 @@ def _check_equal(
 ) -> None:
     conflicts = []
     for name, value in ours.items():
-        other = theirs.get(name, value)  # Another release may lack a setting.
+        other = theirs.get(name, value)  # The previous release may lack a setting.
         if other != value:
             is_shown = not f"{value}".startswith(DIGEST)
             conflicts.append(name + f" ({other!r}, not {value!r})" * is_shown)

@@ -38,7 +38,6 @@ from revstore.errors import (
 )
 from revstore.interfaces.consensus import (
     ConfChange,
-    ConfChangeSingle,
     ConfChangeType,
     Consensus,
     ConsensusCapabilities,
@@ -78,8 +77,6 @@ CAPABILITIES = ConsensusCapabilities(
 )
 
 READ_BYTES = 2 << 20
-NO_CHANGE = ConfChange((ConfChangeSingle(ConfChangeType.UPDATE_NODE, 0),))
-"""An entry without any effect (C-15). An empty one would renew all leases."""
 FROM_FOLLOWERS = MessageType.PROP, MessageType.HEARTBEAT_RESP, MessageType.READ_INDEX
 LOST = (
     "the database has lost acknowledged writes, probably in an asynchronous failover "
@@ -368,25 +365,14 @@ class SharedLogConsensus(Consensus):
     def _on_follower_message(self, message: Message) -> None:
         sender, followers, leader = message.sender, self._followers, self._leading
         was_proved = sender in followers
-        admitted = followers.admit(message)
-        if leader is not None and not was_proved:
-            if sender in followers and leader.last_batch is not None:
-                self._messages.append(_push(leader.last_batch, self._id, sender))
-            elif not leader.transferring_to:
-                self._maybe_challenge(leader, sender)
-        for request in admitted:
-            if request.type is MessageType.READ_INDEX:
-                if leader is not None:
-                    leader.add_read(sender, request.context)
-            elif request is message:
-                self._propose([entry.data for entry in request.entries])
-            else:
-                with suppress(ProposalDropped):  # The shell can retry only ``message``.
-                    self._propose([entry.data for entry in request.entries])
-
-    def _maybe_challenge(self, leader: Leader, member: int) -> None:
-        if self._followers.maybe_challenge(member, leader.last_index + 1):
-            leader.propose([encode_change(NO_CHANGE)], EntryType.CONF_CHANGE_V2)
+        if not followers.maybe_admit(message):
+            return
+        if leader is not None and not was_proved and leader.last_batch is not None:
+            self._messages.append(_push(leader.last_batch, self._id, sender))
+        if message.type is MessageType.PROP:
+            self._propose([entry.data for entry in message.entries])
+        elif message.type is MessageType.READ_INDEX and leader is not None:
+            leader.add_read(sender, message.context)
 
     def _accepting_leader(self) -> Leader:
         leader = self._leading

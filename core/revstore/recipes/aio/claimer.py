@@ -12,7 +12,7 @@ from revstore.errors import CodecError, OutcomeUnknown, Unavailable
 from revstore.library.aio.lease import AsyncLease
 from revstore.library.aio.store import AsyncStore
 from revstore.library.conversion import Converter
-from revstore.library.txn import Compare, Delete, Put
+from revstore.library.txn import Compare, Put
 from revstore.library.values import KeyValue, V
 from revstore.recipes.aio.access import claim_lease, write_once
 from revstore.recipes.aio.job import AsyncJob, describe_error, record_failure
@@ -94,12 +94,6 @@ class AsyncClaimer(Generic[V]):
             return None
         self._lease = None
         return job
-
-    async def remove_orphan(self, keys: JobKeys) -> None:
-        """Workers of release 0.4 finish a job without deleting its attempts."""
-        is_gone = Compare.version(keys.item, "=", 0)
-        with suppress(OutcomeUnknown):
-            await self._store.txn([is_gone], [Delete(keys.attempts)])
 
     async def rest(self) -> None:
         """Revoke the lease that no job has got."""

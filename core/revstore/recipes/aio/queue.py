@@ -122,7 +122,7 @@ class AsyncQueue(Generic[V, W]):
             return False
         keys = JobKeys(record.key.removesuffix(ATTEMPTS))
         item, claim = await self._store.get_many([keys.item, keys.claim])
-        # A back-off that has just ended counts. A claim by release 0.4 does not.
+        # A back-off that has just ended counts. A worker's claim does not.
         if item is None or (claim is not None and not is_ttl_lease(claim.lease)):
             return False
         try:

@@ -147,9 +147,8 @@ class AsyncSearch(Generic[V]):
             count = bisect_left(rest, prefix_end(rest[0][:-2]))
             start, end = rest[0], rest[count - 1] + PAST_A_JOB
             rest = rest[count:]
-            claims, records = await self._read_claims(start, end)
+            claims = await self._read_claims(start, end)
             items = await self._read_items(start, end)
-            await self._remove_orphans(records.difference(items))
             free = [key for key in items if key not in claims]
             # The job that we claim stays listed, so that its first retry is immediate.
             self._hints.advance(replace(bookmark, freed=(*free, *rest)))
@@ -163,7 +162,7 @@ class AsyncSearch(Generic[V]):
         revision = self._store.revision
         start = self._items if bookmark is None else bookmark.start
         end = self._items + b"\xff"
-        claims, records = await self._read_claims(start, end)
+        claims = await self._read_claims(start, end)
         now = self._clock()
         if bookmark is None and len(claims) > FEW_CLAIMS:
             bookmark = Bookmark(revision, start, len(claims), now, now)
@@ -172,9 +171,6 @@ class AsyncSearch(Generic[V]):
             page = await self._read_items(start, end, limit)
             is_last = len(page) < limit
             start = page[-1] + PAST_A_JOB if page else start
-            passed = {key for key in records if is_last or key < start}
-            records -= passed
-            await self._remove_orphans(passed.difference(page))
             free = [key for key in page if key not in claims]
             if bookmark is not None:
                 self._hints.advance(replace(bookmark, start=free[0] if free else start))
@@ -189,27 +185,18 @@ class AsyncSearch(Generic[V]):
         rows = self._store.range(start=start, end=end, limit=limit, keys_only=True)
         return [item.key async for item in rows]
 
-    async def _read_claims(
-        self, start: bytes, end: bytes
-    ) -> tuple[set[bytes], set[bytes]]:
-        """Return the items in a range that have claims, and those that have attempts."""
+    async def _read_claims(self, start: bytes, end: bytes) -> set[bytes]:
+        """Return the items in a range that have claims."""
         rows = self._store.range(
             start=self._claims + start.removeprefix(self._items),
             end=self._claims + end.removeprefix(self._items),
             keys_only=True,
         )
-        claims, records = set(), set()
-        async for pair in rows:
-            item = self._items + pair.key.removeprefix(self._claims)
-            if item.endswith(ATTEMPTS):
-                records.add(item.removesuffix(ATTEMPTS))
-            else:
-                claims.add(item)
-        return claims, records
-
-    async def _remove_orphans(self, items: set[bytes]) -> None:
-        for key in items:
-            await self._claimer.remove_orphan(JobKeys(key))
+        return {
+            self._items + pair.key.removeprefix(self._claims)
+            async for pair in rows
+            if not pair.key.endswith(ATTEMPTS)
+        }
 
     async def _claim_one_of(
         self, free: list[bytes], *, is_alone: bool

@@ -13,7 +13,7 @@ from revstore.errors import CodecError, OutcomeUnknown, Unavailable
 from revstore.library.conversion import Converter
 from revstore.library.sync.lease import Lease
 from revstore.library.sync.store import Store
-from revstore.library.txn import Compare, Delete, Put
+from revstore.library.txn import Compare, Put
 from revstore.library.values import KeyValue, V
 from revstore.recipes.attempts import Attempts, JobKeys, JobPolicy
 from revstore.recipes.sync.access import claim_lease, write_once
@@ -95,12 +95,6 @@ class Claimer(Generic[V]):
             return None
         self._lease = None
         return job
-
-    def remove_orphan(self, keys: JobKeys) -> None:
-        """Workers of release 0.4 finish a job without deleting its attempts."""
-        is_gone = Compare.version(keys.item, "=", 0)
-        with suppress(OutcomeUnknown):
-            self._store.txn([is_gone], [Delete(keys.attempts)])
 
     def rest(self) -> None:
         """Revoke the lease that no job has got."""

@@ -148,9 +148,8 @@ class Search(Generic[V]):
             count = bisect_left(rest, prefix_end(rest[0][:-2]))
             start, end = rest[0], rest[count - 1] + PAST_A_JOB
             rest = rest[count:]
-            claims, records = self._read_claims(start, end)
+            claims = self._read_claims(start, end)
             items = self._read_items(start, end)
-            self._remove_orphans(records.difference(items))
             free = [key for key in items if key not in claims]
             # The job that we claim stays listed, so that its first retry is immediate.
             self._hints.advance(replace(bookmark, freed=(*free, *rest)))
@@ -164,7 +163,7 @@ class Search(Generic[V]):
         revision = self._store.revision
         start = self._items if bookmark is None else bookmark.start
         end = self._items + b"\xff"
-        claims, records = self._read_claims(start, end)
+        claims = self._read_claims(start, end)
         now = self._clock()
         if bookmark is None and len(claims) > FEW_CLAIMS:
             bookmark = Bookmark(revision, start, len(claims), now, now)
@@ -173,9 +172,6 @@ class Search(Generic[V]):
             page = self._read_items(start, end, limit)
             is_last = len(page) < limit
             start = page[-1] + PAST_A_JOB if page else start
-            passed = {key for key in records if is_last or key < start}
-            records -= passed
-            self._remove_orphans(passed.difference(page))
             free = [key for key in page if key not in claims]
             if bookmark is not None:
                 self._hints.advance(replace(bookmark, start=free[0] if free else start))
@@ -188,25 +184,18 @@ class Search(Generic[V]):
         rows = self._store.range(start=start, end=end, limit=limit, keys_only=True)
         return [item.key for item in rows]
 
-    def _read_claims(self, start: bytes, end: bytes) -> tuple[set[bytes], set[bytes]]:
-        """Return the items in a range that have claims, and those that have attempts."""
+    def _read_claims(self, start: bytes, end: bytes) -> set[bytes]:
+        """Return the items in a range that have claims."""
         rows = self._store.range(
             start=self._claims + start.removeprefix(self._items),
             end=self._claims + end.removeprefix(self._items),
             keys_only=True,
         )
-        claims, records = set(), set()
-        for pair in rows:
-            item = self._items + pair.key.removeprefix(self._claims)
-            if item.endswith(ATTEMPTS):
-                records.add(item.removesuffix(ATTEMPTS))
-            else:
-                claims.add(item)
-        return claims, records
-
-    def _remove_orphans(self, items: set[bytes]) -> None:
-        for key in items:
-            self._claimer.remove_orphan(JobKeys(key))
+        return {
+            self._items + pair.key.removeprefix(self._claims)
+            for pair in rows
+            if not pair.key.endswith(ATTEMPTS)
+        }
 
     def _claim_one_of(self, free: list[bytes], *, is_alone: bool) -> Job[V] | None:
         """Try the jobs in order, unless other workers have just been doing the same."""

@@ -1,4 +1,4 @@
-"""Compares HashKV with peers that have no digest: etcd, and releases before 0.5.
+"""Compares HashKV with peers that have no digest, which are etcd's members.
 
 Invariants:
 

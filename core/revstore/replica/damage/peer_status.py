@@ -38,9 +38,9 @@ class PeerStatus(msgspec.Struct, frozen=True):
     """The members that follow this one, and itself; empty unless it is the leader."""
     backend: str = ""
     backend_bytes: int = 0
-    """The engine, and the space that its live data takes; unknown in older releases."""
+    """The engine, and the space that its live data takes; unknown on etcd's protocol."""
     standing: Standing | None = None
-    """None from older releases."""
+    """None on etcd's protocol, and while the member is starting."""
 
     def find(self, peer_urls: Collection[str]) -> KnownMember | None:
         """Return the member that has one of these URLs."""
@@ -113,11 +113,17 @@ def encode_peer_status(status: PeerStatus | None) -> bytes:
 
 
 def decode_peer_status(response: bytes) -> PeerStatus | None:
-    """Decode a response. etcd and older releases send something else, or nothing."""
+    """Decode a response. etcd sends something else, and a stopped member nothing."""
     try:
         return msgspec.msgpack.decode(response, type=PeerStatus)
     except msgspec.MsgspecError:
         return None
+
+
+def lacks_standing(response: bytes) -> bool:
+    """Return whether a response is the status of a release before 0.6.0."""
+    is_status = decode_peer_status(response) is not None
+    return is_status and "standing" not in msgspec.msgpack.decode(response)
 
 
 def status_from_member_list(response: bytes, url: str) -> PeerStatus | None:

@@ -81,6 +81,7 @@ class PeerCalls:
         self._last_id = seed & _ID_MASK
         self._calls: dict[int, _Call] = {}
         self._handlers: dict[str, CallHandler] = {}
+        self._public: set[str] = set()
         self._incoming: dict[int, set[int]] = {}
         self._final_error: ApiError | None = None
         self.send_request: Callable[[int, str, bytes, OnResponse], None] | None = None
@@ -94,11 +95,18 @@ class PeerCalls:
     def __len__(self) -> int:
         return len(self._calls)
 
-    def serve(self, name: str, handler: CallHandler) -> None:
-        """Register a handler under a unique name of up to 255 ASCII characters."""
+    def serve(
+        self, name: str, handler: CallHandler, *, is_public: bool = False
+    ) -> None:
+        """Register a handler under a unique name of up to 255 ASCII characters.
+
+        A public call reveals and changes no data, so ``admits`` does not apply to it.
+        """
         if name in self._handlers or not name.isascii() or not 0 < len(name) < 256:
             raise InvariantViolation(f"invalid or duplicate call name {name!r}")
         self._handlers[name] = handler
+        if is_public:
+            self._public.add(name)
 
     # ----- calling
 
@@ -174,7 +182,7 @@ class PeerCalls:
             LOG.exception("completion callback raised", sender=f"{sender:x}")
 
     def _on_request(self, sender: int, call_id: int, name: str, body: bytes) -> None:
-        if not self.admits(sender):
+        if name not in self._public and not self.admits(sender):
             # A real member tries again, and this one may have learned of it by then.
             self._reply(sender, call_id, NOT_SENT)
             return

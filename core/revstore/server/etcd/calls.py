@@ -28,7 +28,8 @@ from revstore.replica.agreement import corruption, digests
 from revstore.replica.peers.calls import NOT_SENT
 from revstore.replica.replica import Replica
 from revstore.requests import MemberChange, MemberChangeKind, OnResponse
-from revstore.server import apply_rules
+from revstore.server import old_releases
+from revstore.server.old_releases import Program
 
 LOG = logs.get(__name__)
 
@@ -75,7 +76,7 @@ class EtcdCalls:
             forwarding.BATCH: self._batch,
             forwarding.MEMBER_CHANGE: self._change_members,
             corruption.HASH_KV: self._hash,
-            apply_rules.PROGRAM: self._program,
+            old_releases.PROGRAM: self._program,
             digests.DIGEST: self._digest,
         }
 
@@ -118,13 +119,13 @@ class EtcdCalls:
             raise NOT_SENT.fresh() from exc
 
     async def _program(self, member: int, body: bytes) -> bytes:
-        reply = await self.request(member, "GET", PROGRAM)
+        reply = await self.request(member, "GET", PROGRAM, body)
         if reply.status != 404:
-            return reply.body
-        # Legacy releases report etcd's version, but etcd lacks this on its peer port.
+            return reply.body if reply.status == 200 else Program.UNKNOWN.value
+        # Releases up to 0.4 report etcd's version, but etcd lacks this on its peer port.
         reply = await self.request(member, "GET", "/debug/vars")
-        programs = {200: apply_rules.Program.LEGACY, 404: apply_rules.Program.ETCD}
-        return programs.get(reply.status, apply_rules.Program.UNKNOWN).value
+        programs = {200: Program.TOO_OLD, 404: Program.ETCD}
+        return programs.get(reply.status, Program.UNKNOWN).value
 
     async def _batch(self, member: int, body: bytes) -> bytes:
         batch = forwarding.decode_batch(body)

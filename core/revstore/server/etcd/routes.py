@@ -6,7 +6,7 @@ lease/leasehttp/http.go and etcdserver/corrupt.go. The transport handles Raft me
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import partial
 
 import msgspec
@@ -22,8 +22,8 @@ from revstore.replica.agreement import corruption
 from revstore.replica.agreement.digests import DIGEST
 from revstore.replica.replica import Replica
 from revstore.requests import MemberChange, MemberChangeKind, OnResponse
-from revstore.server.apply_rules import Program
 from revstore.server.etcd import calls
+from revstore.server.old_releases import PROGRAM
 from revstore.state.apply.cluster import member_context
 
 PROTOBUF = {"content-type": "application/protobuf"}
@@ -47,11 +47,11 @@ def peer_routes(replica: Replica) -> HttpRoutes:
         calls.HASH_KV: _hash,
         calls.LEASES: _renew,
         calls.LEASES_INTERNAL: _time_to_live,
-        calls.PROGRAM: _program,
         calls.DOWNGRADE_ENABLED: _downgrade,
-        calls.DIGEST: _digest,
     }.items():
         routes.register(path, partial(function, replica))
+    routes.register(calls.PROGRAM, partial(_serve, replica, PROGRAM, TEXT))
+    routes.register(calls.DIGEST, partial(_serve, replica, DIGEST, JSON))
     return routes
 
 
@@ -63,11 +63,6 @@ def _members(replica: Replica, call: HttpCall) -> None:
     if call.require_get():
         members = b",".join(map(member_context, replica.cluster.members()))
         call.respond(200, {"content-type": "application/json"}, b"[%b]\n" % members)
-
-
-def _program(replica: Replica, call: HttpCall) -> None:
-    if call.require_get():
-        call.respond(200, TEXT, Program.CURRENT.value)
 
 
 def _promote(replica: Replica, call: HttpCall) -> None:
@@ -121,15 +116,17 @@ def _hash(replica: Replica, call: HttpCall) -> None:
     replica.calls.serve_local(corruption.HASH_KV, body, on_response)
 
 
-def _digest(replica: Replica, call: HttpCall) -> None:
+def _serve(
+    replica: Replica, name: str, headers: Mapping[str, str], call: HttpCall
+) -> None:
     def on_response(response: bytes | ApiError) -> None:
         if isinstance(response, ApiError):
             call.text(400, f"{response.message}\n")
         else:
-            call.respond(200, JSON, response)
+            call.respond(200, headers, response)
 
     if call.require_get():
-        replica.calls.serve_local(DIGEST, call.body, on_response)
+        replica.calls.serve_local(name, call.body, on_response)
 
 
 def _renew(replica: Replica, call: HttpCall) -> None:

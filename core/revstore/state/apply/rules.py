@@ -1,8 +1,8 @@
 """Switches between etcd's rules for applying entries and the legacy rules.
 
 Releases up to 0.4 apply a few entries differently from etcd (docs/design/apply-rules.md).
-Their logs must replay as they were acknowledged, and their members must agree with ours
-during an upgrade. So the rules in force are replicated state: ``AuthState.is_legacy``.
+Their logs and archives must replay as they were acknowledged, on every member alike. So
+the rules in force are replicated state: ``AuthState.is_legacy``.
 
 Only an *announcement*, the entry in which a member publishes its attributes, changes
 them. etcd and all releases accept that entry, and skip our extra field in it.

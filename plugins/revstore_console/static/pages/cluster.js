@@ -167,7 +167,6 @@ function archive(member) {
   if (member.role !== "leader") return gaps || muted("standby");
   const base = member.archive_base_at ? `base ${ago(member.archive_base_at)}` : "no base backup yet";
   const failures = member.archive_failures > 0 && plural(member.archive_failures, "failure");
-  // Older members do not report the revision.
   const revision = member.archive_revision > 0 && `restores revision ${count(member.archive_revision)}`;
   return lines([archiveState(member), gaps && " ", gaps], [revision, base, failures].filter(Boolean).join(", "));
 }

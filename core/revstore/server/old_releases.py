@@ -1,0 +1,226 @@
+"""Refuses members that run a release before the previous one.
+
+A rolling upgrade goes from one release to the next. An older member cannot know that it
+is too old, so the refusal has two sides (docs/design/identity.md):
+
+1. A starting member exits if its cluster relies on such a member. The cluster goes on as
+   it did while this member was down.
+2. A running member ignores such a member, which then gets no entries and no votes, and
+   never confirms the read that it needs to become ready.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+from enum import Enum
+
+from revstore.common import logs
+from revstore.errors import ApiError, Code, ConfigError
+from revstore.interfaces.consensus import Message
+from revstore.replica.damage import peer_status
+from revstore.replica.damage.rebuild import REPLICATION_TYPES, VOTE_TYPES
+from revstore.replica.peers.peering import Peering
+from revstore.replica.replica import Replica
+from revstore.server.messenger import PeerMessenger
+from revstore.version import PREVIOUS_RELEASE, revstore_version
+
+LOG = logs.get(__name__)
+
+PROGRAM = "Program"
+"""The peer call. The response is a ``Program``'s value, or the member's release."""
+WANTS_RELEASE = b"release"
+"""The request. 0.6.0 sends an empty one, and must get ``Program.PREVIOUS`` for it."""
+RETRY_S = 0.02
+"""The link to a member that has just started opens soon after the one from it."""
+RECHECK_S = 4.0
+"""etcd's protocol has no connections that would show a member's restart."""
+
+
+class Program(Enum):
+    """The software that a member runs."""
+
+    ETCD = b"etcd"
+    TOO_OLD = b"too old"
+    PREVIOUS = b"current"
+    """0.6.0. So does 0.5.0 respond, which only its ``PeerStatus`` tells apart."""
+    RECENT = b"recent"
+    """This release, or a later one."""
+    UNKNOWN = b"unknown"
+
+
+def serve_program(replica: Replica) -> None:
+    """Respond to the call. 0.6.0 ignores a member that does not."""
+    release = revstore_version().encode()
+    replica.calls.serve(
+        PROGRAM,
+        lambda _, body, respond: respond(release if body else Program.PREVIOUS.value),
+        # A member that lags does not list its leader, and needs it to catch up.
+        is_public=True,
+    )
+
+
+class ReleaseCheck:
+    """Attaches itself to a member's links. The shell must run ``run``."""
+
+    def __init__(
+        self, replica: Replica, peering: Peering, messenger: PeerMessenger
+    ) -> None:
+        self._replica = replica
+        self._messenger = messenger
+        self._has_connections = not messenger.peers.transport.capabilities.etcd_peers
+        self._too_old: set[int] = set()
+        self._cleared = peering.cleared
+        self._asked: set[int] = set()
+        """The members that were asked since they last connected."""
+        self._held: dict[int, list[Message]] = {}
+        """The messages of each member that is being asked."""
+        self._due: asyncio.Queue[int] = asyncio.Queue()
+        peering.on_connected = self._forget
+        peering.on_uncleared = self._on_message
+
+    async def run(self) -> None:
+        """Check each member that sends a message, until canceled."""
+        async with asyncio.TaskGroup() as tasks:
+            if not self._has_connections:
+                tasks.create_task(self._forget_regularly())
+            while True:
+                tasks.create_task(self._check(await self._due.get()))
+
+    async def ask(self, member: int) -> Program:
+        """Find out what a member runs."""
+        replica = self._replica
+        responses: asyncio.Queue[bytes | ApiError] = asyncio.Queue()
+        timeout_s = replica.settings.election_timeout_s
+        done = responses.put_nowait
+        replica.calls.call(member, PROGRAM, WANTS_RELEASE, timeout_s, done)
+        response = await responses.get()
+        if isinstance(response, ApiError):
+            lacks_call = response.code == Code.UNIMPLEMENTED
+            return Program.TOO_OLD if lacks_call else Program.UNKNOWN
+        program = next((p for p in Program if p.value == response), Program.RECENT)
+        if program is Program.PREVIOUS:
+            statuses = await self._ask_for_statuses([member])
+            if any(map(peer_status.lacks_standing, statuses)):
+                return Program.TOO_OLD
+        return program
+
+    # ----- side 1
+
+    def check_while_starting(self) -> None:
+        """Raise ConfigError if this member cannot become ready without an old one."""
+        replica = self._replica
+        too_old = self._too_old - self._held.keys()  # Those may have been upgraded.
+        if not too_old:
+            return
+        voters = set(replica.consensus.status().conf_state.voters)
+        has_quorum = len(voters - too_old) > len(voters) // 2
+        needs_votes = voters & too_old and not (has_quorum or replica.has_external_log)
+        if needs_votes or replica.leader in too_old:
+            raise _refusal(too_old)
+
+    async def check_before_serving(self) -> None:
+        """Raise ConfigError if an old member leads, or its leader still counts on it."""
+        replica, leader = self._replica, self._replica.leader
+        if leader in (0, replica.member_id):
+            return
+        if await self.ask(leader) in (Program.RECENT, Program.ETCD):
+            return
+        others = list(set(replica.member_ids) - {replica.member_id})
+        programs = zip(
+            others, await asyncio.gather(*map(self.ask, others)), strict=True
+        )
+        too_old = {member for member, runs in programs if runs is Program.TOO_OLD}
+        if not too_old:
+            return
+        responses = await self._ask_for_statuses([leader])
+        statuses = filter(None, map(peer_status.decode_peer_status, responses))
+        if leader in too_old or any(status.active & too_old for status in statuses):
+            raise _refusal(too_old)
+
+    async def _ask_for_statuses(self, members: Iterable[int]) -> Iterable[bytes]:
+        if self._replica.installing:
+            return ()
+        listed = filter(None, map(self._replica.cluster.member, members))
+        urls = [url for member in listed for url in member.raft_attributes.peer_urls]
+        return (await self._messenger.ask(urls, peer_status.STATUS_REQUEST)).values()
+
+    # ----- side 2
+
+    def _forget(self, member: int) -> None:
+        """A new connection may come from another program."""
+        self._cleared.discard(member)
+        self._asked.discard(member)
+
+    async def _forget_regularly(self) -> None:
+        while True:
+            await asyncio.sleep(RECHECK_S)
+            self._cleared.clear()
+            self._asked.clear()
+
+    def _on_message(self, message: Message) -> None:
+        member = message.sender
+        if member not in self._asked and member not in self._held:
+            self._held[member] = []
+            self._due.put_nowait(member)
+        if not self._must_wait(message):
+            self._replica.receive((message,))
+        elif member in self._held:
+            self._held[member].append(message)
+
+    def _must_wait(self, message: Message) -> bool:
+        replica = self._replica
+        # Others have elected that leader, and following it is better than an outage.
+        if message.type in REPLICATION_TYPES or message.sender == replica.leader:
+            return False
+        if message.sender in self._too_old:
+            return True
+        # On an external log, a member can be called only after its first messages.
+        if replica.has_external_log or replica.installing:
+            return False
+        # The regular checks must not delay requests, but no old member may be elected.
+        return self._has_connections or message.type in VOTE_TYPES
+
+    async def _check(self, member: int) -> None:
+        program = await self._ask_patiently(member)
+        replica, held = self._replica, self._held.pop(member)
+        # An etcd member must not lose its vote to a proxy that blocks the question.
+        is_doubtful = self._has_connections or member in self._too_old
+        if program is Program.UNKNOWN and is_doubtful:
+            self._asked.discard(member)
+        elif program is not Program.TOO_OLD:
+            self._too_old.discard(member)
+            self._cleared.add(member)
+            if held and not replica.stopped:
+                replica.receive(held)
+        elif member not in self._too_old:
+            self._too_old.add(member)
+            LOG.error(
+                f"ignoring a member that runs a release before {PREVIOUS_RELEASE}; stop "
+                "it, and start it with this release and the same directory",
+                member=f"{member:x}",
+            )
+
+    async def _ask_patiently(self, member: int) -> Program:
+        clock = self._replica.clock
+        give_up_at = clock.now() + self._replica.settings.election_timeout_s
+        while True:
+            self._asked.add(member)
+            program = await self.ask(member)
+            if not self._has_connections:
+                return program
+            if program is not Program.UNKNOWN and member in self._asked:
+                return program
+            if clock.now() >= give_up_at:
+                return Program.UNKNOWN
+            await asyncio.sleep(RETRY_S)
+
+
+def _refusal(members: set[int]) -> ConfigError:
+    names = ", ".join(f"{member:x}" for member in sorted(members))
+    return ConfigError(
+        f"a rolling upgrade to revstore {revstore_version()} must start from "
+        f"{PREVIOUS_RELEASE}, but these members run an older release: {names}. Run "
+        f"{PREVIOUS_RELEASE} on every member first, starting with this one; or stop all "
+        "members, and start them with this release (see docs/upgrading.md)"
+    )
