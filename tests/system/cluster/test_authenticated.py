@@ -92,3 +92,25 @@ def test_watches_resume_after_enabling(tmp_path):
             assert [w for w in etcdctl.log_text.split() if w in values] == values
             with pytest.raises(WatchCanceled, match="user name is empty"):
                 ended.next_event(READY_S)
+
+
+def test_member_catches_up_with_a_leader_that_it_does_not_list(tmp_path):
+    """The leader asks for its release first, and it serves calls only to members."""
+    flags = ["--bcrypt-cost=4", "--strict-reconfig-check=false"]
+    with Cluster(tmp_path, ("lmdb",) * 3, flags) as cluster:
+        cluster.start()
+        first, second, behind = cluster.members.values()
+        add_root(cluster)
+        cluster.ctl("auth", "enable")
+        cluster.ctl(ROOT, "get", "key", on=behind)
+        behind.stop()
+        cluster.ctl(ROOT, "put", "key", "1", on=first)
+        new = cluster.members["d"] = MemberProcess("d", tmp_path, "lmdb", free_host())
+        add = ("member", "add", "d", f"--peer-urls={new.peer_url}", "--learner", ROOT)
+        cluster.ctl(*add, on=first)
+        new.command = cluster.command(new, "--initial-cluster-state=existing")
+        new.start()
+        cluster.ctl("member", "promote", new.member_id, ROOT, on=[first, second])
+        cluster.ctl(ROOT, "move-leader", new.member_id, on=[first, second])
+        behind.start()
+        assert cluster.ctl(ROOT, "get", "key", on=behind) == "key\n1\n"
