@@ -108,6 +108,7 @@ def _spellings() -> Iterator[tuple[str, str]]:
             "cert-auth": f"{prefix}client-cert-auth",
             "client-cert-auth": f"{prefix}client-cert-auth",
             "ca-file": f"{prefix}trusted-ca-file",  # Its name until etcd 3.3.
+            "ca-cert-file": f"{prefix}trusted-ca-file",
             "trusted-ca": f"{prefix}trusted-ca-file",
             "trusted-ca-file": f"{prefix}trusted-ca-file",
             "allowed-cn": f"{side}-cert-allowed-cn",

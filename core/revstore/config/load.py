@@ -220,12 +220,14 @@ def _add_overrides(
 
 def _resembles_prefix(word: str) -> bool:
     """Return True for ECTD or etcd, but not for another program's ETCDCTL."""
+    word = word.upper()
     prefixes = [prefix.removesuffix("_") for prefix in PREFIXES]
+    # RESTORE, KEYSTORE and REVSTORECTL are close too, but they are no misspellings.
+    if word.endswith(("STORE", "CTL")):
+        return word in prefixes
     # A match shares three letters. So the common SSL_CERT_FILE costs a start no import.
-    related = [
-        prefix for prefix in prefixes if len(set(prefix) & set(word.upper())) >= 3
-    ]
-    return bool(related and close_matches(word.upper(), related, cutoff=0.75))
+    related = [prefix for prefix in prefixes if len(set(prefix) & set(word)) >= 3]
+    return bool(related and close_matches(word, related, cutoff=0.75))
 
 
 def _add_unknown_variable(

@@ -97,7 +97,9 @@ def _check_listeners(config: ConfigBuilder, side: str) -> None:
         # Metrics are exempt because Prometheus usually has no client certificate.
         needs_tls = config[auth] and name != "listen-metrics-urls"
         if needs_tls and len(secure) < len(config[name]):
-            config.reject(name, f"has a URL without TLS, but {auth} is set", auth)
+            remedy = f"list only https URLs, or remove {auth}"
+            reason = f"has a URL without TLS, but {auth} is set; {remedy}"
+            config.reject(name, reason, auth)
 
 
 def _restrictions(side: str) -> tuple[str, ...]:
@@ -166,9 +168,13 @@ def _check_plain_urls(
     if len(plain) < len(config[listener]) or name in useful:
         config.warn(name, f"does not apply to {plain[0]}, which has no TLS")
         return
+    # Changing a URL that is in use would cut the member off from its peers or clients.
+    remedy = "add an https URL beside it if it is in use, or remove the TLS settings"
+    if listener == "listen-client-http-urls":
+        remedy = "or set enable-grpc-gateway=false if it is only for probes and metrics"
     config.warn_unsafe(
-        f"{config.origins[name]}: {name} protects nothing, because {listener} has no "
-        f"URL with TLS; change {plain[0]} to https, or remove the TLS settings"
+        f"{config.origins[name]}: {name} protects nothing on {listener}, which has no "
+        f"URL with TLS; change {plain[0]} to https, {remedy}"
     )
 
 

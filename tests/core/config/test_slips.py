@@ -107,10 +107,20 @@ def test_other_names_for_variables(spelling):
     assert __file__ not in refusal
 
 
+@pytest.mark.parametrize("side", ["", "PEER_"])
+def test_ca_is_not_taken_for_the_certificate(side):
+    """The server has a certificate, so that reading would let it admit every client."""
+    urls = "--listen-client-urls=https://[::1]:1 --listen-peer-urls=https://[::1]:2"
+    environ = {f"ETCD_{side}CA_CERT_FILE": "ca"}
+    (refusal,) = from_flags(f"{PAIR} {PEER_PAIR} {urls}", environ).unsafe
+    assert f"rename it to ETCD_{side}TRUSTED_CA_FILE" in refusal
+
+
 def test_variables_of_other_programs():
-    """Clients, images and Kubernetes' service links set these."""
+    """Clients, scripts, images and Kubernetes' service links set these."""
     names = "ETCDCTL_CERT_FILE ETCDCTL_CACERT SSL_CERT_FILE ETCD_CERT_DIR ETCD_CACERT"
     names += " ETCD_CONF_FILE ETCD_UNSUPPORTED_ARCH ETCD_ENDPOINTS ETCD_LOG_FILE"
+    names += " RESTORE_KEY_FILE STORE_KEY_FILE KEYSTORE_KEY_FILE REVSTORECTL_CERT_FILE"
     environ = dict.fromkeys(names.split(), "/missing")
     for service in ("ETCD", "ETCD_CLIENT", "ETCD_PEER", "ETCD_TLS", "REVSTORE_PEERS"):
         for suffix in ("PORT", "SERVICE_HOST", "SERVICE_PORT_CLIENT", "PORT_2379_TCP"):
@@ -237,6 +247,29 @@ def test_tls_settings_without_tls(flags):
     """A listener that has only plain URLs would admit everyone."""
     (refusal,) = from_flags(flags).unsafe
     assert "protects nothing" in refusal
+
+
+@pytest.mark.parametrize(
+    ("flags", "advice", "addition"),
+    [
+        (
+            f"{PEER_PAIR} --peer-trusted-ca-file=ca",
+            "add an https URL",
+            "--listen-peer-urls=http://localhost:2380,https://localhost:2381",
+        ),
+        (
+            f"{PAIR} --trusted-ca-file=ca --listen-client-urls=https://127.0.0.1:1 "
+            "--listen-client-http-urls=http://127.0.0.1:2",
+            "enable-grpc-gateway=false",
+            "--enable-grpc-gateway=false",
+        ),
+    ],
+)
+def test_way_out_for_a_member_in_use(flags, advice, addition):
+    """One choice keeps both the TLS settings and the URL that others call."""
+    (refusal,) = from_flags(flags).unsafe
+    assert advice in refusal
+    assert from_flags(f"{flags} {addition}").unsafe == []
 
 
 @pytest.mark.parametrize(
