@@ -111,7 +111,8 @@ def channel_opener(
         if options.tls is not None and not (is_safe or _has_tls(url)):
             raise UsageError(
                 f"{url} would be used without TLS, although TLS settings were given; "
-                "use a URL with TLS, such as https://HOST:PORT, or remove the settings"
+                "use a URL with TLS, such as https://HOST:PORT, or remove the settings "
+                "(ctl and ui also read them from variables, such as ETCDCTL_CACERT)"
             )
         return chosen.open_channel(url, options)
 

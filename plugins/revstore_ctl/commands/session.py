@@ -74,7 +74,10 @@ _STILL_STARTING = (
 CONNECTION_HINTS = {
     "does not accept gRPC calls": _STILL_STARTING,
     "the first frame is not SETTINGS": _STILL_STARTING,
-    "WRONG_VERSION_NUMBER": "the server has no TLS on that port; use http://",
+    "WRONG_VERSION_NUMBER": (
+        "the server has no TLS on that port; use http://, and remove the TLS flags and "
+        "variables, such as ETCDCTL_CACERT"
+    ),
     "CERTIFICATE_VERIFY_FAILED": (
         "set --cacert to the CA that signed the server's certificate, and "
         "--server-name if it was issued for a different host name"

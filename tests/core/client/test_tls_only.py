@@ -92,6 +92,13 @@ async def test_library_keeps_its_endpoints(secure):
 
 
 @pytest.mark.slow
+def test_ctl_names_a_leftover_variable(cli, monkeypatch):
+    """The user gave no TLS flag, so the error says where else the settings come from."""
+    monkeypatch.setenv("ETCDCTL_CACERT", "ca.crt")
+    assert "ETCDCTL_CACERT" in cli.ctl("http://127.0.0.1:1").error("get key", 2)
+
+
+@pytest.mark.slow
 def test_ctl_names_the_member(cli, secure):
     """--cluster fails instead of skipping it; other commands use the given endpoint."""
     (url, _), ca = secure
