@@ -63,6 +63,7 @@ class Flags:
     key: str = ""
     server_name: str = ""
     insecure_skip_tls_verify: bool = False
+    insecure_transport: bool = True
     command_timeout: float = 5.0
     dial_timeout: float = 2.0
     output: str = "text"
@@ -117,6 +118,7 @@ CONNECTION_OPTIONS = (
     _option(
         "--insecure-skip-tls-verify", "Do not verify the server (tcps).", is_flag=True
     ),
+    _option("--insecure-transport", "Set to false to require TLS.", type=bool),
     _option(
         "--command-timeout", "Timeout, except for watch (default: 5s).", type=duration
     ),

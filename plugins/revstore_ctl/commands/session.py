@@ -288,7 +288,7 @@ def tls_for(flags: Flags) -> ChannelTls | None:
         server_name=flags.server_name,
         insecure_skip_verify=flags.insecure_skip_tls_verify,
     )
-    return None if tls == ChannelTls() else tls
+    return None if tls == ChannelTls() and flags.insecure_transport else tls
 
 
 def ask_password(prompt: str, flag: str) -> str:

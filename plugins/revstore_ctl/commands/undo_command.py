@@ -25,6 +25,7 @@ def undo_command(
         if value := value.partition(":")[0] if name == "user" else value:
             words.append(f"--{name.replace('_', '-')}={value}")
     words += ["--insecure-skip-tls-verify"] * flags.insecure_skip_tls_verify
+    words += ["--insecure-transport=false"] * (not flags.insecure_transport)
     escaped = [escape(name) for name in names]
     words += ["--"] * any(name.startswith("-") for name in escaped)
     return shlex.join([*words, *escaped])

@@ -91,6 +91,16 @@ def test_skip_verify_in_the_environment(cli, connect, monkeypatch, prefix, text)
     assert is_verified == (text not in ("true", "T", "1"))
 
 
+@pytest.mark.parametrize("prefix", ["ETCDCTL", "REVSTORECTL"])
+@pytest.mark.parametrize("text", ["false", "0", "", "true"])
+def test_insecure_transport_in_the_environment(cli, connect, monkeypatch, prefix, text):
+    """As in etcdctl, a false value asks for TLS with the system's CAs."""
+    monkeypatch.setenv(f"{prefix}_INSECURE_TRANSPORT", text)
+    cli.run("ctl get k")
+    has_tls = connect.call_args.kwargs["tls"] is not None
+    assert has_tls == (text in ("false", "0"))
+
+
 def test_unclear_skip_verify_is_rejected(cli, connect, monkeypatch):
     """A typing error does not turn verification off."""
     monkeypatch.setenv("ETCDCTL_INSECURE_SKIP_TLS_VERIFY", "flase")
