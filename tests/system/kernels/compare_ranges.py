@@ -69,7 +69,7 @@ def stream(store, request):
     loop = SimpleNamespace(clock=ManualClock(), schedule=steps.append)
     replica = SimpleNamespace(
         store=store,
-        auth=SimpleNamespace(revision=0, check_range=lambda *_: None),
+        auth=SimpleNamespace(enabled=False, revision=0, check_range=lambda *_: None),
         authenticate=lambda _: None,
         header=lambda _: b"header",
         max_request_bytes=300 * len(request.key) ** 2,
