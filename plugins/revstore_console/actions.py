@@ -178,6 +178,7 @@ async def _preview(context: Context, query: PreviewQuery, progress: Progress) ->
             "skipped": plan.skipped_count,
             "skipped_keys": list(map(escape, plan.skipped_keys)),
             "later": plan.later_count,
+            "later_keys": list(map(escape, plan.later_keys)),
             "detached": plan.detached_count,
             "permanent": plan.permanent_count,
             "is_atomic": writer.is_atomic,
@@ -219,8 +220,9 @@ async def _fill(
         wanted = State(client, action.to_revision)
         await plan_revert(plan, client, spans, wanted, action.leases, progress)
     elif isinstance(action, Undo):
-        receipt = context.runs.receipts.read(action.receipt)
-        undone = Undone(receipt.before, receipt=receipt)
+        receipts = context.runs.receipts
+        receipt = receipts.read(action.receipt)
+        undone = Undone(receipt.before, receipts, receipt=receipt)
         await plan_undo(plan, client, spans, undone, action.leases, progress)
     elif isinstance(action, DeleteFolder):
         await plan_delete(plan, client, spans[0], progress)

@@ -11,14 +11,16 @@ from operator import itemgetter
 
 from revstore.client import AsyncClient
 from revstore.client.raw import Span
+from revstore.proto import kv_pb2
 from revstore_ctl.progress import Progress, no_progress
 from revstore_ctl.queries.diff import Difference
 from revstore_ctl.queries.events import read_events
 from revstore_ctl.scratch import scratch_database
 
 _SCHEMA = """CREATE TABLE events
-    (revision INTEGER, key BLOB, is_deletion INTEGER, checksum INTEGER,
+    (revision INTEGER, key BLOB, is_deletion INTEGER, checksum INTEGER, state INTEGER,
     PRIMARY KEY (revision, key), UNIQUE (key, revision)) WITHOUT ROWID"""
+_INSERT = "INSERT INTO events VALUES (?, ?, ?, ?, ?)"
 _MATCHES = """SELECT revision FROM events WHERE revision > ?
     GROUP BY revision HAVING sum(checksum) = ? ORDER BY revision LIMIT 1"""
 _CHANGED_BEFORE_DELETION = """SELECT 1 FROM events AS deletion JOIN events AS earlier
@@ -60,11 +62,14 @@ class Footprints:
         changed = self._database.execute(_CHANGED_BEFORE_DELETION, (after, row[0]))
         return 0 if changed.fetchone() else int(row[0])
 
-    def by_key(self) -> Iterator[tuple[bytes, Iterator[int]]]:
-        """Yield each key in order, with the revisions that changed it, oldest first."""
-        query = "SELECT key, revision FROM events ORDER BY key, revision"
+    def by_key(self) -> Iterator[tuple[bytes, Iterator[tuple[int, int]]]]:
+        """Yield each key in order, with its changes, oldest first.
+
+        A change is a revision, and a checksum of the value and the lease that it left.
+        """
+        query = "SELECT key, revision, state FROM events ORDER BY key, revision"
         for key, rows in groupby(self._database.execute(query), itemgetter(0)):
-            yield key, map(itemgetter(1), rows)
+            yield key, map(itemgetter(1, 2), rows)
 
 
 @asynccontextmanager
@@ -83,17 +88,15 @@ async def read_footprints(
                 async for events in blocks:
                     progress("reading history", count)
                     count += len(events)
-                    rows = (
-                        (
-                            pair.mod_revision,
-                            pair.key,
-                            not pair.version,
-                            _checksum(pair.key, pair.value, pair.lease, pair.version),
-                        )
-                        for pair in (event.kv for event in events)
-                    )
-                    database.executemany("INSERT INTO events VALUES (?, ?, ?, ?)", rows)
+                    database.executemany(_INSERT, (_row(event.kv) for event in events))
         yield Footprints(database)
+
+
+def _row(pair: kv_pb2.KeyValue) -> tuple[int, bytes, bool, int, int]:
+    is_deletion = not pair.version
+    checksum = _checksum(pair.key, pair.value, pair.lease, pair.version)
+    state = _checksum(pair.key, pair.value, pair.lease, is_deletion)
+    return pair.mod_revision, pair.key, is_deletion, checksum, state
 
 
 def _checksum(key: bytes, value: bytes, lease: int, version: int) -> int:

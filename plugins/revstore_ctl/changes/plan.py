@@ -53,6 +53,8 @@ class Plan:
         """The first of the keys that differ but are left as they are."""
         self.later_count = 0
         """The keys that an undo leaves as they are, because they changed again."""
+        self.later_keys: list[bytes] = []
+        """The first of them."""
         self.detached_count = 0
         """The keys that lose a lease because it has ended."""
         self.permanent_count = 0
@@ -97,6 +99,12 @@ class Plan:
         self.skipped_count += 1
         if len(self.skipped_keys) < SKIPPED_KEYS_KEPT:
             self.skipped_keys.append(key)
+
+    def skip_later(self, key: bytes) -> None:
+        """Record a key that is left as it is, because it changed again."""
+        self.later_count += 1
+        if len(self.later_keys) < SKIPPED_KEYS_KEPT:
+            self.later_keys.append(key)
 
     def steps(self) -> Iterator[Step]:
         """Yield the steps in order."""

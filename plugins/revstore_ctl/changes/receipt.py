@@ -146,11 +146,6 @@ class ActionReceipt:
         if self.is_started and not self.is_finished:
             self._append(_End())
 
-    def discard(self) -> None:
-        """Delete the file of a receipt that no undo refers to."""
-        with suppress(OSError):
-            self.path.unlink()
-
     def _take(self, line: _Line) -> None:
         if isinstance(line, _End):
             self.is_finished = True
@@ -169,7 +164,8 @@ class ActionReceipt:
             # A full or read-only disk must not keep anyone from repairing a store.
             self.problem = escape(f"{self.path} cannot be written: {exc.strerror}")
             # An undo must not mistake a part of the receipt for the whole.
-            self.discard()
+            with suppress(OSError):
+                self.path.unlink()
 
     def _write(self, line: _Line) -> None:
         is_new = isinstance(line, _Header)

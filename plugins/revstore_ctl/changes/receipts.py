@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import os
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -56,6 +56,14 @@ class Receipts:
         """Return the receipt with a file name. Raises: ConfigError."""
         return self._unsaved.get(name) or ActionReceipt.read(self._directory / name)
 
+    def read_all(self) -> Iterator[ActionReceipt]:
+        """Yield the receipts of all actions, on any store."""
+        for name in self._names(""):
+            try:
+                yield self.read(name)
+            except ConfigError:
+                continue
+
     def keep(self, receipt: ActionReceipt) -> None:
         """After a run, remember a receipt that has no file, and delete old files."""
         if receipt.problem:
@@ -66,12 +74,16 @@ class Receipts:
                     path.unlink()
 
     def _newest(self, stem: str) -> ActionReceipt | None:
-        names = [name for name in self._unsaved if name.startswith(stem)]
-        with suppress(OSError):
-            names += [path.name for path in self._directory.glob(f"{stem}-*")]
+        names = self._names(stem)
         with suppress(ConfigError):  # A kill may leave a file without its header.
             return self.read(max(names)) if names else None
         return None
+
+    def _names(self, stem: str) -> list[str]:
+        names = [name for name in self._unsaved if name.startswith(stem)]
+        with suppress(OSError):
+            names += [path.name for path in self._directory.glob(f"{stem}*")]
+        return names
 
 
 async def _read_header(client: AsyncClient, span: Span) -> rpc_pb2.ResponseHeader:

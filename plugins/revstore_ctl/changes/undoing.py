@@ -2,31 +2,38 @@
 
 A key is restored only if one of those revisions wrote it last. It then gets the state
 that the last other revision left, which may be one between two of those revisions.
+
+Actions can be undone one after another, newest first: if a later action of this user has
+put a key back as those revisions left it, the changes in between do not count. Another
+client's write always counts, because it may mean that very state.
 """
 
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Container, Iterable, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from typing import NamedTuple
 
 from revstore import KeyValue
 from revstore.client import AsyncClient
 from revstore.client.raw import ALL, Span
-from revstore.errors import ConfigError
+from revstore.errors import ApiError, ConfigError
 from revstore_ctl.changes.footprints import Footprints, read_footprints
 from revstore_ctl.changes.plan import Plan
 from revstore_ctl.changes.planning import EndedLeases, Restorer, count_row
 from revstore_ctl.changes.receipt import ActionReceipt
+from revstore_ctl.changes.receipts import Receipts
 from revstore_ctl.progress import Progress, no_progress
 from revstore_ctl.queries.diff import each_pair, is_same
 from revstore_ctl.queries.reading import OPEN_END, intersect
 
 
 class Undone(NamedTuple):
-    """The revisions to take back: those after ``after``, within the other two limits."""
+    """The revisions to take back: those after ``after``, within the last two limits."""
 
     after: int
+    receipts: Receipts
+    """The user's actions, some of which may have followed."""
     until: int = 0
     receipt: ActionReceipt | None = None
 
@@ -46,7 +53,7 @@ async def plan_undo(
         ConfigError: the receipt is from another store.
     """
     spans = intersect(list(spans), ALL)
-    after, until, receipt = undone
+    after, receipts, until, receipt = undone
     after = max(after, receipt.before) if receipt else after
     for revision in (after, until):
         await client.count(spans[0][0], revision=revision)
@@ -56,9 +63,35 @@ async def plan_undo(
     async with history as footprints:
         window = range(after + 1, (until or plan.revision) + 1)
         own = _find_revisions(receipt, footprints, window) if receipt else window
-        undo = _Undo(plan, client, after, own, Restorer(plan, client, leases))
+        later = set[int]()
+        for other in receipts.read_all():
+            if _follows(other, spans, after, own):
+                later |= await _confirm_revisions(client, other, after, plan.revision)
+        undo = _Undo(plan, client, after, own, later, Restorer(plan, client, leases))
         for span in spans:
             await undo.add_span(span, footprints, progress)
+
+
+def _follows(
+    receipt: ActionReceipt, spans: Sequence[Span], after: int, own: Container[int]
+) -> bool:
+    """Return whether a receipt is of another action that may have changed the ranges."""
+    revisions = (sent.revision for sent in receipt.transactions)
+    is_later = any(revision > after and revision not in own for revision in revisions)
+    return is_later and any(intersect(receipt.spans, span) for span in spans)
+
+
+async def _confirm_revisions(
+    client: AsyncClient, receipt: ActionReceipt, after: int, last: int
+) -> set[int]:
+    """Return the revisions of a receipt that this store's history confirms."""
+    after = max(after, receipt.before)
+    last = min(last, receipt.last or last)
+    # The receipt may be from another store, or about keys that this user cannot read.
+    with suppress(ApiError, ConfigError):
+        async with read_footprints(client, receipt.spans, after, last) as footprints:
+            return _find_revisions(receipt, footprints, range(after + 1, last + 1))
+    return set()
 
 
 def _find_revisions(
@@ -87,10 +120,11 @@ class _Undo:
         client: AsyncClient,
         after: int,
         own: Container[int],
+        later: Container[int],
         restorer: Restorer,
     ) -> None:
         self._plan, self._client, self._restorer = plan, client, restorer
-        self._after, self._own = after, own
+        self._after, self._own, self._later = after, own, later
 
     async def add_span(
         self, span: Span, footprints: Footprints, progress: Progress
@@ -99,9 +133,9 @@ class _Undo:
         present = _Lookup(each_pair(self._client, span, self._plan.revision))
         rows = 0
         async with aclosing(earlier), aclosing(present):
-            for key, revisions in footprints.by_key():
+            for key, changes in footprints.by_key():
                 rows = count_row(rows, progress)
-                source, is_last = self._trace(revisions)
+                source, is_last = self._trace(changes)
                 if not source or not _contains(span, key):
                     continue
                 if source == self._after:
@@ -113,20 +147,22 @@ class _Undo:
                     # Deletions wait, so that an unfinished undo of a move loses no value.
                     await self._restorer.add(key, now, wanted, is_late=wanted is None)
                 elif not is_same(now, wanted):
-                    self._plan.later_count += 1
+                    self._plan.skip_later(key)
 
-    def _trace(self, revisions: Iterable[int]) -> tuple[int, bool]:
-        """Return the revision to restore a key from, and True if none other follows.
+    def _trace(self, changes: Iterable[tuple[int, int]]) -> tuple[int, bool]:
+        """Return the revision to restore a key from, and True if no other change counts.
 
         The revision is 0 if none of the key's changes is to be taken back.
         """
         source, other, is_last = 0, self._after, False
-        for revision in revisions:
-            is_last = revision in self._own
-            if is_last:
-                source = other
+        left = None
+        for revision, state in changes:
+            if revision in self._own:
+                source = source if is_last else other
+                left, is_last = state, True
             else:
                 other = revision
+                is_last = revision in self._later and state == left
         return source, is_last
 
 

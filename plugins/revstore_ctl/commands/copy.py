@@ -13,7 +13,7 @@ from revstore_ctl.changes.plan import open_plan
 from revstore_ctl.changes.planning import ExistsError, plan_copy, select
 from revstore_ctl.commands.preview import (
     Request,
-    name_skipped,
+    name_keys,
     preview_and_write,
     preview_options,
 )
@@ -95,7 +95,8 @@ async def _copy(
                 "prefix, add --prefix"
             )
         if plan.skipped_count:
-            output.warn(f"skipping {name_skipped(plan)} with another value or lease")
+            skipped = name_keys(plan.skipped_count, plan.skipped_keys)
+            output.warn(f"skipping {skipped} with another value or lease")
         names = [source, destination] if move else [destination]
         identity = "move" if move else "copy", source, destination
         request = Request(identity, names, prefix, **choices)

@@ -70,8 +70,6 @@ async def preview_and_write(session: Session, plan: Plan, request: Request) -> i
         undo_command, session.flags, receipt, request.names, request.is_prefix
     )
     is_resumed = bool(receipt.transactions)
-    # Even a run that wrote nothing may have printed an undo that names the file.
-    may_be_named = receipt.is_started
     must_write = bool(plan.counts) and not request.dry_run
     if not session.as_json or (must_write and not request.yes):
         with redirect_stdout(sys.stderr if session.as_json else sys.stdout):
@@ -91,8 +89,6 @@ async def preview_and_write(session: Session, plan: Plan, request: Request) -> i
             receipt.finish()
     if not request.dry_run:
         receipts.keep(receipt)
-    if writer.is_atomic and receipt.is_contiguous and not may_be_named:
-        receipt.discard()
     if session.as_json:
         _print_document(plan, writer, request, undo())
     else:
@@ -199,8 +195,8 @@ def _print_document(plan: Plan, writer: Writer, request: Request, undo: str) -> 
     click.echo("\n  ]\n}")
 
 
-def name_skipped(plan: Plan) -> str:
-    """Return the number of keys that a plan leaves as they are, and the first ones."""
-    names = [f"'{escape(key)}'" for key in plan.skipped_keys]
-    more = ["..."] * (plan.skipped_count > len(names))
-    return f"{count_keys(plan.skipped_count)} ({', '.join(names + more)})"
+def name_keys(count: int, first: Sequence[bytes]) -> str:
+    """Return a number of keys, and the first of them."""
+    names = [f"'{escape(key)}'" for key in first]
+    more = ["..."] * (count > len(names))
+    return f"{count_keys(count)} ({', '.join(names + more)})"

@@ -19,11 +19,12 @@ from revstore.interfaces.plugin_tools import split_url, unescape
 from revstore_ctl.changes.plan import Plan, open_plan
 from revstore_ctl.changes.planning import EndedLeases, State, plan_revert, select
 from revstore_ctl.changes.receipt import ActionReceipt
+from revstore_ctl.changes.receipts import Receipts
 from revstore_ctl.changes.undoing import Undone, plan_undo
 from revstore_ctl.commands.history import explain_revisions
 from revstore_ctl.commands.preview import (
     Request,
-    name_skipped,
+    name_keys,
     preview_and_write,
     preview_options,
 )
@@ -101,7 +102,9 @@ async def revert(
                 with show_progress() as progress:
                     ended = EndedLeases(leases)
                     if until or receipt:
-                        undone = Undone(wanted.revision, until or 0, receipt)
+                        undone = Undone(
+                            wanted.revision, Receipts(), until or 0, receipt
+                        )
                         await plan_undo(plan, client, spans, undone, ended, progress)
                     else:
                         await plan_revert(plan, client, spans, wanted, ended, progress)
@@ -181,17 +184,17 @@ async def _open_state(
 
 def _warn(plan: Plan) -> None:
     if plan.skipped_count:
+        skipped = name_keys(plan.skipped_count, plan.skipped_keys)
         output.warn(
-            f"skipping {name_skipped(plan)} whose lease has ended; --leases=detach "
-            "restores such keys, but they never expire"
+            f"skipping {skipped} whose lease has ended; --leases=detach restores such "
+            "keys, but they never expire"
         )
     if plan.detached_count:
         output.warn(
             f"{count_keys(plan.detached_count)} whose lease has ended will never expire"
         )
     if plan.later_count:
-        output.warn(
-            f"skipping {count_keys(plan.later_count)} that changed again afterwards"
-        )
+        later = name_keys(plan.later_count, plan.later_keys)
+        output.warn(f"skipping {later} that changed again afterwards")
     if plan.spans and plan.counts["removed"] and not plan.final_count:
         output.warn("the wanted state has no such keys, so all of them are deleted")

@@ -94,6 +94,28 @@ def test_undo_of_a_part_of_the_keys(own_store, ctl, cli, monkeypatch):
     assert own_store.count(prefix="/z/001") == 0
 
 
+@pytest.mark.parametrize(
+    "second", ["move /a/ /b/ --prefix", "move /a/ /z/ --prefix", "copy /a/0001 /z/0000"]
+)
+def test_actions_are_undone_newest_first(second, own_store, ctl, cli):
+    """The second action and its undo are not taken for another client's changes."""
+    before = contents(own_store)
+    texts = [ctl.run(line)[1] for line in (MOVE, f"{second} -y")]
+    for text in reversed(texts):
+        run_undo(cli, text)
+    assert contents(own_store) == before
+
+
+def test_receipt_of_another_store_excuses_no_write(own_store, ctl, cli):
+    """Without a match, a later action is like another client: its key is skipped."""
+    undo = ctl.out("move /z/0000 /one -y").rpartition("to undo it: revstore ")[2]
+    run_undo(cli, ctl.out("copy /z/0001 /z/0000 -y"))
+    for path in Path(os.environ["XDG_STATE_HOME"]).glob("*/receipts/*"):
+        path.write_text(re.sub(r'"footprint":\d+', '"footprint":1', path.read_text()))
+    assert "('/z/0000') that changed again" in cli.run(f"{undo.strip()} -y")[2]
+    assert own_store.get("/z/0000") is None
+
+
 def test_receipt_is_private_and_expires(own_store, ctl, monkeypatch):
     """It has no value, survives a cut line, and a later command deletes it when old."""
     path = receipt_of(run_in_part(ctl, MOVE, monkeypatch))
@@ -106,7 +128,7 @@ def test_receipt_is_private_and_expires(own_store, ctl, monkeypatch):
     )
     os.utime(path, (0, path.stat().st_mtime - KEPT_S - 1))
     ctl.out("copy /a/0000 /b -y")
-    assert not list(path.parent.iterdir())
+    assert not path.exists()
 
 
 def test_compacted_run_is_named(own_store, ctl, cli, monkeypatch):

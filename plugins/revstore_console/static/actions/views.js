@@ -35,7 +35,7 @@ export function previewView(action, plan, reveal, revise) {
   if (plan.is_resumed) warnings.push(notice("info", "This continues an unfinished action", h("p", {}, "One undo takes back all of it.")));
   warnings.push(plan.caveats.map(caveat));
   for (const text of plan.objections) warnings.push(objection(text));
-  if (plan.later) warnings.push(notice("warn", `Skipping ${plural(plan.later, "key")} that changed again afterwards`));
+  if (plan.later) warnings.push(notice("warn", `Skipping ${plural(plan.later, "key")} that changed again afterwards`, firstKeys(plan.later, plan.later_keys)));
   if (!total) return [warnings, empty("Nothing to write", !plan.skipped && !plan.later && "The keys are already as this would leave them.")];
   const counts = Object.entries(VERBS).map(([kind, verb]) => plan.counts[kind] > 0 && kindBadge(kind, `${count(plan.counts[kind])} to ${verb}`));
   const basis = `as of revision ${count(plan.revision)}${plan.is_atomic ? ", in one transaction" : ""}`;
@@ -118,9 +118,12 @@ function changeView(change, index) {
   return h("details", { open: index < CHANGES_OPEN }, summary, content);
 }
 
+function firstKeys(total, keys) {
+  return h("p", {}, keys.map((key, index) => [index > 0 && ", ", name(key)]), total > keys.length && ", \u2026");
+}
+
 function skipped(action, plan, revise) {
-  const more = plan.skipped > plan.skipped_keys.length && ", \u2026";
-  const keys = h("p", {}, plan.skipped_keys.map((key, index) => [index > 0 && ", ", name(key)]), more);
+  const keys = firstKeys(plan.skipped, plan.skipped_keys);
   const heading = `Skipping ${plural(plan.skipped, "key")}`;
   if (action.kind === "copy") return notice("warn", `${heading} with another value or lease`, keys);
   return notice("warn", `${heading} whose lease has ended`, keys, button("Restore without a lease", () => revise({ leases: "detach" })));
