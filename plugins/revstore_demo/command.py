@@ -173,7 +173,11 @@ async def _run(
     members: list[DemoMember], flags: list[str], plugins: PluginManager, extras: Extras
 ) -> int:
     stop = asyncio.Event()
-    for signum in (signal.SIGINT, signal.SIGTERM):
+    signums = [signal.SIGINT, signal.SIGTERM]
+    # The members would outlive a closed terminal. Under nohup, the demo does too.
+    if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:
+        signums.append(signal.SIGHUP)
+    for signum in signums:
         asyncio.get_running_loop().add_signal_handler(signum, stop.set)
     async with AsyncExitStack() as stack:
         stack.callback(click.echo, "all members have stopped")

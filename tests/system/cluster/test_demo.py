@@ -48,6 +48,22 @@ def test_demo_runs_until_ctrl_c(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+def test_closing_the_terminal_stops_the_members(tmp_path: Path) -> None:
+    """They have sessions of their own, so the hangup reaches only the demo."""
+    data_dir = tmp_path / "data"
+    command = [REVSTORE, "demo", f"--host={free_host()}", f"--data-dir={data_dir}"]
+    command += ["--backends=lmdb", "--no-samples", "--no-console"]
+    # The tests themselves may run under nohup.
+    previous = signal.signal(signal.SIGHUP, signal.SIG_DFL)
+    with LoggingProcess(command, tmp_path / "demo.log", None) as demo:
+        demo.spawn()
+        signal.signal(signal.SIGHUP, previous)
+        demo.wait_for_log(lambda text: "is the leader" in text or None)
+        os.kill(demo.pid, signal.SIGHUP)
+        assert (demo.wait(), count_servers(data_dir)) == (0, 0)
+
+
+@pytest.mark.slow
 def test_member_is_stopped_and_brought_back(tmp_path: Path) -> None:
     """The printed process IDs stop a member; Enter and the printed signal restart it."""
     host, log = free_host(), tmp_path / "demo.log"
