@@ -37,6 +37,7 @@ RETRIES = 2
 PROBE = "zz-revstore-probe"
 """Sorts after every timeline."""
 CHECKSUM = {"checksum_algorithm": "sha256"}
+CHECKSUM_HEADER = "x-amz-checksum"
 
 
 class CloudBucket(Bucket):
@@ -138,8 +139,13 @@ class CloudBucket(Bucket):
             except obstore.exceptions.BaseError as exc:
                 if has_checksums or self._scheme != "s3" or status_of(exc) != 400:
                     raise
+                refusal = exc
             # Servers word their demand for a checksum differently, so try one.
-            is_written = send(obstore, has_checksums=True)
+            try:
+                is_written = send(obstore, has_checksums=True)
+            except obstore.exceptions.BaseError as exc:
+                # If the server rejects checksums, only its first error has the reason.
+                raise (refusal if CHECKSUM_HEADER in summary(exc) else exc) from None
             self._has_checksums = True
             return is_written
 

@@ -61,15 +61,15 @@ def test_object_lock(variable, cloud, tmp_path, monkeypatch):
 
 @pytest.mark.parametrize("status", [400, 501])
 def test_server_without_checksums(status, cloud):
-    """It gets none, even after it has refused an upload for another reason."""
+    """It gets none, even after a refusal for another reason, which the error names."""
 
     def refuse(request):
         if "x-amz-checksum-sha256" in request.headers:
-            return error(status, "NotImplemented")
+            return error(status, "Unsupported header x-amz-checksum-sha256")
         return error(400, "ExpiredToken") if request.key.endswith("bad") else None
 
     cloud.fault, bucket = refuse, bucket_at(cloud.url("s3"))
-    with pytest.raises(StorageError):
+    with pytest.raises(StorageError, match="ExpiredToken"):
         bucket.put("bad", b"data")
     assert bucket.put("good", b"data")
 
