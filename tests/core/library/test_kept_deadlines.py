@@ -4,7 +4,7 @@ import pytest
 
 from revstore import Compare, Put, Txn
 from revstore.errors import LeaseNotFoundError, UsageError
-from revstore.recipes import Queue
+from revstore.recipes import Counter, Queue
 from tests.core.library.stores import make_recipe
 
 HOUR = 3600
@@ -65,6 +65,14 @@ async def test_a_counter_keeps_its_deadline_or_lease(store):
         await store.put("hits", "7", lease=lease)
         assert await counter.add() == 8
     assert await counter.get() == 0
+
+
+def test_a_counter_refuses_a_fraction(revstore_store):
+    """Even ``1.0`` would be stored as a text that no later call can read."""
+    counter = Counter(revstore_store, "hits")
+    with pytest.raises(UsageError, match="must be an integer"):
+        counter.add(1.0)
+    assert counter.add(-2) == -2
 
 
 def test_a_job_keeps_its_deadline_among_the_dead_jobs(revstore_store):

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, SupportsIndex
 
+from revstore.errors import UsageError
 from revstore.library.aio.store import AsyncBaseStore
 from revstore.library.ttl_leases import check_ttl
 from revstore.library.txn import Compare, Put
@@ -28,6 +29,8 @@ class AsyncCounter:
         An existing counter keeps its deadline or lease. If this call creates the
         counter, it is deleted after ``ttl_s``, and the next call starts from 0.
         """
+        if not isinstance(amount, SupportsIndex):
+            raise UsageError(f"amount must be an integer, got {amount!r}")
         if ttl_s is not None:
             check_ttl(ttl_s)
         while True:
