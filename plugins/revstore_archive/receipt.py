@@ -53,7 +53,7 @@ class Receipt:
 
     @property
     def is_forced(self) -> bool:
-        """Set from a forced start until the member has written to the archive."""
+        """Set from a forced start until the member has written, or proves not behind."""
         return self._record.is_forced
 
     def covers(self, span: str, index: int) -> bool:
@@ -67,8 +67,8 @@ class Receipt:
     def set_restored(self, origin: Origin) -> None:
         self._save(_Record(restored_from=origin))
 
-    def set_forced(self) -> None:
-        self._save(replace(self._record, is_forced=True))
+    def set_forced(self, is_forced: bool) -> None:
+        self._save(replace(self._record, is_forced=is_forced))
 
     def add_attempt(self, span: str, header: SegmentHeader) -> None:
         """Record a segment before it is uploaded."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 from contextlib import suppress
 
 from revstore.errors import StorageError, Unavailable
-from revstore.interfaces.listener import Feed
+from revstore.interfaces.listener import DEFAULT_PEER_URL, Feed
 from revstore.interfaces.plugin_tools import native
 from revstore_archive import catalog
 from revstore_archive.ancestry import NO_PROOF, Ancestry
@@ -29,14 +29,15 @@ class StartCheck:
         self._archive = archive
         self._feed = feed
         self._backlog = backlog
+        self._receipt = receipt
         self._ancestry = Ancestry(archive, feed, backlog, receipt)
         self._lock = native.Lock()
         self._suspects: list[Tail] = []
         """The timelines, if the member was behind them before it had caught up."""
         if feed.is_forced:
             # The member may restart without the flag before it reaches the bucket.
-            receipt.set_forced()
-        self.has_passed = receipt.is_forced or feed.is_joining
+            receipt.set_forced(True)
+        self.has_passed = feed.is_joining
         self.is_behind = False
         self.has_bucket_failed = False
 
@@ -67,41 +68,52 @@ class StartCheck:
         feed = self._feed
         if not self._suspects:
             own = own_tails(feed, list(catalog.tails(self._archive)))
-            if self._find_ahead(own) is None:
-                self.has_passed = True
-                return
-            self._suspects = own
-        # The member's own log, or a peer, may have the rest.
-        feed.catch_up()
+            if self._find_ahead(own) is not None:
+                self._suspects = own
+        if self._suspects:
+            # The member's own log, or a peer, may have the rest.
+            feed.catch_up()
         if (ahead := self._find_ahead(self._suspects)) is None:
-            self.has_passed = True
+            # A later snapshot of this disk must not inherit an unused excuse.
+            self._receipt.set_forced(False)
+        elif not self._receipt.is_forced:
+            self.is_behind = True
+            feed.stop(self._explain(ahead))
             return
-        self.is_behind = True
-        feed.stop(self._explain(ahead))
+        self.has_passed = True
 
     def _find_ahead(self, tails: list[Tail]) -> Tail | None:
         """Return the end of the deployment's history, if the member lacks some of it."""
         ids = self._feed.store_ids()
         related = [tail for tail in tails if tail.header.store_ids & ids]
-        if related and self._is_replacement(tails[0], related[0]):
-            return tails[0]
+        if not related:
+            return None
+        own = related[0]
+        family = own.header.origin.family
+        newer = [
+            t for t in tails[: tails.index(own)] if t.header.origin.family == family
+        ]
+        if any(self._is_replacement(tail, own) for tail in newer):
+            return newer[0]
         return self._find_fork(related)
 
-    def _is_replacement(self, newest: Tail, own: Tail) -> bool:
+    def _is_replacement(self, newer: Tail, own: Tail) -> bool:
         """Return whether a store was restored in this one's place, and has taken writes.
 
         That happens by itself if a disk is missing for one start.
         """
-        origin, owner = newest.header.origin, newest.header.deployment
-        if newest is own or origin.parent is None or owner is None:
+        parent, owner = newer.header.origin.parent, newer.header.deployment
+        if parent is None or owner is None:
             return False
+        shared_urls = set(owner.peer_urls).intersection(self._feed.deployment.peer_urls)
+        if not parent.bumped_to:  # A drill by hand may have the default URL too.
+            shared_urls.discard(DEFAULT_PEER_URL)
         return (
-            origin.family == own.header.origin.family
-            and origin.parent.was_newest
-            and 0 < origin.parent.bumped_to < newest.header.end.revision
-            and not set(owner.peer_urls).isdisjoint(self._feed.deployment.peer_urls)
+            bool(shared_urls)
+            and parent.was_newest
+            and newer.header.end.revision > (parent.bumped_to or parent.revision)
             # Otherwise, the two have run side by side.
-            and not catalog.started_before(newest.timeline, own.header.time_us)
+            and not catalog.started_before(newer.timeline, own.header.time_us)
         )
 
     def _find_fork(self, tails: list[Tail]) -> Tail | None:

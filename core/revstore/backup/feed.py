@@ -20,6 +20,7 @@ from revstore.backup.save import Backup
 from revstore.common.detached import NativeFuture
 from revstore.common.gil import pause_if_due
 from revstore.common.native import Lock
+from revstore.common.platform import boot_id
 from revstore.errors import (
     ApiError,
     ConfigError,
@@ -37,6 +38,8 @@ from revstore.interfaces.listener import (
 from revstore.plugin.listeners import make_listeners
 from revstore.proto import rpc_pb2
 from revstore.replica import ids
+from revstore.replica.damage.repair_files import RepairFiles
+from revstore.replica.identity.force_flag import ForceFlag
 from revstore.replica.replica import Replica
 from revstore.replica.startup.datadir import MEMBER
 from revstore.state.mvcc.export_import import StoreView
@@ -46,28 +49,42 @@ PAGE_ENTRIES = 32
 ENTRY_OVERHEAD_BYTES = 200
 POLL_S = 0.02
 CLOSED = "the member has stopped"
+LEFTOVER_FLAG = (
+    "--force-new-cluster does not count now, because it may be left over from an earlier "
+    "start; remove it for one start, and then add it again"
+)
 
 Done = Callable[[Any], None]
 
 
-def start_listeners(replica: Replica) -> None:
+def start_listeners(replica: Replica, *, is_forced: bool) -> None:
     """Start the configured listeners. Call it before the replica is first pumped.
+
+    ``is_forced`` says that the operator has chosen this data for this very start.
 
     Raises:
         ConfigError, PluginError: a listener cannot be created.
         StorageError: the member's data cannot be read.
     """
     for listener in make_listeners(replica.settings.listener_flags):
-        feed = MemberFeed(replica)
+        feed = MemberFeed(replica, is_forced=is_forced)
         listener.start(feed)
         feed.is_starting = False
         replica.listeners.attached.append(listener)
 
 
+def start_embedded_listeners(replica: Replica) -> None:
+    """Like ``start_listeners``, for a shell that has no peers to ask about the flag."""
+    settings = replica.settings
+    flag = ForceFlag(settings, RepairFiles.of(settings), boot_id())
+    start_listeners(replica, is_forced=flag.is_new)
+    flag.save()
+
+
 class MemberFeed(Feed):
     """See ``Feed``."""
 
-    def __init__(self, replica: Replica) -> None:
+    def __init__(self, replica: Replica, *, is_forced: bool = False) -> None:
         store = replica.store
         self.start = LogPosition(
             store.applied_index, store.applied_term, store.revision
@@ -75,7 +92,7 @@ class MemberFeed(Feed):
         self.has_local_log = not replica.has_external_log
         # The first entries of a new store only add its members.
         self.is_new = store.applied_index <= len(replica.cluster.members())
-        self.is_forced = replica.settings.force_new_cluster
+        self.is_forced = is_forced
         self.is_joining = self.has_local_log and not replica.wal.last_index()
         self.directory = Path(replica.settings.data_dir, MEMBER)
         self.deployment = replica.settings.own_deployment()
@@ -143,6 +160,8 @@ class MemberFeed(Feed):
         return not self._replica.auth.is_legacy
 
     def stop(self, reason: str) -> None:
+        if self._replica.settings.force_new_cluster and not self.is_forced:
+            reason = f"{reason}. {LEFTOVER_FLAG}"
         fail = partial(self._replica.fail, ConfigError(reason))
         self._replica.listeners.requests.put(fail)
 

@@ -354,9 +354,9 @@ class EmbeddedShell:
                 native.sleep(LOCK_POLL_S)
         self._member = member
         if self.settings.listener_flags:  # Most programs never need these modules.
-            from revstore.backup.feed import start_listeners
+            from revstore.backup.feed import start_embedded_listeners
 
-            start_listeners(member.replica)
+            start_embedded_listeners(member.replica)
         if native.is_green():
             from revstore.common.greenlets import check_no_green_threads
 

@@ -92,7 +92,7 @@ class Feed(ABC):
     is_new: bool = False
     """True if ``start`` is the state in which the store was created or restored."""
     is_forced: bool = False
-    """True if the operator has chosen this data with ``--force-new-cluster``."""
+    """True if the operator has just chosen this data; a leftover flag does not count."""
     is_joining: bool = False
     """True if the member has started without a log, and gets its data from its peers."""
     directory: Path | None = None

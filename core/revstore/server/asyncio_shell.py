@@ -117,6 +117,8 @@ class AsyncNode:
         """True if a removed member joins again by itself; set it in ``on_opened``."""
         self._identity: IdentityMonitor | None = None
         self._releases: ReleaseCheck | None = None
+        self._is_chosen = False
+        """True if the operator has forced this very start."""
 
     @classmethod
     async def open(
@@ -167,12 +169,15 @@ class AsyncNode:
                 from revstore.server.empty_start import check_new_member
 
                 await check_new_member(settings, peers)
-            force_flag = None
-            if peers is not None and node._external is None and not is_force_checked:
-                force_flag = ForceFlag(settings, node._files, boot_id())
+            force_flag = ForceFlag(settings, node._files, boot_id())
+            is_forced = settings.force_new_cluster
+            if node._external is not None:
+                is_forced = node._external.is_forced(settings)
+            elif peers is not None and not is_force_checked:
                 messenger = PeerMessenger(peers, settings.election_timeout_s)
                 is_forced = await force_flag.takes_effect(messenger)
-                settings = replace(settings, force_new_cluster=is_forced)
+            settings = replace(settings, force_new_cluster=is_forced)
+            node._is_chosen = is_forced and (is_force_checked or force_flag.is_new)
             opening = partial(
                 open_member,
                 settings,
@@ -194,7 +199,7 @@ class AsyncNode:
             node._worker.shutdown()
             raise
         try:
-            if force_flag is not None:
+            if not is_force_checked:
                 force_flag.save()
             if on_opened is not None:
                 on_opened(node)
@@ -213,7 +218,7 @@ class AsyncNode:
         if replica.settings.listener_flags:  # Most servers never need these modules.
             from revstore.backup.feed import start_listeners
 
-            start_listeners(replica)
+            start_listeners(replica, is_forced=self._is_chosen)
         if self._files.read_note(repair.SUSPECT) is not None:
             await self._verify()
         if peers is not None:

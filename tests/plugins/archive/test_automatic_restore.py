@@ -1,6 +1,7 @@
 """The revisions and the alarms of a restored store."""
 
 import shutil
+from contextlib import nullcontext
 from types import SimpleNamespace
 
 import pytest
@@ -9,6 +10,7 @@ import revstore
 from revstore.cli.restore_url import restore_if_empty
 from revstore.config import load_config, parse_flags
 from revstore.errors import ApiError, ConfigError
+from revstore.interfaces.listener import DEFAULT_PEER_URL
 from revstore.proto import rpc_pb2
 from revstore.requests import Tag
 from revstore.server import initial_restore
@@ -136,11 +138,38 @@ def test_disk_that_comes_back_after_a_restore(tmp_path, url):
     open_store(tmp_path / "new", url).close()
     open_store(tmp_path / "old", url).close()
     write(tmp_path / "new", url, "new")
+    with pytest.raises(ConfigError, match="behind its archive"):
+        open_store(tmp_path / "old", url)
+    start(tmp_path / "idle", f"--archive={url}", "--restore-if-empty")
+    open_store(tmp_path / "idle", url).close()
     with pytest.raises(ConfigError, match=f"--timeline {spans(url)[-1].timeline}"):
         open_store(tmp_path / "old", url)
     open_store(tmp_path / "old", url, force_new_cluster=True).close()
     for value in "ab":
         write(tmp_path / "old", url, value)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("place", "moment", "is_replaced"),
+    [
+        ("http://production.invalid:2380", {}, True),
+        ("http://production.invalid:2380", {"to_revision": 2}, False),
+        (DEFAULT_PEER_URL, {}, False),
+    ],
+)
+def test_disk_that_comes_back_after_an_exact_restore(
+    place, moment, is_replaced, tmp_path, url
+):
+    """A look at the past, or a store at the URL that every machine has, may be a drill."""
+    with open_store(tmp_path / "old", url, peer_urls=[place]) as store:
+        store.put("key", "old")
+    revstore.restore(url, tmp_path / "new", **moment)
+    with open_store(tmp_path / "new", url, peer_urls=[place]) as store:
+        store.put("key", "new")
+    refused = pytest.raises(ConfigError, match="behind its archive")
+    with refused if is_replaced else nullcontext():
+        open_store(tmp_path / "old", url, peer_urls=[place]).close()
 
 
 @pytest.mark.slow

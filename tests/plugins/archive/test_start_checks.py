@@ -3,6 +3,7 @@
 import re
 import shutil
 from contextlib import contextmanager
+from functools import partial
 
 import pytest
 
@@ -14,7 +15,12 @@ from tests.plugins.archive.support import take_over, write
 from tests.support.cluster import Cluster
 from tests.support.process import wait_for
 from tests.support.refusals import await_refusal, refusal
-from tests.support.servers.postgres import PostgresCluster, running_server, wipe
+from tests.support.servers.postgres import (
+    PostgresCluster,
+    running_copy,
+    running_server,
+    wipe,
+)
 from tests.support.stores.archives import (
     files,
     open_store,
@@ -169,6 +175,21 @@ def test_forcing_outlasts_an_outage(newest, tmp_path, url):
     assert restored_state(url, tmp_path, timeline=spans(url)[-1].timeline) == state
 
 
+def test_leftover_flag_is_no_choice(newest, tmp_path, url):
+    """A disk that was forced at its last start is refused, until the flag is new again."""
+    forced = partial(open_store, url=url, force_new_cluster=True)
+    forced(tmp_path / "a").close()
+    shutil.copytree(tmp_path / "a", tmp_path / "snapshot")
+    with forced(tmp_path / "a") as store:
+        store.put("key", "later")
+    with pytest.raises(ConfigError, match="remove it for one start"):
+        forced(tmp_path / "snapshot")
+    with pytest.raises(ConfigError, match="behind its archive"):
+        open_store(tmp_path / "snapshot", url)
+    for _ in range(2):
+        forced(tmp_path / "snapshot").close()
+
+
 def test_old_disk_from_before_a_change_of_timeline(tmp_path, url, monkeypatch):
     """It has all of the first timeline, but the store has gone on in a second one."""
     monkeypatch.setattr("revstore.backup.feed.MemberFeed.store_ids", lambda _: IDS)
@@ -234,6 +255,51 @@ def test_cluster_on_old_and_lost_disks(tmp_path, url):
         )
         assert "revisions 3 to 3" in await_refusal(first)
         assert all("ready to serve" not in m.run_log_text for m in (a, b))
+
+
+def test_lone_server_with_a_leftover_flag(tmp_path, url):
+    """The flag accepts an old disk only at the start for which it was added."""
+    with Cluster(tmp_path, ["lmdb"], [f"--archive={url}", *UPLOADS]) as cluster:
+        member = cluster.members["a"]
+
+        def write_and_go_back():
+            shutil.copytree(member.data_dir, tmp_path / "old")
+            cluster.start()
+            cluster.ctl("put", "key", "lost")
+            member.stop()
+            shutil.rmtree(member.data_dir)
+            (tmp_path / "old").rename(member.data_dir)
+
+        cluster.start()
+        member.stop()
+        write_and_go_back()
+        member.command.append("--force-new-cluster")
+        cluster.start()
+        member.stop()
+        write_and_go_back()
+        assert "remove it for one start" in refusal(member)
+
+
+def test_old_database_with_a_leftover_flag(tmp_path, url):
+    """The flag only creates a store, so it accepts no loss in one that exists."""
+    flags = [f"--archive={url}", *UPLOADS]
+    with (
+        running_server(fsync="off") as database,
+        PostgresCluster(
+            tmp_path, database.url, backends=["lmdb"], flags=flags
+        ) as cluster,
+    ):
+        member = cluster.run(cluster.members["a"])
+        member.stop()
+        shutil.copytree(member.data_dir, tmp_path / "old")
+        with running_copy(database) as old_database:
+            cluster.run(member, "--force-new-cluster")
+            cluster.ctl("put", "key", "lost")
+            wait_archived(url, 2)
+            wipe(member)
+            (tmp_path / "old").rename(member.data_dir)
+            member.command.append(f"--set=postgres.url={old_database.url}")
+            assert "behind its archive" in refusal(member)
 
 
 def test_lost_database(tmp_path, url):

@@ -124,6 +124,11 @@ class ForceFlag:
             self._record = FlagRecord(is_given=True, boot_id=boot_id)
         self._previous = repair.read_note(files, repair.FORCE_FLAG, FlagRecord)
 
+    @property
+    def is_new(self) -> bool:
+        """True if the flag was added for this start, and so is the operator's choice."""
+        return self._record.is_given and self._find_age() is FlagAge.NEW
+
     async def takes_effect(self, messenger: Messenger) -> bool:
         """Return whether to force the member.
 

@@ -78,6 +78,15 @@ class ExternalSession:
         head = await _wait_for_log(settings, _expecting(open_log, expected), find)
         return cls(open_log, 0 if head is None else head.cluster_id)
 
+    def is_forced(self, settings: MemberSettings) -> bool:
+        """Return whether ``--force-new-cluster`` takes effect, by creating the store."""
+        if settings.force_new_cluster and self.start.cluster_id:
+            LOG.warn(
+                "ignoring --force-new-cluster, because the store exists; remove the flag. "
+                "To create a store from this member's data, name a new one"
+            )
+        return settings.force_new_cluster and not self.start.cluster_id
+
     async def join(
         self, replica: Replica, peers: PeerSettings, random: Random
     ) -> Peering:
