@@ -86,7 +86,8 @@ class Ancestry:
             return Relation.DAMAGED
         if body is None or tail.header.is_sealed or end.index < start_index:
             return Relation.PAST
-        return Relation.CURRENT
+        # If the operator keeps an outvoted member's data, that needs a base of its own.
+        return Relation.PAST if self._receipt.was_outvoted else Relation.CURRENT
 
     def _is_ahead(self, tail: Tail) -> bool:
         end, own = tail.header.end, self._backlog.end

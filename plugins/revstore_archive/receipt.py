@@ -27,6 +27,7 @@ class _Record(msgspec.Struct, frozen=True):
     """Later uploads, which may have succeeded without a response."""
     restored_from: Origin | None = None
     is_forced: bool = False
+    was_outvoted: bool = False
 
 
 class Receipt:
@@ -56,6 +57,11 @@ class Receipt:
         """Set from a forced start until the member has written, or proves not behind."""
         return self._record.is_forced
 
+    @property
+    def was_outvoted(self) -> bool:
+        """Set if the span may restore to other data, until the member has begun one."""
+        return self._record.was_outvoted
+
     def covers(self, span: str, index: int) -> bool:
         return span == self._record.span and index <= self._record.index
 
@@ -69,6 +75,9 @@ class Receipt:
 
     def set_forced(self, is_forced: bool) -> None:
         self._save(replace(self._record, is_forced=is_forced))
+
+    def set_outvoted(self) -> None:
+        self._save(replace(self._record, was_outvoted=True))
 
     def add_attempt(self, span: str, header: SegmentHeader) -> None:
         """Record a segment before it is uploaded."""

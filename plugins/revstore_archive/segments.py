@@ -90,6 +90,8 @@ class Segments:
         feed, state = self._feed, self.writer_state
         if native.monotonic() - self._started_at > STARTUP_VIEW_S:
             self.takeover.close_startup_view()
+        if feed.is_outvoted():
+            self.receipt.set_outvoted()
         if feed.is_damaged() or (state is not None and state.is_overtaken):
             self._stop_writing()
             return not feed.is_damaged()

@@ -142,7 +142,10 @@ class MemberFeed(Feed):
     def is_damaged(self) -> bool:
         replica = self._replica
         has_failed = replica.failure is not None or replica.backend.damage is not None
-        return has_failed or self._has_alarm or bool(replica.outvoted)
+        return has_failed or self._has_alarm or self.is_outvoted()
+
+    def is_outvoted(self) -> bool:
+        return bool(self._replica.outvoted)
 
     def store_ids(self) -> frozenset[int]:
         return self._ids

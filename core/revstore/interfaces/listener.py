@@ -141,6 +141,10 @@ class Feed(ABC):
         """
         return False
 
+    def is_outvoted(self) -> bool:
+        """Return whether a majority has other data, although it has the same entries."""
+        return False
+
     def stop(self, reason: str) -> None:  # noqa: B027 - optional
         """Stop the member with a ConfigError, and keep its data. Raises: nothing."""
 

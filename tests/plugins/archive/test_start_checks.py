@@ -207,6 +207,19 @@ def test_old_disk_from_before_a_change_of_timeline(tmp_path, url, monkeypatch):
         open_store(tmp_path / "old", url)
 
 
+def test_outvoted_data_that_is_kept_gets_a_base(tmp_path, url):
+    """The earlier bases and entries give the majority's data, so one new span begins."""
+    with open_store(tmp_path / "a", url) as store:
+        store.put("key", "value")
+        wait_archived(url, 2)
+        store.run(lambda replica: setattr(replica, "outvoted", "it differs"))
+    open_store(tmp_path / "a", url, force_new_cluster=True).close()
+    state = write(tmp_path / "a", url, "later")
+    _, kept = spans(url)
+    assert [base.position.revision for base in kept.bases] == [2]
+    assert restored_state(url, tmp_path) == state
+
+
 def test_copy_cannot_stop_the_original(tmp_path, url):
     """The original goes on in a timeline of its own, and both can restart."""
     write(tmp_path / "a", url, "common")
