@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import codecs
 import os
 import re
 import unicodedata
+from json import detect_encoding as detect_encoding  # Knows UTF-8, UTF-16 and UTF-32.
 from pathlib import Path
 from typing import Any
 
@@ -13,27 +13,37 @@ from revstore.common.file_kinds import TEXT_KIND, UNKNOWN_KIND, content_kind, fi
 from revstore.common.terminal import escape
 from revstore.errors import ConfigError
 
-_BYTE_ORDER_MARKS = (
-    (codecs.BOM_UTF32_LE, "UTF-32-LE"),  # Before UTF-16, whose mark it starts with.
-    (codecs.BOM_UTF32_BE, "UTF-32-BE"),
-    (codecs.BOM_UTF16_LE, "UTF-16-LE"),
-    (codecs.BOM_UTF16_BE, "UTF-16-BE"),
-)
+TEXT_BYTES_MAX = 4 << 20
+TOML_CHARACTERS_MAX = 256 << 10
+"""tomllib takes up to a kilobyte of memory for each name."""
+TOML_DEPTH_MAX = 32
+
 _LOOKALIKE = re.compile("[\u00a0\u2000-\u200d\u2018-\u201f\u202f\u2060\u3000\ufeff]")
 """Spaces and quotes that word processors and web pages put in place of ASCII's."""
-_LINE_BREAK = re.compile(r"\r*\n|\r")
+_LINE_BREAK = re.compile(r"\r\r?\n|\r")
+"""A program on Windows that writes CR LF in text mode doubles the CR."""
 _UNDECODABLE = re.compile("[\udc80-\udcff]")
-_COMMENT = re.compile(r"""^[ \t]*#.*|[ \t]#[^"'\n]*$""", re.MULTILINE)
-"""A comment that cannot be part of a one-line quoted string."""
+_COMMENT = re.compile(r"""^[ \t]*#.*|[ \t]#[^"'\n]*(?P<quote>["'])?""", re.MULTILINE)
+_DEEP_KEY = re.compile(
+    rf"""(?:\.[ \t]*(?:[\w-]+|"(?:[^"\\\n]|\\.)*"|'[^'\n]*')[ \t]*){{{TOML_DEPTH_MAX}}}"""
+)
 
 
 def read_text(
     path: str | os.PathLike[str], *, comments: bool = False, keep_newlines: bool = False
 ) -> str:
-    """Return a file's text; see ``decode_text``. Raises: ConfigError."""
+    """Return the text of a file in UTF-8, UTF-16 or UTF-32, without byte order mark.
+
+    Lines end in a line feed, and DOS's end-of-file mark is dropped, unless
+    ``keep_newlines`` is set. With ``comments``, a ``#`` comment may be in any encoding.
+
+    Raises:
+        ConfigError: the file is unreadable, too large, or in another encoding.
+    """
     source = escape(str(path))
     try:
-        data = Path(path).read_bytes()
+        with open(path, "rb") as file:
+            data = file.read(TEXT_BYTES_MAX + 1)
     except (OSError, ValueError) as exc:
         reason = getattr(exc, "strerror", None) or exc
         reason = f"it is {file_kind(Path(path))}" if os.path.isdir(path) else reason
@@ -41,44 +51,35 @@ def read_text(
     is_binary = re.search("[\0\ufffd]", data.decode(detect_encoding(data), "replace"))
     if is_binary and (kind := content_kind(data)) not in (TEXT_KIND, UNKNOWN_KIND):
         raise ConfigError(f"{source} is the wrong kind of file: it is {kind}")
-    return decode_text(data, source, comments=comments, keep_newlines=keep_newlines)
-
-
-def decode_text(
-    data: bytes, source: str, *, comments: bool = False, keep_newlines: bool = False
-) -> str:
-    """Decode UTF-8, UTF-16 or UTF-32, and drop the byte order mark.
-
-    Lines end in a line feed and DOS's end-of-file mark is dropped, unless
-    ``keep_newlines`` is set. With ``comments``, a ``#`` comment may be in any encoding.
-
-    Raises:
-        ConfigError: the data has another encoding, which is never guessed. The message
-            begins with ``source``.
-    """
-    encoding = detect_encoding(data)
-    try:
-        text = data.decode(encoding, "surrogateescape").lstrip("\ufeff")
-    except UnicodeDecodeError as exc:
-        raise _invalid_encoding(source, encoding, exc) from exc
-    if not keep_newlines:
-        text = _LINE_BREAK.sub("\n", text).removesuffix("\x1a")
-    if comments:
-        text = _COMMENT.sub(lambda match: _UNDECODABLE.sub("?", match[0]), text)
-    _check_decoded(text, source, encoding)
-    return text
+    if len(data) > TEXT_BYTES_MAX:
+        raise ConfigError(
+            f"{source} is too large: the limit is {TEXT_BYTES_MAX >> 20} MiB"
+        )
+    return _decode(data, source, comments, keep_newlines)
 
 
 def parse_toml(text: str, source: str) -> dict[str, Any]:
     """Parse TOML. Raises: ConfigError, which names the likely cause."""
     import tomllib
 
+    if len(text) > TOML_CHARACTERS_MAX:
+        raise ConfigError(
+            f"{source} is too large: the limit is {TOML_CHARACTERS_MAX:,} characters"
+        )
+    too_deep = ConfigError(f"{source} is nested more than {TOML_DEPTH_MAX} levels deep")
+    if _DEEP_KEY.search(text):  # tomllib needs quadratic memory for a dotted key.
+        raise too_deep
     try:
-        return tomllib.loads(text)
-    except (ValueError, RecursionError) as exc:
-        position = re.search(r"at line (\d+)", str(exc))
+        document = tomllib.loads(text)
+    except RecursionError:
+        raise too_deep from None
+    except ValueError as exc:
+        position = re.search(r"\(at line (\d+), column \d+\)\Z", str(exc))
         line = text.split("\n")[int(position[1]) - 1 if position else -1]
         raise ConfigError(f"{source} is not valid TOML: {exc}{_cause(line)}") from exc
+    if _is_deeper(document, TOML_DEPTH_MAX):
+        raise too_deep
+    return document
 
 
 def lookalike_hint(text: str) -> str:
@@ -99,33 +100,38 @@ def paste_hint(text: str) -> str:
     return ""
 
 
-def _check_decoded(text: str, source: str, encoding: str) -> None:
-    if not text.isascii() and (bad := _UNDECODABLE.search(text)):
+def _decode(data: bytes, source: str, comments: bool, keep_newlines: bool) -> str:
+    encoding = detect_encoding(data)
+    name = encoding.upper().removesuffix("-SIG")
+    try:
+        text = data.decode(encoding, "surrogateescape").lstrip("\ufeff")
+    except UnicodeDecodeError as exc:
+        raise ConfigError(
+            f"{source} is not valid {name} ({exc.reason}); save it as UTF-8"
+        ) from exc
+    if not keep_newlines:
+        text = _LINE_BREAK.sub("\n", text).removesuffix("\x1a")
+    if comments:
+        text = _COMMENT.sub(_repair_comment, text)
+    if bad := _UNDECODABLE.search(text):
         line = 1 + text.count("\n", 0, bad.start())
         raise ConfigError(
-            f"{source} is not {encoding}: line {line} has the byte "
+            f"{source} is not {name}: line {line} has the byte "
             f"{ord(bad[0]) & 0xFF:#x}; save it as UTF-8"
         )
+    return text
 
 
-def _invalid_encoding(
-    source: str, encoding: str, exc: UnicodeDecodeError
-) -> ConfigError:
-    return ConfigError(
-        f"{source} is not valid {encoding} ({exc.reason}); save it as UTF-8"
-    )
+def _repair_comment(comment: re.Match[str]) -> str:
+    may_be_in_string = comment["quote"] is not None
+    return comment[0] if may_be_in_string else _UNDECODABLE.sub("?", comment[0])
 
 
-def detect_encoding(data: bytes) -> str:
-    """Return the Unicode encoding that a text's first four bytes show."""
-    for mark, encoding in _BYTE_ORDER_MARKS:
-        if data.startswith(mark):
-            return encoding
-    # Without a mark, UTF-16 shows in the zero halves of its first ASCII characters.
-    zeros = [byte == 0 for byte in data[:4]]
-    if zeros == [False, True, False, True]:
-        return "UTF-16-LE"
-    return "UTF-16-BE" if zeros == [True, False, True, False] else "UTF-8"
+def _is_deeper(node: object, levels: int) -> bool:
+    if not isinstance(node, dict | list):
+        return False
+    children = node.values() if isinstance(node, dict) else node
+    return levels == 0 or any(_is_deeper(child, levels - 1) for child in children)
 
 
 def _cause(line: str) -> str:
