@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from revstore.common.platform import make_durable
 from revstore.common.suggest import close_matches
-from revstore.errors import PluginError, RevstoreError, StorageError
+from revstore.errors import ConfigError, PluginError, RevstoreError, StorageError
 from revstore.hookspecs import (
     BackendPlugin,
     ConsensusPlugin,
@@ -216,6 +216,11 @@ class PluginManager:
             ) from safe_cause(exc)
         except OSError as exc:
             raise StorageError(f"{owner} cannot be opened: {exc}") from safe_cause(exc)
+        except UnicodeEncodeError as exc:
+            raise ConfigError(
+                f"{owner} needs its directory's path and its options in UTF-8; rename "
+                "the directory, or correct the option"
+            ) from safe_cause(exc)
         except Exception as exc:
             cause = f"{type(exc).__name__}: {exc}"
             text = f"{owner} cannot be created: {cause}; {advice}"

@@ -1,6 +1,7 @@
 """``open`` takes a log plugin, a profile and a configuration file."""
 
 import json
+import sys
 
 import msgspec
 import pytest
@@ -153,3 +154,12 @@ def test_mistakes_create_nothing(arguments, message, tmp_path, monkeypatch):
     with pytest.raises((ConfigError, UsageError), match=message):
         revstore.open(**{"path": "data", **arguments})
     assert not (tmp_path / "data").exists()
+
+
+def test_a_directory_name_that_is_not_utf_8_is_no_bug(tmp_path):
+    """LMDB's binding cannot open it."""
+    if sys.platform != "linux":
+        pytest.skip("other systems reject the name themselves")
+    with pytest.raises(ConfigError, match="in UTF-8; rename the directory"):
+        revstore.open(tmp_path / "caf\udce9")
+    assert not any(tmp_path.iterdir())
