@@ -70,7 +70,7 @@ class Volume(msgspec.Struct, frozen=True):
     def _rows(self, name: str) -> list[list[str]]:
         text = (self.group / name).read_text()
         # Some kernels end no line after a device that has no counters.
-        rows = re.findall(r"(\d+:\d+) +(?!\d+:)(\S.*)", text)
+        rows = re.findall(r"\b(\d+:\d+) +(?!\d+:)(\S.*)", text)
         return [fields.split() for device, fields in rows if device == self.device]
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import tomllib
 from collections.abc import Collection, Mapping, Sequence
@@ -20,6 +21,17 @@ WRITES = frozenset({"put", "insert", "update", "take"})
 """Operations that create a revision."""
 OPERATIONS = ("get", "put", "insert", "update", "range", "take", "renew", "compact")
 """Described in docs/benchmarks.md."""
+LIMITS = {
+    "keys": 100_000_000,
+    "key_bytes": 64 << 10,
+    "value_bytes": 10 << 20,
+    "rows": 100_000_000,
+    "range_keys": 100_000_000,
+    "clients": 10_000,
+    "watchers": 100_000,
+    "leases": 10_000_000,
+}
+"""The largest numbers in a file. The generator's memory grows with most of them."""
 
 
 class Workload(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -62,6 +74,8 @@ class Workload(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     def __post_init__(self) -> None:
         if unknown := set(self.mix) - set(OPERATIONS):
             raise ValueError(_unknown("operation", min(unknown), OPERATIONS))
+        if not math.isfinite(sum(self.mix.values())):
+            raise ValueError("the weights of mix must be ordinary numbers, such as 80")
         if not self.mix or min(self.mix.values()) < 0 or not sum(self.mix.values()):
             raise ValueError("mix needs a weight above 0, and no negative weights")
         if min(self.keys, self.batch, self.rows, self.clients) < 1:
@@ -160,6 +174,10 @@ def _normalize(fields: Mapping[str, Any]) -> dict[str, Any]:
 
 def _convert(fields: Mapping[str, Any], source: str) -> Workload:
     try:
-        return msgspec.convert(_normalize(fields), Workload)
+        workload = msgspec.convert(_normalize(fields), Workload)
+        for name, limit in LIMITS.items():
+            if not 0 <= getattr(workload, name) <= limit:
+                raise ValueError(f"{name} must not be negative, or above {limit:,}")
     except (msgspec.ValidationError, ValueError) as exc:
         raise UsageError(f"{source}, workload {fields['name']!r}: {exc}") from exc
+    return workload

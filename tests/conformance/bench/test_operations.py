@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -11,7 +12,13 @@ from revstore.errors import UsageError
 from revstore.proto.rpc_pb2 import RangeRequest
 from revstore_bench.operations import Generator
 from revstore_bench.remote import make_request
-from revstore_bench.workload import Workload, builtin_workloads, find_workload, to_toml
+from revstore_bench.workload import (
+    OPERATIONS,
+    Workload,
+    builtin_workloads,
+    find_workload,
+    to_toml,
+)
 
 
 @pytest.mark.parametrize("name", builtin_workloads())
@@ -94,6 +101,10 @@ def test_toml_round_trip(tmp_path: Path) -> None:
         ("mix = {put = 1}\nbatch = 1000", "batch must not exceed 100"),
         ("mix = {range = 1}\nrange_keys = 5", "at least rows"),
         ("mix = ", "cannot read"),
+        ("mix = {get = nan}", "ordinary numbers"),
+        ("mix = {get = 1e308, put = 1e308}", "ordinary numbers"),
+        ("mix = {get = 1}\nvalue_bytes = '100GiB'", "value_bytes .* above 10,485,760"),
+        ("[mix" + ".a" * 40 + "]", "nested"),
     ],
 )
 def test_invalid_workload(text: str, message: str, tmp_path: Path) -> None:
@@ -102,3 +113,18 @@ def test_invalid_workload(text: str, message: str, tmp_path: Path) -> None:
     path.write_text(text)
     with pytest.raises(UsageError, match=message):
         find_workload(str(path))
+
+
+@pytest.mark.parametrize(
+    "name", [*Workload.__struct_fields__[1:], *(f"mix.{kind}" for kind in OPERATIONS)]
+)
+def test_any_value_is_refused_or_runs(name, tmp_path):
+    """No field takes a value with which the generator fails."""
+    path = tmp_path / "mine.toml"
+    others = {"mix.get": "1", "mix.range": "1", "keys": "10"}
+    for value in f"nan 'inf' -1 0 1.5 {10**400} {2**62} '1e999' '9PiB' [] {{}}".split():
+        fields = others | {name: value}
+        path.write_text("".join(f"{key} = {text}\n" for key, text in fields.items()))
+        with suppress(UsageError):
+            generator = Generator(find_workload(str(path)))
+            assert len(generator.take(20)) == 20
