@@ -27,7 +27,7 @@ from revstore_ctl.commands.stored import (
     take_member_flags,
     warn_if_bare,
 )
-from revstore_ctl.commands.values import format_size
+from revstore_ctl.commands.values import Int64Range, format_size
 from revstore_ctl.queries.usage import measure_usage
 from revstore_ctl.queries.usage_tree import Node, Shape, Usage
 
@@ -43,14 +43,14 @@ _COMMON_SEPARATORS = b"/:.|_-"
     "--depth",
     "-d",
     default=2,
-    type=click.IntRange(0),
+    type=Int64Range(0),
     metavar="N",
     help="Levels (default: 2).",
 )
 @click.option(
     "--top",
     default=10,
-    type=click.IntRange(1),
+    type=Int64Range(1),
     metavar="N",
     help="Entries per prefix (default: 10).",
 )
@@ -65,7 +65,7 @@ _COMMON_SEPARATORS = b"/:.|_-"
 @click.option(
     "--since",
     default=0,
-    type=click.IntRange(0),
+    type=Int64Range(0),
     metavar="REV",
     help="Count only the versions replaced from this revision on.",
 )

@@ -21,7 +21,7 @@ from revstore.interfaces.plugin_tools import escape, unescape
 from revstore_ctl.commands.diff_view import diff_lines, print_lines, summarize
 from revstore_ctl.commands.session import Session, command, escaper
 from revstore_ctl.commands.value_view import reveal_option
-from revstore_ctl.commands.values import format_size, pair_fields
+from revstore_ctl.commands.values import Int64Range, format_size, pair_fields
 from revstore_ctl.queries.diff import Difference, diff_prefix
 from revstore_ctl.queries.history import KeyHistory, key_history
 from revstore_ctl.queries.reading import current_revision, revision_bounds
@@ -29,7 +29,7 @@ from revstore_ctl.renderers import to_text
 from revstore_ctl.rendering import render
 
 PREVIEW_CHARACTERS = 60
-_REVISION = click.IntRange(0)
+_REVISION = Int64Range(0)
 
 
 @command(None, "history", unbounded=True, stored=True)
@@ -37,7 +37,7 @@ _REVISION = click.IntRange(0)
 @click.option(
     "--limit",
     default=20,
-    type=click.IntRange(0),
+    type=Int64Range(0),
     help="Versions (default: 20; 0: all).",
 )
 @click.option(
@@ -94,7 +94,7 @@ async def history(
     "--from",
     "first",
     required=True,
-    type=click.IntRange(1),
+    type=Int64Range(1),
     metavar="REV",
     help="The old revision.",
 )

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import sys
 from collections.abc import AsyncIterator
 from typing import Any
 
@@ -15,6 +14,7 @@ from revstore.cli.output import bytes_fields
 from revstore.client import AsyncClient
 from revstore.client.raw import RANGE, make_pair, make_span, to_number
 from revstore.proto.rpc_pb2 import RangeRequest
+from revstore_ctl.commands import standard_input
 from revstore_ctl.commands.lost_leases import warn_if_leased, with_previous
 from revstore_ctl.commands.session import Line, Session, command
 from revstore_ctl.commands.value_view import ValueView, is_rendering, render_options
@@ -146,7 +146,7 @@ async def put(
 
     As in etcdctl, the key loses its lease unless --lease names it; a warning says so.
     """
-    content = sys.stdin.buffer.read() if value is None else value.encode()
+    content = standard_input.read_bytes() if value is None else value.encode()
     lease_id = 0 if lease is None else parse_id(lease)
 
     async def write(with_prev: bool) -> PutResult:

@@ -32,7 +32,7 @@ from revstore_ctl.commands.progress import show_progress
 from revstore_ctl.commands.session import Session, command
 from revstore_ctl.commands.signals import cancel_on_sigterm, interruptible
 from revstore_ctl.commands.stored import MEMBER_OPTIONS, open_copy, take_member_flags
-from revstore_ctl.commands.values import count_keys
+from revstore_ctl.commands.values import Int64Range, count_keys
 from revstore_ctl.queries.reading import current_revision, intersect
 
 COPY_TIMEOUT_S = 120.0
@@ -47,11 +47,11 @@ COPY_TIMEOUT_S = 120.0
     help="Take the state from a backup, a stopped member's directory or an archive.",
 )
 @click.option(
-    "--to-revision", type=click.IntRange(1), metavar="REV", help="The wanted revision."
+    "--to-revision", type=Int64Range(1), metavar="REV", help="The wanted revision."
 )
 @click.option(
     "--until",
-    type=click.IntRange(1),
+    type=Int64Range(1),
     metavar="REV",
     help="Take back only the changes up to this revision, and keep later ones.",
 )

@@ -255,6 +255,11 @@ def execute(
         return asyncio.run(run())
     except UsageError:
         raise
+    except UnicodeEncodeError as error:
+        if error.encoding != "utf-8":
+            raise
+        # Python passes such an argument's bytes as surrogates.
+        raise UsageError(f"'{escape(error.object[:200])}' is not UTF-8") from None
     except RevstoreError as error:
         output.exception(error)
         if text := hint(error):

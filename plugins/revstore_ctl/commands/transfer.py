@@ -26,7 +26,7 @@ from revstore_ctl.commands.session import (
     with_connection_options,
 )
 from revstore_ctl.commands.signals import cancel_on_sigterm
-from revstore_ctl.commands.values import count_keys, ttl_seconds
+from revstore_ctl.commands.values import Int64Range, count_keys, ttl_seconds
 from revstore_ctl.transfer import target
 from revstore_ctl.transfer.base64_choice import Base64
 from revstore_ctl.transfer.export import export_keys
@@ -47,7 +47,7 @@ _STANDARD_STREAM = "-"
     help="Export only the keys that start with it.",
 )
 @click.option(
-    "--rev", default=0, type=click.IntRange(0), help="Revision (default: current)."
+    "--rev", default=0, type=Int64Range(0), help="Revision (default: current)."
 )
 @click.option(
     "--format",

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import re
-import shlex
-import sys
 
 from msgspec.structs import replace
 
@@ -20,13 +18,19 @@ from revstore import (
     TxnResult,
 )
 from revstore.errors import UsageError
+from revstore_ctl.commands import standard_input
 from revstore_ctl.commands.lost_leases import warn_if_leased, with_previous
 from revstore_ctl.commands.session import Line, Session, command
 from revstore_ctl.commands.values import pair_fields, parse_id
 
 _COMPARISON = re.compile(
     r"""^(val|value|ver|version|mod|mod_revision|c|create|create_revision|lease)
-    \(\s*"((?:[^"\\]|\\.)*)"\s*\)\s*(=|!=|<|>)\s*"?((?:[^"\\]|\\.)*)"?$""",
+    \(\s*"((?:[^"\\]|\\.)*)"\s*\)\s*(=|!=|<|>)\s*+"?((?:[^"\\]|\\.)*)"?$""",
+    re.VERBOSE,
+)
+_WORD_PART = re.compile(
+    r"""(?P<space>[ \t]+) | (?P<plain>[^ \t"'\\]+) | \\(?P<escaped>.)
+    | '(?P<single>[^']*)' | "(?P<double>[^"\\]*+(?:\\.[^"\\]*+)*+)" | (?P<open>.)""",
     re.VERBOSE,
 )
 EXAMPLE = (
@@ -44,7 +48,7 @@ async def txn(session: Session) -> None:
     value("KEY") = "VALUE"; version, mod, create and lease compare numbers. The
     operations are get, put and del, as on the command line.
     """
-    comparisons, *branches = parse(sys.stdin.read())
+    comparisons, *branches = parse(standard_input.read_text())
 
     async def write(with_prev: bool) -> TxnResult:
         asking = ([_ask_previous(op, with_prev) for op in ops] for ops in branches)
@@ -117,11 +121,25 @@ def _parse_comparison(line: str) -> Compare:
     return Compare.create(key, operator, number)
 
 
+def _split_words(line: str) -> list[str]:
+    """Split a line as a shell does. shlex takes a minute for a value of 1.5 MB."""
+    words: list[list[str]] = [[]]
+    for part in _WORD_PART.finditer(line):
+        if part["open"]:
+            raise UsageError(
+                f"{line!r} cannot be parsed: a quote or an escape has no end"
+            )
+        if part["space"]:
+            words.append([])
+        elif part["double"]:
+            words[-1].append(re.sub(r'\\(["\\])', r"\1", part["double"]))
+        else:
+            words[-1].append(part["plain"] or part["escaped"] or part["single"] or "")
+    return ["".join(parts) for parts in words if parts]
+
+
 def _parse_operation(line: str) -> Operation:
-    try:
-        words = shlex.split(line)
-    except ValueError as error:
-        raise UsageError(f"{line!r} cannot be parsed: {error}") from None
+    words = _split_words(line)
     flags = {word for word in words if word.startswith("--")}
     name, *arguments = [word for word in words if not word.startswith("--")] or [""]
     lease = next((f.partition("=")[2] for f in flags if f.startswith("--lease=")), "0")

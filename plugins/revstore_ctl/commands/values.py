@@ -10,6 +10,7 @@ import click
 
 from revstore import KeyValue
 from revstore.cli.output import bytes_fields
+from revstore.client.raw import INT64_MAX
 from revstore.errors import UsageError
 from revstore.interfaces.plugin_tools import parse_whole_seconds
 from revstore_ctl.commands.session import CommandFunction, Session
@@ -40,6 +41,18 @@ def ttl_seconds(text: str) -> int:
     """Parse a time to live: a number of seconds, or a duration such as 5m."""
     # Unlike a server flag, 010 is ten here, as in etcdctl.
     return int(text) if text.isdecimal() else parse_whole_seconds(text)
+
+
+class Int64Range(click.IntRange):
+    """A range whose numbers also fit into the protocol's fields."""
+
+    def convert(
+        self, value: Any, param: click.Parameter | None, ctx: click.Context | None
+    ) -> int:
+        number: int = super().convert(value, param, ctx)
+        if number > INT64_MAX:
+            self.fail(f"{number} does not fit in 64 bits.", param, ctx)
+        return number
 
 
 def parse_id(text: str) -> int:

@@ -22,6 +22,7 @@ from revstore_ctl.transfer.records import (
     parse_fields,
     unknown_field,
 )
+from revstore_ctl.transfer.text import Text
 
 _ARRAY_ORIGINS = {"kvs": Origin.ETCDCTL, "pairs": Origin.KNOWN}
 _RESPONSE_FIELDS = {"header", "more", "count", "revision", *_ARRAY_ORIGINS}
@@ -39,16 +40,14 @@ _OTHER_DOCUMENTS = {
 _EXACT_DOUBLE_MAX = 1 << 53
 
 
-def read_json(
-    blocks: Iterator[str], source: str, findings: Findings
-) -> Iterator[Parsed]:
+def read_json(text: Text, findings: Findings) -> Iterator[Parsed]:
     """Yield each record. Raises: ConfigError."""
-    reader = _Reader(JsonStream(blocks), findings)
+    reader = _Reader(JsonStream(text), findings)
     try:
         yield from reader.read_file()
     except (ValueError, RecursionError) as exc:
         line = reader.record_line or reader.stream.line
-        raise ConfigError(f"{source}, line {line}: {exc}") from exc
+        raise ConfigError(f"{text.source}, line {line}: {exc}") from exc
 
 
 class _Reader:

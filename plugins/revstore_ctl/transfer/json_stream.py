@@ -1,4 +1,8 @@
-"""Walks through JSON of any size. The standard library parses each small value."""
+r"""Walks through JSON of any size. The standard library parses each record.
+
+ijson is no substitute: it silently turns ``"\ud800"`` into ``"?"``, gives no line
+numbers, and takes quadratic time for a long string.
+"""
 
 from __future__ import annotations
 
@@ -8,12 +12,22 @@ from collections.abc import Iterator
 from typing import Any
 
 from revstore.interfaces.plugin_tools import lookalike_hint
-from revstore_ctl.transfer.records import EXAMPLE, RECORD_CHARACTERS_MAX
-from revstore_ctl.transfer.text import LINE_BREAK
+from revstore_ctl.transfer.records import (
+    EXAMPLE,
+    PARTS_MAX,
+    RECORD_CHARACTERS_MAX,
+    TOO_LARGE,
+    characters_max,
+    escapes_in,
+)
+from revstore_ctl.transfer.text import Text
 
 # Concatenated files have a byte order mark and an end-of-file mark each.
 _CONTENT = re.compile(r"[^\s\ufeff\x1a]")
 _FIRST_NAME = re.compile(r'\{\s*"([^"\\]*)"')
+_STRING_OR_PART = re.compile(r'"[^"\\]*+(?:\\.[^"\\]*+)*+"?|[\[\]{},]')
+_UNCHECKED_CHARACTERS_MAX = 4 << 20
+"""Parsing this much takes at most about 100 MB, whatever it holds."""
 _LOOKAHEAD = 1024
 _TOKEN_MAX = 16
 """The length of the longest token, other than a string or a number, that may be cut."""
@@ -22,9 +36,9 @@ _TOKEN_MAX = 16
 class JsonStream:
     """A position in the text. Methods raise ValueError, which is about ``line``."""
 
-    def __init__(self, blocks: Iterator[str]) -> None:
+    def __init__(self, source: Text) -> None:
         self.line = 1
-        self._blocks = blocks
+        self._source = source
         self._text, self._at = "", 0
         self._line_start = 0
         """Negative if the line began before ``_text``."""
@@ -50,6 +64,8 @@ class JsonStream:
         self.peek()
         while True:
             start, size = self._at, len(self._text) - self._at
+            if size > _UNCHECKED_CHARACTERS_MAX:
+                self._check_parts()
             try:
                 value, end = self._decoder.raw_decode(self._text, start)
                 is_cut = end == len(self._text)  # A number may continue.
@@ -58,9 +74,9 @@ class JsonStream:
                 end, failure = exc.pos, exc.msg.removesuffix(" at")
                 is_open = failure.startswith("Unterminated")
                 is_cut = is_open or end > len(self._text) - _TOKEN_MAX
-            if is_cut and size > RECORD_CHARACTERS_MAX:
-                raise ValueError("the record is too large, or has no end")
-            if is_cut and self._fill(2 * size + 1):
+            except RecursionError:
+                raise ValueError("the record is nested too deeply") from None
+            if is_cut and self._extend(size):
                 continue
             self._advance(end)
             if failure:
@@ -94,6 +110,30 @@ class JsonStream:
             raise self._error(f"Expecting {character!r}")
         self._at += 1
 
+    def _check_parts(self) -> None:
+        """Reject the next value if it has too many parts, before they take memory."""
+        depth = 0
+        parts = 0
+        for token in _STRING_OR_PART.finditer(self._text, self._at):
+            character = self._text[token.start()]
+            depth += (character in "[{") - (character in "]}")
+            if depth <= 0:
+                return
+            parts += character in "[{,"
+            if parts > PARTS_MAX:
+                raise ValueError(
+                    f"the record has more than {PARTS_MAX:,} parts; {EXAMPLE}"
+                )
+
+    def _extend(self, size: int) -> bool:
+        """Read more of a value that has ``size`` characters so far; False at the end."""
+        is_large = 2 * size > RECORD_CHARACTERS_MAX
+        limit = characters_max(escapes_in(self._text) if is_large else 0)
+        if size > limit:
+            raise ValueError(TOO_LARGE)
+        # Each attempt parses the value from its start, so it must grow by a factor.
+        return self._fill(min(2 * size, limit + size // 16) + 1)
+
     def _advance(self, end: int) -> None:
         if breaks := self._text.count("\n", self._at, end):
             self.line += breaks
@@ -104,10 +144,10 @@ class JsonStream:
         """Try to have ``size`` characters ahead; return True if any were added."""
         parts: list[str] = []
         size -= len(self._text) - self._at
-        while size > 0 and (block := next(self._blocks, None)) is not None:
-            parts.append(LINE_BREAK.sub("\n", block) if "\r" in block else block)
-            size -= len(parts[-1])
-        if not any(parts):
+        while size > 0 and (block := self._source.read_block()):
+            parts.append(block)
+            size -= len(block)
+        if not parts:
             return False
         self._line_start -= self._at
         self._text, self._at = "".join([self._text[self._at :], *parts]), 0

@@ -9,7 +9,16 @@ from typing import IO
 from revstore.client.raw import make_pair
 from revstore.errors import ConfigError, PluginError
 from revstore.interfaces.plugin_tools import escape, install_hint
-from revstore_ctl.transfer.records import Exportable, Origin, Parsed, parse_fields
+from revstore_ctl.transfer.records import (
+    FIELDS,
+    RECORD_CHARACTERS_MAX,
+    TOO_LARGE,
+    Exportable,
+    Origin,
+    Parsed,
+    parse_fields,
+    unknown_field,
+)
 
 try:
     # This goes first, because it checks that the processor can run pyarrow.
@@ -23,7 +32,8 @@ GROUP_BYTES = 8 << 20
 _ROW_BYTES = 200
 _BUFFER_BYTES = 1 << 20
 _BATCH_ROWS_MAX = 32
-"""Few, since the metadata does not show how large compressed or repeated values are."""
+_BATCH_BYTES_MAX = 256 << 20
+_PANDAS_INDEX = "__index_level_0__"
 
 
 @contextmanager
@@ -68,19 +78,17 @@ def read_records(file: IO[bytes], source: str) -> Iterator[Parsed]:
             pre_buffer=False,
             page_checksum_verification=True,
         )
-        if len(set(names := reader.schema_arrow.names)) < len(names):
-            raise ConfigError(f"{source} has two columns with the same name")
-        is_export = "version" in names and b"revision" in (
+        _check_columns(reader, source)
+        is_export = "version" in reader.schema_arrow.names and b"revision" in (
             reader.schema_arrow.metadata or {}
         )
         binary_origin = Origin.EXPORT if is_export else Origin.KNOWN
         for group in range(reader.num_row_groups):
-            for batch in reader.iter_batches(
-                _BATCH_ROWS_MAX, [group], use_threads=False
-            ):
+            rows = _batch_rows(reader.metadata.row_group(group), source)
+            for batch in reader.iter_batches(rows, [group], use_threads=False):
                 for fields in batch.to_pylist():
                     number += 1
-                    fields.pop("__index_level_0__", None)  # pandas adds it.
+                    fields.pop(_PANDAS_INDEX, None)
                     is_text = isinstance(fields.get("key"), str)
                     origin = Origin.OTHER if is_text else binary_origin
                     yield parse_fields(number, fields, origin)
@@ -94,3 +102,28 @@ def read_records(file: IO[bytes], source: str) -> Iterator[Parsed]:
         ) from exc
     except ValueError as exc:
         raise ConfigError(f"{source}, row {number}: {exc}") from exc
+
+
+def _check_columns(reader: parquet.ParquetFile, source: str) -> None:
+    """Reject the columns that no record can have, before they are unpacked."""
+    names = reader.schema_arrow.names
+    if len(set(names)) < len(names):
+        raise ConfigError(f"{source} has two columns with the same name")
+    if unknown := set(names) - FIELDS - {_PANDAS_INDEX}:
+        raise ConfigError(f"{source}: {unknown_field(min(unknown))}")
+    for column in reader.schema:
+        if column.path not in names or column.max_repetition_level:
+            raise ConfigError(
+                f"{source} has a list or a structure in the column "
+                f"{column.path.partition('.')[0]}; keys and values must be text or binary"
+            )
+
+
+def _batch_rows(group: parquet.RowGroupMetaData, source: str) -> int:
+    """Return the number of rows that are safe to unpack at once."""
+    # A repeated value is stored once, so each row may be as large as the whole group.
+    columns = map(group.column, range(group.num_columns))
+    size = 1 + sum(int(column.total_uncompressed_size) for column in columns)
+    if size > max(group.num_rows, 1) * RECORD_CHARACTERS_MAX:
+        raise ConfigError(f"{source}: {TOO_LARGE}")
+    return max(1, min(_BATCH_ROWS_MAX, _BATCH_BYTES_MAX // size))

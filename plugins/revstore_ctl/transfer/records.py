@@ -19,8 +19,13 @@ FIELDS = {
 }  # fmt: skip
 TTL_MAX_S = 9_000_000_000
 """etcd's limit."""
-RECORD_CHARACTERS_MAX = 1 << 27
-"""Bounds the memory that a quote or a bracket without an end can take."""
+RECORD_CHARACTERS_MAX = 344 << 20
+"""Holds the largest request, 255 MiB, in base64. Escapes come on top."""
+ESCAPED_CHARACTERS_MAX = 6 * (256 << 20)
+"""JSON writes a control character as six characters."""
+PARTS_MAX = 100_000
+"""The cells of a row, or the items of a record; each takes up to 100 bytes of memory."""
+TOO_LARGE = "the record is too large for any store, or has no end"
 EXAMPLE = 'each record must be an object such as {"key": "a", "value": "1"}'
 
 Exportable = tuple[KeyValue, int | None]
@@ -86,6 +91,8 @@ def parse_fields(number: int, fields: dict[str, Any], origin: Origin) -> Parsed:
     key, value = _bytes_field(fields, "key"), _bytes_field(fields, "value")
     if not key:
         raise ValueError(f"the key is {'missing' if key is None else 'empty'}")
+    if len(key) + len(value or b"") > RECORD_CHARACTERS_MAX:
+        raise ValueError(TOO_LARGE)
     lease, ttl_s = _lease(fields.get("lease")), _ttl(fields.get("ttl"))
     if ttl_s and not lease:
         raise ValueError('a ttl needs a lease; any ID will do, such as "1"')
@@ -100,9 +107,21 @@ def parse_fields(number: int, fields: dict[str, Any], origin: Origin) -> Parsed:
     )
 
 
+def escapes_in(text: str) -> int:
+    """Return an upper bound of the characters that escapes add, in JSON or CSV."""
+    return 5 * text.count("\\") + text.count('""')
+
+
+def characters_max(escapes: int) -> int:
+    """Return the limit of a record's text, given the result of ``escapes_in``."""
+    return min(RECORD_CHARACTERS_MAX + escapes, ESCAPED_CHARACTERS_MAX)
+
+
 def unknown_field(name: str) -> ValueError:
     """Return the error for a field or column that records do not have."""
-    advice = did_you_mean(name, FIELDS) or "; the fields are key, value, lease and ttl"
+    advice = (
+        did_you_mean(name[:80], FIELDS) or "; the fields are key, value, lease and ttl"
+    )
     return ValueError(f"unknown field {name[:80]!r}{advice}")
 
 

@@ -185,5 +185,10 @@ def stage_file(
         with closing(
             read_file(file, source, staged.findings, options.encoding)
         ) as read:
-            staged.load(read, options, progress)
+            try:
+                staged.load(read, options, progress)
+            except MemoryError:
+                raise ConfigError(
+                    f"{source} has a record that is too large for the available memory"
+                ) from None
         yield staged

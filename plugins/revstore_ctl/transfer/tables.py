@@ -10,18 +10,20 @@ from __future__ import annotations
 import csv
 import io
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
+from itertools import islice
 from typing import Any, NamedTuple
 from zlib import crc32
 
 from revstore.errors import ConfigError
 from revstore.interfaces.plugin_tools import did_you_mean, escape, unescape
 from revstore.proto.kv_pb2 import KeyValue
+from revstore_ctl.transfer.csv_lines import Lines
 from revstore_ctl.transfer.findings import Findings
 from revstore_ctl.transfer.records import (
+    ESCAPED_CHARACTERS_MAX,
     FIELDS,
-    RECORD_CHARACTERS_MAX,
     REVISION_FIELDS,
     Exportable,
     Origin,
@@ -30,7 +32,7 @@ from revstore_ctl.transfer.records import (
     parse_fields,
     unknown_field,
 )
-from revstore_ctl.transfer.text import LINE_BREAK
+from revstore_ctl.transfer.text import Text
 
 COLUMNS = ("key_escaped", "value_escaped", *REVISION_FIELDS, "lease", "ttl", "checksum")
 SEPARATORS = ",;\t|"
@@ -47,7 +49,8 @@ _COMMENT = re.compile(r"\ufeff*#\s*\S")
 # With another separator, a spreadsheet starts a cell after ";". Some trim spaces, and
 # some drop the first apostrophe, after which a second one would be taken for it.
 _FRAGILE = re.compile(r";|^[' ]| \Z")
-_LINE = re.compile(r"[^\r\n]*(?:\r*\n|\r)")
+_PIECE = re.compile(r".{1,65536}[^\\]*", re.DOTALL)
+"""A part of a cell that ends before an escape."""
 _NUMBER = re.compile(r"[\d\s.,']*(?:[Ee]\+\d+)?")
 """An empty cell, or a number as any spreadsheet formats it."""
 _RULE = re.compile(r"\s*(?::?-+:?\s*)?")
@@ -93,8 +96,11 @@ def has_long_cell(pair: KeyValue) -> bool:
 
 
 def find_header(head: str) -> Header | None:
-    """Return the first line that names a column for keys and one for values."""
-    lines = LINE_BREAK.split(head, _HEADER_LINES_MAX)[:_HEADER_LINES_MAX]
+    """Return the first line that names a column for keys and one for values.
+
+    ``csv.Sniffer`` fails on a title row, and takes an export's apostrophes for quotes.
+    """
+    lines = islice(io.StringIO(head, newline=""), _HEADER_LINES_MAX)
     for number, line in enumerate(lines, start=1):
         for separator in SEPARATORS:
             with suppress(csv.Error):
@@ -106,13 +112,13 @@ def find_header(head: str) -> Header | None:
     return None
 
 
-def read_table(
-    blocks: Iterator[str], header: Header, source: str, findings: Findings
-) -> Iterator[Parsed]:
+def read_table(text: Text, header: Header, findings: Findings) -> Iterator[Parsed]:
     """Yield each row's record. Raises: ConfigError."""
-    csv.field_size_limit(RECORD_CHARACTERS_MAX)
+    csv.field_size_limit(ESCAPED_CHARACTERS_MAX)
+    source = text.source
+    lines = Lines(text, header.separator, header.is_spaced)
     rows = csv.reader(
-        _lines(blocks),
+        lines,
         delimiter=header.separator,
         strict=True,
         skipinitialspace=header.is_spaced,
@@ -126,6 +132,7 @@ def read_table(
     has_ended = False
     try:
         for cells in rows:
+            lines.end_row()
             if not any(cell.strip() for cell in cells):
                 pass
             elif has_ended:
@@ -179,7 +186,7 @@ class _Columns:
         self._header_cells = len(header)
         self._ignored = set(named) - FIELDS - set(COLUMNS)
         for name in sorted(self._ignored):
-            if did_you_mean(name, FIELDS):
+            if did_you_mean(name[:80], FIELDS):
                 raise ValueError(f"{unknown_field(name)} Rename or remove the column")
             findings.warn(f"has the column {name[:80]!r}, which is not imported")
         if len({name.removesuffix("_escaped") for name in named}) < len(named):
@@ -194,7 +201,7 @@ class _Columns:
         for name in ("key", "value"):
             if f"{name}_escaped" in row:
                 del fields[f"{name}_escaped"]
-                fields[name] = unescape(row[f"{name}_escaped"].removeprefix("'"))
+                fields[name] = _cell_bytes(row[f"{name}_escaped"])
                 origin = escaped_origin
             elif not fields.get(f"{name}_base64"):
                 fields[name] = self._literal(number, row.get(name, ""))
@@ -282,25 +289,14 @@ def _text_cell(raw: bytes) -> str:
     return f"'{text}" if text else ""
 
 
+def _cell_bytes(cell: str) -> bytes:
+    text = cell.removeprefix("'")
+    if len(text) <= CELL_CHARACTERS_MAX:
+        return unescape(text)
+    # Each escape takes over 100 bytes of memory until ``unescape`` returns.
+    return b"".join(unescape(piece[0]) for piece in _PIECE.finditer(text))
+
+
 def _checksum(record: Record) -> str:
     numbers = f"{len(record.key)} {record.lease} {record.ttl_s} ".encode()
     return f"crc{crc32(record.value, crc32(numbers + record.key)):08x}"
-
-
-def _lines(blocks: Iterable[str]) -> Iterator[str]:
-    """Yield the lines with their ends, which in quotes belong to the cell."""
-    parts: list[str] = []
-    size, is_first = 0, True
-    for block in blocks:
-        if is_first:
-            block = block.lstrip("\ufeff")
-            is_first = not block
-        end = max(block.rfind("\n"), block.rfind("\r")) + 1
-        if end:
-            yield from _LINE.findall("".join([*parts, block[:end]]))
-            parts, size = [], 0
-        parts.append(block[end:])
-        if (size := size + len(parts[-1])) > RECORD_CHARACTERS_MAX:
-            raise ValueError("the line is too long")
-    if size:
-        yield "".join(parts)

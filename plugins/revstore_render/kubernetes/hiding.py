@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import hashlib
 import json
 import re
 from contextlib import suppress
@@ -16,6 +17,7 @@ SECRET_KIND = re.compile(
 """Finds a Secret in JSON or YAML, also if that is broken or quoted."""
 COPY_CHARACTERS_MIN = 6
 """Shorter data is in an annotation by chance as often as not."""
+_PATH_CHARACTERS_MAX = 400
 _DATA_FIELDS = ("data", "stringData")
 _PUBLIC_FIELDS = ("apiVersion", "kind", "metadata", "type", "immutable")
 # A copy of the object: as JSON or YAML, or as gzip in base64.
@@ -42,6 +44,9 @@ def hide_secrets(documents: list[Any], index: int, is_secret: bool) -> Hidden:
 
 def _walk(parent: Any, name: Any, path: str, is_secret: bool, hidden: Hidden) -> None:
     """Visit ``parent[name]``, whose children's paths start with ``path``."""
+    if len(path) > _PATH_CHARACTERS_MAX:  # Each child would hold a copy.
+        digest = hashlib.sha256(path.encode(errors="surrogatepass")).hexdigest()
+        path = f"{path[: _PATH_CHARACTERS_MAX - 100]}...{digest}."
     node = parent[name]
     if isinstance(node, list):
         for index in range(len(node)):

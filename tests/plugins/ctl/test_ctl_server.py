@@ -75,9 +75,9 @@ def test_values_from_standard_input(ctl: Cli, monkeypatch: pytest.MonkeyPatch) -
 def test_transactions(ctl: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
     """Transactions are read from standard input, and both branches work."""
     text = 'version("t") = "0"\n\nput t 1\nget t\n\nget t\n'
-    monkeypatch.setattr("sys.stdin", io.StringIO(text))
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(text.encode())))
     assert ctl.out("txn") == "SUCCESS\n\nOK\n\nt\n1\n"
-    monkeypatch.setattr("sys.stdin", io.StringIO(text))
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(text.encode())))
     document = ctl.json("txn")
     assert not document["succeeded"]
     assert document["responses"][0]["pairs"][0]["value"] == "1"

@@ -19,41 +19,23 @@ from revstore.errors import ConfigError
 from revstore.proto.kv_pb2 import KeyValue
 from revstore_ctl.transfer import formats
 from revstore_ctl.transfer.base64_choice import Base64
-from revstore_ctl.transfer.export import open_writer
 from revstore_ctl.transfer.findings import Findings
 from revstore_ctl.transfer.records import Record
-from revstore_ctl.transfer.staging import ReadOptions, stage_file
-from revstore_ctl.transfer.target import FORMATS, Format
+from revstore_ctl.transfer.target import FORMATS
+from tests.plugins.ctl.transfers import export, plain, read
 
 AWKWARD = [*" a\"\\\0\n\r\x1a\x85\u2028\ufeff\U0001f600';,\t=", "\\x41", "1", "\xe9"]
 BYTES = st.binary() | st.lists(st.sampled_from(AWKWARD)).map("".join).map(str.encode)
 GOOD = '{"key": "a", "value": "\xe9\u2028"}\n\n {"key": "b", "value_base64": "/w=="}\n'
 PAIRS = {b"/app/cfg": b"true", b"/app/mode": b"on", b"/app/none": b"", b"/x": b"\xff"}
+BLOCK = "revstore_ctl.transfer.text.BLOCK_CHARACTERS"
 REVISIONS = {"create_revision": 2, "mod_revision": 3, "version": 2}
-
-
-def read(content, **options):
-    """Return the records, and the warnings."""
-    content = content.encode() if isinstance(content, str) else content
-    with stage_file(io.BytesIO(content), "in", ReadOptions(**options)) as staged:
-        return list(staged.records()), " ".join(staged.findings.warnings.values())
 
 
 def pairs_in(content, **options):
     records, warnings = read(content, **options)
     assert not warnings
     return {record.key: record.value for record in records}
-
-
-def export(items, name, is_gzip=False):
-    with open_writer(file := io.BytesIO(), Format(name, is_gzip), 1) as write:
-        for item in items:
-            write(item)
-    return file.getvalue()
-
-
-def plain(pairs):
-    return [(KeyValue(key=k, value=v, version=1), None) for k, v in pairs.items()]
 
 
 def b64(raw):
@@ -124,7 +106,7 @@ def test_json_is_read_at_any_block_size(name, monkeypatch):
     monkeypatch.setattr(formats, "_HEAD_BYTES", 4)
     monkeypatch.setattr("revstore_ctl.transfer.json_stream._LOOKAHEAD", 24)
     for size in (1, 2, 7, 50):
-        monkeypatch.setattr(formats, "BLOCK_BYTES", size)
+        monkeypatch.setattr(BLOCK, size)
         assert pairs_in(text) == PAIRS
     for cut in range(2, 40):
         if not text[:-cut].rstrip().endswith("}") or text.startswith("["):
@@ -136,7 +118,7 @@ def test_json_is_read_at_any_block_size(name, monkeypatch):
 @pytest.mark.parametrize("name", ["json", "csv"])
 def test_memory_does_not_grow_with_the_file(name, monkeypatch):
     """etcdctl writes everything on one line."""
-    monkeypatch.setattr(formats, "BLOCK_BYTES", 1 << 16)
+    monkeypatch.setattr(BLOCK, 1 << 16)
     pairs = {b"%d" % number: b"x" * 5000 for number in range(1000)}
     content = export(plain(pairs), name)
     if name == "json":
@@ -236,11 +218,14 @@ def test_files_are_read_however_they_were_saved(encoding, newline, monkeypatch):
     monkeypatch.setattr(formats, "_HEAD_BYTES", 12 * len("ab".encode(encoding)))
     for text, first_line in ((GOOD, 0), (table, 1)):
         for block_bytes, saved in ((1, text), (7, text.rstrip()), (999, f"{text}\x1a")):
-            monkeypatch.setattr(formats, "BLOCK_BYTES", block_bytes)
+            monkeypatch.setattr(BLOCK, block_bytes)
             records, _ = read(saved.replace("\n", newline).encode(encoding))
-            assert [
-                r._replace(number=r.number - first_line) for r in records
-            ] == expected
+            # Editors, too, show CR CR LF as two line breaks.
+            breaks = len(newline.splitlines())
+            assert records == [
+                record._replace(number=1 + breaks * (record.number - 1 + first_line))
+                for record in expected
+            ]
 
 
 @pytest.mark.parametrize("separator", ",;\t|")
@@ -304,7 +289,7 @@ def test_a_csv_export_survives_a_spreadsheet_or_is_refused():
         (b'{"key": "c", "value": "",}', "remove the comma"),
         (b"# a comment", "no comments"),
         (b'["c"]', "must be an object"),
-        pytest.param(b'{"key": ' + b"[" * 100_000, "recursion|JSON", id="deep"),
+        pytest.param(b'{"key": ' + b"[" * 100_000, "too deeply|JSON", id="deep"),
     ],
 )
 def test_a_bad_line_is_reported_with_its_number(line, message):
@@ -330,17 +315,16 @@ def test_a_bad_line_is_reported_with_its_number(line, message):
         ('"My keys\nkey,value\na,1"\n', "line 1: .* inside this row's quotes"),
         ("key,value,leese\n", "did you mean 'lease'"),
         ("key,value,value\n", "appears twice"),
-        ("a,1\nb,2\n", "CSV without a header"),
+        ("a,1\nb,2\n", "begins with 'a,1'; .* CSV whose header has key and value"),
         ('"key,value"\n"a,1"\n', "separate columns"),
         ("key,value,lease,ttl\na,b,1,9.000\n", "whole number"),
         ("key,value,version\n/a,red,green,\n", "line 2: the version is not a number"),
         ("|key|value|\n|---|:-:|\n|/a|1|\n", "line 2: .*Markdown"),
         ('{"count": "5", "revision": "abc"}', "not the output of 'get"),
         ('{"header": {"alg": "none"}}', "not the output of 'get"),
-        ("# keys\napp:\n  mode: on\n", "YAML"),
-        ("- key: a\n  value: b\n", "YAML"),
-        ("[app]\nmode = 'on'\n", "TOML"),
-        ("<keys/>", "XML"),
+        ("- key: a\n  value: b\n", "begins with '- key: a'; import reads JSON"),
+        ("[app]\nmode = 'on'\n", r"begins with '\[app]'"),
+        ("<keys/>", "begins with '<keys/>'"),
         ("/a\nkey,value\n1,2\n", "above the header"),
         ('{"apiVersion": "v1"}', "kubectl"),
         ('[{"LockIndex": 0, "Key": "a"}]', "consul kv export"),
@@ -501,6 +485,7 @@ def test_a_parquet_time_out_of_range_is_refused():
     [
         ('```csv\nkey,value\n/a,1\n/b," x"\n```\n', "spaces around a cell"),
         ('Report,\n,\nMy keys\nkey,value\n/a,1\n/b," x"', "above the header"),
+        ('[My keys]\nkey,value\n/a,1\n/b," x"', "above the header"),
         ('# By: us, today\nkey,value\n/a,1\n/b," x"', "above the header"),
         ('# name, key, value\nkey,value\n/a,1\n/b," x"', "above the header"),
         ('#,key,value\n1,/a,1\n2,/b," x"', "column '#'"),

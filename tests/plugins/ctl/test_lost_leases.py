@@ -29,7 +29,9 @@ def test_warning_only_for_a_leased_key(store, any_url, cli, monkeypatch, line):
     for lease in (store.lease(600).id, 0):
         revision = store.put_many({"key": "new", "other": "new"}).revision
         store.put("key", "old value", lease=lease)
-        monkeypatch.setattr(sys, "stdin", io.StringIO("\nput key new\n"))
+        monkeypatch.setattr(
+            sys, "stdin", io.TextIOWrapper(io.BytesIO(b"\nput key new\n"))
+        )
         code, _, errors = cli.ctl(any_url).run(line.format(revision))
         assert (code, store.get("key").value, store.get("key").lease) == (0, b"new", 0)
         assert "never expire" in errors if lease else not errors
@@ -54,7 +56,9 @@ def test_user_who_may_only_write(cli, tmp_path, monkeypatch):
             *("user grant-role ann blind", "auth enable"),
         ):
             assert ctl.run(line)[0] == 0
-        monkeypatch.setattr(sys, "stdin", io.StringIO("\nput key 2\n"))
+        monkeypatch.setattr(
+            sys, "stdin", io.TextIOWrapper(io.BytesIO(b"\nput key 2\n"))
+        )
         assert ctl.out("put key 1 --user ann:a") == "OK\n"
         assert "SUCCESS" in ctl.out("txn --user ann:a")
         assert "permission denied" in ctl.error("put key 3 --prev-kv --user ann:a")

@@ -145,9 +145,9 @@ def test_the_output_of_get_imports(version, own_store, revstore_url, cli):
     for content, advice in (
         (get("-w", "json", "--keys-only"), "--allow-empty-values"),
         (ctl.out("get / --prefix --keys-only -w json").encode(), "--keys-only"),
-        (get(), "plain output of 'etcdctl get'"),
-        (get("-w", "fields"), "-w fields"),
-        (get("-w", "protobuf"), "-w protobuf"),
+        (get(), "'etcdctl get' needs -w json"),
+        (get("-w", "fields"), "'etcdctl get' needs -w json"),
+        (get("-w", "protobuf"), "'etcdctl get' needs -w json"),
     ):
         Path("in").write_bytes(content)
         assert advice in ctl.error("import in --existing=overwrite")
