@@ -85,6 +85,8 @@ def _read(
 
 
 def _describe(head: bytes, first_line: str) -> str:
+    if first_line.startswith(("```", "#", "//")):
+        return "text that begins with a comment or a Markdown fence, which JSON cannot have"
     kind = content_kind(head)
     if kind == TEXT_KIND or kind.startswith("an export"):  # No reader knows it.
         return f"text that begins with {first_line[:60]!r}"

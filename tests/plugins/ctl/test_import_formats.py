@@ -324,6 +324,8 @@ def test_a_bad_line_is_reported_with_its_number(line, message):
         ('{"header": {"alg": "none"}}', "not the output of 'get"),
         ("- key: a\n  value: b\n", "begins with '- key: a'; import reads JSON"),
         ("[app]\nmode = 'on'\n", r"begins with '\[app]'"),
+        (f"```json\n{GOOD}```", "Markdown fence"),
+        (f"// keys\n{GOOD}", "a comment"),
         ("<keys/>", "begins with '<keys/>'"),
         ("/a\nkey,value\n1,2\n", "above the header"),
         ('{"apiVersion": "v1"}', "kubectl"),
