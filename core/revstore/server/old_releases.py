@@ -17,7 +17,7 @@ from enum import Enum
 
 from revstore.common import logs
 from revstore.errors import ApiError, Code, ConfigError
-from revstore.interfaces.consensus import Message
+from revstore.interfaces.consensus import Message, MessageType
 from revstore.replica.damage import peer_status
 from revstore.replica.damage.rebuild import REPLICATION_TYPES, VOTE_TYPES
 from revstore.replica.peers.peering import Peering
@@ -70,6 +70,7 @@ class ReleaseCheck:
         self._messenger = messenger
         self._has_connections = not messenger.peers.transport.capabilities.etcd_peers
         self._too_old: set[int] = set()
+        self._reported: set[int] = set()
         self._cleared = peering.cleared
         self._asked: set[int] = set()
         """The members that were asked since they last connected."""
@@ -163,10 +164,20 @@ class ReleaseCheck:
         if member not in self._asked and member not in self._held:
             self._held[member] = []
             self._due.put_nowait(member)
+        if self._lacks_proof(message):
+            self._report(member)
         if not self._must_wait(message):
             self._replica.receive((message,))
         elif member in self._held:
             self._held[member].append(message)
+
+    def _lacks_proof(self, message: Message) -> bool:
+        """A shared log drops a follower of 0.3, which then cannot even be asked."""
+        is_plain = message.type is MessageType.HEARTBEAT_RESP and not message.log_term
+        replica = self._replica
+        if not (is_plain and replica.has_external_log):
+            return False
+        return not replica.consensus.is_peer(message.sender)
 
     def _must_wait(self, message: Message) -> bool:
         replica = self._replica
@@ -190,11 +201,17 @@ class ReleaseCheck:
             self._asked.discard(member)
         elif program is not Program.TOO_OLD:
             self._too_old.discard(member)
+            self._reported.discard(member)
             self._cleared.add(member)
             if held and not replica.stopped:
                 replica.receive(held)
-        elif member not in self._too_old:
+        else:
             self._too_old.add(member)
+            self._report(member)
+
+    def _report(self, member: int) -> None:
+        if member not in self._reported:
+            self._reported.add(member)
             LOG.error(
                 f"ignoring a member that runs a release before {PREVIOUS_RELEASE}; stop "
                 "it, and start it with this release and the same directory",

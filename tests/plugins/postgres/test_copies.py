@@ -65,13 +65,13 @@ def make_copy(kind, server, stack):
 
 @pytest.mark.parametrize("older", ["neither", "original", "copy"])
 @pytest.mark.parametrize("kind", ["fork", "dump", "clone"])
-def test_copy_is_independent(kind, older, tmp_path, request, long_run):
+def test_copy_is_independent(kind, older, tmp_path, long_run):
     """A member moves to a copy and a new one joins it, while the original is in use."""
     if (kind, older) != ("fork", "neither") and not long_run:
         pytest.skip("needs --long")
     programs = {"original": [REVSTORE], "copy": [REVSTORE]}
     if older != "neither":
-        programs[older] = request.getfixturevalue("old_program")
+        programs[older] = release(RELEASE, tmp_path / "release")
     with ExitStack() as stack:
         server = stack.enter_context(running_server(fsync="off"))
         cluster = PostgresCluster(
@@ -172,9 +172,13 @@ def test_rolling_upgrade(cluster: PostgresCluster, tmp_path):
             assert set(acknowledged) <= once
 
 
-def test_release_before_the_previous_is_refused(cluster: PostgresCluster, tmp_path):
+@pytest.mark.sample(LEGACY_RELEASE)
+@pytest.mark.parametrize("commit", [BEFORE_ORIGINS, LEGACY_RELEASE])
+def test_release_before_the_previous_is_refused(
+    cluster: PostgresCluster, commit, tmp_path
+):
     """A new member does not follow it, and a new leader does not serve it."""
-    old_program = release(LEGACY_RELEASE, tmp_path / "release")
+    old_program = release(commit, tmp_path / "release")
     cluster.flags += PATIENT
     old, new, _ = cluster.members.values()
     run_as(old_program, cluster, old)
