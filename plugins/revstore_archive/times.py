@@ -15,26 +15,29 @@ EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 MICROSECOND = timedelta(microseconds=1)
 EXAMPLES = "'2026-12-24 09:30Z', '2026-12-24 10:30:15+01:00' or '10m ago'"
 
-_MONTHS = "jan feb mar apr may jun jul aug sep oct nov dec"
+_MONTHS = (
+    *("january", "february", "march", "april", "may", "june", "july", "august"),
+    *("september", "october", "november", "december"),
+)
 _CLOCK = (
     r"(?P<hour>\d\d?)(?::(?P<minute>\d\d)(?::(?P<second>\d\d)"
-    r"(?:[.,](?P<fraction>\d+))?)?)(?: ?(?P<half>[ap]m)\b)?"
+    r"(?:[.,](?P<fraction>\d++))?)?)(?: ?(?P<half>[ap]m)\b)?"
 )
 _WEEKDAY = r"(?:[a-z]{3,9},? )?"
-_MONTH = rf"(?P<month>{_MONTHS.replace(' ', '|')})[a-z]*"
+_MONTH = "(?P<month>[a-z]{3,9})"
 _FORMS = (
     rf"(?P<year>\d{{4}})[-/.](?P<month>\d\d?)[-/.](?P<day>\d\d?)(?:,? |[t_]){_CLOCK}"
     r" ?(?P<zone>.*)",
     r"(?P<year>\d{4})(?P<month>\d\d)(?P<day>\d\d)t(?P<hour>\d\d)(?P<minute>\d\d)"
-    r"(?:(?P<second>\d\d)(?:\.(?P<fraction>\d+))?)? ?(?P<zone>.*)",
+    r"(?:(?P<second>\d\d)(?:\.(?P<fraction>\d++))?)? ?(?P<zone>.*)",
     # Mail and HTTP headers, then American dates, then the output of date(1) and git.
     rf"{_WEEKDAY}(?P<day>\d\d?) {_MONTH} (?P<year>\d{{4}}),? {_CLOCK} ?(?P<zone>.*)",
     rf"{_WEEKDAY}{_MONTH} (?P<day>\d\d?),? (?P<year>\d{{4}}),? {_CLOCK} ?(?P<zone>.*)",
     rf"{_WEEKDAY}{_MONTH} (?P<day>\d\d?) {_CLOCK} (?P<zone>\S+) (?P<year>\d{{4}})",
     rf"{_WEEKDAY}{_MONTH} (?P<day>\d\d?) {_CLOCK} (?P<year>\d{{4}}) ?(?P<zone>.*)",
 )
-# Go appends the zone's abbreviation to the offset.
-_OFFSET = r"(?:utc|gmt)? ?([+-])(\d\d?)(?::?([0-5]\d))?(?: \(?[a-z]{3,5}\)?)?"
+# Go and mail append the zone's abbreviation to a full offset. "-2 days" is no offset.
+_OFFSET = r"(?:utc|gmt)? ?([+-])(\d\d?)(?::?([0-5]\d))?(?:(?<=[\d:]{4}) [a-z]{3,5}| \([a-z]{3,5}\))?"
 
 
 def now_us() -> int:
@@ -74,14 +77,16 @@ def parse_time(value: str | datetime) -> int:
 
 
 def _to_datetime(text: str, fields: dict[str, str]) -> datetime:
-    month, hour = fields["month"].lower(), int(fields["hour"])
-    if (half := fields.get("half", "").lower()) and hour <= 12:
+    hour, half = int(fields["hour"]), fields.get("half", "").lower()
+    if half == "am" and hour > 12:
+        raise ValueError(f"{text!r} is ambiguous; correct the hour, or remove 'am'")
+    if half and hour <= 12:
         hour = hour % 12 + 12 * (half == "pm")
     zone = _zone(text, fields["zone"])
     try:
         moment = datetime(
             int(fields["year"]),
-            int(month) if month.isdigit() else _MONTHS.split().index(month) + 1,
+            _month(fields["month"]),
             int(fields["day"]),
             hour,
             int(fields["minute"]),
@@ -97,6 +102,15 @@ def _to_datetime(text: str, fields: dict[str, str]) -> datetime:
             "such as +01:00 instead of the zone's name"
         )
     return moment
+
+
+def _month(word: str) -> int:
+    if word.isdigit():
+        return int(word)
+    for number, name in enumerate(_MONTHS, start=1):
+        if name.startswith(word.lower()):
+            return number
+    raise ValueError(f"{word!r} is not a month in English")
 
 
 def _zone(text: str, name: str) -> tzinfo:

@@ -49,15 +49,18 @@ _LIMIT = 2**63
 def parse_duration(text: str) -> int:
     """Parse a duration into nanoseconds. Raises: ValueError."""
     written = text.strip()
-    parts = _PART.findall(written)
     is_valid = re.fullmatch(rf"[-+]?(0|(?:{_PART.pattern})+)", written)
-    if not is_valid or any(unit.lower() not in _UNITS for _, unit in parts):
+    parts = _PART.findall(written) if is_valid else []
+    units = [unit for _, unit in parts]
+    if not is_valid or any(unit.lower() not in _UNITS for unit in units):
         raise ValueError(
             f"{text!r} is not a duration; write a number with a unit (ns, us, ms, s, "
             "m, h, d), for example 100ms, 5s or 1h30m"
         )
-    if [unit for _, unit in parts] == ["M"]:
+    if units == ["M"]:
         raise ValueError(f"{text!r} is ambiguous; write m for minutes, or d for days")
+    if re.search(r"(?i)\by\w* m\b|\bm [wd]", " ".join(units)):  # Where months would be.
+        raise ValueError(f"{text!r} is ambiguous; write min for minutes, or d for days")
     total = sum(int(Fraction(n) * _UNITS[unit.lower()]) for n, unit in parts)
     nanoseconds = -total if written.startswith("-") else total
     if not -_LIMIT <= nanoseconds < _LIMIT:

@@ -54,12 +54,21 @@ def test_go_syntax(text: str, nanoseconds: int) -> None:
 
 
 @pytest.mark.parametrize(
-    "text", ["", "5", "s", "5 5s", "1x", "1h30", "--1s", "1e3s", "\u0665s", "1.2.3s"]
+    "text",
+    ["", "5", "s", "5 5s", "1x", "1h30", "1ms1", "--1s", "1e3s", "\u0665s", "1.2.3s"],
 )
 def test_invalid_duration_error_has_example(text: str) -> None:
     """Invalid input raises an error that shows a valid example."""
     with pytest.raises(ValueError, match="for example 100ms, 5s or 1h30m"):
         parse_duration(text)
+
+
+@pytest.mark.parametrize("text", ["6M", "1y6M", "1 year 6m", "6M15d", "1m 2 weeks"])
+def test_months_are_not_taken_for_minutes(text: str) -> None:
+    """A retention of 1y6M would otherwise be half a year too short."""
+    with pytest.raises(ValueError, match="ambiguous"):
+        parse_duration(text)
+    assert parse_duration("1y6min") == parse_duration("1Y0H6M") == 31_536_360 * 10**9
 
 
 def test_rejects_overflow() -> None:
