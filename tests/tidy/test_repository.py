@@ -6,6 +6,8 @@ import re
 import tomllib
 from typing import Any
 
+import revstore
+from revstore import aio
 from revstore.client import raw
 from revstore.interfaces import plugin_tools
 from tests.support.repository import REPOSITORY, ROOTS, relative, tracked
@@ -53,7 +55,7 @@ def test_plugins_may_import_what_the_manual_lists() -> None:
     }
     assert set(re.findall(r"`(.*?)`", cells)) == allowed
     assert [name for name in plugin_tools.__all__ if f"`{name}`" not in page] == []
-    for module in (plugin_tools, raw):
+    for module in (plugin_tools, raw, revstore, aio):
         assert sorted(module.__all__) == dir(module)
         assert all(hasattr(module, name) for name in module.__all__)
 
