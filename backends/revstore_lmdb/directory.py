@@ -34,7 +34,7 @@ PROBE_BYTES = 1 << 20
 SHORT_WRITE = -30772
 """MDB_SHORT_WRITE of LMDB 1.0, for which py-lmdb has no exception class."""
 
-_FORMAT = re.compile(r"revstore-lmdb layout (\d+)(?: engine (\S+))?.*")
+_FORMAT = re.compile(r"revstore-lmdb layout (\d++)(?: engine (\S++))?.*")
 
 
 class StoredFormat(NamedTuple):

@@ -8,6 +8,7 @@ from math import inf
 
 import msgspec
 
+from revstore.cli import output
 from revstore_bench.metrics import METRICS, PER_PUT, format_metric, get_metric
 from revstore_bench.results import Comparison, Comparisons, Result, Run, subject_names
 from revstore_bench.statistics import Ratio, paired_ratio, unpaired_ratio
@@ -22,8 +23,7 @@ Row = Sequence[str]
 
 def plain(rows: Sequence[Row]) -> str:
     """Format rows with aligned columns; the first row is the header."""
-    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    return "".join("  ".join(map(str.ljust, r, widths)).rstrip() + "\n" for r in rows)
+    return "".join(f"{line}\n" for line in output.table(rows[0], rows[1:]))
 
 
 def markdown(rows: Sequence[Row]) -> str:

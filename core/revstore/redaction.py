@@ -15,7 +15,8 @@ WORD_LENGTH_MAX = 7
 """A secret this short also occurs by chance, so it is only matched as a whole word."""
 
 _PASSWORDS = (
-    r"://[^:/\s]*:(\S+)@",
+    # Without an "@", skip the whole word instead of searching it again at each "://".
+    r"://[^:/\s]*:(?:(\S+)@|\S*)",
     r"(?i)password\s*=\s*'((?:\\.|[^'\\])+)'",
     r"(?i)password\s*=\s*([^\s']+)",
     r"(?i)password=([^\s&;']+)",

@@ -81,7 +81,7 @@ def check_exact(url: SplitUrl, text: str) -> None:
         problem = "its path has a #, a backslash or a control character"
     elif {"", ".", ".."} & set(folders):
         problem = "its path has an empty part, '.' or '..'"
-    elif re.match(r"[^?]*://[^?]*@[^?]*/[^?]*@", text):
+    elif re.match(r"(?>[^?]*?://)[^?@]*@[^?/]*/[^?@]*@", text):
         problem = "it has a second @; write that as %40"
     elif re.search(r"(?<!=)\?|#", text.partition("?")[2]):
         problem = "its settings have a ? or a #; separate them with &"

@@ -22,7 +22,7 @@ _TRUE = ("1", "t", "true", "y", "yes", "on")
 _FALSE = ("0", "f", "false", "n", "no", "off")
 _INTEGER_LIMIT = 2**63
 _DECIMAL_UNITS = ("B", "kB", "MB", "GB", "TB", "PB", "EB")
-_DECIMAL = r"[+-]?(?:\d[\d_]*\.?\d*|\.\d+)"
+_DECIMAL = r"[+-]?(?:\d[\d_]*+\.?\d*+|\.\d++)"
 _SIZE = re.compile(rf"({_DECIMAL})\s*(?:([kmgtp])(i?))?(b|bytes?)?", re.IGNORECASE)
 
 

@@ -17,7 +17,7 @@ _URL = re.compile(
 )
 _SECRET_NAMES = "(?i:secret|password|token|key|sig|sas|credential)"
 
-_SCHEME = r"\W?[A-Za-z][\w+.-]*(?:[:;]+[/\\]+|//+)"
+_SCHEME = r"\W?[A-Za-z][\w+.-]*(?:[:;]+[/\\]++|//++)"
 _MISTYPED = (
     # Before an "@": after a user, or else after a scheme.
     rf"(?s)^(?:{_SCHEME}|(?!{_SCHEME}))[^:@]*:(.+)@",
@@ -25,7 +25,7 @@ _MISTYPED = (
     # After a user, if the "@" is missing or was mistyped.
     rf"^{_SCHEME}[^:/@?]*:(?!\d*(?:[/?]|$))([^@?]+)(?:\?[^@]*)?$",
     # A parameter, after any separator.
-    rf"[?&;#,\s][\w-]*(?:{_SECRET_NAMES})[\w-]*\s*[=:]\s*([^&]+)",
+    rf"[?&;#,\s](?>[\w-]*?{_SECRET_NAMES})[\w-]*+\s*[=:]\s*([^&]+)",
 )
 
 

@@ -49,11 +49,11 @@ def same_urls(
         scheme, port, host = endpoint
         return {(scheme, port, alias) for alias in (host, *known.get(host, ()))}
 
-    return all(
-        any(aliases(endpoint) & aliases(other) for other in others)
-        for endpoints, others in ((ours, theirs), (theirs, ours))
-        for endpoint in endpoints
-    )
+    def are_among(endpoints: set[_Endpoint], others: set[_Endpoint]) -> bool:
+        spellings = {alias for other in others for alias in aliases(other)}
+        return all(aliases(endpoint) & spellings for endpoint in endpoints)
+
+    return are_among(ours, theirs) and are_among(theirs, ours)
 
 
 def _endpoint(url: str) -> _Endpoint:

@@ -10,11 +10,12 @@ from revstore.common.suggest import did_you_mean
 from revstore.common.text_files import parse_toml, read_text
 from revstore.config.builder import ConfigBuilder, PluginOption
 from revstore.config.formats import convert_toml
+from revstore.config.limits import FileSize
 from revstore.errors import ConfigError
 from revstore.plugin.kinds import KINDS
 
 YAML_SUFFIXES = (".yaml", ".yml", ".json")
-_YAML_START = re.compile(r"(?:\s|#.*\n)*(?:---|\{|[\w\"'-]+:\s)")
+_YAML_START = re.compile(r"\s*(?:#.*\n\s*)*(?:---|\{|[\w\"'-]+:\s)")
 
 
 def read_file(path: Path, config: ConfigBuilder) -> None:
@@ -45,6 +46,7 @@ def _add_yaml(text: str, path: Path, config: ConfigBuilder) -> None:
 
 def _add_toml(text: str, path: Path, config: ConfigBuilder) -> None:
     document = parse_toml(text, str(path))
+    FileSize(str(path)).add_parsed(document)
     if not text.strip():
         config.warnings.append(f"{path} is empty, so every setting has its default")
     lines = _toml_line_numbers(text)

@@ -162,7 +162,7 @@ def _plugin(text: str) -> str:
 
 def _token(text: str) -> str:
     kind, comma, options = text.partition(",")
-    return _name(kind) + comma + re.sub(r"\s*([,=])\s*", r"\1", options.strip())
+    return _name(kind) + comma + "".join(map(str.strip, re.split("([,=])", options)))
 
 
 def _path(text: str) -> str:
@@ -233,13 +233,13 @@ def _url(url: str) -> str:
 
 
 def _cluster(text: str) -> dict[str, tuple[str, ...]]:
-    members: dict[str, tuple[str, ...]] = {}
+    members: dict[str, list[str]] = {}
     for part in _list(text):
         name, equals, url = map(str.strip, part.partition("="))
         if not equals or not name:
             raise ValueError(f"{part!r} is not of the form name=http://host:2380")
-        members[name] = (*members.get(name, ()), _url(url))
-    return members
+        members.setdefault(name, []).append(_url(url))
+    return {name: tuple(urls) for name, urls in members.items()}
 
 
 def _gates(text: str) -> dict[str, bool]:

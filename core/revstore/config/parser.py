@@ -71,14 +71,13 @@ def parse_flags(arguments: Iterable[str]) -> dict[str, str | list[str]]:
 
 
 def _with_value(name: str, earlier: str | list[str], value: str) -> str | list[str]:
-    """Return a flag's value after one more occurrence."""
+    """Return a flag's value after one more occurrence; a list grows in place."""
     values = [earlier] if isinstance(earlier, str) else earlier
-    if name == "set":
-        return [*values, value]
-    if values in ([], [value]) or name in COMMAND_SWITCHES:
+    if name != "set" and (values in ([], [value]) or name in COMMAND_SWITCHES):
         return value
     if name not in BUNDLES:
-        return [*values, value]
+        values.append(value)
+        return values
     if values != [""]:
         raise UsageError(
             f"--{name} is given as {values[0]!r} and as {value!r}, but two are not "

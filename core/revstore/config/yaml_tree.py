@@ -9,11 +9,13 @@ from __future__ import annotations
 import base64
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import Any
 
 import yaml
 
 from revstore.common.text_files import paste_hint
+from revstore.config.limits import FileSize, LimitError
 from revstore.errors import ConfigError
 
 DEPTH_MAX = 64
@@ -33,6 +35,15 @@ class Node:
     overridden: list[tuple[str, Entry]] = field(default_factory=list)
     """A mapping's keys that a repeated key or a merge key has replaced."""
 
+    @cached_property
+    def height(self) -> int:
+        """The number of levels below this node."""
+        if isinstance(self.value, dict):
+            children = [entry.node for entry in self.value.values()]
+        else:
+            children = self.value if isinstance(self.value, list) else []
+        return max((child.height + 1 for child in children), default=0)
+
 
 @dataclass(frozen=True)
 class Entry:
@@ -49,11 +60,14 @@ def parse_yaml(text: str, source: str) -> tuple[list[Node], list[str]]:
     Only the first document must be valid, because etcd reads no other.
 
     Raises:
-        ConfigError: the text is not YAML.
+        ConfigError: the text is not YAML, or exceeds a limit.
     """
+    size = FileSize(source)
+    # The parser compares all directives with each other before its first event.
+    size.add(text.count("%TAG"), 0)
     # Go's parser is a port of libyaml. Both accept tabs where the Python one does not.
     loader = getattr(yaml, "CBaseLoader", yaml.BaseLoader)
-    composer = _Composer(yaml.parse(text, loader), source)
+    composer = _Composer(yaml.parse(text, loader), source, size)
     try:
         return composer.documents(), composer.warnings
     except yaml.YAMLError as exc:
@@ -61,10 +75,12 @@ def parse_yaml(text: str, source: str) -> tuple[list[Node], list[str]]:
 
 
 class _Composer:
-    def __init__(self, events: Iterator[Any], source: str) -> None:
+    def __init__(self, events: Iterator[Any], source: str, size: FileSize) -> None:
         self._events = events
         self._source = source
-        self._anchors: dict[str, Node] = {}
+        self._size = size
+        self._anchors: dict[str, tuple[Node, int, int]] = {}
+        """Each anchor's node, with its numbers of values and characters."""
         self.warnings: list[str] = []
 
     def documents(self) -> list[Node]:
@@ -75,8 +91,8 @@ class _Composer:
                 roots.append(self._node(next(self._events), 0))
                 next(self._events)
             has_more = any(root.value for root in roots[1:])
-        except (yaml.YAMLError, ConfigError):
-            if not roots:
+        except (yaml.YAMLError, ConfigError) as exc:
+            if not roots or isinstance(exc, LimitError):
                 raise
             has_more = True
         if has_more:
@@ -86,13 +102,19 @@ class _Composer:
         return roots or [Node(None)]
 
     def _node(self, event: Any, depth: int) -> Node:
-        if depth > DEPTH_MAX:
-            raise self._error(event, "the values are nested too deeply")
+        size = self._size
         if isinstance(event, yaml.AliasEvent):
-            if (node := self._anchors.get(event.anchor or "")) is None:
+            if event.anchor not in self._anchors:
                 raise self._error(event, f"*{event.anchor} has no anchor before it")
+            node, values, characters = self._anchors[event.anchor]
+            self._check_depth(event, depth + node.height)
+            size.add(values, characters)
             node.is_reused = True
             return node
+        self._check_depth(event, depth)
+        values, characters = size.values, size.characters
+        # A directive can make a short tag stand for a long one.
+        size.add_value((event.tag or "") + getattr(event, "value", ""))
         self._anchors.pop(event.anchor, None)  # A value cannot contain itself.
         if isinstance(event, yaml.ScalarEvent):
             node = self._scalar(event)
@@ -101,8 +123,16 @@ class _Composer:
         else:
             node = self._mapping(depth + 1)
         if event.anchor:
-            self._anchors[event.anchor] = node
+            values, characters = size.values - values, size.characters - characters
+            self._anchors[event.anchor] = node, values, characters
         return node
+
+    def _check_depth(self, event: Any, depth: int) -> None:
+        if depth > DEPTH_MAX:
+            raise LimitError(
+                f"{self._source}:{event.start_mark.line + 1}: the values are nested too "
+                f"deeply; the limit is {DEPTH_MAX} levels"
+            )
 
     def _children(self) -> Iterator[Any]:
         while not isinstance(event := next(self._events), yaml.CollectionEndEvent):
@@ -125,11 +155,16 @@ class _Composer:
         written: set[str] = set()
         for event in self._children():
             key = self._node(event, depth)
+            self._size.add(-1, 0)  # A key is not a value.
+            values_before = self._size.values
             value_event = next(self._events)
             node = self._node(value_event, depth)
             line = event.start_mark.line + 1
             if not isinstance(key.value, str):
                 raise self._error(event, "a key must be text")
+            # The key is a part of the name of each value below it.
+            below = self._size.values - values_before - 1
+            self._size.add(0, below * len(key.value))
             tag = getattr(event, "tag", None)
             is_merge = key.value == "<<" and (key.is_plain or tag == f"{_TAG}merge")
             is_alias = isinstance(value_event, yaml.AliasEvent)
@@ -145,7 +180,10 @@ class _Composer:
                         f"{'the merge key on ' if is_merge else ''}line {line}"
                     )
             entries |= added
-            written = written - added.keys() if is_merge else written | added.keys()
+            if is_merge:
+                written.difference_update(added)
+            else:
+                written.add(key.value)
         return Node(entries, overridden=overridden)
 
     def _merged(self, event: Any, node: Node) -> dict[str, Entry]:

@@ -11,7 +11,7 @@ from typing import Any
 
 HIDDEN = "(hidden)"
 SECRET_KIND = re.compile(
-    r"""\bkind["'\\\s]*:\s*+(?:[&!]\S{0,64}\s+){0,2}["'\\\s]*+Secret(List)?\b"""
+    r"""\bkind["'\\\s]*:\s*+(?:[&!]\S{0,64}\s++){0,2}["'\\\s]*+Secret(List)?\b"""
     r"""(?!["'\\]*\w)"""
 )
 """Finds a Secret in JSON or YAML, also if that is broken or quoted."""
