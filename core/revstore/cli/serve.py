@@ -11,7 +11,6 @@ from typing import Any
 import click
 
 from revstore.cli import output
-from revstore.cli.version import print_version
 from revstore.common import logs, native_faults
 from revstore.common.option_spellings import field_name
 from revstore.config import (
@@ -72,6 +71,8 @@ def serve(arguments: tuple[str, ...]) -> int:
     if "help" in flags:
         click.echo("\n".join(_serve_help()))
     elif "version" in flags:
+        from revstore.cli.version import print_version
+
         print_version()
     else:
         return _run_server(load_config(flags, reads_directory=True))
@@ -85,7 +86,6 @@ def _check_servable(loaded: LoadedConfig, manager: PluginManager) -> None:
 
 
 def _run_server(loaded: LoadedConfig) -> int:
-    from revstore.discovery import with_discovered_members
     from revstore.server.member_settings import member_settings
     from revstore.server.server import run
 
@@ -99,7 +99,10 @@ def _run_server(loaded: LoadedConfig) -> int:
     with logs.setup(config.log_level, config.log_format, config.log_outputs, rotation):
         for warning in loaded.warnings + plugin_warnings(loaded, manager):
             logs.get(__name__).warn("configuration", warning=warning)
-        loaded = with_discovered_members(loaded)
+        if config.discovery_srv or config.discovery_token:
+            from revstore.discovery import with_discovered_members
+
+            loaded = with_discovered_members(loaded)
         if loaded.listener_flags or config.restore_from:
             from revstore.cli.restore_url import restore_history, restore_if_empty
             from revstore.server.former_peers import find_former_peer

@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
-from revstore.common.ciphers import OPENSSL_NAMES
 from revstore.common.suggest import did_you_mean
 from revstore.config.builder import ConfigBuilder
 from revstore.config.formats import SCHEMES, TLS_SCHEMES
@@ -206,6 +205,8 @@ def _check_limits(config: ConfigBuilder) -> None:
     if config["cipher-suites"] and low == "TLS1.3":
         config.reject("cipher-suites", "cannot be set when only TLS 1.3 is enabled")
     for suite in config["cipher-suites"]:
+        from revstore.common.ciphers import OPENSSL_NAMES
+
         if suite not in OPENSSL_NAMES:
             hint = did_you_mean(suite, OPENSSL_NAMES)
             config.reject("cipher-suites", f"lists unknown cipher suite {suite}{hint}")

@@ -35,7 +35,6 @@ from pathlib import Path
 from revstore.common import logs
 from revstore.common.damage import damaged
 from revstore.common.directory_lock import DirectoryLock
-from revstore.common.file_kinds import file_kind
 from revstore.common.platform import (
     check_platform,
     make_durable,
@@ -123,6 +122,8 @@ class DataDir:
             else:
                 self._create(backend, wal)
         except OSError as exc:
+            from revstore.common.file_kinds import file_kind
+
             self.close()
             reason = f"it is {file_kind(path)}" if os.path.isfile(path) else exc
             raise StorageError(f"data directory {path}: {reason}") from exc
