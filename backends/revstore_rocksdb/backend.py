@@ -174,6 +174,15 @@ class RocksdbBackend(Backend):
 
     # -- writing ---------------------------------------------------------------------
 
+    def prepare_writes(self) -> None:
+        """See ``Backend.prepare_writes``; an inherited store stops being one."""
+        with self._write_lock:
+            self._check_usable()
+            if self._is_inherited:
+                with self._writing("a write"):
+                    self._db.put(ORIGIN_ROW, b"")
+                self._is_inherited = False
+
     def write(self, batch: WriteBatch, durability: Durability) -> None:
         """See ``Backend.write``."""
         with self._write_lock:
@@ -392,12 +401,12 @@ class RocksdbBackend(Backend):
         with self._view_lock:
             self._check_open()
             try:
-                stats = sizes.measure(
-                    self._db,
-                    self.directory,
-                    self._journal.unlogged_bytes,
-                    is_inherited=self._is_inherited,
-                )
+                unlogged_bytes = self._journal.unlogged_bytes
+                stats = sizes.measure(self._db, self.directory, unlogged_bytes)
+                if self._is_inherited:
+                    stats.engine["counted-before-upgrade"] = read_property(
+                        self._db, "estimate-live-data-size"
+                    )
             except Exception as exc:
                 raise storage_error(self.directory, "cannot be read", exc) from exc
         stats.engine["stalls"] = self._stalls

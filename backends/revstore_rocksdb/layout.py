@@ -3,8 +3,9 @@
 Each batch deletes the previous batch's *marker* and puts its own. If RocksDB loses some
 batches but keeps later ones, more than one marker remains.
 
-A store without ``ORIGIN_ROW`` is *inherited*: a release up to 0.5.0 created it. Its quota
-was chosen for the sizes of those releases, so it keeps their way of counting.
+A store without ``ORIGIN_ROW`` is *inherited*: a release up to 0.5.0 created it, and its
+quota was chosen for the lower sizes that those releases reported. It gets the row once a
+member has accepted that quota.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ def read_prefixes(db: rocksdict.Rdict, directory: Path) -> dict[str, bytes]:
 
 
 def is_inherited(db: rocksdict.Rdict) -> bool:
-    """Return True if a release up to 0.5.0 created the store. Raises: driver errors."""
+    """Return True if the store is inherited. Raises: driver errors."""
     return db.get(FORMAT_ROW) is not None and db.get(ORIGIN_ROW) is None
 
 

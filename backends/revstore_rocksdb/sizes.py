@@ -21,10 +21,8 @@ STAT_PROPERTIES = (
 )
 
 
-def measure(
-    db: rocksdict.Rdict, directory: Path, unlogged_bytes: int, *, is_inherited: bool
-) -> BackendStats:
-    """Return the sizes; ``is_inherited`` is explained in ``layout``.
+def measure(db: rocksdict.Rdict, directory: Path, unlogged_bytes: int) -> BackendStats:
+    """Return the sizes.
 
     All current tables count as used, since only a merge can tell which rows are dead.
     """
@@ -40,11 +38,7 @@ def measure(
     # An empty memtable has a size too, and a log outlives its flush for a moment.
     in_memory = min(logged + unlogged_bytes, memtable_bytes)
     in_use = min(size, read_property(db, "live-sst-files-size") + in_memory)
-    earlier = None
-    if is_inherited:
-        # This estimate omits every table whose key range overlaps one further down.
-        earlier = min(in_use, read_property(db, "estimate-live-data-size") + in_memory)
-    return BackendStats(size, in_use, engine, earlier)
+    return BackendStats(size, in_use, engine)
 
 
 def _file_size(entry: os.DirEntry[str]) -> int:

@@ -1,24 +1,32 @@
-"""RocksDB's reported size covers its data, and an upgrade makes no store read-only."""
+"""RocksDB's reported size covers its data, and an upgrade makes no cluster read-only."""
 
-from contextlib import closing, nullcontext
+from contextlib import closing
 from random import Random
+from unittest.mock import Mock, patch
 
 import pytest
 from msgspec.structs import replace
 
 import revstore
-from revstore.errors import ApiError
+from revstore.common.clock import MonotonicClock
+from revstore.embedded.settings import make_settings
+from revstore.errors import ApiError, ConfigError
 from revstore.interfaces.backend import Durability
 from revstore.offline.defragment import defragment
 from revstore.plugin.manager import PluginManager
+from revstore.proto.rpc_pb2 import AlarmRequest
+from revstore.replica.startup.bootstrap import close_member, open_member
+from revstore.state.apply.alarms import Alarms
+from revstore.state.mvcc.store import Store
 from revstore_conformance.backend.harness import write_pairs
 from tests.backends.rocksdb_support import open_rocksdb
 from tests.support.stores import released_data
+from tests.support.stores.backends import open_backend
 
 VALUE_BYTES = 2000
 QUOTA_BYTES = 600 << 20
 """Large enough to leave the write buffers as they are."""
-WARNING = "the database exceeds its quota"
+WARNING = "earlier releases counted too little"
 
 
 def random_rows(random, count):
@@ -43,21 +51,19 @@ def test_size_covers_the_rows_in_any_shape_of_the_tree(tmp_path, seed):
             stats = backend.stats()
             assert stored <= stats.size_in_use_bytes <= stats.size_bytes
             assert stats.size_in_use_bytes < 1.1 * stored + (2 << 20)
-            assert stats.earlier_in_use_bytes is None
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("archive", released_data.files("embedded-rocksdb-killed*"))
-def test_stores_of_releases_keep_their_measure(archive, tmp_path):
-    """An old store is recognized, also after this release has written to it."""
+def test_stores_of_releases_are_recognized_once(archive, tmp_path):
+    """After a start, only the real size counts."""
     directory = released_data.unpack(archive, tmp_path)
-    for _ in range(2):
-        with revstore.open(directory) as store:
-            stats = store.run(lambda replica: replica.backend.stats())
-        if archive.parent.name == "f6a60307":  # It already counted the real size.
-            assert stats.earlier_in_use_bytes is None
-        else:
-            assert 0 < stats.earlier_in_use_bytes <= stats.size_in_use_bytes
+    is_inherited = archive.parent.name != "f6a60307"  # It counted the real size.
+    for expected in (is_inherited, False):
+        path = directory / "member" / "rocksdb"
+        with closing(open_backend("rocksdb", path)) as backend:
+            assert ("counted-before-upgrade" in backend.stats().engine) == expected
+        revstore.open(directory).close()
 
 
 def fill_in_overlapping_tables(directory):
@@ -91,23 +97,52 @@ def test_quota_of_a_new_store_counts_all_tables(tmp_path, caplog):
     assert WARNING not in caplog.text
 
 
+def inherit(directory):
+    """Fill a store, and make it one that a release up to 0.5.0 created."""
+    with patch("revstore_rocksdb.backend.ORIGIN_ROW", b"\0other"):
+        fill_in_overlapping_tables(directory)
+
+
+def start(directory, quota_bytes):
+    """Start a member as a server does, and stop it."""
+    settings = make_settings(directory, backend="rocksdb", quota_bytes=quota_bytes)
+    shell = Mock(clock=MonotonicClock())
+    options = {"threaded": False, "random": Random(1), "unix_time": 1.0}
+    close_member(open_member(settings, PluginManager(), shell, **options))
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("quota_bytes", "warnings", "is_writable"),
-    [(4_000_000, 0, True), (2_500_000, 1, True), (900_000, 0, False)],
-)
-def test_inherited_store_is_held_to_its_old_measure(
-    tmp_path, caplog, monkeypatch, quota_bytes, warnings, is_writable
-):
-    """Between the two measures, writes go on after a single warning."""
-    fill_in_overlapping_tables(tmp_path)
-    monkeypatch.setattr("revstore_rocksdb.layout.ORIGIN_ROW", b"\0absent")
-    with open_with_quota(tmp_path, quota_bytes) as store:
-        for _ in range(3):
-            with nullcontext() if is_writable else pytest.raises(ApiError):
-                store.put("a", "b")
-            store.sync()
-    assert caplog.text.count(WARNING) == warnings
+def test_member_that_only_the_upgrade_fills_does_not_start(tmp_path):
+    """It names the flag at every attempt. Once it has started, it is simply full."""
+    inherit(tmp_path)
+    for _ in range(2):
+        with pytest.raises(ConfigError, match="Raise --quota-backend-bytes"):
+            start(tmp_path, 2_500_000)
+    start(tmp_path, QUOTA_BYTES)
+    start(tmp_path, 2_500_000)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_alarm", [False, True])
+def test_full_member_starts(tmp_path, has_alarm):
+    """Otherwise it could not be compacted."""
+    inherit(tmp_path)
+    if has_alarm:
+        path = tmp_path / "member" / "rocksdb"
+        with closing(open_backend("rocksdb", path)) as backend:
+            store = Store(backend)
+            Alarms(store).apply(AlarmRequest(action="ACTIVATE", alarm="NOSPACE"))
+            store.flush()
+    start(tmp_path, 2_500_000 if has_alarm else 900_000)
+
+
+@pytest.mark.slow
+def test_embedded_store_that_only_the_upgrade_fills_opens(tmp_path, caplog):
+    """It has no cluster to harm, and its program can still read."""
+    inherit(tmp_path)
+    with revstore.open(tmp_path, quota_bytes=2_500_000) as store:
+        assert store.count(prefix="") == 30
+    assert caplog.text.count(WARNING) == 1
 
 
 def hex_rows(count):

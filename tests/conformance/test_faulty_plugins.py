@@ -86,7 +86,6 @@ WRAPPERS = {
     "ScanPinsOldPages": ("repeated_calls_leak_nothing", "B-31"),
     "ThreadPerCompaction": ("repeated_calls_leak_nothing", "B-31"),
     "CountsFreePages": ("sizes_follow_the_data", "B-32"),
-    "OverstatesEarlierSize": ("sizes_follow_the_data", "B-32"),
     "ReportsPages": ("sizes_follow_the_data", "B-32"),
     "NeverShrinks": ("sizes_follow_the_data", "B-32"),
     "CompactionKeepsOldFile": ("sizes_follow_the_data", "B-32"),

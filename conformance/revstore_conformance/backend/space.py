@@ -83,7 +83,6 @@ def _sizes(backend: Backend, directory: Path) -> dict[str, int]:
     return {
         "size_bytes": stats.size_bytes,
         "size_in_use_bytes": stats.size_in_use_bytes,
-        "earlier_in_use_bytes": stats.earlier_in_use_bytes or 0,
         "the space on disk": sum(map(occupied_bytes, files)),
         "length": sum(max(file.st_size, 512 * file.st_blocks) for file in files),
     }
@@ -96,8 +95,6 @@ def _find_problem(sizes: dict[str, int], rows: int, small: tuple[str, ...]) -> s
     on_disk = sizes["the space on disk"]
     if in_use > size:
         return f"size_in_use_bytes is {in_use:,}, but size_bytes only {size:,}"
-    if (earlier := sizes["earlier_in_use_bytes"]) > in_use:
-        return f"earlier_in_use_bytes is {earlier:,}, above size_in_use_bytes"
     # A sampled estimate may miss a few rows.
     if not rows * VALUE_BYTES // 2 - MIB <= in_use <= AMPLIFICATION_MAX * FULL_BYTES:
         return f"size_in_use_bytes is {in_use:,}"

@@ -142,10 +142,6 @@ class BackendStats(msgspec.Struct, frozen=True):
     size_in_use_bytes: int
     """The part of ``size_bytes`` that holds live data."""
     engine: dict[str, int | float | str] = {}
-    earlier_in_use_bytes: int | None = None
-    """For a store created by a version of the plugin that reported too little: what that
-    version would report now, at most ``size_in_use_bytes``. The quota then counts this,
-    so that an upgrade does not make the store read-only."""
 
 
 class KeyspaceBatch:

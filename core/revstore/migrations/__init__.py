@@ -75,6 +75,18 @@ def migrate(engine: Backend, on_batch: OnBatch = go_on) -> None:
     LOG.info("finished converting the store")
 
 
+def size_that_outgrew(engine: Backend, quota_bytes: int) -> int:
+    """Return the backend's size if only the upgrade puts it over the quota, else 0.
+
+    Releases up to 0.5.0 counted too little of a RocksDB store. Until ``prepare_writes``,
+    such a store tells how much. Raises: StorageError.
+    """
+    stats = engine.stats()
+    size = stats.size_in_use_bytes
+    counted = float(stats.engine.get("counted-before-upgrade", size))
+    return size if quota_bytes > 0 and counted <= quota_bytes < size else 0
+
+
 def mark_manifest(manifest: dict[str, Any]) -> dict[str, Any]:
     """The last step: return a manifest that keeps releases up to 0.4.0 out.
 

@@ -27,17 +27,22 @@ class Mode(msgspec.Struct, frozen=True, kw_only=True):
     ``TransportCapabilities.groups_calls``)."""
     polls_after_reads: bool = False
     """Keep the loop awake after a lone read (``BusyWait``). Needs a real clock."""
+    raises_space_alarm: bool = True
+    """A write over the quota raises NOSPACE, instead of just being refused."""
 
 
 MANUAL = Mode()
 """For a caller that pumps the replica and syncs its log itself."""
 
-EMBEDDED = Mode(wakes_shell=True, loop_sync_max_s=inf)
+EMBEDDED = Mode(wakes_shell=True, loop_sync_max_s=inf, raises_space_alarm=False)
 """Reads do not need the store's thread, and other writes wait for the disk anyway, so
 that thread syncs no matter how slow the disk is."""
 
 SHARED = Mode(
-    wakes_shell=True, loop_sync_max_s=LOOP_SYNC_MAX_S, loop_sync_entries_max=16
+    wakes_shell=True,
+    loop_sync_max_s=LOOP_SYNC_MAX_S,
+    loop_sync_entries_max=16,
+    raises_space_alarm=False,
 )
 """Other processes' reads do need that thread. Their writes come one at a time, so a
 small batch leaves it nothing else to do during a sync."""

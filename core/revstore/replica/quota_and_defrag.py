@@ -1,15 +1,13 @@
 """The backend quota, the NOSPACE alarm and defragmentation.
 
 The quota covers the backend plus unflushed data. If the backend reuses freed space,
-only the space in use counts; otherwise its size on disk does. If an earlier version of
-the backend created the store and reported less, its measure counts instead.
+only the space in use counts; otherwise its size on disk does.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from math import inf
 
 from revstore import errors
 from revstore.common import logs
@@ -27,7 +25,6 @@ LOG = logs.get(__name__)
 
 MEASURE_INTERVAL_S = 1.0
 """The size is measured after each flush, but an engine may also change it by itself."""
-WARN_INTERVAL_S = 3600.0
 
 OnRejected = Callable[[ApiError], None]
 
@@ -42,9 +39,6 @@ class Space:
         self._proposer = proposer
         self._flusher = flusher
         self.flushed_bytes = 0
-        self._counted_bytes = 0
-        """The part of ``flushed_bytes`` that counts toward the quota."""
-        self._warned_at = -inf
         self._measured_at = 0.0
         self._reclaimed = 0
         """The number of versions that had been compacted at the last merge."""
@@ -66,25 +60,6 @@ class Space:
         self.flushed_bytes = (
             stats.size_in_use_bytes if reuses_space else stats.size_bytes
         )
-        earlier = stats.earlier_in_use_bytes if reuses_space else None
-        self._counted_bytes = self.flushed_bytes if earlier is None else earlier
-        if self._counted_bytes <= replica.settings.quota_bytes < self.flushed_bytes:
-            self._warn_of_excess()
-
-    def _warn_of_excess(self) -> None:
-        quota = self._replica.settings.quota_bytes
-        if quota <= 0 or self._measured_at < self._warned_at + WARN_INTERVAL_S:
-            return
-        self._warned_at = self._measured_at
-        LOG.warn(
-            "the database exceeds its quota, and stays writable only because it keeps "
-            "an earlier release's lower estimate; raise --quota-backend-bytes or delete "
-            "data, since a compaction or a defragmentation can raise the estimate to the "
-            "real size",
-            size_in_use_bytes=self.flushed_bytes,
-            estimate_bytes=self._counted_bytes,
-            quota_bytes=quota,
-        )
 
     def has_space(self, size: int) -> bool:
         """Return whether ``size`` more bytes fit within the quota."""
@@ -92,7 +67,7 @@ class Space:
         if quota <= 0:
             return True
         unflushed = self._replica.store.unflushed_bytes()
-        return self._counted_bytes + unflushed + size <= quota
+        return self.flushed_bytes + unflushed + size <= quota
 
     def reject(self, fail: OnRejected) -> None:
         """Raise this member's NOSPACE alarm, then call ``fail`` with NO_SPACE.
@@ -160,7 +135,7 @@ class Space:
         backend = self._replica.backend
         if not backend.capabilities.defers_deletes:
             return False
-        if 0 < self._replica.settings.quota_bytes < 2 * self._counted_bytes:
+        if 0 < self._replica.settings.quota_bytes < 2 * self.flushed_bytes:
             return True
         with backend.snapshot() as view:
             return 2 * versions > view.ledger.tally(CHANGES).rows

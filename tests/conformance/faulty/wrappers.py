@@ -183,14 +183,6 @@ class CountsFreePages(OnDisk):
         return replace(stats, size_in_use_bytes=stats.size_bytes)
 
 
-class OverstatesEarlierSize(OnDisk):
-    """Makes the quota count more than the bytes in use."""
-
-    def stats(self):
-        stats = super().stats()
-        return replace(stats, earlier_in_use_bytes=stats.size_in_use_bytes + 1)
-
-
 class ReportsPages(OnDisk):
     """Reports sizes in pages instead of bytes."""
 

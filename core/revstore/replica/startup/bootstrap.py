@@ -35,7 +35,7 @@ from revstore.interfaces.consensus import (
 from revstore.interfaces.external_log import LostEntriesError
 from revstore.interfaces.wal import Wal
 from revstore.plugin.manager import PluginManager
-from revstore.proto import membership_pb2
+from revstore.proto import membership_pb2, rpc_pb2
 from revstore.proto.membership_pb2 import ClusterMemberAttrSetRequest as Announcement
 from revstore.replica import ids
 from revstore.replica.damage import repair
@@ -70,6 +70,7 @@ from revstore.replica.startup.conf_entries import (
 from revstore.replica.startup.datadir import DataDir
 from revstore.requests import Tag
 from revstore.state.apply import entries
+from revstore.state.apply.alarms import Alarms
 from revstore.state.apply.cluster import ClusterState
 from revstore.state.auth.store import AuthStore
 from revstore.state.lease.lessor import Lessor
@@ -257,12 +258,14 @@ def open_replica(
             threaded,
             on_error,
         )
-        check = partial(_check_start, settings, backend, wal, initial, external)
+        check = partial(_check_start, settings, mode, backend, wal, initial, external)
         if migrations.is_due(backend):
             from revstore.migrations.old_rows import read_keyspace
 
             # A conversion cannot be undone, so a start that is refused must make none.
             check(lambda keyspace: draft_store(read_keyspace(backend, keyspace)))
+            if settings.quota_bytes > 0:  # It decides how the engine compresses.
+                backend.set_quota(settings.quota_bytes)
             migrations.migrate(backend, on_batch)
         store_options = StoreOptions(
             compaction_batch_limit=settings.compaction_batch_limit,
@@ -349,6 +352,7 @@ def _initial_identity(
 
 def _check_start(
     settings: MemberSettings,
+    mode: Mode,
     backend: Backend,
     wal: Wal,
     initial: Members,
@@ -366,6 +370,25 @@ def _check_start(
     else:
         has_kept_data = bool(applied) and backend.capabilities.persistent
         cache.check(settings, wal, has_kept_data, external)
+    if size := migrations.size_that_outgrew(backend, settings.quota_bytes):
+        _check_quota(settings, mode, size, Alarms(store_with(tables.ALARM)))
+
+
+def _check_quota(
+    settings: MemberSettings, mode: Mode, size: int, alarms: Alarms
+) -> None:
+    """Keep the upgrade of one member from making its whole cluster read-only."""
+    problem = (
+        f"the data in {settings.data_dir} takes {size:,} bytes, which exceeds the quota "
+        f"of {settings.quota_bytes:,}; earlier releases counted too little of it"
+    )
+    if not mode.raises_space_alarm:
+        LOG.warn(f"{problem}. To write again, raise quota_bytes, or compact the store")
+    elif not alarms.members(rpc_pb2.NOSPACE):  # Else it must start, to be compacted.
+        raise ConfigError(
+            f"{problem}. Raise --quota-backend-bytes well above that size, or this "
+            "member's next write would make the whole cluster read-only"
+        )
 
 
 def _check_member(
