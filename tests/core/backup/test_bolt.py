@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 import json
+import os
 from collections.abc import Mapping
 from pathlib import Path
 from random import Random
+from unittest.mock import patch
 
 import google_crc32c
 import pytest
 
+from revstore.backup.bolt import pages
 from revstore.backup.bolt.pages import PAGE_BYTES
 from revstore.backup.bolt.reader import BoltFile
 from revstore.errors import CorruptionError
 from revstore.interfaces.backend import Pair
+from revstore.state.mvcc.batches import RowBatch
 from tests.support.etcd import NO_TOOLS, tool
 from tests.support.process import run_command
 from tests.support.stores.bolt import write
@@ -106,6 +110,77 @@ def test_truncated_file_is_rejected(tmp_path: Path) -> None:
         path.write_bytes(data[:size])
         with pytest.raises(CorruptionError, match=r"truncated|not a bbolt database"):
             BoltFile(path)
+
+
+def leaf(number, rows=(), flags=0):
+    return pages.leaf(number, [(RowBatch.of(list(rows)), 0, len(rows))], flags)
+
+
+def branch(number, children):
+    return pages.branch(number, [(b"", child) for child in children])
+
+
+def long_leaf(number, end):
+    header = pages.PAGE_HEADER.pack(number, pages.LEAF, 0, end - number - 1)
+    return header.ljust(PAGE_BYTES, b"\0")
+
+
+def overlapping_file(shape):
+    """Return the roots of buckets, and the pages from number 3 on."""
+    middle = range(4, 100)
+    return {
+        "shared branches": (
+            [3],
+            [*(branch(n, [n + 1] * 99) for n in (3, 4, 5)), leaf(6)],
+        ),
+        "cycle": ([3], [branch(3, [4, 3, 3]), leaf(4)]),
+        "shared leaf": ([3], [branch(3, [4] * 200), leaf(4)]),
+        "shared bad page": ([3], [branch(3, [4] * 200), leaf(5)]),
+        "long leaves": ([3], [branch(3, middle), *(long_leaf(n, 100) for n in middle)]),
+        "shared tree": ([3] * 50, [branch(3, middle), *map(leaf, middle)]),
+    }[shape]
+
+
+@pytest.mark.parametrize("skips_damage", [False, True])
+@pytest.mark.parametrize(
+    "shape",
+    [
+        "shared branches",
+        "cycle",
+        "shared leaf",
+        "shared bad page",
+        "long leaves",
+        "shared tree",
+    ],
+)
+def test_reads_grow_with_the_file(tmp_path, shape, skips_damage):
+    """Pages that are used more than once are reported, not read again and again."""
+    roots, tree = overlapping_file(shape)
+    buckets = [
+        (b"%02d" % n, pages.BUCKET_HEADER.pack(root, 0)) for n, root in enumerate(roots)
+    ]
+    meta = pages.Meta(root=2, pages=3 + len(tree))
+    head = [*(pages.meta_page(n, meta) for n in (0, 1)), leaf(2, buckets, pages.BUCKET)]
+    size = (path := tmp_path / "db").write_bytes(b"".join(head + tree))
+    problems = []
+    with patch("os.pread", wraps=os.pread) as pread, BoltFile(path) as file:
+        file.on_damage = problems.append if skips_damage else None
+        for name in file.buckets:
+            try:
+                list(file.rows(name))
+            except CorruptionError as error:
+                problems.append(error)
+    assert problems
+    assert sum(call.args[1] for call in pread.call_args_list) < 6 * size
+
+
+def test_buckets_can_be_read_any_number_of_times(tmp_path):
+    """Only a first reading counts toward the limit."""
+    pairs = [(b"%04d" % number, bytes(5000)) for number in range(50)]
+    write({b"key": pairs}, tmp_path / "db")
+    with BoltFile(tmp_path / "db") as file:
+        for _ in range(10):
+            assert [row for rows in file.rows(b"key") for row in rows] == pairs
 
 
 def test_zeroed_bucket_root_is_rejected(tmp_path: Path) -> None:

@@ -1,6 +1,7 @@
 """Reads a bbolt database, holding one batch of rows in memory.
 
 Everything is validated; a malformed page raises CorruptionError with its page number.
+Time and memory grow with the file's size, even if its trees share pages or have cycles.
 We use ``pread`` rather than mmap, because truncating a mapped file kills the process.
 """
 
@@ -21,8 +22,9 @@ from revstore.interfaces.backend import Pair
 from revstore.state.mvcc.batches import RowBatch
 
 BATCH_BYTES = 256 << 10
-_DEPTH_MAX = 64
-"""A depth limit, because a corrupt tree may contain a cycle."""
+_READS_MAX = 4
+"""All trees together may take this many times the file's size. Intact ones share no
+page. The margin lets a salvage get past a few damaged lengths."""
 _PAGE_SIZES = [1024 << shift for shift in range(15)]
 """Possible positions of the second meta page, in case the first one is corrupt."""
 
@@ -41,6 +43,10 @@ class BoltFile(Closing):
             StorageError: the file cannot be read.
         """
         self._path = path
+        self._tree_bytes: dict[bytes | None, int] = {}
+        """By bucket, the most that a walk of its tree has read; None is the root."""
+        self._all_trees_bytes = 0
+        self._read_bytes = 0
         self.on_damage: Callable[[CorruptionError], None] | None = None
         """If set, a damaged page is reported here and skipped."""
         try:
@@ -58,7 +64,7 @@ class BoltFile(Closing):
                 )
             self._buckets = {
                 key: value
-                for rows in self._walk(self._meta.root, pages.BUCKET)
+                for rows in self._walk(None, self._meta.root, pages.BUCKET)
                 for key, value in rows.pairs()
             }
         except BaseException:
@@ -112,7 +118,7 @@ class BoltFile(Closing):
             )
         root, _ = BUCKET_HEADER.unpack_from(value)
         if root:
-            yield from self._walk(root, 0)
+            yield from self._walk(bucket, root, 0)
             return
         inline = (self._meta.root, value[BUCKET_HEADER.size :])
         if rows := self._decode([inline], 0, b""):
@@ -135,37 +141,46 @@ class BoltFile(Closing):
             raise CorruptionError(f"{self._path} is not a bbolt database")
         return meta
 
-    def _walk(self, root: int, flags: int) -> Iterator[RowBatch]:
+    def _walk(self, bucket: bytes | None, root: int, flags: int) -> Iterator[RowBatch]:
         """Yield a tree's rows; all elements must have these ``flags``."""
         floor = b""
-        for leaves in self._leaves(root):
+        for leaves in self._leaves(bucket, root):
             if rows := self._decode(leaves, flags, floor):
                 floor = rows.keys[-1] + b"\0"
                 yield rows
 
-    def _leaves(self, root: int) -> Iterator[list[Leaf]]:
+    def _leaves(self, bucket: bytes | None, root: int) -> Iterator[list[Leaf]]:
         """Yield a tree's leaves in order, about ``BATCH_BYTES`` at a time."""
-        stack = [(root, 0)]
+        stack = [root]
+        branches: set[int] = set()
         leaves: list[Leaf] = []
-        size = 0
+        size = tree_bytes = 0
         while stack:
-            number, level = stack.pop()
+            number = stack.pop()
+            if self._all_trees_bytes > _READS_MAX * self._size:
+                yield leaves
+                raise self._corruption_error(number, "the file's trees overlap")
+            read_before = self._read_bytes
             try:
                 kind, data = self._page(number)
-                if kind == pages.BRANCH and level < _DEPTH_MAX:
-                    children = self._child_pages(data, number)
-                    stack += [(child, level + 1) for child in reversed(children)]
+                if kind == pages.BRANCH:
+                    if number in branches:
+                        raise self._corruption_error(number, "it is used twice")
+                    branches.add(number)
+                    stack += reversed(self._child_pages(data, number))
                     continue
                 if kind != pages.LEAF:
                     reason = f"it is not a tree page (flags {kind})"
                     raise self._corruption_error(number, reason)
             except CorruptionError as exc:
-                # Skipping the pages of a cycle would take exponential time.
-                if self.on_damage is None or level >= _DEPTH_MAX:
+                if self.on_damage is None:
                     yield leaves
                     raise
                 self.on_damage(exc)
                 continue
+            finally:
+                tree_bytes += self._read_bytes - read_before
+                self._count(bucket, tree_bytes)
             leaves.append((number, data))
             size += len(data)
             if size >= BATCH_BYTES:
@@ -173,6 +188,12 @@ class BoltFile(Closing):
                 leaves = []
                 size = 0
         yield leaves
+
+    def _count(self, bucket: bytes | None, tree_bytes: int) -> None:
+        """Count what a walk has read so far. A second walk of its tree adds nothing."""
+        if (added := tree_bytes - self._tree_bytes.get(bucket, 0)) > 0:
+            self._tree_bytes[bucket] = tree_bytes
+            self._all_trees_bytes += added
 
     def _page(self, number: int) -> tuple[int, bytes]:
         """Return a page's flags and its bytes."""
@@ -238,8 +259,10 @@ class BoltFile(Closing):
             ) from exc
 
     def _read(self, offset: int, size: int) -> bytes:
+        size = min(size, max(self._size - offset, 0))
+        self._read_bytes += size
         try:
-            return os.pread(self._file, min(size, max(self._size - offset, 0)), offset)
+            return os.pread(self._file, size, offset)
         except OSError as exc:
             raise StorageError(f"{self._path} cannot be read: {exc}") from exc
 
