@@ -29,7 +29,7 @@ STEPS = (
     (2, "revstore.migrations.format_2"),
 )
 """In order: a format of the rows, and the module whose ``convert`` gives the next one."""
-GROWTH_MAX = 1.1
+GROWTH_MAX = 1.01
 """A backend that the steps have grown by more than this factor is defragmented."""
 
 OnBatch = Callable[[], None]
