@@ -138,7 +138,7 @@ def _bytes_field(fields: dict[str, Any], name: str) -> bytes | None:
     if encoded is not None:
         raw = decode_base64(encoded, f"{name}_base64")
         # ``get -w json`` prints both. If they differ, someone has edited one of them.
-        if content not in (None, raw.decode(errors="backslashreplace")):
+        if content is not None and content != raw.decode(errors="backslashreplace"):
             raise ValueError(f"{name} and {name}_base64 differ; remove one of them")
         return raw
     if content is None or isinstance(content, bytes):
