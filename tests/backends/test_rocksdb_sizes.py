@@ -127,8 +127,9 @@ def test_member_that_only_the_upgrade_fills_does_not_start(tmp_path):
 def test_full_member_starts(tmp_path, has_alarm):
     """Otherwise it could not be compacted."""
     inherit(tmp_path)
+    path = tmp_path / "member" / "rocksdb"
+    open_backend("rocksdb", path).close()  # Its tiny table hides the others.
     if has_alarm:
-        path = tmp_path / "member" / "rocksdb"
         with closing(open_backend("rocksdb", path)) as backend:
             store = Store(backend)
             Alarms(store).apply(AlarmRequest(action="ACTIVATE", alarm="NOSPACE"))

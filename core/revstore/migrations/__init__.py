@@ -31,6 +31,9 @@ STEPS = (
 """In order: a format of the rows, and the module whose ``convert`` gives the next one."""
 GROWTH_MAX = 1.01
 """A backend that the steps have grown by more than this factor is defragmented."""
+COUNTED_SHARE_MIN = 0.4
+"""The least share of a RocksDB store that releases up to 0.5.0 counted for long. After
+a restart, their figure can be near 0 until the next merge."""
 
 OnBatch = Callable[[], None]
 """Called between two batches. It may raise an exception to stop the work."""
@@ -84,6 +87,7 @@ def size_that_outgrew(engine: Backend, quota_bytes: int) -> int:
     stats = engine.stats()
     size = stats.size_in_use_bytes
     counted = float(stats.engine.get("counted-before-upgrade", size))
+    counted = max(counted, COUNTED_SHARE_MIN * size)
     return size if quota_bytes > 0 and counted <= quota_bytes < size else 0
 
 
