@@ -34,7 +34,7 @@ WANTS_RELEASE = b"release"
 RETRY_S = 0.02
 """The link to a member that has just started opens soon after the one from it."""
 RECHECK_S = 4.0
-"""etcd's protocol has no connections that would show a member's restart."""
+"""On etcd's protocol, a restarted member can send without connecting to this one."""
 
 
 class Program(Enum):
@@ -84,7 +84,7 @@ class ReleaseCheck:
         """Check each member that sends a message, until canceled."""
         async with asyncio.TaskGroup() as tasks:
             if not self._has_connections:
-                tasks.create_task(self._forget_regularly())
+                tasks.create_task(self._recheck_regularly())
             while True:
                 tasks.create_task(self._check(await self._due.get()))
 
@@ -100,7 +100,8 @@ class ReleaseCheck:
             lacks_call = response.code == Code.UNIMPLEMENTED
             return Program.TOO_OLD if lacks_call else Program.UNKNOWN
         program = next((p for p in Program if p.value == response), Program.RECENT)
-        if program is Program.PREVIOUS:
+        has_status = self._has_connections and not replica.has_external_log
+        if program is Program.PREVIOUS and has_status:
             statuses = await self._ask_for_statuses([member])
             if any(map(peer_status.lacks_standing, statuses)):
                 return Program.TOO_OLD
@@ -153,17 +154,25 @@ class ReleaseCheck:
         self._cleared.discard(member)
         self._asked.discard(member)
 
-    async def _forget_regularly(self) -> None:
+    async def _recheck_regularly(self) -> None:
+        """The last verdict stands meanwhile, so that a slow response delays no vote."""
         while True:
             await asyncio.sleep(RECHECK_S)
-            self._cleared.clear()
-            self._asked.clear()
+            for member in self._cleared | self._too_old:
+                if member in self._replica.member_ids:
+                    self._begin_check(member)
+                else:
+                    self._forget(member)
+
+    def _begin_check(self, member: int) -> None:
+        if member not in self._held:
+            self._held[member] = []
+            self._due.put_nowait(member)
 
     def _on_message(self, message: Message) -> None:
         member = message.sender
-        if member not in self._asked and member not in self._held:
-            self._held[member] = []
-            self._due.put_nowait(member)
+        if member not in self._asked:
+            self._begin_check(member)
         if self._lacks_proof(message):
             self._report(member)
         if not self._must_wait(message):
@@ -189,7 +198,8 @@ class ReleaseCheck:
         # On an external log, a member can be called only after its first messages.
         if replica.has_external_log or replica.installing:
             return False
-        # The regular checks must not delay requests, but no old member may be elected.
+        # On etcd's protocol, any message may come in a request of its own, which counts
+        # as a new connection. That must not delay clients, but may delay a vote.
         return self._has_connections or message.type in VOTE_TYPES
 
     async def _check(self, member: int) -> None:
@@ -206,6 +216,7 @@ class ReleaseCheck:
             if held and not replica.stopped:
                 replica.receive(held)
         else:
+            self._cleared.discard(member)
             self._too_old.add(member)
             self._report(member)
 

@@ -118,12 +118,23 @@ class EtcdCalls:
             LOG.debug("no response", member=f"{member:x}", path=path, error=f"{exc}")
             raise NOT_SENT.fresh() from exc
 
+    async def _poll(
+        self, member: int, path: str, body: bytes, timeout_s: float
+    ) -> HttpReply:
+        """Without a limit, each round would leave a connection to a frozen peer behind."""
+        try:
+            async with asyncio.timeout(timeout_s):
+                return await self.request(member, "GET", path, body)
+        except TimeoutError as exc:
+            raise errors.TIMEOUT.fresh() from exc
+
     async def _program(self, member: int, body: bytes) -> bytes:
-        reply = await self.request(member, "GET", PROGRAM, body)
+        timeout_s = self._replica.settings.election_timeout_s
+        reply = await self._poll(member, PROGRAM, body, timeout_s)
         if reply.status != 404:
             return reply.body if reply.status == 200 else Program.UNKNOWN.value
         # Releases up to 0.4 report etcd's version, but etcd lacks this on its peer port.
-        reply = await self.request(member, "GET", "/debug/vars")
+        reply = await self._poll(member, "/debug/vars", b"", timeout_s)
         programs = {200: Program.TOO_OLD, 404: Program.ETCD}
         return programs.get(reply.status, Program.UNKNOWN).value
 
@@ -188,12 +199,7 @@ class EtcdCalls:
         raise ApiError(errors.Code.UNKNOWN, f"member promote: {text.strip()}")
 
     async def _digest(self, member: int, body: bytes) -> bytes:
-        try:
-            # Otherwise each round would leave a connection to a frozen peer behind.
-            async with asyncio.timeout(digests.DIGEST_TIMEOUT_S):
-                reply = await self.request(member, "GET", DIGEST, body)
-        except TimeoutError as exc:
-            raise errors.TIMEOUT.fresh() from exc
+        reply = await self._poll(member, DIGEST, body, digests.DIGEST_TIMEOUT_S)
         if reply.status == 404:
             raise ApiError(errors.Code.UNIMPLEMENTED, "the member has no digest")
         if reply.status != 200:
