@@ -71,6 +71,7 @@ class ReleaseCheck:
         self._has_connections = not messenger.peers.transport.capabilities.etcd_peers
         self._too_old: set[int] = set()
         self._reported: set[int] = set()
+        self._may_serve = False
         self._cleared = peering.cleared
         self._asked: set[int] = set()
         """The members that were asked since they last connected."""
@@ -123,6 +124,10 @@ class ReleaseCheck:
 
     async def check_before_serving(self) -> None:
         """Raise ConfigError if an old member leads, or its leader still counts on it."""
+        await self._check_leader()
+        self._may_serve = True
+
+    async def _check_leader(self) -> None:
         replica, leader = self._replica, self._replica.leader
         if leader in (0, replica.member_id):
             return
@@ -173,7 +178,8 @@ class ReleaseCheck:
         member = message.sender
         if member not in self._asked:
             self._begin_check(member)
-        if self._lacks_proof(message):
+        is_ignored = member in self._too_old and member not in self._held
+        if is_ignored or self._lacks_proof(message):
             self._report(member)
         if not self._must_wait(message):
             self._replica.receive((message,))
@@ -221,7 +227,8 @@ class ReleaseCheck:
             self._report(member)
 
     def _report(self, member: int) -> None:
-        if member not in self._reported:
+        # Until then, this member may exit, and stopping another would cost the quorum.
+        if self._may_serve and member not in self._reported:
             self._reported.add(member)
             LOG.error(
                 f"ignoring a member that runs a release before {PREVIOUS_RELEASE}; stop "

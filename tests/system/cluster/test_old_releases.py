@@ -50,6 +50,7 @@ def assert_refused(cluster, member, old):
     assert REFUSED in member.run_log_text
     assert any(each.member_id in member.run_log_text.split(REFUSED)[1] for each in old)
     assert READY not in member.run_log_text
+    assert IGNORED not in member.run_log_text  # Its advice is to stop a second member.
 
 
 @pytest.mark.sample(f"{BEFORE_DEPLOYMENTS}-tcp")
