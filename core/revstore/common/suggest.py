@@ -14,7 +14,7 @@ def close_matches(
     return get_close_matches(word, known, count, cutoff)
 
 
-def did_you_mean(word: str, known: Iterable[str]) -> str:
+def did_you_mean(word: str, known: Iterable[str], cutoff: float = 0.6) -> str:
     """Return "; did you mean 'x'?" for the closest known word, if there is one."""
-    matches = close_matches(word, known)
+    matches = close_matches(word, known, cutoff=cutoff)
     return f"; did you mean {matches[0]!r}?" if matches else ""

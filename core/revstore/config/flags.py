@@ -92,7 +92,8 @@ class Setting:
                 if choice.lower() == canonical:
                     return choice
             allowed = ", ".join(repr(choice) for choice in self.choices if choice)
-            hint = did_you_mean(value, self.choices)
+            # Only for a typo: a choice that merely looks similar can mean the opposite.
+            hint = did_you_mean(value, self.choices, cutoff=0.8)
             raise ValueError(f"{value!r} is not one of {allowed}{hint}")
         if self.low is not None and value < self.low:
             raise ValueError(f"must be at least {format_value(self.syntax, self.low)}")

@@ -229,6 +229,12 @@ def test_invalid_value_errors(flags: str, message: str) -> None:
     assert problem.startswith(("flag --", "default", "derived"))
 
 
+def test_opposite_choice_is_not_suggested():
+    """That profile has another backend."""
+    (problem,) = problems("--profile=write-heavy")
+    assert "did you mean" not in problem
+
+
 def test_prometheus_needs_no_certificate() -> None:
     """Metrics may be served without TLS even if clients need certificates."""
     clients = [*TLS.split(), "--client-cert-auth", "--trusted-ca-file=c"]
