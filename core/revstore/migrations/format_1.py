@@ -8,8 +8,7 @@ tombstone.
 Invariants:
 
 1. The old keyspaces are not changed until the last batch, which deletes them and sets
-   the new format. An interrupted conversion restarts from scratch. Until it is
-   complete, older versions can still open the store.
+   the new format. An interrupted conversion restarts from scratch.
 2. Only one batch is held in memory at a time.
 """
 
