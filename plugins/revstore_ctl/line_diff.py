@@ -7,12 +7,23 @@ replaced, and takes minutes for a large value with many changes.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import chain
 
-from rapidfuzz.distance import Indel, Opcode, Postfix, Prefix
+from rapidfuzz.distance import (
+    Indel,
+    Levenshtein,
+    MatchingBlock,
+    Opcode,
+    Postfix,
+    Prefix,
+)
 
 CONTEXT_LINES = 3
-COMPARISONS_MAX = 200_000**2
-"""Bounds the time, which grows with the product of the two texts' changed parts."""
+SHORTEST_LINES_MAX = 50_000
+"""The shortest diff takes quadratic time. Levenshtein's, which may be longer, takes
+time in proportion to the lines times the edits."""
+COMPARISONS_MAX = 100_000**2
+"""The limit of that product."""
 
 
 def diff_texts(old: str, new: str) -> list[str]:
@@ -29,18 +40,37 @@ def diff_texts(old: str, new: str) -> list[str]:
 
 
 def _changes(old: list[str], new: list[str]) -> Iterator[Opcode]:
-    start = Prefix.similarity(old, new)
-    shared_end = Postfix.similarity(old[start:], new[start:])
-    old_end, new_end = len(old) - shared_end, len(new) - shared_end
-    if (old_end - start) * (new_end - start) > COMPARISONS_MAX:
-        yield Opcode("replace", start, old_end, start, new_end)
-        return
-    blocks = Indel.editops(old, new).as_matching_blocks()  # The last one is empty.
     old_at = new_at = 0
-    for block in blocks:
-        if (old_at, new_at) != (block.a, block.b):
-            yield Opcode("replace", old_at, block.a, new_at, block.b)
-        old_at, new_at = block.a + block.size, block.b + block.size
+    for x, y in chain(_equal_lines(old, new), [(len(old), len(new))]):
+        if x > old_at or y > new_at:
+            yield Opcode("replace", old_at, x, new_at, y)
+        old_at, new_at = x + 1, y + 1
+
+
+def _equal_lines(old: list[str], new: list[str]) -> Iterator[tuple[int, int]]:
+    """Yield the indexes of the lines that stay, in order."""
+    # A line that only one text has cannot match, and would cost time.
+    shared = set(old).intersection(new)
+    xs = [at for at, line in enumerate(old) if line in shared]
+    ys = [at for at, line in enumerate(new) if line in shared]
+    for x, y, size in _equal_blocks([old[x] for x in xs], [new[y] for y in ys]):
+        yield from zip(xs[x : x + size], ys[y : y + size], strict=True)
+
+
+def _equal_blocks(old: list[str], new: list[str]) -> list[MatchingBlock]:
+    start = Prefix.similarity(old, new)
+    end = Postfix.similarity(old[start:], new[start:])
+    lines = max(len(old), len(new)) - start - end
+    if lines <= SHORTEST_LINES_MAX:
+        return Indel.editops(old, new).as_matching_blocks()
+    edits_max = COMPARISONS_MAX // lines
+    edits = Levenshtein.distance(old, new, score_cutoff=edits_max, score_hint=1)
+    if edits <= edits_max:
+        return Levenshtein.editops(old, new, score_hint=edits).as_matching_blocks()
+    return [
+        MatchingBlock(0, 0, start),
+        MatchingBlock(len(old) - end, len(new) - end, end),
+    ]
 
 
 def _format(hunk: list[Opcode], old: list[str], new: list[str]) -> Iterator[str]:

@@ -102,10 +102,11 @@ def patch(old, lines):
     return new + old[at:]
 
 
-@pytest.mark.parametrize("comparisons_max", [0, 4000])
-def test_a_value_diff_turns_the_old_text_into_the_new(comparisons_max, monkeypatch):
+@pytest.mark.parametrize("limits", [(0, 0), (0, 4000), (4000, 0)])
+def test_a_value_diff_turns_the_old_text_into_the_new(limits, monkeypatch):
     """Trimming and the fallback for long changes keep the diff valid."""
-    monkeypatch.setattr(line_diff, "COMPARISONS_MAX", comparisons_max)
+    monkeypatch.setattr(line_diff, "SHORTEST_LINES_MAX", limits[0])
+    monkeypatch.setattr(line_diff, "COMPARISONS_MAX", limits[1])
     for seed in range(300):
         random = Random(seed)
         words = ["a", "b", "@@ -1 c", *map(str, range(seed % 2 * 40))]
@@ -122,10 +123,13 @@ def test_a_value_diff_turns_the_old_text_into_the_new(comparisons_max, monkeypat
         assert patch(old, diff_values(*texts)) == new, seed
 
 
-@pytest.mark.parametrize("period", [7, 10_000])
-def test_distant_changes_give_a_short_diff(period):
+@pytest.mark.parametrize(
+    "count", [5000, pytest.param(250_000, marks=pytest.mark.slow)]
+)
+@pytest.mark.parametrize("period", [7, 1_000_000])
+def test_distant_changes_give_a_short_diff(period, count):
     """The lines between them can be unique or repetitive."""
-    middle = "".join(f"{n % period}\n" for n in range(5000))
+    middle = "".join(f"{n % period}\n" for n in range(count))
     lines = line_diff.diff_texts(f"a\n{middle}b\n", f"b\n{middle}a\n")
     assert [line for line in lines if line[0] in "+-"] == ["-a", "+b", "-b", "+a"]
 
@@ -142,9 +146,10 @@ def test_a_hard_diff_keeps_the_easy_part():
 
 def test_only_the_changed_part_of_a_diff_is_limited(monkeypatch):
     """Past the limit, the lines from the first change to the last count as replaced."""
-    monkeypatch.setattr(line_diff, "COMPARISONS_MAX", 9)
-    for middle, expected in (("m", "-a +A -b +B"), ("mn", "-a -m -n -b +A +m +n +B")):
-        old, new = ("\n".join(f"xxx{a}{middle}{b}yyy") for a, b in ("ab", "AB"))
+    monkeypatch.setattr(line_diff, "SHORTEST_LINES_MAX", 0)
+    monkeypatch.setattr(line_diff, "COMPARISONS_MAX", 6)
+    for middle, expected in (("m", "-a +b -b +a"), ("mn", "-a -m -n -b +b +m +n +a")):
+        old, new = ("\n".join(f"xxx{a}{middle}{b}yyy") for a, b in ("ab", "ba"))
         lines = line_diff.diff_texts(old, new)
         assert [line for line in lines if line[0] in "+-"] == expected.split()
 
