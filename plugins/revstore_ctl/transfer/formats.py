@@ -27,7 +27,7 @@ from revstore_ctl.transfer.text import Text
 _HEAD_BYTES = 128 << 10
 _PARQUET_MAGIC = b"PAR1"
 _GZIP_MAGIC = b"\x1f\x8b"
-_JSON = re.compile(r"\{|\[(?!\w)")  # A title may be in brackets.
+_JSON = re.compile(r"\{|\[(?![ .-]*\w)")  # A title may be in brackets.
 _FORMATS = (
     "import reads JSON, Parquet, and CSV whose header has key and value in separate "
     "columns; 'etcdctl get' needs -w json"

@@ -488,6 +488,7 @@ def test_a_parquet_time_out_of_range_is_refused():
         ('```csv\nkey,value\n/a,1\n/b," x"\n```\n', "spaces around a cell"),
         ('Report,\n,\nMy keys\nkey,value\n/a,1\n/b," x"', "above the header"),
         ('[My keys]\nkey,value\n/a,1\n/b," x"', "above the header"),
+        ('[ My keys ]\nkey,value\n/a,1\n/b," x"', "above the header"),
         ('# By: us, today\nkey,value\n/a,1\n/b," x"', "above the header"),
         ('# name, key, value\nkey,value\n/a,1\n/b," x"', "above the header"),
         ('#,key,value\n1,/a,1\n2,/b," x"', "column '#'"),
