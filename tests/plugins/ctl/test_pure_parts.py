@@ -123,9 +123,7 @@ def test_a_value_diff_turns_the_old_text_into_the_new(limits, monkeypatch):
         assert patch(old, diff_values(*texts)) == new, seed
 
 
-@pytest.mark.parametrize(
-    "count", [5000, pytest.param(250_000, marks=pytest.mark.slow)]
-)
+@pytest.mark.parametrize("count", [5000, pytest.param(250_000, marks=pytest.mark.slow)])
 @pytest.mark.parametrize("period", [7, 1_000_000])
 def test_distant_changes_give_a_short_diff(period, count):
     """The lines between them can be unique or repetitive."""
