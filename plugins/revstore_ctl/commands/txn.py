@@ -28,6 +28,8 @@ _COMPARISON = re.compile(
     \(\s*"((?:[^"\\]|\\.)*)"\s*\)\s*(=|!=|<|>)\s*+"?((?:[^"\\]|\\.)*)"?$""",
     re.VERBOSE,
 )
+_LINE_END = re.compile(r"\r\r?\n|[\r\n]")
+"""``str.splitlines`` would also split a value, as at U+2028 or a form feed."""
 _WORD_PART = re.compile(
     r"""(?P<space>[ \t]+) | (?P<plain>[^ \t"'\\]+) | \\(?P<escaped>.)
     | '(?P<single>[^']*)' | "(?P<double>[^"\\]*+(?:\\.[^"\\]*+)*+)" | (?P<open>.)""",
@@ -77,7 +79,7 @@ def parse(text: str) -> tuple[list[Compare], list[Operation], list[Operation]]:
     """Parse a transaction, raising UsageError if it is malformed."""
     parts: list[list[str]] = [[], [], []]
     index = 0
-    for line in map(str.strip, text.splitlines()):
+    for line in map(str.strip, _LINE_END.split(text)):
         if not line:
             index += 1
         elif index < len(parts):

@@ -156,6 +156,16 @@ def test_operations_are_split_as_by_a_shell():
             assert txn._split_words(line) == expected, line
 
 
+@pytest.mark.parametrize("newline", ["\n", "\r\n", "\r", "\r\r\n"])
+def test_only_a_line_end_separates_operations(newline):
+    """The text after U+2028 ran as an operation, and CR CR LF began another branch."""
+    value = "1\u2028\u2029\x85\x0c\x1e2"
+    text = f'value("a") = "{value}"\n\nput a {value}\nput b 1\n'
+    comparisons, success, failure = txn.parse(text.replace("\n", newline))
+    assert (len(comparisons), len(success), failure) == (1, 2, [])
+    assert success[0].value == value
+
+
 def test_standard_input_is_decoded_and_limited(monkeypatch):
     """PowerShell may send a byte order mark, or UTF-16."""
 
