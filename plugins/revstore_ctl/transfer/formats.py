@@ -21,16 +21,17 @@ from revstore.interfaces.plugin_tools import (
 from revstore_ctl.transfer.findings import Findings
 from revstore_ctl.transfer.json_records import read_json
 from revstore_ctl.transfer.records import Parsed
-from revstore_ctl.transfer.tables import find_header, read_table
+from revstore_ctl.transfer.tables import HEADER_LINES_MAX, find_header, read_table
 from revstore_ctl.transfer.text import Text
 
 _HEAD_BYTES = 128 << 10
 _PARQUET_MAGIC = b"PAR1"
 _GZIP_MAGIC = b"\x1f\x8b"
 _JSON = re.compile(r"\{|\[(?![ .-]*\w)")  # A title may be in brackets.
+_COMMENTS = re.compile(r"(?:(?:```|#|//)[^\r\n]*+\s*+)*+")
 _FORMATS = (
     "import reads JSON, Parquet, and CSV whose header has key and value in separate "
-    "columns; 'etcdctl get' needs -w json"
+    f"columns, within the first {HEADER_LINES_MAX} lines; 'etcdctl get' needs -w json"
 )
 
 
@@ -73,23 +74,23 @@ def _read(
         encoding = shown
     start = head.decode(encoding, "replace").lstrip("\ufeff")
     content = start.strip().strip("\x1a")
-    first_line = content.partition("\n")[0].rstrip()
     if not content or _JSON.match(content):
         with _decoded(file, encoding, newline=None) as text:
             yield from read_json(Text(text, source), findings)
-    elif "\0" not in first_line and (header := find_header(start)):
+    elif "\0" not in content.partition("\n")[0] and (header := find_header(start)):
         with _decoded(file, encoding, newline="") as text:
             yield from read_table(Text(text, source), header, findings)
     else:
-        raise ConfigError(f"{source} is {_describe(head, first_line)}; {_FORMATS}")
+        raise ConfigError(f"{source} is {_describe(head, content)}; {_FORMATS}")
 
 
-def _describe(head: bytes, first_line: str) -> str:
-    if first_line.startswith(("```", "#", "//")):
+def _describe(head: bytes, content: str) -> str:
+    rest = _COMMENTS.sub("", content, count=1) or content
+    if _JSON.match(rest):
         return "text that begins with a comment or a Markdown fence, which JSON cannot have"
     kind = content_kind(head)
     if kind == TEXT_KIND or kind.startswith("an export"):  # No reader knows it.
-        return f"text that begins with {first_line[:60]!r}"
+        return f"text that begins with {rest[:60].splitlines()[0].rstrip()!r}"
     return kind
 
 

@@ -42,7 +42,7 @@ TOO_LARGE = (
     f"Excel cuts cells at {CELL_CHARACTERS_MAX:,} characters and sheets at "
     f"{SHEET_ROWS_MAX:,} rows, so do not open this file in a spreadsheet"
 )
-_HEADER_LINES_MAX = 50
+HEADER_LINES_MAX = 50
 _FENCE = "```"
 _COMMENT = re.compile(r"\ufeff*#\s*\S")
 """A first cell that is only ``#`` heads a column of row numbers."""
@@ -100,7 +100,7 @@ def find_header(head: str) -> Header | None:
 
     ``csv.Sniffer`` fails on a title row, and takes an export's apostrophes for quotes.
     """
-    lines = islice(io.StringIO(head, newline=""), _HEADER_LINES_MAX)
+    lines = islice(io.StringIO(head, newline=""), HEADER_LINES_MAX)
     for number, line in enumerate(lines, start=1):
         for separator in SEPARATORS:
             with suppress(csv.Error):

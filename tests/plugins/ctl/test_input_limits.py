@@ -107,6 +107,14 @@ def test_parquet_is_checked_before_it_is_unpacked(small_limits):
             read(file.getvalue())
 
 
+def test_the_lines_above_a_header_are_limited():
+    """The refusal names the limit."""
+    table = "# A comment\n" * 49 + "key,value\na,1\n"
+    assert len(read(table)[0]) == 1
+    with pytest.raises(ConfigError, match=r"'key,value'; .* first 50 lines"):
+        read(f"# One more\n{table}")
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("name", FORMATS)
 def test_a_damaged_export_is_never_a_bug(name):
