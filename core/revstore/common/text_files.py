@@ -24,9 +24,8 @@ _LINE_BREAK = re.compile(r"\r\r?\n|\r")
 """A program on Windows that writes CR LF in text mode doubles the CR."""
 _UNDECODABLE = re.compile("[\udc80-\udcff]")
 _COMMENT = re.compile(r"""^[ \t]*#.*|[ \t]#[^"'\n]*(?P<quote>["'])?""", re.MULTILINE)
-_DEEP_KEY = re.compile(
-    rf"""(?:\.[ \t]*(?:[\w-]+|"(?:[^"\\\n]|\\.)*"|'[^'\n]*')[ \t]*){{{TOML_DEPTH_MAX}}}"""
-)
+_KEY_PART = r"""[ \t]*+(?:[\w-]++|"(?:[^"\\\n]|\\.)*+"|'[^'\n]*+')[ \t]*+"""
+_DEEP_KEY = re.compile(rf"(?m)(?:^|[\[{{,])(?:{_KEY_PART}\.){{{TOML_DEPTH_MAX}}}")
 
 
 def read_text(

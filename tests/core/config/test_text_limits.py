@@ -1,5 +1,7 @@
 """Text files and TOML have limits, and take linear time below them."""
 
+import tracemalloc
+
 import pytest
 
 from revstore.common import text_files
@@ -25,6 +27,28 @@ def test_toml_has_a_depth_limit(name):
             parse_toml(NESTINGS[name](depth), "in")
 
 
+@pytest.mark.parametrize(
+    "form", ["{} = 1", "\t[[ {} ]]", "a = {{{} = 1}}", "a = {{b = 1, {} = 1}}"]
+)
+def test_a_deep_key_is_refused_before_it_is_parsed(form):
+    """tomllib would need quadratic time, and for some forms quadratic memory."""
+    parse_toml("", "in")
+    text = "# A comment\n" + form.format("a . " * 2000 + "a")
+    tracemalloc.start()
+    try:
+        with pytest.raises(ConfigError, match="nested"):
+            parse_toml(text, "in")
+        assert tracemalloc.get_traced_memory()[1] < 100_000
+    finally:
+        tracemalloc.stop()
+
+
+def test_dots_in_a_value_or_a_comment_are_no_nesting():
+    """The reverse name of an IPv6 address has 34 labels."""
+    name = "0." * 32 + "ip6.arpa"
+    assert parse_toml(f"# {name}\na = ['{name}']", "in") == {"a": [name]}
+
+
 def test_large_files_are_refused():
     """Not even an endless one is read to its end."""
     with pytest.raises(ConfigError, match="too large: the limit is 4 MiB"):
@@ -34,7 +58,9 @@ def test_large_files_are_refused():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("unit", ["\r", " #", " ", '"', "=", "= 1", ". ", '."\\"'])
+@pytest.mark.parametrize(
+    "unit", ["\r", " #", " ", '"', "=", "= 1", ". ", '."\\"', ',"', ",a.", "\n "]
+)
 def test_repetition_takes_linear_time(unit, tmp_path):
     """With a quadratic expression, this would exceed the timeout of every test."""
     (tmp_path / "in").write_text("a" + unit * ((1 << 20) // len(unit)) + "'")
