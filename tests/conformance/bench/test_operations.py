@@ -128,3 +128,26 @@ def test_any_value_is_refused_or_runs(name, tmp_path):
         with suppress(UsageError):
             generator = Generator(find_workload(str(path)))
             assert len(generator.take(20)) == 20
+
+
+@pytest.mark.parametrize(
+    ("name", "limit"),
+    [
+        ("keys", 100_000_000),
+        ("rows", 100_000_000),
+        ("range_keys", 100_000_000),
+        ("key_bytes", 64 << 10),
+        ("value_bytes", 10 << 20),
+        ("clients", 10_000),
+        ("watchers", 100_000),
+        ("leases", 10_000_000),
+    ],
+)
+def test_the_limits_are_those_of_the_manual(name, limit, tmp_path):
+    """The limit itself is accepted."""
+    path = tmp_path / "mine.toml"
+    path.write_text(f"mix.get = 1\n{name} = {limit}")
+    assert getattr(find_workload(str(path)), name) == limit
+    path.write_text(f"mix.get = 1\n{name} = {limit + 1}")
+    with pytest.raises(UsageError, match=f"{name} .* above {limit:,}"):
+        find_workload(str(path))

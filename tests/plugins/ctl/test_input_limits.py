@@ -17,6 +17,7 @@ from revstore.errors import ConfigError, UsageError
 from revstore.state.apply.size_limits import REQUEST_BYTES_MAX
 from revstore_ctl.commands import standard_input, txn
 from revstore_ctl.transfer import records
+from revstore_ctl.transfer.parquet import read_records
 from revstore_ctl.transfer.target import FORMATS
 from revstore_render import gzipped
 from revstore_render.kubernetes.hiding import hide_secrets
@@ -105,6 +106,29 @@ def test_parquet_is_checked_before_it_is_unpacked(small_limits):
         parquet.write_table(table, file := io.BytesIO())
         with pytest.raises(ConfigError, match=message):
             read(file.getvalue())
+
+
+def test_one_large_row_among_small_ones_is_refused(small_limits):
+    """Parquet's metadata has only the size of the whole group."""
+    values = [b"", b"x" * records.RECORD_CHARACTERS_MAX]
+    table = pyarrow.table({"key": ["a", "b"], "value": values})
+    parquet.write_table(table, file := io.BytesIO())
+    with pytest.raises(ConfigError, match="row 2: the record is too large"):
+        read(file.getvalue())
+
+
+def test_a_repeated_value_is_not_unpacked_for_many_rows_at_once(monkeypatch):
+    """Parquet stores it once."""
+    size = 100_000
+    monkeypatch.setattr("revstore_ctl.transfer.parquet._BATCH_BYTES_MAX", size)
+    table = pyarrow.table({"key": [b"a"] * 32, "value": [b"x" * size] * 32})
+    parquet.write_table(table, file := io.BytesIO())
+    tracemalloc.start()
+    try:
+        assert sum(1 for _ in read_records(file, "in")) == 32
+        assert tracemalloc.get_traced_memory()[1] < 16 * size
+    finally:
+        tracemalloc.stop()
 
 
 def test_the_lines_above_a_header_are_limited():
