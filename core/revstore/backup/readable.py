@@ -20,6 +20,7 @@ from revstore.interfaces.backend import Pair
 from revstore.proto.auth_pb2 import Role, User
 from revstore.proto.lease_pb2 import Lease
 from revstore.state.mvcc.batches import RowBatch
+from revstore.state.mvcc.log_loader import is_well_formed
 from revstore.state.mvcc.records import decode_kv
 from revstore.state.mvcc.tables import split_log_key
 
@@ -83,8 +84,9 @@ class ReadableBackup(Closing):
                 return True
             if len(key) in (17, 18):
                 main, _, deleted = split_log_key(key)
-                if not row or deleted or decode_kv(row).mod_revision == main:
-                    decode_kv(row)
+                revision = decode_kv(row).mod_revision
+                is_in_place = not row or deleted or revision == main
+                if is_in_place and is_well_formed(row, deleted):
                     return True
         except DecodeError:
             pass

@@ -49,6 +49,7 @@ from revstore.state.apply.dispatch import decode_entry
 from revstore.state.auth.state import AuthState
 from revstore.state.mvcc import tables
 from revstore.state.mvcc.batches import RowBatch
+from revstore.state.mvcc.log_loader import is_well_formed
 from revstore.state.mvcc.meta_row import StoreState
 from revstore.state.mvcc.records import decode_kv
 from revstore.state.mvcc.store import Store
@@ -279,7 +280,8 @@ def _load_current_rows(
                 system[keyspace].update(rows)
             for key, row in rows if keyspace == tables.CURRENT else ():
                 with suppress(DecodeError):  # Old formats have no checksums.
-                    if key and (kv := decode_kv(row)).key == key:
+                    kv = decode_kv(row)
+                    if key and kv.key == key and is_well_formed(row, deleted=False):
                         values = key, kv.mod_revision, row
                         sorter.execute("REPLACE INTO rows VALUES (?, ?, ?)", values)
                         leases.add(kv.lease)

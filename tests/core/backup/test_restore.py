@@ -4,12 +4,18 @@ from __future__ import annotations
 
 import signal
 import sys
+from hashlib import sha256
 from pathlib import Path
 
 import pytest
 
 import revstore
+from revstore.embedded.settings import make_settings
 from revstore.errors import ConfigError, CorruptionError, StorageError
+from revstore.offline.salvage import salvage
+from revstore.plugin.manager import PluginManager
+from revstore.state.mvcc.records import encode_kv
+from revstore.state.mvcc.tables import log_key
 from tests.support.process import run_command
 from tests.support.stores.bolt import write
 
@@ -112,6 +118,42 @@ def test_invalid_backup_files_are_rejected(tmp_path: Path, snapshot: Path) -> No
     with pytest.raises(StorageError, match="No such file"):
         revstore.restore(tmp_path / "missing.db", tmp_path / "data")
     assert not (tmp_path / "data").exists()
+
+
+PUT = encode_kv(b"a", 2, 3, 2, b"new", 0)
+MALFORMED = {
+    "text": (False, b"no row at all"),
+    "zeros": (False, bytes(len(PUT))),
+    "short value": (False, PUT[:-1]),
+    "no revisions": (False, PUT[:3]),
+    "zeros for a tombstone": (True, bytes(3)),
+    "short tombstone": (True, b"\x0a\x02a"),
+    "tombstone without a key": (True, b"\x2a\x01a"),
+}
+
+
+@pytest.mark.parametrize("damage", MALFORMED)
+def test_malformed_row_is_refused_and_can_be_salvaged(
+    tmp_path: Path, damage: str
+) -> None:
+    """etcd adds the checksum as it saves, so damage in its database passes that check.
+
+    A restore used to succeed, and the key silently had its previous value.
+    """
+    deleted, row = MALFORMED[damage]
+    history = [
+        (log_key(2, 0, False), encode_kv(b"a", 2, 2, 1, b"old", 0)),
+        (log_key(3, 0, deleted), row),
+        (log_key(4, 0, False), encode_kv(b"b", 4, 4, 1, b"intact", 0)),
+    ]
+    write({b"key": history, b"meta": []}, file := tmp_path / "backup.db")
+    file.write_bytes((data := file.read_bytes()) + sha256(data).digest())
+    with pytest.raises(CorruptionError, match=r"revision 3 is malformed.*--salvage"):
+        revstore.restore(file, tmp_path / "data")
+    assert not (tmp_path / "data").exists()
+    saved = salvage(file, make_settings(tmp_path / "saved"), PluginManager())
+    assert len(saved.report.problems) == 1
+    assert revision_and_count(tmp_path / "saved") == (4, 2)
 
 
 def test_skip_hash_check_accepts_a_file_without_checksum(
