@@ -84,7 +84,10 @@ class MemberFiles:
             self.log = stack.enter_context(self._open_log(options))
             self.recovery = self.log.recovery()
         except CorruptionError as exc:
-            self.problems.append(str(exc))
+            # The log may have been moved, and release 0.1 did not record its place.
+            is_missing = not self.wal_path.exists()
+            hint = "; if the log is elsewhere, pass --wal-dir" if is_missing else ""
+            self.problems.append(f"{exc}{hint}")
         self.backend: BackendInspection = _NoBackend()
         try:
             self.backend = stack.enter_context(self._open_backend(options))

@@ -14,7 +14,8 @@ from revstore.errors import CorruptionError
 from revstore.offline.salvage import salvage
 from revstore.plugin.manager import PluginManager
 from tests.support.faults.damage import digest
-from tests.support.stores.released_data import contents, expected, files, unpack
+from tests.support.process import REVSTORE, run_command
+from tests.support.stores.released_data import DATA, contents, expected, files, unpack
 
 pytestmark = pytest.mark.slow
 
@@ -50,3 +51,11 @@ def test_old_log_that_was_cut_short_is_refused(archive: Path, tmp_path: Path) ->
     with pytest.raises(CorruptionError, match=log.name):
         revstore.open(directory)
     assert digest(directory) == before
+
+
+def test_log_that_is_elsewhere_is_asked_for(tmp_path: Path) -> None:
+    """0.1 did not record its ``wal-dir``, so an intact member looks damaged without it."""
+    source = unpack(DATA / "8fb6e99" / "embedded-lmdb-killed.tar.gz", tmp_path)
+    (source / "member" / "wal").rename(tmp_path / "wal")
+    assert "--wal-dir" in run_command(REVSTORE, "check", source, status=1)
+    run_command(REVSTORE, "check", source, "--wal-dir", tmp_path / "wal")
