@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gzip
 import os
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -58,4 +59,7 @@ def test_log_that_is_elsewhere_is_asked_for(tmp_path: Path) -> None:
     source = unpack(DATA / "8fb6e99" / "embedded-lmdb-killed.tar.gz", tmp_path)
     (source / "member" / "wal").rename(tmp_path / "wal")
     assert "--wal-dir" in run_command(REVSTORE, "check", source, status=1)
+    migrate = REVSTORE, "migrate", source, "--data-dir", tmp_path / "new"
+    refusal = subprocess.run(migrate, capture_output=True, text=True)
+    assert "--from-wal-dir" in refusal.stderr
     run_command(REVSTORE, "check", source, "--wal-dir", tmp_path / "wal")

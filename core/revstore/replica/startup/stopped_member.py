@@ -89,7 +89,11 @@ def open_stopped_member(
     if wal.capabilities.persistent and not wal.recovery().metadata:
         wal.close()
         directory.remove_new_log()
-        raise ConfigError(f"wal {wal_name!r} has no log for {path}; {OPTIONS_HINT}")
+        raise ConfigError(
+            f"wal {wal_name!r} has no log in {directory.wal_path}; {OPTIONS_HINT}. If "
+            "it ran with --wal-dir, start it once with that flag, or give 'migrate' "
+            "--from-wal-dir"
+        )
     backend = plugins.make_backend(
         backend_name, directory.backend_path, tables.KEYSPACES, options.backend
     )
