@@ -16,7 +16,7 @@ from tests.support.process import REVSTORE, wait_for
 PLUGIN = """
 import os, signal, socket, subprocess, sys, time
 from pathlib import Path
-from revstore.hookspecs import BackendPlugin, hookimpl
+from revstore.hookspecs import API_VERSION, BackendPlugin, hookimpl
 from revstore_memory.backend import MemoryBackend
 from revstore_memory.plugin import CAPABILITIES
 
@@ -47,7 +47,9 @@ def make(directory, keyspaces, options):
 
 @hookimpl
 def revstore_register_backend(register):
-    register(BackendPlugin(name="odd", summary="", capabilities=CAPABILITIES, factory=make))
+    register(BackendPlugin(
+        name="odd", summary="", api_version=API_VERSION, capabilities=CAPABILITIES, factory=make
+    ))
 
 if "PYTEST_DISABLE_PLUGIN_AUTOLOAD" in os.environ:
     {in_worker}
