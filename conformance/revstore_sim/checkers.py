@@ -20,6 +20,7 @@ from revstore.interfaces.consensus import (
     Snapshot,
     Status,
 )
+from revstore.replica.agreement.check import DigestCheck
 from revstore.replica.agreement.differences import Matches, Values
 from revstore.replica.replica import Replica
 from revstore.types import ConfState, Entry, Event
@@ -296,7 +297,7 @@ class MemberChecker(MessageChecker):
 
     def _hook_digests(self) -> None:
         """No member ever reports that its data differs from a peer's."""
-        differences = self._replica.digest_check.differences
+        differences = self._replica.components.find(DigestCheck).differences
         record = differences.record
 
         def checked_record(

@@ -27,7 +27,7 @@ def copy_trusts_silence() -> Sequence[Patch]:
 @mutant("copies", seeds=(0,))
 def forced_copy_keeps_its_urls() -> Sequence[Patch]:
     """A forced copy goes on listing the original's URLs as its own."""
-    return [(CopyCheck, "_take_own_urls", CopyCheck._open_links)]
+    return [(CopyCheck, "_take_own_urls", lambda self: self._replica.release_links())]
 
 
 @mutant("forcing", seeds=(0,))

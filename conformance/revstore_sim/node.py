@@ -14,6 +14,7 @@ from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
+from revstore.activity.monitor import Activity
 from revstore.api.inprocess import DirectCall, DirectStream, invoke, open_stream
 from revstore.api.service import Services, build_table
 from revstore.errors import (
@@ -23,6 +24,7 @@ from revstore.errors import (
     DivergedError,
     OutdatedError,
 )
+from revstore.replica.agreement.check import DigestCheck
 from revstore.replica.batching import Pump
 from revstore.replica.damage import repair
 from revstore.replica.damage.peer_status import PeerStatus
@@ -213,7 +215,7 @@ class Node:
         return self.up or self.is_repairing
 
     def may_serve(self) -> bool:
-        """See ``AsyncNode.may_serve``."""
+        """See ``Component.may_serve``."""
         return self.identity is None or self.identity.may_serve()
 
     def respond(self, query: bytes) -> bytes:
@@ -272,15 +274,18 @@ class Node:
             self._batching.attach(self.replica)
         assert isinstance(self.replica.wal, SimulatedWal)
         self.wal = self.replica.wal
+        self.replica.attach(DigestCheck(self.replica, self.files))
         if world.profile.checks_identity:
             self.identity = self._make_identity_monitor()
+            self.replica.attach(self.identity)
+        self.replica.attach(Activity(self.replica))
         self.peers = SimulatedPeers(self)
         repair.connect_to_contacts(self.files, self.replica, self.peers.peering)
         self.table = build_table(self.replica)
         self.checker = self.make_checker()
         self.up = True
         if self.identity is not None:
-            drive(self.identity.run(self.peers.peering), lambda result: None)
+            drive(self.identity.run(), lambda result: None)
         world.trace(self.name, f"{START_PREFIX} {self.summary()}")
         self.schedule(self._tick, self.random.random() * self.settings.heartbeat_s)
         self._start_serving()
@@ -299,7 +304,7 @@ class Node:
             if error is None and self.may_serve():
                 self.serving = True
                 self._announce()
-                self.replica.on_members = self._save_contacts
+                self.replica.events.members_changed.add(self._save_contacts)
                 self._save_contacts()
             elif not self.replica.stopped:
                 self.schedule(self._start_serving, self.settings.heartbeat_s)

@@ -14,6 +14,7 @@ from revstore.interfaces.consensus import Message
 from revstore.interfaces.peers import REMOVED, Lane, OutgoingStream, Peers, PeerStats
 from revstore.replica.peers.codec import decode_message
 from revstore.replica.peers.peering import CALL, INTRODUCTION, Peering
+from revstore.replica.replica import Replica
 from revstore_sim.links import Connection, Link
 from revstore_sim.snapshots import SnapshotSource, SnapshotTarget
 
@@ -26,6 +27,19 @@ RECONNECT_S = 2.0
 """Interval between connection attempts after a rejection."""
 CALL_HEAD_BYTES = 10
 """Size of the header before the method name; see ``revstore.replica.peers.calls``."""
+
+
+class _CheckedPeering(Peering):
+    """Shows each message to ``may_send`` just before it is encoded."""
+
+    def __init__(self, replica: Replica, may_send: Callable[[Message], bool]) -> None:
+        super().__init__(replica)
+        self._may_send = may_send
+
+    def send(self, messages: Sequence[Message]) -> None:
+        for message in messages:
+            if self._may_send(message):
+                super().send((message,))
 
 
 class SimulatedPeers(Peers):
@@ -45,13 +59,11 @@ class SimulatedPeers(Peers):
         """The message that the next payload should contain."""
         self._sent = 0
         self._stopped = False
-        self.peering = Peering(replica)
-        self.peering.use(self)
-        self.peering.snapshot_sender = SnapshotSource(node, replica, node.generation)
+        self.peering = _CheckedPeering(replica, self._may_send)
+        self.peering.use(self, SnapshotSource(node, replica, node.generation))
         self.snapshots = SnapshotTarget(node, replica.snapshots)
         if not node.is_copy:
             network.receivers[self._member] = self
-        replica.send = self._send_messages
         self._reconnect()
 
     def stop(self) -> None:
@@ -145,14 +157,12 @@ class SimulatedPeers(Peers):
 
     # ----- helpers
 
-    def _send_messages(self, messages: Sequence[Message]) -> None:
-        """See ``Replica.send``; checks the messages first."""
+    def _may_send(self, message: Message) -> bool:
         if self._stopped:
-            return
-        for message in messages:
-            self._node.checker.check_message(message)
-            self._message = message
-            self.peering.send((message,))
+            return False
+        self._node.checker.check_message(message)
+        self._message = message
+        return True
 
     def _reconnect(self) -> None:
         """Reconnect after a rejection, as a real transport does.

@@ -133,6 +133,7 @@ class Pod(Node):
         self.cluster.owners[self.disk] = self.member_id
         self.cluster.cluster_id = self.replica.cluster_id
         self.resident = Resident(self.flags, self.files, self.messenger, self.replica)
+        self.replica.attach(self.resident)
         drive(self.resident.run(), lambda result: None)
 
     def may_serve(self) -> bool:

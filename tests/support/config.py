@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from revstore.config import LoadedConfig, load_config, parse_flags
+from revstore.config.load import LoadedConfig, load_config
+from revstore.config.parser import parse_flags
 
 
 def load(

@@ -16,6 +16,7 @@ from __future__ import annotations
 from abc import ABCMeta
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from math import inf
 from operator import add
 
@@ -27,7 +28,17 @@ from revstore.activity.slow_log import RECORD_MARGIN, SlowLog
 from revstore.common import logs
 from revstore.common.histogram import DISK_BOUNDS_S, Durations
 from revstore.errors import ApiError
-from revstore.interfaces.transport import Call, CallBatch, OnRoom, Stream, StreamHandler
+from revstore.interfaces.transport import (
+    BatchFunction,
+    Call,
+    CallBatch,
+    Method,
+    OnRoom,
+    Stream,
+    StreamFunction,
+    StreamHandler,
+    UnaryFunction,
+)
 from revstore.replica.request_text import show_name
 from revstore.state.auth.store import AuthStore
 
@@ -42,6 +53,7 @@ ORDINARY_FACTOR = 4
 """An ordinary call succeeds within this multiple of the mean size and duration."""
 UNTIMED = ("Lock", "Campaign", "Snapshot")
 """These methods take long by design."""
+FINITE_STREAMS = ("/etcdserverpb.KV/RangeStream", "/etcdserverpb.Maintenance/Snapshot")
 CANCELED = "context canceled"
 _HASH_BOUNDS_S = tuple(0.01 * 2**power for power in range(15))
 _LONG_BOUNDS_S = {
@@ -103,6 +115,43 @@ class Meter:
     @property
     def name(self) -> str:
         return self.path.rpartition("/")[2]
+
+    def wrap(self, method: Method) -> Method:
+        """Return the method with its calls timed, unless it is an endless stream."""
+        unary, batch, stream = method.unary, method.batch, method.stream
+        if stream is not None and method.path in FINITE_STREAMS:
+            stream = partial(self._open_timed, stream)
+        return msgspec.structs.replace(
+            method,
+            unary=unary and self._time_calls(unary),
+            batch=batch and self._time_batches(batch),
+            stream=stream,
+        )
+
+    def _time_calls(self, serve: UnaryFunction) -> UnaryFunction:
+        now = self.now
+
+        def serve_timed(call: Call, message: bytes) -> None:
+            self.started += 1
+            serve(TimedCall(self, call, call.metadata(), message, now()), message)
+
+        return serve_timed
+
+    def _time_batches(self, serve: BatchFunction) -> BatchFunction:
+        now = self.now
+
+        def serve_timed(calls: CallBatch, messages: Sequence[bytes]) -> bool:
+            timed = TimedBatch(self, calls, calls.metadata(), messages, now())
+            if not serve(timed, messages):
+                return False
+            self.started += len(messages)
+            return True
+
+        return serve_timed
+
+    def _open_timed(self, open_stream: StreamFunction, stream: Stream) -> StreamHandler:
+        self.started += 1
+        return TimedStream(self, stream, open_stream)
 
     def total(self) -> Load:
         """Return the load of all calls that finished while sampling."""
@@ -366,12 +415,14 @@ class TimedBatch(msgspec.Struct, CallBatch, eq=False, metaclass=_ProxyMeta):
 class TimedStream(Stream, StreamHandler):
     """A call with one request and many responses that reports to a meter."""
 
-    def __init__(self, meter: Meter, stream: Stream) -> None:
+    def __init__(
+        self, meter: Meter, stream: Stream, open_stream: StreamFunction
+    ) -> None:
         self._meter, self._stream = meter, stream
-        self.handler = StreamHandler()
         self._started_at = meter.now()
         self._request = self._last = b""
         self._streamed = 0
+        self.handler = open_stream(self)
 
     def metadata(self) -> Mapping[str, str]:
         return self._stream.metadata()

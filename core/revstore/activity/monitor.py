@@ -36,12 +36,11 @@ from revstore.activity.reports import (
     SlowRequest,
 )
 from revstore.activity.slow_log import SlowLog
-from revstore.common.histogram import Durations
 from revstore.errors import ApiError, Code
-from revstore.interfaces.transport import Call, Method, MethodKind, Stream
+from revstore.interfaces.transport import Call, Method, MethodKind
+from revstore.replica.components import Component
 from revstore.replica.request_text import show_name
 from revstore.replica.shared_state import ReplicaView
-from revstore.state.watch.stream import WatchStream
 from revstore.state.watch.watcher import Watcher, WatcherState
 
 if TYPE_CHECKING:
@@ -58,33 +57,30 @@ TOO_MANY_VIEWERS = ApiError(
 _LAGGING = (WatcherState.BLOCKED, WatcherState.BEHIND)
 
 
-class Activity:
-    """Observes the calls that pass one service table."""
+class Activity(Component):
+    """Observes the calls of a member's clients."""
 
     def __init__(self, replica: ReplicaView) -> None:
         self._replica = replica
         self.slow_log = SlowLog(replica)
         self.meters: dict[str, Meter] = {}
         self.viewers: dict[str, Window] = {}
-        self.watch_streams: dict[WatchStream, Stream] = {}
-        """The open watch streams; kept up to date by the Watch service."""
-        self.ranges = Durations()
-        """The reading time of Range calls; kept up to date by the KV service."""
         self._slowest = _Slowest()
         self._random = Random(0).random
         self._is_ticking = False
 
-    def make_meter(self, path: str) -> Meter:
-        """Return a meter for a method. Viewers do not see their own polls."""
+    def wrap(self, method: Method) -> Method:
+        """Give a method its meter. Viewers do not see their own polls."""
+        path = method.path
         now, auth = self._replica.clock.now, self._replica.auth
         meter = Meter(path, now, auth, self.slow_log, self._on_sample, self._random)
         if path != POLL_PATH:
             self.meters[path] = meter
-        return meter
+        return meter.wrap(method)
 
-    def method(self) -> Method:
-        """Return the service table entry that viewers call."""
-        return Method(POLL_PATH, MethodKind.UNARY, self._serve)
+    def methods(self) -> list[Method]:
+        """Return the method that viewers call."""
+        return [Method(POLL_PATH, MethodKind.UNARY, self._serve)]
 
     def _serve(self, call: Call, message: bytes) -> None:
         auth = self._replica.auth
@@ -161,7 +157,7 @@ class Activity:
 
     def _lagging_watchers(self, limit: int) -> list[LaggingWatcher]:
         found: list[tuple[Watcher, int]] = []
-        for watch in [watch for watch in self.watch_streams if watch.unsynced]:
+        for watch in [each for each in self._replica.client_watches if each.unsynced]:
             if lagging := [w for w in watch.watchers.values() if w.state in _LAGGING]:
                 last = min(lagging, key=lambda w: w.next_revision)
                 found.append((last, len(lagging)))
@@ -169,7 +165,8 @@ class Activity:
         return [self._describe_watcher(*item) for item in worst]
 
     def _describe_watcher(self, watcher: Watcher, count: int) -> LaggingWatcher:
-        stream, (key, end, *_) = self.watch_streams[watcher.stream], watcher.spec
+        stream = self._replica.client_watches[watcher.stream]
+        key, end, *_ = watcher.spec
         return LaggingWatcher(
             **key_range(key, b"\0" if end is None else end).fields(),
             user=user_name(self._replica.auth, stream.metadata()),

@@ -126,7 +126,8 @@ def _check_urls_unused(replica: Replica, urls: Sequence[str], member_id: int) ->
 
 
 def _parse_urls(replica: Replica, urls: Sequence[str]) -> tuple[str, ...]:
-    if not urls or not all(is_peer_url(url, replica.peer_schemes) for url in urls):
+    schemes = () if replica.links is None else replica.links.schemes
+    if not urls or not all(is_peer_url(url, schemes) for url in urls):
         raise errors.MEMBER_BAD_URLS.fresh()
     return tuple(sorted(urls))
 

@@ -2,21 +2,19 @@
 
 ``_rejection`` applies them in the same order as etcd. In addition, a call whose token
 is newer than this member's state waits for a read barrier, so that a new token works
-on every member right away. The gate also starts each call's timer (``activity``).
+on every member right away.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
-from functools import cache, partial
+from functools import cache
 
 import msgspec
 from google.protobuf.message import DecodeError
 
 from revstore import errors
-from revstore.activity.meters import Meter, TimedBatch, TimedCall, TimedStream
-from revstore.activity.reports import POLL_PATH
 from revstore.errors import ApiError
 from revstore.interfaces.transport import (
     BatchFunction,
@@ -36,7 +34,6 @@ from revstore.state.auth.tokens import token_index
 STATUS = "/etcdserverpb.Maintenance/Status"
 RANGE = "/etcdserverpb.KV/Range"
 SNAPSHOT = "/etcdserverpb.Maintenance/Snapshot"
-FINITE_STREAMS = ("/etcdserverpb.KV/RangeStream", SNAPSHOT)
 ALLOWED_WHEN_OUTVOTED = (
     STATUS,
     SNAPSHOT,
@@ -181,18 +178,21 @@ class DeferredHandler(StreamHandler):
 
 
 def guard(
-    method: Method, replica: Replica, registry: set[LeaderStream], meter: Meter
+    method: Method,
+    replica: Replica,
+    registry: set[LeaderStream],
+    *,
+    serves_learners: bool = False,
 ) -> Method:
     """Wrap a method in the common checks. Every call passes here, batched or not."""
-    unary = stream = batch = None
+    path, unary, stream, batch = method.path, None, None, None
+    serves_learners = serves_learners or path in (STATUS, SNAPSHOT)
     if method.unary is not None:
-        unary = _guard_unary(method.path, method.unary, replica, meter)
+        unary = _guard_unary(path, method.unary, replica, serves_learners)
     if method.stream is not None:
-        stream = _guard_stream(method.path, method.stream, replica, registry)
-        if method.path in FINITE_STREAMS:
-            stream = partial(_open_timed, stream, meter)
+        stream = _guard_stream(path, method.stream, replica, registry, serves_learners)
     if method.batch is not None:
-        batch = _guard_batch(method.batch, replica, meter)
+        batch = _guard_batch(method.batch, replica)
     return msgspec.structs.replace(method, unary=unary, stream=stream, batch=batch)
 
 
@@ -209,33 +209,23 @@ def _is_routine(replica: Replica, metadata: Mapping[str, str]) -> bool:
     )
 
 
-def _guard_batch(serve: BatchFunction, replica: Replica, meter: Meter) -> BatchFunction:
-    now = meter.now
-
+def _guard_batch(serve: BatchFunction, replica: Replica) -> BatchFunction:
     def guarded(calls: CallBatch, messages: Sequence[bytes]) -> bool:
-        metadata = calls.metadata()
-        timed = TimedBatch(meter, calls, metadata, messages, now())
-        if not (_is_routine(replica, metadata) and serve(timed, messages)):
-            return False
-        meter.started += len(messages)
-        return True
+        return _is_routine(replica, calls.metadata()) and serve(calls, messages)
 
     return guarded
 
 
 def _guard_unary(
-    path: str, serve: UnaryFunction, replica: Replica, meter: Meter
+    path: str, serve: UnaryFunction, replica: Replica, serves_learners: bool
 ) -> UnaryFunction:
-    now = meter.now
-
     def guarded(call: Call, message: bytes) -> None:
         metadata = call.metadata()
-        call = TimedCall(meter, call, metadata, message, now())
-        meter.started += 1
         if _is_routine(replica, metadata):
             serve(call, message)
             return
-        rejection = _rejection(replica, metadata, _allowed_on_learner(path, message))
+        allow_learner = serves_learners or (path == RANGE and _is_serializable(message))
+        rejection = _rejection(replica, metadata, allow_learner)
         rejection = rejection or _outvoted_rejection(
             replica, path, is_read=path == RANGE
         )
@@ -262,12 +252,13 @@ def _guard_stream(
     open_stream: StreamFunction,
     replica: Replica,
     registry: set[LeaderStream],
+    serves_learners: bool,
 ) -> StreamFunction:
     def guarded(stream: Stream) -> StreamHandler:
         metadata = stream.metadata()
         if "hasleader" not in metadata and _is_routine(replica, metadata):
             return open_stream(stream)
-        rejection = _rejection(replica, metadata, path == SNAPSHOT)
+        rejection = _rejection(replica, metadata, serves_learners)
         rejection = rejection or _outvoted_rejection(replica, path, is_read=True)
         if rejection is not None:
             stream.fail(rejection)
@@ -294,15 +285,6 @@ def _guard_stream(
     return guarded
 
 
-def _open_timed(
-    open_stream: StreamFunction, meter: Meter, stream: Stream
-) -> StreamHandler:
-    meter.started += 1
-    timed = TimedStream(meter, stream)
-    timed.handler = open_stream(timed)
-    return timed
-
-
 def _token_is_ahead(replica: Replica, metadata: Mapping[str, str]) -> bool:
     """Return True if this member has not yet applied the client's login entry."""
     index = token_index(metadata) if replica.multi_member and metadata else 0
@@ -315,9 +297,7 @@ def _supports_v3(cluster_version: str) -> bool:
     return not re.match(r"[0-2]\.\d", cluster_version)
 
 
-def _allowed_on_learner(path: str, message: bytes) -> bool:
-    if path != RANGE:
-        return path in (STATUS, POLL_PATH)
+def _is_serializable(message: bytes) -> bool:
     try:
         return bool(rpc_pb2.RangeRequest.FromString(message).serializable)
     except DecodeError:

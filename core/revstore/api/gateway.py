@@ -85,7 +85,7 @@ def add_gateway(
     gateway = Gateway(replica, table, reader, conversions)
     routes.register("/v3/", gateway.serve)
     routes.register("/v3beta/", gateway.serve)
-    routes.on_drain = gateway.drain
+    routes.draining.add(gateway.drain)
     return gateway.serve
 
 

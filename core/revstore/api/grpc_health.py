@@ -51,11 +51,11 @@ class HealthWatch(StreamHandler):
             self.stream.fail(error)
             return
         if not request.service:
-            self.replica.outvote_observers[self] = self._send
+            self.replica.events.outvoted_changed.add(self._send)
         self._send(request.service)
 
     def on_cancel(self) -> None:
-        self.replica.outvote_observers.pop(self, None)
+        self.replica.events.outvoted_changed.discard(self._send)
 
     def _send(self, service: str = "") -> None:
         self.stream.send(_status(self.replica, service).SerializeToString())

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from revstore.api.origins import NOT_LISTED, Origins
 from revstore.common import logs
+from revstore.common.observers import Observers
 from revstore.interfaces.transport import (
     GiveUp,
     HttpAnswer,
@@ -29,13 +30,6 @@ _log = logs.get(__name__)
 JSON = {"content-type": "application/json"}
 
 ANY_HOST = ("*",)
-
-UPLOAD_PATHS = frozenset(
-    f"/{version}/{call}"
-    for version in ("v3", "v3beta")
-    for call in ("watch", "lease/keepalive")
-)
-"""The gateway's calls that take a stream of requests."""
 
 HOST_NOT_ALLOWED = """\
 The Host header {host!r} is not in --host-whitelist. Add it there, or use https.
@@ -57,7 +51,7 @@ class HttpCall(msgspec.Struct, frozen=True):
     claim_room: Callable[[int, OnRoom], bool] | None = None
     """See ``Call.claim_room``; None if the transport has no such limit."""
     upload: HttpUpload | None = None
-    """Replaces ``body`` if that is still arriving; only for ``UPLOAD_PATHS``."""
+    """Replaces ``body`` if that is still arriving; only for ``HttpRoutes.upload_paths``."""
 
     def require_get(self) -> bool:
         """Return True for GET; otherwise respond with 405 and return False."""
@@ -96,8 +90,10 @@ class HttpRoutes:
         self._origins = Origins(origins)
         self._accepts_options = accepts_options
         self._handlers: dict[str, HttpFunction] = {}
-        self.on_drain: Callable[[], None] | None = None
-        """Closes long-lived responses."""
+        self.upload_paths: set[str] = set()
+        """The paths whose handlers are called while the body is still arriving."""
+        self.draining: Observers[[]] = Observers()
+        """The server is shutting down, so long-lived responses must end."""
 
     def register(self, path: str, handler: HttpFunction) -> None:
         """Add or replace a handler. A trailing slash matches the whole subtree."""
@@ -159,8 +155,7 @@ class HttpRoutes:
 
     def drain(self) -> None:
         """Called when the server is shutting down."""
-        if self.on_drain is not None:
-            self.on_drain()
+        self.draining.notify()
 
 
 def _parse_host(header: str) -> str:

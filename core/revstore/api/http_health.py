@@ -1,4 +1,4 @@
-"""etcd's /health, /livez, /readyz and /version endpoints.
+"""etcd's /health, /livez and /readyz endpoints.
 
 They bypass the services, because probes are anonymous and must work on learners.
 """
@@ -15,7 +15,6 @@ from revstore.common.alarm_names import alarm_name
 from revstore.interfaces.transport_tools import TEXT
 from revstore.proto import rpc_pb2
 from revstore.replica.replica import Replica
-from revstore.version import ETCD_API_VERSION
 
 NO_SNIFF = {**TEXT, "x-content-type-options": "nosniff"}
 
@@ -71,34 +70,6 @@ def add_startup_probes(
         routes.register(path, lambda call: call.respond(200, NO_SNIFF, b"ok\n"))
     for path in ("/readyz", "/readyz/"):
         routes.register(path, not_ready)
-
-
-def add_version(routes: HttpRoutes, replica: Replica) -> None:
-    """Register /version (member, cluster and storage versions) and /debug/vars."""
-
-    def version(call: HttpCall) -> None:
-        if call.require_get():
-            versions = {
-                "etcdserver": ETCD_API_VERSION,
-                "etcdcluster": replica.cluster_version,
-                "storage": replica.status().storage_version or "unknown",
-            }
-            call.json(200, versions)
-
-    def variables(call: HttpCall) -> None:
-        if call.require_get():
-            status = {
-                "id": f"{replica.member_id:x}",
-                "term": replica.term,
-                "commit": replica.status().raft_index,
-                "applied": replica.applied,
-                "lead": f"{replica.leader:x}",
-                "raftState": f"State{str(replica.role).title()}",
-            }
-            call.json(200, {"raft.status": status})
-
-    routes.register("/version", version)
-    routes.register("/debug/vars", variables)
 
 
 def _health(replica: Replica, call: HttpCall) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from revstore.activity.monitor import Activity
 from revstore.api import (
     auth,
     cluster,
@@ -17,6 +16,7 @@ from revstore.api import (
     watch,
 )
 from revstore.api.gate import LeaderStream, guard
+from revstore.common.histogram import Durations
 from revstore.errors import PluginError
 from revstore.interfaces.transport import Method
 from revstore.replica.replica import Replica
@@ -26,22 +26,25 @@ SERVICES = (lease, cluster, maintenance, grpc_health)
 
 
 class Services(dict[str, Method]):
-    """A ``ServiceTable`` whose methods are wrapped in the ``gate`` checks."""
+    """A ``ServiceTable`` whose calls pass the replica's components, then the ``gate``."""
 
-    def __init__(
-        self,
-        replica: Replica,
-        methods: Iterable[Method],
-        activity: Activity | None = None,
-    ) -> None:
+    def __init__(self, replica: Replica) -> None:
         super().__init__()
-        self.activity = activity or Activity(replica)
+        self._replica = replica
         self.leader_streams = set[LeaderStream]()
+        self.range_durations = Durations()
+        """The reading time of Range calls."""
+
+    def add(self, methods: Iterable[Method], *, serves_learners: bool = False) -> None:
+        """Raises: PluginError if a path is registered twice."""
+        replica, streams = self._replica, self.leader_streams
         for method in methods:
             if method.path in self:
                 raise PluginError(f"method {method.path!r} is registered twice")
-            meter = self.activity.make_meter(method.path)
-            self[method.path] = guard(method, replica, self.leader_streams, meter)
+            served = guard(method, replica, streams, serves_learners=serves_learners)
+            for component in replica.components:
+                served = component.wrap(served)
+            self[method.path] = served
 
     def leader_lost(self) -> None:
         """Fail ``hasleader`` streams. Call after three leaderless election timeouts."""
@@ -64,16 +67,18 @@ def build_table(
         PluginError: a path is registered twice.
         ConfigError: reflection needs a package that is not installed.
     """
-    activity = Activity(replica)
-    methods = kv.methods(replica, activity.ranges)
+    table = Services(replica)
+    methods = kv.methods(replica, table.range_durations)
     methods += [method for service in SERVICES for method in service.methods(replica)]
-    methods += watch.methods(replica, activity.watch_streams)
+    methods += watch.methods(replica)
     methods += auth.methods(replica, run_hash)
     # Lock and election calls have already passed the gate, so nested calls skip it.
     methods += concurrency.methods({method.path: method for method in methods})
     methods += extra
     if reflect:
         methods += reflection.methods([method.path for method in methods])
-    # Reflection does not list this method, because it has no protobuf descriptor.
-    methods.append(activity.method())
-    return Services(replica, methods, activity)
+    table.add(methods)
+    # Reflection does not list these, because they need no protobuf descriptor.
+    for component in replica.components:
+        table.add(component.methods(), serves_learners=True)
+    return table

@@ -22,7 +22,6 @@ from revstore.proto import rpc_pb2
 from revstore.replica.replica import Replica
 from revstore.requests import parse
 from revstore.state.auth.info import AuthInfo
-from revstore.state.watch.stream import WatchStream
 from revstore.state.watch.watcher import Spec
 
 WATCH = "/etcdserverpb.Watch/Watch"
@@ -31,9 +30,8 @@ UNREAD_RESPONSES_MAX = 65_536
 """The number of requests a client may send without reading the responses."""
 
 
-def methods(replica: Replica, streams: dict[WatchStream, Stream]) -> list[Method]:
-    """Return the service, which keeps its open streams in ``streams``."""
-    return [stream_method(WATCH, WatchHandler, replica, streams)]
+def methods(replica: Replica) -> list[Method]:
+    return [stream_method(WATCH, WatchHandler, replica)]
 
 
 def status_text(error: ApiError) -> str:
@@ -59,20 +57,17 @@ class StreamSink:
 
 
 class WatchHandler(StreamHandler):
-    __slots__ = ("_access", "_replica", "_stream", "_streams", "_unread", "_watch")
+    __slots__ = ("_access", "_replica", "_stream", "_unread", "_watch")
 
-    def __init__(
-        self, replica: Replica, streams: dict[WatchStream, Stream], stream: Stream
-    ) -> None:
+    def __init__(self, replica: Replica, stream: Stream) -> None:
         self._replica = replica
-        self._streams = streams
         self._stream = stream
         self._unread = 0
         self._watch = replica.hub.open_stream(StreamSink(replica, stream))
-        streams[self._watch] = stream
+        replica.client_watches[self._watch] = stream
         self._access = StreamAccess(replica, stream)
         replica.auth.observers[self] = self._on_access_changed
-        replica.outvote_observers[self] = self._on_outvoted
+        replica.events.outvoted_changed.add(self._on_outvoted)
 
     def on_message(self, message: bytes) -> None:
         """Handle a request. Like etcd, ignore empty ones."""
@@ -133,8 +128,8 @@ class WatchHandler(StreamHandler):
 
     def on_cancel(self) -> None:
         self._replica.auth.observers.pop(self, None)
-        self._replica.outvote_observers.pop(self, None)
-        self._streams.pop(self._watch, None)
+        self._replica.events.outvoted_changed.discard(self._on_outvoted)
+        self._replica.client_watches.pop(self._watch, None)
         self._watch.close()
 
     def on_writable(self) -> None:

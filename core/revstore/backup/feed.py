@@ -39,9 +39,9 @@ from revstore.plugin.listeners import make_listeners
 from revstore.proto import rpc_pb2
 from revstore.replica import ids
 from revstore.replica.damage.repair_files import RepairFiles
-from revstore.replica.identity.force_flag import ForceFlag
 from revstore.replica.replica import Replica
 from revstore.replica.startup.datadir import MEMBER
+from revstore.replica.startup.force_record import ForceRecord
 from revstore.state.mvcc.export_import import StoreView
 from revstore.types import Entry
 
@@ -76,9 +76,11 @@ def start_listeners(replica: Replica, *, is_forced: bool) -> None:
 def start_embedded_listeners(replica: Replica) -> None:
     """Like ``start_listeners``, for a shell that has no peers to ask about the flag."""
     settings = replica.settings
-    flag = ForceFlag(settings, RepairFiles.of(settings), boot_id())
-    start_listeners(replica, is_forced=flag.is_new)
-    flag.save()
+    record = ForceRecord(
+        RepairFiles.of(settings), settings.force_new_cluster, boot_id()
+    )
+    start_listeners(replica, is_forced=record.is_new)
+    record.save()
 
 
 class MemberFeed(Feed):

@@ -27,7 +27,7 @@ from revstore.cli.source import (
 )
 from revstore.common.file_kinds import UNKNOWN_KIND, file_kind
 from revstore.common.paths import absolute_path
-from revstore.config import load_config
+from revstore.config.load import load_config
 from revstore.offline import check as checking
 from revstore.offline.salvage import Salvage, salvage
 from revstore.plugin.manager import PluginManager

@@ -21,9 +21,9 @@ from revstore.cli.serve import RAW_ARGUMENTS
 from revstore.cli.source import Flags, source_config, source_options, split_flags
 from revstore.common.paths import absolute_path
 from revstore.common.url_secrets import split_url
-from revstore.config import load_config, parse_flags
 from revstore.config.formats import Format, parse_value
-from revstore.config.parser import is_switch
+from revstore.config.load import load_config
+from revstore.config.parser import is_switch, parse_flags
 from revstore.errors import UsageError
 from revstore.offline.datadir import BuildResult
 from revstore.offline.migrate import migrate as migrate_directory

@@ -8,15 +8,16 @@ import click
 
 from revstore.cli import output
 from revstore.common import logs
-from revstore.config import load_config, parse_flags
-from revstore.config.checks import omits_members
 from revstore.config.formats import Format, parse_value
+from revstore.config.load import load_config
+from revstore.config.parser import parse_flags
 from revstore.errors import Unavailable, UsageError
 from revstore.plugin.manager import PluginManager
 from revstore.replica.auto_membership.surveyor import remove_surplus
 from revstore.server.auto_membership import make_messenger
 from revstore.server.member_settings import member_settings
 from revstore.server.server import peer_settings
+from revstore_membership.flags import omits_members
 
 
 def _duration(text: str) -> float:
@@ -59,7 +60,7 @@ def scale_down(
     # The default lists one member, so a forgotten flag would remove all others.
     if loaded.origins["initial-cluster"].startswith("derived"):
         raise UsageError("list the members that stay in --initial-cluster")
-    is_shorter = omits_members(config.initial_cluster, config.previous_cluster)
+    is_shorter = omits_members(config.initial_cluster, config.get("previous-cluster"))
     if if_shorter and not is_shorter:
         click.echo("Nothing to do: --initial-cluster has all of --previous-cluster.")
         return

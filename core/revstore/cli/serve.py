@@ -9,24 +9,22 @@ from pathlib import Path
 from typing import Any
 
 import click
+from msgspec.structs import replace
 
 from revstore.cli import output
 from revstore.common import logs, native_faults
 from revstore.common.option_spellings import field_name
-from revstore.config import (
-    ConfigProblems,
-    LoadedConfig,
-    load_config,
-    parse_flags,
-    unsupported,
-)
+from revstore.config import unsupported
 from revstore.config.flags import SECRETS, SETTINGS
 from revstore.config.formats import Format, format_value
+from revstore.config.load import ConfigProblems, LoadedConfig, load_config
+from revstore.config.parser import parse_flags
 from revstore.config.plugins import plugin_problems, plugin_warnings
 from revstore.config.profiles import PROFILES
 from revstore.plugin.listeners import flags_help, listener_plugins
 from revstore.plugin.manager import PluginManager
 from revstore.redaction import REDACTED, redact
+from revstore.server import features
 
 RAW_ARGUMENTS = {"ignore_unknown_options": True, "help_option_names": []}
 """Leaves the flags to ``parse_flags``, because click does not support Go's syntax."""
@@ -99,21 +97,20 @@ def _run_server(loaded: LoadedConfig) -> int:
     with logs.setup(config.log_level, config.log_format, config.log_outputs, rotation):
         for warning in loaded.warnings + plugin_warnings(loaded, manager):
             logs.get(__name__).warn("configuration", warning=warning)
-        if config.discovery_srv or config.discovery_token:
-            from revstore.discovery import with_discovered_members
-
-            loaded = with_discovered_members(loaded)
+        config = features.installed().complete_config(config)
+        loaded = replace(loaded, config=config)
         if loaded.listener_flags or config.restore_from:
             from revstore.cli.restore_url import restore_history, restore_if_empty
             from revstore.server.former_peers import find_former_peer
             from revstore.server.initial_restore import Source
 
-            if config.auto_membership:
+            flags = config.flags()
+            if flags.get("auto-membership"):  # It restores once it has asked the peers.
                 return run(loaded, restore_history)
             restore_if_empty(
                 member_settings(loaded),
                 lambda: find_former_peer(loaded),
-                Source.of(config),
+                Source.of(flags),
             )
         return run(loaded)
 

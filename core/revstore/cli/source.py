@@ -7,9 +7,8 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from revstore.cli import output
-from revstore.config import load_config
 from revstore.config.builder import DEFAULT_ORIGIN
-from revstore.config.load import OPTION_PREFIX, LoadedConfig
+from revstore.config.load import OPTION_PREFIX, LoadedConfig, load_config
 from revstore.offline.member_files import inspect_manifest
 from revstore.replica.settings import MemberSettings
 from revstore.replica.startup.stopped_member import SourceOptions

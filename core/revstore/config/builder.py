@@ -22,6 +22,7 @@ from revstore.plugin.options import OptionText
 
 DEFAULT_ORIGIN = "default"
 DIRECTORY_ORIGIN = "data directory"
+_DERIVED = "derived from"
 
 
 class PluginOption(NamedTuple):
@@ -72,6 +73,22 @@ class ConfigBuilder:
     def is_set(self, name: str) -> bool:
         """Return whether any source has provided a value."""
         return self.origins[name] != DEFAULT_ORIGIN
+
+    def is_derived(self, name: str) -> bool:
+        return self.origins[name].startswith(_DERIVED)
+
+    def derive(self, name: str, value: Any, source: str) -> None:
+        """Store a value that follows from the settings named in ``source``."""
+        self.set(name, value, f"{_DERIVED} {source}")
+
+    def require_together(self, first: str, second: str) -> None:
+        if bool(self[first]) != bool(self[second]):
+            self.reject(first, f"and {second} must be set together", second)
+
+    def allow_one_of(self, *names: str) -> None:
+        used = [name for name in names if self[name] and not self.is_derived(name)]
+        if len(used) > 1:
+            self.reject(used[1], f"and {used[0]} are mutually exclusive")
 
     def reject(self, name: str, reason: str, *related: str) -> None:
         """Report an invalid setting; if it is unset, cite a ``related`` setting."""

@@ -6,7 +6,6 @@ We reject and warn about the same combinations as etcd.
 from __future__ import annotations
 
 import re
-from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
 
@@ -15,7 +14,7 @@ from revstore.common.url_secrets import split_url
 from revstore.common.urls import same_urls
 from revstore.config import security, unsupported
 from revstore.config.builder import ConfigBuilder
-from revstore.config.flags import SETTINGS
+from revstore.config.flags import FEATURE_SETTINGS, SETTINGS
 from revstore.config.formats import (
     Format,
     host_and_port,
@@ -25,7 +24,6 @@ from revstore.config.formats import (
 from revstore.errors import ConfigError
 
 HEARTBEATS_PER_ELECTION_MIN = 5
-_DERIVED = "derived from"
 _ETCD_SCHEMES = ("http:", "https:", "unix:", "unixs:")
 _PEER_URLS = "initial-advertise-peer-urls"
 _RESTORE_URL_FLAGS = (
@@ -33,22 +31,6 @@ _RESTORE_URL_FLAGS = (
     "restore-to-revision",
     "restore-timeline",
     "restore-key-file",
-)
-_SET_TOGETHER = (
-    ("discovery-token", "discovery-endpoints"),
-    ("discovery-cert", "discovery-key"),
-    ("cert-file", "key-file"),
-    ("peer-cert-file", "peer-key-file"),
-    ("peer-client-cert-file", "peer-client-key-file"),
-)
-_MUTUALLY_EXCLUSIVE = (
-    ("initial-cluster", "discovery-srv", "discovery-token"),
-    ("auto-membership", "discovery-srv"),
-    ("auto-membership", "discovery-token"),
-    ("force-new-cluster", "force-new-cluster-once"),
-    ("restore-to-time", "restore-to-revision"),
-    ("client-cert-allowed-cn", "client-cert-allowed-hostname"),
-    ("peer-cert-allowed-cn", "peer-cert-allowed-hostname"),
 )
 
 
@@ -66,11 +48,6 @@ def has_data(data_dir: str) -> bool:
     return False
 
 
-def omits_members(members: Collection[str], previous: Collection[str]) -> bool:
-    """Return whether a list of members lacks a name of the previous list."""
-    return any(name not in members for name in previous)
-
-
 def derive_defaults(config: ConfigBuilder) -> None:
     """Fill in the values that depend on other settings."""
     config.values["cipher-suites"] = tuple(map(str.upper, config["cipher-suites"]))
@@ -78,18 +55,15 @@ def derive_defaults(config: ConfigBuilder) -> None:
     if "\0" in config["name"]:
         config.reject("name", "contains a NUL character")
     elif not config["data-dir"]:
-        config.set("data-dir", default_data_dir(config["name"]), f"{_DERIVED} name")
+        config.derive("data-dir", default_data_dir(config["name"]), "name")
     listen, advertise = "listen-client-urls", "advertise-client-urls"
     if config.is_set(listen) and not config.is_set(advertise):
         # etcd clients read the member list, and do not understand plugins' schemes.
         urls = tuple(url for url in config[listen] if url.startswith(_ETCD_SCHEMES))
-        config.set(advertise, urls or config[listen], f"{_DERIVED} {listen}")
+        config.derive(advertise, urls or config[listen], listen)
     if not config["initial-cluster"]:
         members = {config["name"]: config[_PEER_URLS]}
-        config.set("initial-cluster", members, f"{_DERIVED} name and {_PEER_URLS}")
-    if omits_members(config["initial-cluster"], config["previous-cluster"]):
-        # The omitted members may be the only ones with data.
-        config.set("initial-cluster-state", "existing", f"{_DERIVED} previous-cluster")
+        config.derive("initial-cluster", members, f"name and {_PEER_URLS}")
     retention, mode = "auto-compaction-retention", config["auto-compaction-mode"]
     if config.is_set(retention):
         text = config[retention].strip()
@@ -108,15 +82,14 @@ def check(config: ConfigBuilder) -> None:
     for name in ("name", "backend", "wal", "consensus", "transport", "peer-transport"):
         if not config[name].strip():
             config.reject(name, "must not be empty")
-    for first, second in _SET_TOGETHER:
-        if bool(config[first]) != bool(config[second]):
-            config.reject(first, f"and {second} must be set together", second)
-    for names in _MUTUALLY_EXCLUSIVE:
-        used = [
-            name for name in names if config[name] and not _is_derived(config, name)
-        ]
-        if len(used) > 1:
-            config.reject(used[1], f"and {used[0]} are mutually exclusive")
+    for feature in FEATURE_SETTINGS:
+        if feature.check is not None:
+            feature.check(config)
+    for prefix in ("", "peer-", "peer-client-"):
+        config.require_together(f"{prefix}cert-file", f"{prefix}key-file")
+    config.allow_one_of("restore-to-time", "restore-to-revision")
+    config.allow_one_of("client-cert-allowed-cn", "client-cert-allowed-hostname")
+    config.allow_one_of("peer-cert-allowed-cn", "peer-cert-allowed-hostname")
     _check_urls(config)
     _check_cluster(config)
     _check_restore(config)
@@ -138,13 +111,9 @@ def check(config: ConfigBuilder) -> None:
 
 def _check_plausible(config: ConfigBuilder) -> None:
     for name, setting in SETTINGS.items():
-        is_written = config.is_set(name) and not _is_derived(config, name)
+        is_written = config.is_set(name) and not config.is_derived(name)
         if is_written and (reason := setting.doubt(config[name])):
             config.warn(name, reason)
-
-
-def _is_derived(config: ConfigBuilder, name: str) -> bool:
-    return config.origins[name].startswith(_DERIVED)
 
 
 def _check_urls(config: ConfigBuilder) -> None:
@@ -153,7 +122,7 @@ def _check_urls(config: ConfigBuilder) -> None:
             config.reject(name, "needs at least one URL")
     for name in ("advertise-client-urls", _PEER_URLS):
         # etcd accepts an explicit wildcard, and single-member containers often use one.
-        report = config.reject if _is_derived(config, name) else config.warn
+        report = config.reject if config.is_derived(name) else config.warn
         for url in config[name]:
             host, _ = host_and_port(url)
             if host in ("0.0.0.0", "::") and not url.startswith("unix"):
@@ -184,11 +153,6 @@ def _check_cluster(config: ConfigBuilder) -> None:
             f"lists {name} at {', '.join(members[name])}, but {_PEER_URLS} is "
             f"{', '.join(urls)}; they must match",
         )
-    if config["discovery-token"] and config["initial-cluster-state"] != "new":
-        reason = "must be new with discovery-token; use initial-cluster to join"
-        config.reject("initial-cluster-state", reason)
-    if config["force-new-cluster-once"] and not config["auto-membership"]:
-        config.reject("force-new-cluster-once", "needs auto-membership")
     heartbeat, election = config["heartbeat-interval"], config["election-timeout"]
     if election < HEARTBEATS_PER_ELECTION_MIN * heartbeat:
         reason = (

@@ -16,31 +16,15 @@ from revstore.common.quantities import parse_boolean
 from revstore.common.suggest import close_matches
 from revstore.config import checks, security
 from revstore.config.builder import ConfigBuilder, IgnoredValue
-from revstore.config.flags import RESTRICTIONS, SETTINGS
+from revstore.config.flags import SETTINGS
 from revstore.config.formats import parse_value
 from revstore.config.parser import KNOWN_FLAGS
+from revstore.config.setting import Protection
 from revstore.plugin.listeners import is_listener_flag, listener_flags, listener_plugins
 
 SIMILARITY_MIN = 0.8
 """Two wrong letters in ten pass for a misspelling, but ETCD_CERT_DIR does not."""
 
-_SAFE_SWITCHES = {
-    "client-cert-auth": True,
-    "peer-client-cert-auth": True,
-    "enable-grpc-gateway": False,
-    "metrics-skip-client-san-verification": False,
-    "peer-skip-client-san-verification": False,
-    "discovery-insecure-transport": False,
-    "discovery-insecure-skip-tls-verify": False,
-}
-_KEY_PAIRS = (
-    "cert-file",
-    "key-file",
-    "peer-cert-file",
-    "peer-key-file",
-    "discovery-cert",
-    "discovery-key",
-)
 _AUTO_TLS = {"auto-tls": "cert-file", "peer-auto-tls": "peer-cert-file"}
 _LISTENERS = (*security.LISTENERS["client"], *security.LISTENERS["peer"])
 _WILDCARD_LISTS = ("cors", "host-whitelist")
@@ -52,9 +36,7 @@ _RESTORE_CHOICES = (
 )
 _PROTECTIONS = frozenset(
     {
-        *RESTRICTIONS,
-        *_SAFE_SWITCHES,
-        *_KEY_PAIRS,
+        *(name for name, setting in SETTINGS.items() if setting.protection),
         *_AUTO_TLS,
         *_LISTENERS,
         *_WILDCARD_LISTS,
@@ -162,10 +144,11 @@ def _is_in_effect(name: str, wanted: Any, config: ConfigBuilder) -> bool:
     actual = config[name]
     if wanted == actual:
         return True
-    if name in _SAFE_SWITCHES:
-        return bool(actual == _SAFE_SWITCHES[name])
-    if name in _KEY_PAIRS:
+    protection = SETTINGS[name].protection
+    if protection in (Protection.WHEN_ON, Protection.KEY_PAIR):
         return bool(actual)
+    if protection is Protection.WHEN_OFF:
+        return not actual
     if name in _AUTO_TLS:
         return bool(actual or config[_AUTO_TLS[name]])
     if name in _LISTENERS:

@@ -18,14 +18,9 @@ import msgspec
 from revstore.common.suggest import close_matches
 from revstore.config import checks, ignored, unsupported
 from revstore.config.builder import ConfigBuilder, IgnoredValue, PluginOption
-from revstore.config.flags import (
-    PLUGIN_GROUP,
-    RESTORE_GROUP,
-    SECURITY_GROUP,
-    SETTINGS,
-    ServerConfig,
-)
+from revstore.config.flags import SETTINGS, ServerConfig
 from revstore.config.parser import COMMAND_FLAGS, KNOWN_FLAGS
+from revstore.config.setting import PLUGINS, RESTORE, SECURITY
 from revstore.errors import ConfigError, StorageError
 from revstore.plugin.kinds import KINDS, Kind
 from revstore.plugin.listeners import is_listener_flag
@@ -136,9 +131,8 @@ def load_config(
     ignored.report(config)
     if config.problems:
         raise ConfigProblems(config.problems)
-    values = {name.replace("-", "_"): value for name, value in config.values.items()}
     return LoadedConfig(
-        ServerConfig(**values),
+        ServerConfig.from_flags(config.values),
         config.origins,
         options,
         config.warnings,
@@ -166,7 +160,7 @@ def _add_overrides(
         # etcd ignores flags and environment variables when it is given a configuration
         # file, and existing manifests may rely on that.
         group = SETTINGS[name].group if name in SETTINGS else ""
-        revstore_only = group in (PLUGIN_GROUP, RESTORE_GROUP)
+        revstore_only = group in (PLUGINS.title, RESTORE.title)
         if has_etcd_file and not revstore_only and not is_listener_flag(name):
             beside_file.append(spelling)
             message = f"{source} {spelling}: ignored because config-file is set"
@@ -180,7 +174,7 @@ def _add_overrides(
         if variable in RESERVED_VARIABLES or variable.startswith(OPTION_PREFIX):
             continue
         name = variable.partition("_")[2].lower().replace("_", "-")
-        is_security = name in SETTINGS and SETTINGS[name].group == SECURITY_GROUP
+        is_security = name in SETTINGS and SETTINGS[name].group == SECURITY.title
         # As in etcd, an empty variable is unset, but a blank security setting is not.
         is_set = text.strip() or (is_security and text.strip("\r\n"))
         if not is_set:

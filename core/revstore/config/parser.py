@@ -11,8 +11,9 @@ from collections.abc import Iterable
 
 from revstore.common.suggest import close_matches
 from revstore.config import unsupported
-from revstore.config.flags import RESTRICTIONS, SECURITY_GROUP, SETTINGS
+from revstore.config.flags import RESTRICTIONS, SETTINGS
 from revstore.config.formats import Format
+from revstore.config.setting import SECURITY
 from revstore.errors import UsageError
 from revstore.plugin.listeners import is_listener_flag, listener_flags
 
@@ -90,7 +91,7 @@ def _check_not_swallowed(name: str, value: str) -> None:
     """After an empty shell variable, a flag takes the next flag for its value."""
     following = value.partition("=")[0]
     setting = SETTINGS.get(following.lstrip("-")) if value.startswith("-") else None
-    if setting and setting.group == SECURITY_GROUP:
+    if setting and setting.group == SECURITY.title:
         raise UsageError(f"--{name} needs a value before {following}: --{name}=VALUE")
 
 

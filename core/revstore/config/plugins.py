@@ -120,7 +120,7 @@ def _ignored_settings(
     transport = manager.find("transport", config.transport)
     if not transport.capabilities.http and not config.listen_client_http_urls:
         reason = f"transport {transport.name!r} serves no plain HTTP"
-        for name in filter(config.get, HTTP_SETTINGS):
+        for name in filter(config.flags().get, HTTP_SETTINGS):
             yield name, f"{reason}; set listen-client-http-urls"
     if transport.capabilities.ignores_keepalive:
         for name in ("grpc-keepalive-interval", "grpc-keepalive-timeout"):

@@ -57,7 +57,6 @@ def check(config: ConfigBuilder) -> None:
         _check_listeners(config, side)
     _check_plain_clients(config)
     _check_plain_peers(config)
-    _check_plain_discovery(config)
     _check_limits(config)
     _check_origins(config)
 
@@ -111,7 +110,7 @@ def _check_plain_clients(config: ConfigBuilder) -> None:
     # A certificate may be meant for the metrics or the HTTP listener alone.
     unused = () if _uses_tls(config, "client") else ("cert-file", "auto-tls")
     listeners = {"listen-client-urls": (*names, *unused)}
-    if config["enable-grpc-gateway"]:
+    if config.values.get("enable-grpc-gateway"):
         listeners["listen-client-http-urls"] = names
     has_use = any(has_tls(url) for listener in listeners for url in config[listener])
     for listener, settings in listeners.items():
@@ -175,16 +174,6 @@ def _check_plain_urls(
         f"{config.origins[name]}: {name} protects nothing on {listener}, which has no "
         f"URL with TLS; change {plain[0]} to https, {remedy}"
     )
-
-
-def _check_plain_discovery(config: ConfigBuilder) -> None:
-    name = next(filter(config.values.get, ("discovery-cacert", "discovery-cert")), "")
-    plain = [url for url in config["discovery-endpoints"] if url.startswith("http://")]
-    if name and plain:
-        config.warn_unsafe(
-            f"{config.origins[name]}: {name} protects nothing at {plain[0]}; change "
-            "that URL to https, or remove the TLS settings"
-        )
 
 
 def _check_origins(config: ConfigBuilder) -> None:

@@ -49,7 +49,7 @@ def discover(config: ServerConfig, resolver: Any = None) -> ServerConfig:
     Raises:
         ConfigError: no record matches this member, or dnspython is not installed.
     """
-    domain, suffix = config.discovery_srv, config.discovery_srv_name
+    domain, suffix = config.get("discovery-srv"), config.get("discovery-srv-name")
     records = list(_lookup(domain, suffix, resolver))
     if not records:
         raise ConfigError(

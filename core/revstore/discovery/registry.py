@@ -40,9 +40,8 @@ def discover(config: ServerConfig) -> ServerConfig:
     """
     members = asyncio.run(_discover(config))
     LOG.info("discovered all members", members=format_value(Format.CLUSTER, members))
-    return replace(
-        config, initial_cluster=members, initial_cluster_token=config.discovery_token
-    )
+    token = config.get("discovery-token")
+    return replace(config, initial_cluster=members, initial_cluster_token=token)
 
 
 async def _discover(config: ServerConfig) -> Members:
@@ -59,17 +58,18 @@ async def _discover(config: ServerConfig) -> Members:
 
 
 async def _register_and_wait(config: ServerConfig) -> Members:
-    prefix = f"/_etcd/registry/{config.discovery_token}"
+    token = config.get("discovery-token")
+    prefix = f"/_etcd/registry/{token}"
     urls = config.initial_advertise_peer_urls
-    local_key = f"{prefix}/members/{member_id(urls, config.discovery_token):x}"
-    user, _, password = config.discovery_user.partition(":")
+    local_key = f"{prefix}/members/{member_id(urls, token):x}"
+    user, _, password = config.get("discovery-user").partition(":")
     async with await connect(
-        config.discovery_endpoints,
+        config.get("discovery-endpoints"),
         user=user,
-        password=config.discovery_password or password,
+        password=config.get("discovery-password") or password,
         tls=_tls(config),
-        timeout_s=config.discovery_request_timeout,
-        connect_timeout_s=config.discovery_dial_timeout,
+        timeout_s=config.get("discovery-request-timeout"),
+        connect_timeout_s=config.get("discovery-dial-timeout"),
     ) as client:
         size = await _read_size(client, f"{prefix}/_config/size")
         registered = await _read_members(client, f"{prefix}/members/", size)
@@ -129,17 +129,21 @@ def _merge(registered: Mapping[str, str]) -> Members:
 
 
 def _cluster_full(config: ServerConfig, size: int) -> ConfigError:
+    token = config.get("discovery-token")
     return ConfigError(
         f"discovery-token: {size} other members have registered with the token "
-        f"{config.discovery_token}, so the cluster is full; use a new token, or add "
+        f"{token}, so the cluster is full; use a new token, or add "
         "this member with etcdctl member add"
     )
 
 
 def _tls(config: ServerConfig) -> ChannelTls | None:
-    files = config.discovery_cacert, config.discovery_cert, config.discovery_key
-    if config.discovery_insecure_transport and not any(files):
-        return None
-    return ChannelTls(
-        *files, insecure_skip_verify=config.discovery_insecure_skip_tls_verify
+    files: tuple[str, str, str] = (
+        config.get("discovery-cacert"),
+        config.get("discovery-cert"),
+        config.get("discovery-key"),
     )
+    if config.get("discovery-insecure-transport") and not any(files):
+        return None
+    skips_verify = config.get("discovery-insecure-skip-tls-verify")
+    return ChannelTls(*files, insecure_skip_verify=skips_verify)

@@ -14,8 +14,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from revstore import errors
-from revstore.errors import CorruptionError, StorageError
-from revstore.replica.quota_and_defrag import OnRejected
+from revstore.errors import ApiError, CorruptionError, StorageError
 from revstore.replica.replica import Replica
 from revstore.replica.settings import MemberSettings
 from revstore.replica.startup.datadir import MEMBER
@@ -43,30 +42,20 @@ class DiskGuard:
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
         self._room_bytes: float | None = None
-        self._is_over_quota = True
-        """The reason for the latest refusal."""
         self._merged_revision = 0
-        replica.reject_over_quota = self._reject
+        replica.events.write_refused.add(self._merge_if_useful)
         if replica.backend.capabilities.persistent:
-            replica.has_space = self._has_space
+            replica.space.add_limit(self._check_room)
 
     def forget_room(self) -> None:
         """Let the next write measure the disk again."""
         self._room_bytes = None
 
-    def _has_space(self, size: int) -> bool:
-        replica = self._replica
-        self._is_over_quota = not replica.space.has_space(size)
-        if self._is_over_quota:
-            return False
+    def _check_room(self, size: int) -> ApiError | None:
         if self._room_bytes is None:
             self._room_bytes = self._measure_room()
-        growth = FLUSH_GROWTH * (replica.store.unflushed_bytes() + size)
-        return growth <= self._room_bytes
-
-    def _reject(self, fail: OnRejected) -> None:
-        fail((errors.NO_SPACE if self._is_over_quota else errors.DISK_FULL).fresh())
-        self._merge_if_useful()
+        growth = FLUSH_GROWTH * (self._replica.store.unflushed_bytes() + size)
+        return None if growth <= self._room_bytes else errors.DISK_FULL
 
     def _merge_if_useful(self) -> None:
         """Free the compacted rows. Without writes, an engine would never merge them."""

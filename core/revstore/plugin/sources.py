@@ -32,6 +32,20 @@ BUILTIN: dict[str, tuple[str, str]] = {
 keeps them in sync) so that startup need not scan every installed distribution.
 """
 
+FEATURES: dict[str, str] = {
+    "membership": "revstore_membership.plugin",
+    "integrity": "revstore_integrity.plugin",
+    "activity": "revstore_activity.plugin",
+    "gateway": "revstore_gateway.plugin",
+    "metrics": "revstore_metrics.plugin",
+}
+"""The plugins on the member's private hooks, in the order in which they are called.
+
+Membership may rewrite the settings that the checks of integrity then judge.
+"""
+REQUIRED_FEATURES = ("integrity",)
+"""A server does not start without these."""
+
 
 class Source(msgspec.Struct, frozen=True):
     """An entry point: its name, module and distribution."""

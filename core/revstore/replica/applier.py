@@ -14,7 +14,7 @@ Invariants:
 from __future__ import annotations
 
 from collections import defaultdict, deque
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from operator import countOf
 from typing import Any
 
@@ -123,8 +123,6 @@ class Applier:
         self.slow = 0
         """Number of entries that took longer than ``slow_apply_s`` to apply."""
         self._slow_s = replica.settings.slow_apply_s
-        self.on_alarm: Callable[[AlarmRequest], None] = lambda request: None
-        """Called after an alarm entry, before the next entry is applied."""
 
     @property
     def is_mid_entry(self) -> bool:
@@ -377,7 +375,7 @@ class Applier:
             return False
         self._finish(entry, proposal, outcome, started_at)
         if type(request) is AlarmRequest:
-            self.on_alarm(request)
+            self._replica.events.alarm_applied.notify(request)
         return True
 
     def _on_new_term(self, entry: Entry) -> None:

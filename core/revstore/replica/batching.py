@@ -143,7 +143,7 @@ class Pump:
         """Set the replica, before the loop serves the first request."""
         self.replica = replica
         self._give_way = replica.scheduler.give_way
-        replica.scheduler.has_writes = self._has_fast_writes
+        replica.scheduler.wait_for_writes(self._has_fast_writes)
 
     def _has_fast_writes(self) -> bool:
         is_recent = self._clock.now() - self._pumped_at < FAST_WRITE_S

@@ -113,7 +113,7 @@ class Forwarding:
         replica = self._replica
         if replica.stopped:
             on_response(replica.stop_error())
-        elif replica.send_call is None and not replica.is_leader:
+        elif replica.links is None and not replica.is_leader:
             on_response(errors.NO_LEADER)
         elif len(self._requests) >= PENDING_REQUESTS_MAX:
             on_response(errors.TOO_MANY_REQUESTS)

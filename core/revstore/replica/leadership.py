@@ -10,7 +10,7 @@ from revstore.interfaces.consensus import Role
 from revstore.replica.shared_state import ReplicaView
 
 LEADER_LOST_TIMEOUTS = 3
-"""Election timeouts without a leader before ``on_leader_lost`` fires."""
+"""Election timeouts without a leader before ``Events.leader_lost``."""
 FAILURE_TIMEOUTS = 2
 """Longest expected gap between two leaders, in election timeouts."""
 MAJORITY_LOST_TIMEOUTS = 5
@@ -57,7 +57,6 @@ class Leadership:
         """Return the active voters that have stored ``index``, the best one first."""
         replica = self._replica
         status = replica.consensus.status()
-        is_reachable = replica.is_reachable or (lambda member: True)
         voters = set(status.conf_state.voters) - {replica.member_id}
         peers = [
             peer
@@ -66,7 +65,7 @@ class Leadership:
         ]
         # A member that has just stopped still counts as active, so prefer connected
         # ones. Then prefer the longest log: writes wait while the target catches up.
-        peers.sort(key=lambda peer: (not is_reachable(peer.id), -peer.match))
+        peers.sort(key=lambda peer: (not replica.is_reachable(peer.id), -peer.match))
         return [peer.id for peer in peers]
 
     def hand_over(self, successor: int) -> None:
@@ -112,15 +111,15 @@ class Leadership:
             replica.consensus.campaign()
 
     def _report_lost_leader(self, now: float) -> None:
-        """Call ``on_leader_lost`` once, when an election should have ended."""
+        """Report the loss once, when an election should have ended."""
         replica = self._replica
         if self._leaderless_since is None:
             self._leaderless_since = now
         timeout = replica.settings.election_timeout_s
         lost_at = self._leaderless_since + LEADER_LOST_TIMEOUTS * timeout
-        if now >= lost_at and replica.on_leader_lost is not None:
+        if now >= lost_at and replica.events.leader_lost:
             self._leaderless_since = inf
-            replica.on_leader_lost()
+            replica.events.leader_lost.notify()
 
     def timeout_error(self, started_at: float) -> ApiError:
         """Return a timeout error with its likely cause (etcd: parseProposeCtxErr)."""
@@ -136,7 +135,7 @@ class Leadership:
         """Return whether we cannot reach the leader (or a quorum, if we are leader)."""
         replica = self._replica
         is_reachable = replica.is_reachable
-        if is_reachable is None or not replica.leader:
+        if replica.links is None or not replica.leader:
             return False
         if not replica.is_leader:
             return not is_reachable(replica.leader)

@@ -24,7 +24,7 @@ class LinkAges:
     def sample(self, now: float) -> None:
         """Record which links are open."""
         replica = self._replica
-        if replica.settings.health_interval_s and replica.is_reachable is not None:
+        if replica.settings.health_interval_s and replica.links is not None:
             self._connected_at = {
                 member: self._connected_at.get(member, now)
                 for member in replica.member_ids
@@ -35,7 +35,7 @@ class LinkAges:
         """Return those members that have been connected for long enough."""
         replica = self._replica
         interval_s, now = replica.settings.health_interval_s, replica.clock.now()
-        if not interval_s or replica.is_reachable is None:
+        if not interval_s or replica.links is None:
             return set(members)
         return {
             member

@@ -159,8 +159,7 @@ class Membership:
         else:
             # With etcd's peer protocol, followers validate changes too, but they only
             # know which links are open.
-            is_reachable = replica.is_reachable or (lambda member: True)
-            active = {member.ID for member in voters if is_reachable(member.ID)}
+            active = {member.ID for member in voters if replica.is_reachable(member.ID)}
         active -= self._catching_up(status) - {request.member_id}
         active.add(replica.member_id)
         if request.kind == MemberChangeKind.PROMOTE and replica.is_leader:

@@ -27,6 +27,8 @@ MEASURE_INTERVAL_S = 1.0
 """The size is measured after each flush, but an engine may also change it by itself."""
 
 OnRejected = Callable[[ApiError], None]
+Limit = Callable[[int], ApiError | None]
+"""Returns the error for a write of this size, or None if there is room for it."""
 
 
 class Space:
@@ -42,6 +44,9 @@ class Space:
         self._measured_at = 0.0
         self._reclaimed = 0
         """The number of versions that had been compacted at the last merge."""
+        self._limits: list[Limit] = []
+        self._refusal = errors.NO_SPACE
+        """The reason why ``has_space`` last returned False."""
         self._waiting_for_alarm: list[OnRejected] = []
         self._waiting_for_defrag: list[OnFinished] = []
         self.measure()
@@ -61,21 +66,37 @@ class Space:
             stats.size_in_use_bytes if reuses_space else stats.size_bytes
         )
 
+    def add_limit(self, limit: Limit) -> None:
+        """Let writes that fit within the quota pass a further check."""
+        self._limits.append(limit)
+
     def has_space(self, size: int) -> bool:
-        """Return whether ``size`` more bytes fit within the quota."""
+        """Return whether ``size`` more bytes fit within the quota and the limits."""
         quota = self._replica.settings.quota_bytes
-        if quota <= 0:
-            return True
-        unflushed = self._replica.store.unflushed_bytes()
-        return self.flushed_bytes + unflushed + size <= quota
+        if (
+            0
+            < quota
+            < self.flushed_bytes + self._replica.store.unflushed_bytes() + size
+        ):
+            self._refusal = errors.NO_SPACE
+            return False
+        for limit in self._limits:
+            if (refusal := limit(size)) is not None:
+                self._refusal = refusal
+                return False
+        return True
 
     def reject(self, fail: OnRejected) -> None:
-        """Raise this member's NOSPACE alarm, then call ``fail`` with NO_SPACE.
+        """Fail the write that ``has_space`` has just refused.
 
-        As in etcd, the alarm comes first so that a client that gets the error can see
-        it.
+        As in etcd, a server first raises its NOSPACE alarm, so that a client that gets
+        the error can see it.
         """
         replica = self._replica
+        if not replica.mode.raises_space_alarm:
+            fail(self._refusal.fresh())
+            replica.events.write_refused.notify()
+            return
         raised = replica.alarms.members(rpc_pb2.NOSPACE)
         if any(alarm.memberID == replica.member_id for alarm in raised):
             fail(errors.NO_SPACE.fresh())

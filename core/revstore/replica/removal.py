@@ -14,8 +14,6 @@ A peer that was forced into a new cluster rejects its former peers too;
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 from revstore.common import logs
 from revstore.replica.shared_state import ReplicaView
 
@@ -36,8 +34,6 @@ class Removal:
         self._has_applied = False
         self._rejections: set[int] = set()
         self._disregarded: set[int] = set()
-        self.on_complete: Callable[[], None] = lambda: None
-        """Called before this member stops because the others no longer need it."""
 
     @property
     def durable(self) -> bool:
@@ -108,5 +104,5 @@ class Removal:
     def complete(self) -> None:
         """Stop as a removed member that the others no longer need."""
         self._replica.removed = True
-        self.on_complete()
+        self._replica.events.removal_completed.notify()
         self._replica.stop()

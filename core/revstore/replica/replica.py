@@ -33,11 +33,10 @@ from revstore.interfaces.consensus import (
     Role,
     Snapshot,
 )
-from revstore.replica.agreement.check import DigestCheck
 from revstore.replica.agreement.corruption import Corruption
-from revstore.replica.agreement.digests import Digests
 from revstore.replica.applier import Applier
 from revstore.replica.compaction import Compaction
+from revstore.replica.components import Component
 from revstore.replica.damage.rebuild import (
     VOTE_TYPES,
     Rebuild,
@@ -49,11 +48,12 @@ from revstore.replica.flusher import Flusher
 from revstore.replica.forks import Forks
 from revstore.replica.forwarding import Forwarding
 from revstore.replica.leadership import Leadership
-from revstore.replica.leases import Leases, outage_min_s
+from revstore.replica.leases import Leases
 from revstore.replica.listeners import Listeners
 from revstore.replica.log_appender import LogAppender
 from revstore.replica.membership import MEMBERSHIP_IS_AUTOMATIC, Membership
 from revstore.replica.peers.calls import PeerCalls
+from revstore.replica.peers.links import Links
 from revstore.replica.proposals import Proposer
 from revstore.replica.quota_and_defrag import Space
 from revstore.replica.reads import Reads
@@ -64,7 +64,7 @@ from revstore.replica.slow_requests import SlowRequestLogger
 from revstore.replica.snapshots import Snapshots
 from revstore.replica.stalls import Stalls
 from revstore.replica.watch_budget import WatchBudget
-from revstore.requests import MemberChange, OnFinished, OnSnapshot
+from revstore.requests import MemberChange, OnFinished, OnResponse, OnSnapshot
 from revstore.state.apply.dispatch import StateMachine
 
 LOG = logs.get(__name__)
@@ -95,8 +95,14 @@ class Replica(ReplicaView):
             self.store, self.lessor, self.auth, self.alarms, self.cluster
         )
         self.log_appender = LogAppender(self.wal, shell, self.mode)
-        self.calls = PeerCalls(shell.clock, self._send_call, request_id_seed)
-        self.calls.on_storage_error = self.fail
+        self.calls = PeerCalls(
+            shell.clock,
+            self._send_call,
+            request_id_seed,
+            send_request=self._send_request,
+            admits=self._may_call,
+            on_storage_error=self.fail,
+        )
         self.reads = Reads(self, request_id_seed)
         self.proposer = Proposer(self, self.log_appender, request_id_seed)
         self.leadership = Leadership(self)
@@ -107,11 +113,8 @@ class Replica(ReplicaView):
         self.space = Space(self, self.proposer, self.flusher)
         self.compaction = Compaction(self, self.proposer, self.flusher)
         self.leases = Leases(self, self.proposer, self.reads, self.long_reads)
-        self.lessor.clock.gap_max_s = outage_min_s(settings)
         self.watches = WatchBudget(self)
-        self.hub.on_work = self.watches.start
-        if self.mode.uses_steps:
-            self.hub.sweep.offload = self.scheduler.offload
+        self.hub.work_added.add(self.watches.start)
         self.membership = Membership(
             self, self.flusher.sync_soon, self.update_membership
         )
@@ -123,7 +126,7 @@ class Replica(ReplicaView):
         self.rebuild = Rebuild(self, self.calls, self.proposer, self.flusher)
         RebuildService(self, self.calls, self.proposer)
         self.scrubber = Scrubber(self)
-        self.store.backend.on_damage = lambda error: shell.wake()
+        self.store.backend.damage_found.add(lambda error: shell.wake())
         self.applier = Applier(
             self,
             self.machine,
@@ -134,10 +137,6 @@ class Replica(ReplicaView):
         )
         self.stalls = Stalls(
             self, self.log_appender, self.flusher, self.applier, self.leadership
-        )
-        self.digests = Digests(self, self.calls, self.reads, self.applier, self.flusher)
-        self.digest_check = DigestCheck(
-            self, self.digests, self.calls, self.proposer, self.reads, self.corruption
         )
         self.slow_requests = SlowRequestLogger(self, self.proposer.pending, self.reads)
         self._bind_entry_points()
@@ -156,6 +155,37 @@ class Replica(ReplicaView):
         self.schedule = self.shell.schedule
         self.run_in_thread = self.shell.run_in_thread
 
+    # ----- attaching
+
+    def attach(self, component: Component) -> None:
+        """Add a component after the others. Do that before the first pump."""
+        self.components.append(component)
+
+    def connect(self, links: Links) -> None:
+        """Begin to use these links to the other members."""
+        assert self.links is None
+        self.links = links
+        if links.speaks_etcd:
+            self.cluster.limit_learners(self.settings.max_learners)
+        links.update_links()
+
+    def disconnect(self) -> None:
+        """Stop using the links, which are about to close."""
+        self.links = None
+
+    def hold_links(self) -> None:
+        """Listen for peers, but call none. Call this before ``connect``.
+
+        A member on a copy of another's data would displace the original's connections.
+        """
+        self.may_be_copy = True
+
+    def release_links(self) -> None:
+        """Begin to call the peers."""
+        if self.may_be_copy:
+            self.may_be_copy = False
+            self.update_membership()
+
     # ----- requests
 
     def change_members(self, change: MemberChange, done: OnFinished) -> None:
@@ -164,7 +194,7 @@ class Replica(ReplicaView):
             done(self.stop_error())
         elif self.has_external_log:
             done(MEMBERSHIP_IS_AUTOMATIC)
-        elif self.is_leader or self.send_call is None:
+        elif self.is_leader or self.links is None:
             self.membership.change(change, done)
         else:
             self.forwarding.change_members(change, done)
@@ -175,6 +205,8 @@ class Replica(ReplicaView):
             return
         self.reads.check_clock()  # A message may be a follower's read.
         for message in messages:
+            if not self._is_admitted(message):
+                continue
             is_snapshot = message.type is MessageType.SNAP
             if is_snapshot and not self.snapshots.is_expected(message):
                 LOG.warn("ignored an inline snapshot", sender=f"{message.sender:x}")
@@ -198,14 +230,28 @@ class Replica(ReplicaView):
                 return
         self.shell.request_pump()
 
+    def _is_admitted(self, message: Message) -> bool:
+        for component in self.components:  # noqa: SIM110 - all() takes twice as long
+            if not component.admits(message):
+                return False
+        return True
+
     def receive_call(self, sender: int, payload: bytes) -> None:
         """Process a request from another member, or a response to one of ours."""
         if not self.stopped:
             self.calls.receive(sender, payload)
 
     def _send_call(self, member: int, payload: bytes) -> bool:
-        send = self.send_call
-        return send is not None and send(member, payload)
+        return self.links is not None and self.links.send_call(member, payload)
+
+    def _send_request(
+        self, member: int, name: str, body: bytes, done: OnResponse
+    ) -> bool:
+        links = self.links
+        return links is not None and links.send_request(member, name, body, done)
+
+    def _may_call(self, sender: int) -> bool:
+        return self.links is None or self.links.may_call(sender)
 
     def open_snapshot(self, done: OnSnapshot) -> None:
         """Open a read view of everything applied so far; ``done`` must close it."""
@@ -325,8 +371,8 @@ class Replica(ReplicaView):
     def _send(self, messages: Sequence[Message]) -> None:
         if self.stalls.is_muted:
             messages = self.stalls.unmuted(messages)
-        if self.send is not None:
-            self.send(messages)
+        if self.links is not None:
+            self.links.send(messages)
 
     def _append(self, persist: Persist) -> None:
         # A lease's next renewal is a request too, and must not wait for the disk.
@@ -437,7 +483,8 @@ class Replica(ReplicaView):
         self.calls.expire(now)
         self.forwarding.tick(now)
         self.corruption.tick(now)
-        self.digest_check.tick(now)
+        for component in self.components:
+            component.tick(now)
         self.space.tick(now)
         self._start_due_work()
         self.leases.tick()
@@ -459,17 +506,15 @@ class Replica(ReplicaView):
         self.member_ids = [member.ID for member in cluster.members()]
         self.is_only_member = len(self.member_ids) < 2
         self.flusher.stagger()
-        if self.on_membership_changed is not None:
-            self.on_membership_changed()
-        if self.on_members is not None:
-            self.on_members()
+        if self.links is not None:
+            self.links.update_links()
+        self.events.members_changed.notify()
 
     def fail(self, error: Exception) -> None:
         """Stop after a storage failure or an invariant violation (invariant 4)."""
         if self.failure is None:
             self.failure = error
-            if self.on_failure is not None:
-                self.on_failure()
+            self.events.failed.notify()
             bug = None if isinstance(error, RevstoreError | OSError) else error
             LOG.error("stopped after a failure", error=f"{error}", exc_info=bug)
         self.stop()

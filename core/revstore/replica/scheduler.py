@@ -103,8 +103,14 @@ class Scheduler:
         self._gives_way = False
         self._waiting_since = 0.0
         self._credit_s = 0.0
-        self.has_writes: Callable[[], bool] = lambda: False
-        """Returns whether writes are in progress; set by a shell that serves clients."""
+        self._write_sources: list[Callable[[], bool]] = []
+
+    def wait_for_writes(self, are_in_progress: Callable[[], bool]) -> None:
+        """Let patient tasks wait while this returns True."""
+        self._write_sources.append(are_in_progress)
+
+    def _has_writes(self) -> bool:
+        return any(are_in_progress() for are_in_progress in self._write_sources)
 
     def give_way(self) -> None:
         """Leave the next iteration to a request that is on its way through the loop."""
@@ -153,7 +159,7 @@ class Scheduler:
         elif self._gives_way:
             self._gives_way = False
             self.loop.schedule(self._on_iteration)
-        elif all(task.is_patient for task in self._ready) and self.has_writes():
+        elif all(task.is_patient for task in self._ready) and self._has_writes():
             self.loop.schedule(self._on_iteration, PATIENCE_S)
         else:
             self._run_slices(0.0)

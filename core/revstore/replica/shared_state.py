@@ -11,12 +11,15 @@ from revstore.common.alarm_names import alarm_name
 from revstore.common.steps import Job
 from revstore.errors import ApiError, CorruptionError, OutdatedError
 from revstore.interfaces.backend import Backend
-from revstore.interfaces.consensus import Consensus, Message, Role
+from revstore.interfaces.consensus import Consensus, Role
+from revstore.interfaces.transport import Stream
 from revstore.interfaces.wal import Wal
 from revstore.proto import rpc_pb2
+from revstore.replica.components import Components, Events
 from revstore.replica.headers import Headers
 from revstore.replica.long_reads import LongReads
 from revstore.replica.mode import Mode
+from revstore.replica.peers.links import Links
 from revstore.replica.scheduler import Scheduler, Step, Task
 from revstore.replica.settings import MemberSettings
 from revstore.replica.shell_interface import GuardedShell, Shell
@@ -29,6 +32,7 @@ from revstore.state.auth.store import AuthStore
 from revstore.state.lease.lessor import Lessor
 from revstore.state.mvcc.store import Store
 from revstore.state.watch.hub import WatchHub
+from revstore.state.watch.stream import WatchStream
 from revstore.types import ApplyResult
 from revstore.version import CLUSTER_VERSION, ETCD_API_VERSION
 
@@ -49,24 +53,6 @@ class Parts(NamedTuple):
 
 class ReplicaView(ABC):
     """Shared state. Components receive each other as constructor arguments."""
-
-    # ``Peering`` sets the first four hooks.
-    send: Callable[[Sequence[Message]], None] | None = None
-    """SNAP messages carry no data; see ``Snapshots.start_sending``."""
-    send_call: Callable[[int, bytes], bool] | None = None
-    """See ``peers.calls.Send``. It must never deliver a payload twice."""
-    is_reachable: Callable[[int], bool] | None = None
-    peer_schemes: Sequence[str] = ()
-    """The peer transport's own URL schemes."""
-    on_membership_changed: Callable[[], None] | None = None
-    on_leader_lost: Callable[[], None] | None = None
-    """Called after three election timeouts without a known leader."""
-    on_members: Callable[[], None] | None = None
-    """Like ``on_membership_changed``, for the shell."""
-    on_question: Callable[[bytes], bytes] | None = None
-    """Responds to the questions that ``Peering`` does not know."""
-    on_failure: Callable[[], None] | None = None
-    """Called as soon as ``failure`` is set."""
 
     def __init__(
         self,
@@ -105,6 +91,12 @@ class ReplicaView(ABC):
         metadata = parts.wal.recovery().metadata
         self.log_id = 0 if self.has_external_log else decode_log_id(metadata)
         """See ``rebuild``; 0 if the log has no ID."""
+        self.links: Links | None = None
+        """None unless the member is connected to peers; see ``Replica.connect``."""
+        self.components = Components()
+        self.events = Events()
+        self.client_watches: dict[WatchStream, Stream] = {}
+        """The open streams of the Watch service."""
         self.role = Role.FOLLOWER
         self.leader = 0
         """The leader's member ID, or 0 if unknown."""
@@ -129,13 +121,11 @@ class ReplicaView(ABC):
         self.removed = False
         """True if this member was removed from its cluster, or a peer says so."""
         self.may_be_copy = False
-        """True while this member must not call its peers; see ``identity.copies``."""
+        """True while this member must not call its peers; see ``Replica.hold_links``."""
         self.stall = ""
         """Describes the storage work that makes no progress, if any; see ``stalls``."""
         self.outvoted = ""
-        """Describes how the data differs from a majority's; see ``quarantine``."""
-        self.outvote_observers: dict[object, Callable[[], None]] = {}
-        """Callbacks by owner, for each change of ``outvoted``."""
+        """Describes how the data differs from a majority's; see ``set_outvoted``."""
         self.leader_changes_until = 0.0
         """See ``is_changing_leader``."""
         self._headers = Headers(self.cluster_id, self.member_id)
@@ -163,6 +153,15 @@ class ReplicaView(ABC):
 
         return Task(self.scheduler, run, is_patient=is_patient)
 
+    def set_outvoted(self, difference: str) -> None:
+        """Take the member out of service, or with "", back into it.
+
+        It then serves only what a backup needs, sends and accepts no snapshot, and hands
+        over if it leads.
+        """
+        self.outvoted = difference
+        self.events.outvoted_changed.notify()
+
     @abstractmethod
     def fail(self, error: Exception) -> None:
         """Stop after a storage failure or an invariant violation."""
@@ -187,6 +186,10 @@ class ReplicaView(ABC):
         """The damage that has stopped this member, if any."""
         failure = self.failure
         return failure if isinstance(failure, CorruptionError | OutdatedError) else None
+
+    def is_reachable(self, member: int) -> bool:
+        """Return whether this member has an open link to another."""
+        return self.links is not None and self.links.is_reachable(member)
 
     def is_changing_leader(self) -> bool:
         """Return whether an election has just begun, so that requests should wait."""

@@ -243,7 +243,6 @@ class Snapshots:
         self._receive = receive
         self._open_reader = open_reader
         self._inbox = inbox
-        self.codec = SnapshotCodec()
         self._sending: dict[int, OutgoingSnapshot] = {}
         self._retry_pauses_s: dict[int, float] = {}
         """The pause that follows each peer's next failure."""
@@ -253,6 +252,12 @@ class Snapshots:
         self._offer_count = 0
 
     # ----- sending
+
+    @property
+    def codec(self) -> SnapshotCodec:
+        """The wire format that the links use."""
+        links = self._replica.links
+        return (links and links.snapshot_codec) or SnapshotCodec()
 
     def start_sending(
         self, message: Message, on_ready: Callable[[OutgoingSnapshot], None]

@@ -42,6 +42,7 @@ class WatchBudget:
     def __init__(self, replica: ReplicaView) -> None:
         self._replica = replica
         self._watchers = replica.hub.watchers
+        self._offload = replica.scheduler.offload if replica.mode.uses_steps else None
         self._task = replica.make_chore(self._step, is_patient=True)
         self.start: Callable[[], None] = self._task.start
         """Queues the hub's steps."""
@@ -128,7 +129,7 @@ class WatchBudget:
         return count
 
     def _step(self) -> bool:
-        has_more = self._replica.hub.step()
+        has_more = self._replica.hub.step(self._offload)
         if self._deadline is not None and not self._must_go_on_waiting(self._deadline):
             self._replica.shell.request_pump()
         return has_more

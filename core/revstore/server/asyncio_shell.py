@@ -13,7 +13,7 @@ from collections.abc import Callable, Coroutine
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
-from random import Random, SystemRandom
+from random import Random
 from typing import TYPE_CHECKING, TypeVar
 
 from msgspec.structs import replace
@@ -21,7 +21,6 @@ from msgspec.structs import replace
 from revstore.common import gil, logs
 from revstore.common.clock import MonotonicClock
 from revstore.common.histogram import NETWORK_BOUNDS_S, Histogram
-from revstore.common.platform import boot_id
 from revstore.errors import (
     INSTALLING,
     ApiError,
@@ -33,13 +32,10 @@ from revstore.errors import (
     StorageError,
     Unavailable,
 )
-from revstore.plugin.manager import PluginManager
 from revstore.replica.batching import Pump
 from revstore.replica.damage import repair
 from revstore.replica.damage.repair_files import RepairFiles
-from revstore.replica.identity.force_flag import ForceFlag
-from revstore.replica.identity.monitor import IdentityMonitor
-from revstore.replica.mode import Mode, server_mode
+from revstore.replica.mode import Mode
 from revstore.replica.peers.peering import Peering, PeerSettings
 from revstore.replica.replica import Replica
 from revstore.replica.settings import MemberSettings
@@ -56,6 +52,7 @@ from revstore.replica.startup.neighbors import check_no_store_nearby
 from revstore.server.apply_rules import RulesMonitor
 from revstore.server.background import start_task
 from revstore.server.etcd import peering_class
+from revstore.server.hookspecs import Opening, Setup
 from revstore.server.messenger import PeerMessenger
 from revstore.server.old_releases import ReleaseCheck, serve_program
 
@@ -80,10 +77,13 @@ class RemovedError(Unavailable):
 
 
 class AsyncNode:
-    """A member that runs on an event loop; created by ``AsyncNode.open``."""
+    """A member that runs on an event loop; see ``Opener``."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, mode: Mode) -> None:
-        self._loop = loop
+    def __init__(self, setup: Setup, mode: Mode, random: Random) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._setup = setup
+        self._mode = mode
+        self._random = random
         self.clock = MonotonicClock()
         self._worker = ThreadPoolExecutor(
             1, thread_name_prefix="revstore-flush", initializer=gil.use_long_pauses
@@ -100,120 +100,69 @@ class AsyncNode:
         self._ticker: asyncio.TimerHandle | None = None
         self.loop_delays = Histogram(NETWORK_BOUNDS_S)
         """Event loop lag, sampled at each heartbeat."""
-        self.repairs = 0
-        """The number of repairs that this process has made; set by the server."""
         self._has_started = self._closed = False
-        self._files: RepairFiles
+        self._files = RepairFiles.of(setup.settings)
+        self._had_data = has_data(setup.settings.data_dir)
         self._failed_successors: list[int] = []
         self.replica: Replica
-        """The member's replica; set by ``open``."""
+        """The member's replica; set by ``open_data``."""
         self.peering: Peering | None = None
         """The links to other members, or None without ``peers``."""
         self._external: ExternalSession | None = None
         self._tasks: list[asyncio.Task[None]] = []
-        self.may_serve: Callable[[], bool] = lambda: True
-        """A further condition for ``open`` to return; set it in ``on_opened``."""
-        self.can_rejoin = False
-        """True if a removed member joins again by itself; set it in ``on_opened``."""
-        self._identity: IdentityMonitor | None = None
         self._releases: ReleaseCheck | None = None
         self._is_chosen = False
         """True if the operator has forced this very start."""
 
     @classmethod
-    async def open(
-        cls,
-        settings: MemberSettings,
-        plugins: PluginManager | None = None,
-        random: Random | None = None,
-        peers: PeerSettings | None = None,
-        joining: JoinInfo | None = None,
-        on_opened: Callable[[AsyncNode], None] | None = None,
-        mode: Mode | None = None,
-        is_force_checked: bool = False,
+    async def open_data(
+        cls, setup: Setup, opening: Opening, mode: Mode, random: Random
     ) -> AsyncNode:
-        """Open a member and wait until it is ready to serve requests.
+        """Open the member's directory. Call ``start`` next, and ``close`` in any case.
 
-        ``peers`` configures the links to other members; omit it for a single member.
-        ``joining`` identifies a member without data; by default, the peers are asked.
-        ``on_opened`` is called once the data is open, before the wait for a leader.
-        With ``is_force_checked``, the caller has made sure that the quorum is lost.
-
-        Raises:
-            ConfigError, PluginError, StorageError: see ``open_member``.
-            CorruptionError, OutdatedError: the data is damaged or stale.
-            DivergedError: the data differs from other members'
-                (``initial_corrupt_check``, or after a migration).
-            Unavailable: the member stopped during startup.
+        Raises: see ``open_member``.
         """
-        mode = mode or server_mode(may_block=False, may_poll=False)
-        node = cls(asyncio.get_running_loop(), mode)
-        node._files = RepairFiles.of(settings)
-        random_source = random or SystemRandom()
-        had_data = has_data(settings.data_dir)
+        node = cls(setup, mode, random)
         try:
-            plugins = plugins or PluginManager()
-            consensus = plugins.find("consensus", settings.consensus.name)
-            if consensus.capabilities.external_log:
-                from revstore.server.external.session import ExternalSession
-
-                external = await ExternalSession.open(settings, plugins, peers)
-                node._external, joining = external, external.joining
-            if joining is None and peers is not None and _is_first_start(settings):
-                from revstore.server.join import request_membership
-
-                joining = await request_membership(settings, peers)
-            if joining is None and not consensus.capabilities.external_log:
-                check_no_store_nearby(settings)
-            if joining is None and settings.listener_flags:
-                from revstore.server.empty_start import check_new_member
-
-                await check_new_member(settings, peers)
-            force_flag = ForceFlag(settings, node._files, boot_id())
-            is_forced = settings.force_new_cluster
-            if node._external is not None:
-                is_forced = node._external.is_forced(settings)
-            elif peers is not None and not is_force_checked:
-                messenger = PeerMessenger(peers, settings.election_timeout_s)
-                is_forced = await force_flag.takes_effect(messenger)
-            settings = replace(settings, force_new_cluster=is_forced)
-            node._is_chosen = is_forced and (is_force_checked or force_flag.is_new)
-            opening = partial(
-                open_member,
-                settings,
-                plugins,
-                node,
-                threaded=True,
-                mode=mode,
-                random=random_source,
-                unix_time=time.time(),
-                joining=joining,
-                external=None if node._external is None else node._external.start,
-            )
-            node._member = await _open_in_thread(opening)
-            node.replica = node._member.replica
-            node.pump.attach(node.replica)
-            # Closing takes a while, and a kill must not lift a restriction on voting.
-            node.replica.on_failure = node._note_damage
+            await node._open(opening)
         except BaseException:
             node._worker.shutdown()
             raise
-        try:
-            if not is_force_checked:
-                force_flag.save()
-            if on_opened is not None:
-                on_opened(node)
-            await node._start(peers, random_source, had_data)
-        except BaseException as exc:
-            await node.close()
-            if isinstance(exc, Unavailable) and node.replica.damage is not None:
-                raise node.replica.damage from None
-            raise
         return node
 
-    async def _start(
-        self, peers: PeerSettings | None, random: Random, had_data: bool
-    ) -> None:
+    async def _open(self, opening: Opening) -> None:
+        settings, joining, setup = opening.settings, opening.joining, self._setup
+        if setup.has_external_log:
+            from revstore.server.external.session import ExternalSession
+
+            external = await ExternalSession.open(settings, setup.plugins, setup.peers)
+            self._external, joining = external, external.joining
+        if joining is None:
+            joining = await _join_or_check_start(settings, setup)
+        if self._external is not None:
+            is_forced = self._external.is_forced(settings)
+            settings = replace(settings, force_new_cluster=is_forced)
+        self._is_chosen = settings.force_new_cluster and opening.is_force_chosen
+        open_directory = partial(
+            open_member,
+            settings,
+            setup.plugins,
+            self,
+            threaded=True,
+            mode=self._mode,
+            random=self._random,
+            unix_time=time.time(),
+            joining=joining,
+            external=None if self._external is None else self._external.start,
+        )
+        self._member = await _open_in_thread(open_directory)
+        self.replica = self._member.replica
+        self.pump.attach(self.replica)
+        # Closing takes a while, and a kill must not lift a restriction on voting.
+        self.replica.events.failed.add(self._note_damage)
+
+    async def start(self) -> None:
+        """Connect to the peers, and wait until the member is ready to serve requests."""
         replica = self.replica
         if replica.settings.listener_flags:  # Most servers never need these modules.
             from revstore.backup.feed import start_listeners
@@ -221,53 +170,39 @@ class AsyncNode:
             start_listeners(replica, is_forced=self._is_chosen)
         if self._files.read_note(repair.SUSPECT) is not None:
             await self._verify()
-        if peers is not None:
-            self.peering = await self._join(peers, random)
+        if self._setup.peers is not None:
+            self.peering = await self._join(self._setup.peers)
             repair.connect_to_contacts(self._files, replica, self.peering)
-        migration_check = None
-        is_migrated = self._files.read_note(repair.MIGRATED) is not None
-        if is_migrated and replica.settings.digest_check_s:
-            from revstore.server.migration_check import MigrationCheck
-
-            migration_check = MigrationCheck(replica, self.peering)
+        for component in replica.components:
+            self._run_until_closed(component.run())
         self._tick()
         await self._wait_until_ready()
         if self._releases is not None:
             await self._releases.check_before_serving()
         # As in etcd, a new member skips this: all its data has just come from a peer.
-        if replica.settings.initial_corrupt_check and had_data:
+        if replica.settings.initial_corrupt_check and self._had_data:
             await self._check_corruption()
-        if migration_check is not None:
-            await migration_check.run()
-        if is_migrated:
-            repair.try_note(self._files, repair.MIGRATED, None)
+        for component in replica.components:
+            await component.before_serving()
         monitor = RulesMonitor(replica, self._releases)
         await self._announce(monitor)
-        self.run_until_closed(monitor.run())
-        replica.on_members = self._save_contacts
+        self._run_until_closed(monitor.run())
+        replica.events.members_changed.add(self._save_contacts)
         self._save_contacts()
         self._has_started = True
 
-    async def _join(self, peers: PeerSettings, random: Random) -> Peering:
-        """Listen for peers, and begin to check this member's identity and theirs."""
-        replica = self.replica
+    async def _join(self, peers: PeerSettings) -> Peering:
+        """Listen for peers, and begin to check their releases."""
+        replica, random = self.replica, self._random
         messenger = PeerMessenger(peers, replica.settings.election_timeout_s)
         serve_program(replica)
-        peering: Peering
-        if self._external is not None:  # There, the log decides who is a member.
-            peering = await self._external.join(replica, peers, random)
-        else:
-            process = SystemRandom().getrandbits(63)
-            self._identity = IdentityMonitor(
-                replica, self._files, messenger, process, can_rejoin=self.can_rejoin
-            )
-            peering = await peering_class(peers.transport).join(replica, peers, random)
-            self.run_until_closed(self._identity.run(peering))
-        self._releases = ReleaseCheck(replica, peering, messenger)
-        self.run_until_closed(self._releases.run())
-        return peering
+        self._releases = ReleaseCheck(replica, messenger)
+        replica.attach(self._releases)
+        if self._external is not None:
+            return await self._external.join(replica, peers, random)
+        return await peering_class(peers.transport).join(replica, peers, random)
 
-    def run_until_closed(self, work: Coroutine[None, None, None]) -> None:
+    def _run_until_closed(self, work: Coroutine[None, None, None]) -> None:
         """Start a task, which ``close`` cancels. Its failure stops the member."""
         self._tasks.append(start_task(self.replica, work))
 
@@ -300,8 +235,8 @@ class AsyncNode:
                 raise ConfigError(self.peering.obstacle)
             if self._releases is not None:
                 self._releases.check_while_starting()
-            is_accepted = self._identity is None or self._identity.may_serve()
-            is_ready = error is None and is_accepted and self.may_serve()
+            components = self.replica.components
+            is_ready = error is None and all(each.may_serve() for each in components)
             if is_ready and self.replica.listeners.are_ready():
                 return
             if self.replica.stopped:
@@ -540,6 +475,27 @@ def _without_gc(work: Callable[[], T]) -> T:
         return work()
     finally:
         gc.enable()
+
+
+async def _join_or_check_start(
+    settings: MemberSettings, setup: Setup
+) -> JoinInfo | None:
+    """Return the identity that a running cluster gives a member without data, if any.
+
+    Raises: ConfigError if the member would otherwise start empty beside its data.
+    """
+    if setup.peers is not None and _is_first_start(settings):
+        from revstore.server.join import request_membership
+
+        if (joining := await request_membership(settings, setup.peers)) is not None:
+            return joining
+    if not setup.has_external_log:
+        check_no_store_nearby(settings)
+    if settings.listener_flags:
+        from revstore.server.empty_start import check_new_member
+
+        await check_new_member(settings, setup.peers)
+    return None
 
 
 def _is_first_start(settings: MemberSettings) -> bool:

@@ -1,9 +1,8 @@
-"""Does a server's I/O for ``--auto-membership`` (``replica.auto_membership``)."""
+"""Does a server's I/O for ``--auto-membership``."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 from functools import partial
 from random import SystemRandom
 
@@ -11,10 +10,9 @@ from msgspec.structs import replace
 
 from revstore.common import logs
 from revstore.common.detached import run_detached
-from revstore.errors import ConfigError, RevstoreError, Unavailable
+from revstore.errors import ConfigError, RevstoreError
 from revstore.interfaces.listener import History
 from revstore.interfaces.peers import PeerOptions
-from revstore.plugin.manager import PluginManager
 from revstore.replica.auto_membership.decision import Found
 from revstore.replica.auto_membership.forcing import ForceRequest, is_quorum_lost
 from revstore.replica.auto_membership.newcomer import (
@@ -24,12 +22,13 @@ from revstore.replica.auto_membership.newcomer import (
 )
 from revstore.replica.auto_membership.resident import Resident
 from revstore.replica.damage.repair_files import RepairFiles
-from revstore.replica.mode import Mode
 from revstore.replica.peers.peering import NO_CLUSTER, PeerSettings
+from revstore.replica.replica import Replica
 from revstore.replica.settings import MemberSettings
 from revstore.replica.startup.bootstrap import JoinInfo
 from revstore.server import initial_restore
-from revstore.server.asyncio_shell import AsyncNode, RemovedError
+from revstore.server.asyncio_shell import RemovedError
+from revstore.server.hookspecs import Opening, Preparation, Setup
 from revstore.server.messenger import PeerMessenger
 from revstore.server.security_warnings import verifies_peers
 from revstore.state.snapshot.format import require_arrow
@@ -49,29 +48,47 @@ def make_messenger(peers: PeerSettings | None) -> PeerMessenger:
     return PeerMessenger(peers, ASK_TIMEOUT_S)
 
 
-class AutoOpener:
-    """Opens a member that founds, joins and leaves its cluster by itself."""
+def make_resident(replica: Replica, setup: Setup) -> Resident:
+    """Return the component for an open member."""
+    settings, messenger = _roster_settings(setup), make_messenger(setup.peers)
+    is_alone = len(settings.initial_cluster) == 1
+    restores = is_alone and initial_restore.restorers(settings)
+    return Resident(
+        settings,
+        RepairFiles.of(settings),
+        messenger,
+        replica,
+        partial(_would_restore_alone, settings) if restores else None,
+        verifies_peers=verifies_peers(messenger.peers),
+    )
 
-    def __init__(
-        self,
-        settings: MemberSettings,
-        plugins: PluginManager,
-        peers: PeerSettings | None,
-        mode: Mode,
-        restore: initial_restore.Restore | None,
-        force_number: int,
-        source: initial_restore.Source | None = None,
-    ) -> None:
+
+def _roster_settings(setup: Setup) -> MemberSettings:
+    """Record the deployment, since a founder opens with another token and roster."""
+    return replace(setup.settings, deployment=setup.settings.own_deployment())
+
+
+async def _would_restore_alone(settings: MemberSettings) -> bool:
+    find = partial(initial_restore.find_history, settings)
+    try:
+        history = await asyncio.wrap_future(run_detached(find, "restore"))
+    except RevstoreError as exc:
+        LOG.warn("failed to read the archive", reason=f"{exc}")
+        return True
+    return history is None or not history.had_peers
+
+
+class AutoOpening(Preparation):
+    """Finds out whether a member founds its cluster, joins it, or is forced."""
+
+    def __init__(self, setup: Setup) -> None:
         """Raises: ConfigError if the plugins are unsuitable."""
-        self._settings = replace(settings, deployment=settings.own_deployment())
-        self._source = source
-        self._plugins = plugins
-        self._restore_history = restore
-        self._messenger = make_messenger(peers)
+        self._setup = setup
+        settings = self._settings = _roster_settings(setup)
+        self._messenger = make_messenger(setup.peers)
         self._files = RepairFiles.of(settings)
-        self._force = ForceRequest(self._files, force_number)
-        self._open = partial(AsyncNode.open, plugins=plugins, peers=peers, mode=mode)
-        consensus = plugins.find("consensus", settings.consensus.name)
+        self._force = ForceRequest(self._files, setup.flags["force-new-cluster-once"])
+        consensus = setup.plugins.find("consensus", settings.consensus.name)
         if not (consensus.capabilities.learner and consensus.capabilities.rebuild):
             raise ConfigError(
                 "--auto-membership needs learners that can be refilled, which consensus "
@@ -79,17 +96,12 @@ class AutoOpener:
             )
         require_arrow()
 
-    def opens_unchecked(self) -> bool:
-        """Return whether ``open`` itself deals with the notes about earlier damage."""
+    def handles_earlier_damage(self) -> bool:
         return needs_identity(self._files) or self._force.is_pending
 
-    async def open(
-        self,
-        joining: JoinInfo | None = None,
-        on_opened: Callable[[AsyncNode], None] = lambda node: None,
-    ) -> AsyncNode:
-        """Like ``AsyncNode.open``. Also raises RemovedError."""
-        outcome: Found | JoinInfo | None = joining
+    async def prepare(self, opening: Opening) -> Opening:
+        """Raises: RemovedError, or the error of a restore."""
+        outcome: Found | JoinInfo | None = opening.joining
         settings = self._settings
         is_lost = self._force.is_pending and await is_quorum_lost(
             settings, self._messenger
@@ -102,24 +114,11 @@ class AutoOpener:
         if isinstance(outcome, Found):
             restore = partial(self._restore, settings)
             await asyncio.wrap_future(run_detached(restore, "restore"))
-        else:
-            joining = outcome
-        nodes: list[AsyncNode] = []
+        joining = None if isinstance(outcome, Found) else outcome
+        return Opening(settings, joining, is_force_chosen=is_lost, can_rejoin=True)
 
-        def attach(node: AsyncNode) -> None:
-            nodes.append(node)
-            self._force.use_up()
-            self._attach_resident(node)
-            on_opened(node)
-
-        try:
-            return await self._open(
-                settings, joining=joining, on_opened=attach, is_force_checked=is_lost
-            )
-        except Unavailable as exc:
-            if nodes and nodes[0].replica.removed and not nodes[0].replica.failure:
-                raise RemovedError("the member was removed") from exc
-            raise
+    def on_opened(self) -> None:
+        self._force.use_up()
 
     async def _find_identity(self, settings: MemberSettings) -> Found | JoinInfo:
         if settings.name not in settings.initial_cluster:
@@ -139,25 +138,9 @@ class AutoOpener:
         finally:
             await links.close()
 
-    def _attach_resident(self, node: AsyncNode) -> None:
-        settings = self._settings
-        is_alone = len(settings.initial_cluster) == 1
-        restores = is_alone and initial_restore.restorers(settings)
-        check = self._would_restore_alone if restores else None
-        resident = Resident(
-            settings,
-            self._files,
-            self._messenger,
-            node.replica,
-            check,
-            verifies_peers=verifies_peers(self._messenger.peers),
-        )
-        node.may_serve = resident.may_serve
-        node.can_rejoin = True
-        node.run_until_closed(resident.run())
-
     def _restore(self, founding: MemberSettings) -> None:
-        start = initial_restore.find_start(founding, self._source)
+        source = initial_restore.Source.of(self._setup.flags)
+        start = initial_restore.find_start(founding, source)
         if start is None:
             return
         had_peers = isinstance(start, History) and start.had_peers
@@ -166,15 +149,6 @@ class AutoOpener:
                 "the archive is from a cluster of several members, which may still be "
                 "running; list them in --initial-cluster, or use 'revstore restore'"
             )
-        if self._restore_history is None:
+        if self._setup.restore is None:
             raise ConfigError("only 'revstore serve' can restore at startup")
-        self._restore_history(start, founding, self._plugins)
-
-    async def _would_restore_alone(self) -> bool:
-        find = partial(initial_restore.find_history, self._settings)
-        try:
-            history = await asyncio.wrap_future(run_detached(find, "restore"))
-        except RevstoreError as exc:
-            LOG.warn("failed to read the archive", reason=f"{exc}")
-            return True
-        return history is None or not history.had_peers
+        self._setup.restore(start, founding, self._setup.plugins)

@@ -6,21 +6,21 @@ from collections.abc import Sequence
 
 import msgspec
 
-from revstore.api.http import UPLOAD_PATHS, HttpCall, HttpFunction, HttpRoutes
-from revstore.api.http_health import add_probes, add_version
+from revstore.api.http import HttpRoutes
+from revstore.api.http_version import add_version
 from revstore.common import logs, open_file_limit
 from revstore.config.flags import MAX_UINT32, ServerConfig
 from revstore.config.load import LoadedConfig
 from revstore.errors import ConfigError
 from revstore.interfaces.transport import (
     ClientServer,
-    GiveUp,
     ServeOptions,
     ServiceTable,
     Transport,
 )
 from revstore.plugin.manager import PluginManager
-from revstore.replica.replica import Replica
+from revstore.server import features
+from revstore.server.hookspecs import Phase, Serving, Setup
 from revstore.server.tls_settings import client_tls
 
 LOG = logs.get(__name__)
@@ -114,49 +114,31 @@ def groups_calls(listeners: Sequence[Listener]) -> bool:
     )
 
 
-def empty_routes(listener: Listener, config: ServerConfig) -> HttpRoutes:
-    """Return routes that have a listener's access rules, and no paths yet."""
+def options_with_routes(listener: Listener, phase: Phase, setup: Setup) -> ServeOptions:
+    """Return a listener's options, with the HTTP paths that it serves in this phase."""
+    if listener.serves_rpc and not listener.serves_http_api:
+        return listener.options
+    origins = setup.flags["cors"]
     if listener.serves_http_api:
-        return HttpRoutes(config.host_whitelist, config.cors, accepts_options=True)
-    # Probes and scrapes use a pod's address, which no host-whitelist can foresee.
-    return HttpRoutes(origins=config.cors)
-
-
-async def listen(
-    listener: Listener,
-    replica: Replica,
-    table: ServiceTable,
-    config: ServerConfig,
-    metrics: HttpFunction,
-) -> ClientServer:
-    """Start a listener. Raises ConfigError for an unusable address or certificate."""
-    options = listener.options
-    if listener.serves_http_api or not listener.serves_rpc:
-        routes = empty_routes(listener, config)
-        if listener.serves_http_api:
-            add_version(routes, replica)
-            if config.enable_grpc_gateway:
-                limits = options.request_bytes_max, config.max_txn_ops
-                _add_gateway_on_first_use(routes, replica, table, *limits)
-        add_probes(routes, replica)
-        routes.register("/metrics", metrics)
-        options = msgspec.structs.replace(
-            options, http=routes, upload_paths=UPLOAD_PATHS
+        routes = HttpRoutes(
+            setup.flags["host-whitelist"], origins, accepts_options=True
         )
-    return await listener.transport.serve_clients(
-        table if listener.serves_rpc else {}, options
+        if isinstance(phase, Serving):
+            add_version(routes, phase.node.replica)
+    else:
+        # Probes and scrapes use a pod's address, which no host-whitelist can foresee.
+        routes = HttpRoutes(origins=origins)
+    features.installed().add_routes(routes, phase, listener, setup)
+    upload_paths = frozenset(routes.upload_paths)
+    return msgspec.structs.replace(
+        listener.options, http=routes, upload_paths=upload_paths
     )
 
 
-def _add_gateway_on_first_use(
-    routes: HttpRoutes, replica: Replica, table: ServiceTable, *limits: int
-) -> None:
-    """Mount the JSON gateway without loading it: most servers never need it."""
-
-    def load_and_serve(call: HttpCall) -> GiveUp | None:
-        from revstore.api.gateway import add_gateway
-
-        return add_gateway(routes, replica, table, *limits)(call)
-
-    routes.register("/v3/", load_and_serve)
-    routes.register("/v3beta/", load_and_serve)
+async def listen(
+    listener: Listener, table: ServiceTable, phase: Phase, setup: Setup
+) -> ClientServer:
+    """Start a listener. Raises ConfigError for an unusable address or certificate."""
+    options = options_with_routes(listener, phase, setup)
+    methods = table if listener.serves_rpc else {}
+    return await listener.transport.serve_clients(methods, options)

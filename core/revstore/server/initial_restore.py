@@ -7,11 +7,10 @@ applies only while there is no such history.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
-from typing import NamedTuple
+from collections.abc import Callable, Mapping
+from typing import Any, NamedTuple
 
 from revstore.common import logs
-from revstore.config.flags import ServerConfig
 from revstore.errors import ConfigError
 from revstore.hookspecs import DEPLOYMENT, Restorer
 from revstore.interfaces.listener import History
@@ -35,17 +34,17 @@ class Source(NamedTuple):
     """0 stands for ``automatic_bump``."""
 
     @classmethod
-    def of(cls, config: ServerConfig) -> Source | None:
+    def of(cls, flags: Mapping[str, Any]) -> Source | None:
         values = {
-            "to-time": config.restore_to_time,
-            "to-revision": config.restore_to_revision,
-            "timeline": config.restore_timeline,
-            "archive-key-file": config.restore_key_file,
+            "to-time": flags["restore-to-time"],
+            "to-revision": flags["restore-to-revision"],
+            "timeline": flags["restore-timeline"],
+            "archive-key-file": flags["restore-key-file"],
         }
-        if not config.restore_from:
+        if not flags["restore-from"]:
             return None
         given: dict[str, object] = {name: v for name, v in values.items() if v}
-        return cls(config.restore_from, given, config.restore_bump_revision)
+        return cls(flags["restore-from"], given, flags["restore-bump-revision"])
 
 
 Restore = Callable[[History | Source, MemberSettings, PluginManager], None]

@@ -15,9 +15,11 @@ from functools import partial
 
 from revstore.common import logs
 from revstore.errors import DivergedError, Unavailable
+from revstore.replica.agreement.check import DigestCheck
 from revstore.replica.agreement.differences import Matches
 from revstore.replica.agreement.digests import Aspect
-from revstore.replica.peers.peering import Peering
+from revstore.replica.components import Component
+from revstore.replica.damage import repair
 from revstore.replica.replica import Replica
 
 LOG = logs.get(__name__)
@@ -34,22 +36,26 @@ ASPECTS = (
 """The current data. Other differences, such as etcd 3.4's salts, allow the start."""
 
 
-class MigrationCheck:
-    """Create it before the member can lead."""
+class MigrationCheck(Component):
+    """For a member whose directory has the note ``MIGRATED``."""
 
-    def __init__(self, replica: Replica, peering: Peering | None) -> None:
+    def __init__(
+        self, replica: Replica, files: repair.Files, digest_check: DigestCheck
+    ) -> None:
         self._replica = replica
-        self._has_passed = False
+        self._files = files
+        self._digest_check = digest_check
+        self._has_passed = not replica.settings.digest_check_s
         self._lagging: set[int] = set()
-        if peering is not None:
-            peering.maybe_withhold_snapshot = self._maybe_withhold_snapshot
 
-    async def run(self) -> None:
+    async def before_serving(self) -> None:
         """See ``_wait_for_equal_majority``."""
-        await _wait_for_equal_majority(self._replica)
-        self._has_passed = True
+        if not self._has_passed:
+            await _wait_for_equal_majority(self._replica, self._digest_check)
+            self._has_passed = True
+        repair.try_note(self._files, repair.MIGRATED, None)
 
-    def _maybe_withhold_snapshot(self, member: int) -> bool:
+    def withholds_snapshot(self, member: int) -> bool:
         if self._has_passed:
             return False
         if member not in self._lagging:
@@ -70,7 +76,7 @@ class MigrationCheck:
             self._replica.consensus.report_snapshot(member, False)
 
 
-async def _wait_for_equal_majority(replica: Replica) -> None:
+async def _wait_for_equal_majority(replica: Replica, digest_check: DigestCheck) -> None:
     """Wait until a majority of the voters has this member's data.
 
     Raises:
@@ -87,13 +93,13 @@ async def _wait_for_equal_majority(replica: Replica) -> None:
                 is_equal[peer] = True
 
     LOG.info("comparing the migrated data with the other members'")
-    replica.digest_check.on_results = record
+    digest_check.compared.add(record)
     try:
         while not _has_majority(replica, is_equal):
-            replica.digest_check.hurry()
+            digest_check.hurry()
             await asyncio.sleep(POLL_S)
     finally:
-        replica.digest_check.on_results = None
+        digest_check.compared.discard(record)
 
 
 def _has_majority(replica: Replica, is_equal: Mapping[int, bool]) -> bool:

@@ -18,9 +18,9 @@ from enum import Enum
 from revstore.common import logs
 from revstore.errors import ApiError, Code, ConfigError
 from revstore.interfaces.consensus import Message, MessageType
+from revstore.replica.components import Component
 from revstore.replica.damage import peer_status
 from revstore.replica.damage.rebuild import REPLICATION_TYPES, VOTE_TYPES
-from revstore.replica.peers.peering import Peering
 from revstore.replica.replica import Replica
 from revstore.server.messenger import PeerMessenger
 from revstore.version import PREVIOUS_RELEASE, revstore_version
@@ -60,26 +60,24 @@ def serve_program(replica: Replica) -> None:
     )
 
 
-class ReleaseCheck:
-    """Attaches itself to a member's links. The shell must run ``run``."""
+class ReleaseCheck(Component):
+    """Holds a member's messages back until it is known to run a recent release."""
 
-    def __init__(
-        self, replica: Replica, peering: Peering, messenger: PeerMessenger
-    ) -> None:
+    def __init__(self, replica: Replica, messenger: PeerMessenger) -> None:
         self._replica = replica
         self._messenger = messenger
         self._has_connections = not messenger.peers.transport.capabilities.etcd_peers
         self._too_old: set[int] = set()
         self._reported: set[int] = set()
         self._may_serve = False
-        self._cleared = peering.cleared
+        self._cleared: set[int] = set()
+        """The members whose messages need no further check."""
         self._asked: set[int] = set()
         """The members that were asked since they last connected."""
         self._held: dict[int, list[Message]] = {}
         """The messages of each member that is being asked."""
         self._due: asyncio.Queue[int] = asyncio.Queue()
-        peering.on_connected = self._forget
-        peering.on_uncleared = self._on_message
+        replica.events.peer_connected.add(self._forget)
 
     async def run(self) -> None:
         """Check each member that sends a message, until canceled."""
@@ -174,17 +172,20 @@ class ReleaseCheck:
             self._held[member] = []
             self._due.put_nowait(member)
 
-    def _on_message(self, message: Message) -> None:
+    def admits(self, message: Message) -> bool:
         member = message.sender
+        if member in self._cleared:
+            return True
         if member not in self._asked:
             self._begin_check(member)
         is_ignored = member in self._too_old and member not in self._held
         if is_ignored or self._lacks_proof(message):
             self._report(member)
         if not self._must_wait(message):
-            self._replica.receive((message,))
-        elif member in self._held:
+            return True
+        if member in self._held:
             self._held[member].append(message)
+        return False
 
     def _lacks_proof(self, message: Message) -> bool:
         """A shared log drops a follower of 0.3, which then cannot even be asked."""

@@ -5,15 +5,13 @@ from __future__ import annotations
 import asyncio
 import threading
 import time
-from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
-from functools import partial
 from random import SystemRandom
 from typing import TYPE_CHECKING
 
 from revstore.common import logs
 from revstore.common.clock import MonotonicClock
-from revstore.config.flags import ServerConfig
 from revstore.errors import (
     CorruptionError,
     DivergedError,
@@ -23,7 +21,6 @@ from revstore.errors import (
 from revstore.interfaces.backend import Backend
 from revstore.interfaces.peers import IncomingStream, Lane, PeerHandler, PeerOptions
 from revstore.interfaces.wal import Wal
-from revstore.plugin.manager import PluginManager
 from revstore.replica.damage.peer_status import (
     STATUS_REQUEST,
     PeerStatus,
@@ -34,20 +31,20 @@ from revstore.replica.damage.repair import Damage, Repair
 from revstore.replica.damage.repair_files import RepairFiles, read_contacts
 from revstore.replica.mode import server_mode
 from revstore.replica.peers.calls import PeerCalls
-from revstore.replica.peers.peering import CALL, PeerSettings
+from revstore.replica.peers.peering import CALL
 from revstore.replica.peers.snapshot_streams import receive_snapshot
-from revstore.replica.settings import MemberSettings
 from revstore.replica.startup.bootstrap import RejoinInfo
 from revstore.replica.startup.datadir import DataDir, has_data
 from revstore.server.asyncio_shell import AsyncNode
 from revstore.server.client_sockets import Listener, groups_calls
-from revstore.server.startup_probes import report_damage, serve_startup_probes
+from revstore.server.hookspecs import Repairing, Setup, Starting
+from revstore.server.opener import Opener
+from revstore.server.startup_probes import serve_while_repairing, serve_while_starting
 from revstore.state.apply.entries import decode_metadata
 from revstore.state.mvcc.tables import KEYSPACES
 
 if TYPE_CHECKING:
     from revstore.replica.damage.backend_copy import BackendCopy
-    from revstore.server.initial_restore import Restore
 
 LOG = logs.get(__name__)
 
@@ -60,35 +57,17 @@ RETRY_S = 0.2
 class Repairs:
     """Opens a server's member, repairing it as often as necessary. A ``Host``."""
 
-    def __init__(
-        self,
-        settings: MemberSettings,
-        plugins: PluginManager,
-        peers: PeerSettings | None,
-        listeners: Sequence[Listener],
-        config: ServerConfig,
-        restore: Restore | None = None,
-    ) -> None:
-        self._settings, self._plugins, self._peers = settings, plugins, peers
+    def __init__(self, setup: Setup, listeners: Sequence[Listener]) -> None:
+        settings, peers, flags = setup.settings, setup.peers, setup.flags
+        self._settings, self._plugins, self._peers = settings, setup.plugins, peers
+        self._setup, self._listeners = setup, listeners
         # A stalled sync on the loop would silence the probes.
-        may_block = not config.listen_metrics_urls
+        may_block = not flags["listen-metrics-urls"]
         mode = server_mode(groups_calls=groups_calls(listeners), may_block=may_block)
-        self._open: Callable[..., Awaitable[AsyncNode]]
-        self._open = partial(AsyncNode.open, settings, plugins, peers=peers, mode=mode)
-        self._opens_unchecked: Callable[[], bool] = lambda: False
-        if config.auto_membership:
-            from revstore.server.auto_membership import AutoOpener
-            from revstore.server.initial_restore import Source
-
-            force_number = config.force_new_cluster_once
-            opener = AutoOpener(
-                settings, plugins, peers, mode, restore, force_number, Source.of(config)
-            )
-            self._open = opener.open
-            self._opens_unchecked = opener.opens_unchecked
-        self._report = partial(report_damage, listeners, config)
-        self._probes = partial(serve_startup_probes, listeners, config, plugins)
-        self._refusal = "" if config.self_repair else "it runs with --self-repair=false"
+        self._opener = Opener(setup, mode)
+        self._refusal = (
+            "" if flags["self-repair"] else "it runs with --self-repair=false"
+        )
         if peers is None:
             self._refusal = "it has no peers"
         elif peers.transport.capabilities.etcd_peers:
@@ -102,32 +81,37 @@ class Repairs:
 
         Raises:
             CorruptionError: the data cannot be repaired; the message says what to do.
-            RevstoreError: see ``AsyncNode.open``.
+            RevstoreError: see ``Opener.open``.
         """
-        if damage is None and not self._opens_unchecked():
+        if damage is None and not self._opener.handles_earlier_damage():
             damage = self.repair.before_start()
         if damage is None:
             try:
-                async with self._probes() as probes:
-                    await self._convert_backend()
-                    return await self._open(on_opened=probes.on_opened)
+                return await self._open_intact()
             except (CorruptionError, OutdatedError) as exc:
                 damage = exc
         while not isinstance(damage, DivergedError):
             LOG.error("this member's data is damaged", error=f"{damage}")
-            async with self._report(damage, self.repair.count):
+            phase = Repairing(damage, self.repair.count)
+            async with serve_while_repairing(self._listeners, phase, self._setup):
                 # Damage that was known before the start has skipped the call above.
                 await self._convert_backend()
                 ids = await self._replace_files(damage)
                 try:
-                    node = await self._open(joining=ids and RejoinInfo(*ids))
+                    node = await self._opener.open(ids and RejoinInfo(*ids))
                 except (CorruptionError, OutdatedError) as exc:
                     damage = exc
                     continue
                 node.replica.rebuild.clear_alarm()
-                node.repairs = self.repair.count
                 return node
         raise damage
+
+    async def _open_intact(self) -> AsyncNode:
+        opened: list[AsyncNode] = []
+        phase = Starting(lambda: opened[0] if opened else None)
+        async with serve_while_starting(self._listeners, phase, self._setup):
+            await self._convert_backend()
+            return await self._opener.open(on_opened=opened.append)
 
     async def _convert_backend(self) -> None:
         """Convert on a thread, so that the loop answers probes and signals."""

@@ -32,11 +32,11 @@ from revstore.replica.peers.peering import PeerSettings
 from revstore.server.asyncio_shell import AsyncNode, RemovedError
 from revstore.server.client_sockets import Listener, listen, make_listeners
 from revstore.server.hash_thread import run_hash
+from revstore.server.hookspecs import Serving, Setup
 from revstore.server.member_settings import member_settings
 from revstore.server.repair import Repairs
 from revstore.server.security_warnings import security_warnings
 from revstore.server.signals import handle_signals
-from revstore.server.startup_probes import metrics_page
 from revstore.server.tls_settings import peer_tls
 from revstore.version import revstore_version
 
@@ -82,7 +82,7 @@ def peer_settings(
 def run(loaded: LoadedConfig, restore: Restore | None = None) -> int:
     """Run a server until a signal arrives; return the exit status.
 
-    ``restore`` is needed to restore at startup with ``--auto-membership``.
+    ``restore`` lets a feature fill an empty directory, once it has asked the peers.
 
     Raises:
         RevstoreError: the member cannot be opened, or an address cannot be used.
@@ -155,7 +155,8 @@ async def _serve_until(
     peers = peer_settings(
         config, plugins, settings.consensus.options, loaded.peer_transport_options
     )
-    repairs = Repairs(settings, plugins, peers, listeners, config, restore)
+    setup = Setup(settings, plugins, peers, config.flags(), restore)
+    repairs = Repairs(setup, listeners)
     damage = None
     while node := await _open_node(repairs.open_node(damage), stop):
         try:
@@ -163,7 +164,11 @@ async def _serve_until(
             extend_deadline(max((each.drain_timeout_s for each in attached), default=0))
             for text in security_warnings(config, peers, node.replica.auth.enabled):
                 LOG.warn(text)
-            await _serve(node, listeners, config, stop)
+            table = build_table(
+                node.replica, reflect=config.grpc_reflection, run_hash=run_hash
+            )
+            phase = Serving(node, table, repairs.repair.count)
+            await _serve(phase, listeners, setup, stop)
         finally:
             await node.close()
         # A removed member needs no repair; its directory may just have been deleted.
@@ -197,27 +202,22 @@ async def _open_node(
 
 
 async def _serve(
-    node: AsyncNode,
-    listeners: list[Listener],
-    config: ServerConfig,
-    stop: asyncio.Event,
+    phase: Serving, listeners: list[Listener], setup: Setup, stop: asyncio.Event
 ) -> None:
-    table = build_table(node.replica, reflect=config.grpc_reflection, run_hash=run_hash)
-    node.replica.on_leader_lost = table.leader_lost
-    traffic, extensive = listeners[0].options.traffic, config.metrics == "extensive"
-    metrics = metrics_page(node, table, traffic, extensive=extensive)
+    node, table = phase.node, phase.table
+    node.replica.events.leader_lost.add(table.leader_lost)
     servers: list[ClientServer] = []
     try:
         rpc_urls: list[str] = []
         http_urls: list[str] = []
         for listener in listeners:
-            server = await listen(listener, node.replica, table, config, metrics)
+            server = await listen(listener, table, phase, setup)
             servers.append(server)
             (rpc_urls if listener.serves_rpc else http_urls).extend(server.addresses())
         if http_urls:
             LOG.info("serving plain HTTP", addresses=http_urls)
         _tune_interpreter()
-        _log_ready(node, rpc_urls, config)
+        _log_ready(node, rpc_urls, setup.flags)
         while not stop.is_set() and not node.replica.stopped:
             with suppress(TimeoutError):
                 await asyncio.wait_for(stop.wait(), 0.2)
@@ -228,7 +228,7 @@ async def _serve(
         await asyncio.gather(*(server.drain(DRAIN_TIMEOUT_S) for server in servers))
 
 
-def _log_ready(node: AsyncNode, urls: list[str], config: ServerConfig) -> None:
+def _log_ready(node: AsyncNode, urls: list[str], flags: Mapping[str, Any]) -> None:
     LOG.info(
         "ready to serve client requests",
         addresses=urls,
@@ -240,8 +240,8 @@ def _log_ready(node: AsyncNode, urls: list[str], config: ServerConfig) -> None:
         security = "securely" if has_tls(url) else "insecurely"
         LOG.info(f"serving client traffic {security}", address=url)
     # A log collector expects only JSON, even from a terminal (docker run -t).
-    shows_logs = sys.stderr.isatty() or "stdout" in config.log_outputs
-    shows_json = shows_logs and config.log_format == "json"
+    shows_logs = sys.stderr.isatty() or "stdout" in flags["log-outputs"]
+    shows_json = shows_logs and flags["log-format"] == "json"
     if urls and sys.stdout.isatty() and not shows_json:
         endpoint = next((url for url in urls if url.startswith("http")), urls[0])
         sys.stdout.write(

@@ -3,6 +3,7 @@
 import msgspec
 from google.protobuf.wrappers_pb2 import BytesValue
 
+from revstore.activity.monitor import Activity
 from revstore.activity.reports import POLL_PATH, MemberReport, Poll
 from revstore.api.inprocess import DirectCall, invoke, open_stream
 from revstore.api.service import build_table
@@ -20,8 +21,9 @@ class ObservedMember(VirtualShell):
     def start(self, **settings):
         log = PluginChoice("segment", UNSYNCED_LOG)
         self.serve(wal=log, bcrypt_cost=4, **{"slow_request_s": 0.3} | settings)
+        self.activity = Activity(self.replica)
+        self.replica.attach(self.activity)
         self.table = build_table(self.replica)
-        self.activity = self.table.activity
         return self
 
     def begin(self, path, request, address=ADDRESS, token=None):

@@ -156,7 +156,7 @@ def test_lagging_watchers(member):
         stuck.take_all()
     assert member.poll().watchers == []
     stuck.cancel()
-    assert len(member.activity.watch_streams) == 1
+    assert len(member.replica.client_watches) == 1
 
 
 @pytest.mark.parametrize(

@@ -106,9 +106,9 @@ def serve(
                 done(member.read_error)
         member.run()
         assert all(call.outcome for call in calls)
-        activity = member.services.activity
+        activity = member.activity
         meter = activity.meters[method.path]
-        timed = meter.durations, activity.ranges
+        timed = meter.durations, member.services.range_durations
         counts = [(sum(t.succeeded.counts), sum(t.failed.counts)) for t in timed]
         assert sum(counts[0]) == meter.started >= len(messages)
         return batched, [

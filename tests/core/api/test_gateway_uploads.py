@@ -7,8 +7,9 @@ import pytest
 
 from revstore.api.gateway import add_gateway
 from revstore.api.gateway_rules import RULES
-from revstore.api.http import UPLOAD_PATHS, HttpRoutes
+from revstore.api.http import HttpRoutes
 from revstore.interfaces.transport import HttpReply, HttpUpload
+from revstore_gateway.plugin import UPLOAD_PATHS
 
 
 class Request(HttpReply, HttpUpload):

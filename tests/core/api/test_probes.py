@@ -9,7 +9,8 @@ import pytest
 
 from revstore import errors
 from revstore.api.http import HttpRoutes
-from revstore.api.http_health import add_probes, add_version
+from revstore.api.http_health import add_probes
+from revstore.api.http_version import add_version
 from revstore.interfaces.transport import HttpBody
 from revstore.proto import rpc_pb2
 from tests.support.members.fake import FakeMember

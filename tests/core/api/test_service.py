@@ -33,7 +33,7 @@ def test_extra_methods(member: FakeMember) -> None:
     with pytest.raises(ApiError, match="server stopped"):
         invoke(table, "/x.Y/Echo", b"hi").result()
     with pytest.raises(PluginError, match=r"x\.Y/Echo"):
-        Services(member.replica, [extra, extra])
+        Services(member.replica).add([extra, extra])
 
 
 @pytest.mark.parametrize("message", [b"\xff", b"\x0a\xff", b"\x0a\x01"])

@@ -24,7 +24,7 @@ def open_watch(
     member: FakeMember, metadata: Mapping[str, str] = {}, capacity: int = 64
 ) -> DirectStream:
     """Open a Watch stream, scheduling the hub's work on the member."""
-    member.hub.on_work = lambda: member.schedule(lambda: step(member))
+    member.hub.work_added.add(lambda: member.schedule(lambda: step(member)))
     return open_stream(member.services, watch_api.WATCH, metadata, capacity)
 
 

@@ -13,8 +13,8 @@ import pytest
 
 from revstore.cli import main
 from revstore.common import kernels, logs
-from revstore.config import LoadedConfig
 from revstore.config.flags import SETTINGS
+from revstore.config.load import LoadedConfig
 from revstore.errors import StorageError
 from revstore.state.mvcc import meta_row
 from revstore.version import revstore_version

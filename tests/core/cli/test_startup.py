@@ -6,17 +6,19 @@ from urllib.request import urlopen
 
 import pytest
 
+from revstore.plugin.sources import FEATURES
 from tests.support.server import start_server
 
 ON_FIRST_USE = {
     "/version": ("h11", "revstore_grpc.http1"),
-    "/metrics": ("prometheus_client", "revstore.server.metrics"),
+    "/metrics": ("prometheus_client", "revstore_metrics.page"),
     "/v3/maintenance/status": ("revstore.api.gateway", "revstore.api.json_messages"),
 }
 PACKAGES = {
     *("bcrypt", "click", "google", "google_crc32c", "lmdb", "msgspec", "pluggy"),
     *("typing_extensions", "uvloop", "revstore", "revstore_grpc", "revstore_http2"),
     *("revstore_lmdb", "revstore_net", "revstore_raft", "revstore_tcp", "revstore_wal"),
+    *(module.partition(".")[0] for module in FEATURES.values()),
 }
 """All packages outside the standard library that a default start may load."""
 UNUSED = (
@@ -25,7 +27,7 @@ UNUSED = (
     *("revstore.library", "revstore.offline", "revstore.server.external"),
     *("revstore_net.tls", "revstore_net.x509", "revstore.server.migration_check"),
 )
-MODULES_MAX, KERNELS_MAX = 420, 15
+MODULES_MAX, KERNELS_MAX = 443, 15
 """Limits on revstore's own modules, each of which costs about a millisecond."""
 
 

@@ -11,8 +11,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from revstore.cli.main import main
-from revstore.config import load_config, parse_flags
 from revstore.config.flags import SETTINGS
+from revstore.config.load import load_config
+from revstore.config.parser import parse_flags
 from revstore.errors import ConfigError, UsageError
 from revstore.plugin import PluginManager
 from revstore_bench.workload import find_workload

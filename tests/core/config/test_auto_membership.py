@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from revstore.config import ConfigProblems, load_config, parse_flags
+from revstore.config.load import ConfigProblems, load_config
+from revstore.config.parser import parse_flags
 
 
 @pytest.mark.parametrize(

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from revstore.config import load_config, unsupported
+from revstore.config import unsupported
 from revstore.config.flags import SETTINGS
 from revstore.config.formats import format_value
-from revstore.config.load import RESERVED_VARIABLES
+from revstore.config.load import RESERVED_VARIABLES, load_config
 from revstore.config.profiles import PROFILES
 from tests.support.repository import REPOSITORY
 from tests.tools.settings_tables import main, update_tables

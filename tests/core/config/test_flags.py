@@ -12,9 +12,10 @@ from pathlib import Path
 
 import pytest
 
-from revstore.config import ConfigProblems, load_config, unsupported
+from revstore.config import unsupported
 from revstore.config.flags import SETTINGS
 from revstore.config.formats import Format, parse_value
+from revstore.config.load import ConfigProblems, load_config
 from revstore.config.parser import KNOWN_FLAGS
 from tests.support.config import load
 from tests.support.etcd import needs_tools, tool

@@ -10,8 +10,9 @@ from revstore.common.durations import parse_duration
 from revstore.common.quantities import parse_integer, parse_size
 from revstore.common.url_secrets import split_url
 from revstore.common.urls import same_urls
-from revstore.config import limits, load_config
+from revstore.config import limits
 from revstore.config.formats import Format, parse_value
+from revstore.config.load import load_config
 from revstore.errors import ConfigError
 from revstore.redaction import add_argument_secrets
 

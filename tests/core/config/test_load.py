@@ -11,9 +11,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 from revstore_percall.plugin import revstore_register_transport
 
-from revstore.config import ConfigProblems, parse_flags
 from revstore.config.flags import SETTINGS
 from revstore.config.formats import Format, format_value, parse_value
+from revstore.config.load import ConfigProblems
+from revstore.config.parser import parse_flags
 from revstore.config.plugins import plugin_problems
 from revstore.config.profiles import PROFILES
 from revstore.errors import ConfigError, UsageError

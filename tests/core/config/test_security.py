@@ -6,8 +6,9 @@ import json
 
 import pytest
 
+from revstore.config import setting
 from revstore.config.etcd_file import SECTIONS
-from revstore.config.flags import RESTRICTIONS, SECURITY_GROUP, SETTINGS
+from revstore.config.flags import RESTRICTIONS, SETTINGS
 from revstore.config.load import load_config
 from revstore.errors import ConfigError
 
@@ -22,7 +23,7 @@ TLS = {
 }
 LISTS = [name for name in RESTRICTIONS if SETTINGS[name].syntax.is_list]
 COMMON_NAMES = [name for name in LISTS if name.endswith("-cn")]
-SECURITY = [name for name in SETTINGS if SETTINGS[name].group == SECURITY_GROUP]
+SECURITY = [name for name in SETTINGS if SETTINGS[name].group == setting.SECURITY.title]
 FILES = ["toml", "yaml"]
 SOURCES = ["flag", "variable", *FILES]
 VALID = {"cipher-suites": "TLS_RSA_WITH_AES_128_CBC_SHA", "tls-min-version": "TLS1.3"}

@@ -7,8 +7,9 @@ import re
 import pytest
 
 from revstore.cli.main import main
-from revstore.config import load_config, parse_flags
 from revstore.config.etcd_file import SECTIONS
+from revstore.config.load import load_config
+from revstore.config.parser import parse_flags
 from revstore.errors import UsageError
 from tests.core.config.yaml_file import SAMPLE, load
 from tests.support.server import start_server

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from revstore.config import load_config
+from revstore.config.load import load_config
 from revstore.errors import ConfigError
 from tests.core.config.yaml_file import SAMPLE, load
 

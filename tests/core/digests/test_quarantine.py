@@ -110,7 +110,7 @@ def test_open_streams_end(tmp_path, odd):
         trial.run(12)
         renewals.push(r.LeaseKeepAliveRequest(ID=1).SerializeToString())
         assert watch.error == renewals.error == gate.outvoted_error(member.replica)
-        assert not member.replica.outvote_observers
+        assert not member.replica.events.outvoted_changed
 
 
 def test_outvoted_member_still_makes_a_quorum(tmp_path):

@@ -44,7 +44,7 @@ def test_difference_is_reported(tmp_path, caplog, kind, odd, busy):
         trial.run(30, busy)
         assert trial.reports() == [odd] * 3
         assert trial.alarms() == []
-        assert bool(trial["a"].replica.digests.marker_index) == busy
+        assert bool(trial["a"].digest_check.digests.marker_index) == busy
         lines = logged(caplog)
         assert [line["member"] for line in lines] == [f"{trial[odd].id:x}"] * 3
         assert all(KINDS[kind][0] in line["differs"].split(",") for line in lines)
@@ -61,7 +61,7 @@ def test_difference_from_older_members(tmp_path, kind, odd, busy):
         trial.plant(kind, odd)
         trial.run(40, busy)
         assert trial.reports() == ["", "", odd]
-        assert not trial["c"].replica.digests.marker_index
+        assert not trial["c"].digest_check.digests.marker_index
 
 
 def test_hashing_has_a_budget(tmp_path):
@@ -177,7 +177,7 @@ def test_idle_cluster_writes_nothing(tmp_path):
         trial.run(6)
         leader = trial["a"].replica
         before = leader.wal.last_index(), leader.flusher.started
-        leader.digest_check.differences.compared_at = compared_at = {}
+        trial["a"].digest_check.differences.compared_at = compared_at = {}
         trial.run(40)
         assert (leader.wal.last_index(), leader.flusher.started) == before
         assert len(compared_at) == 2
@@ -199,7 +199,7 @@ def test_equivalent_encodings(tmp_path):
         apply_checkpoint(second.store, second.lessor, request)
         second.lessor.reload()
         trial.run(12)
-        assert first.digest_check.differences.compared_at
+        assert trial["a"].digest_check.differences.compared_at
         assert trial.reports() == [""] * 2
 
 
@@ -221,7 +221,7 @@ def test_healthy_members(tmp_path, caplog, long_run, old):
                     trial["c"].start()
                 trial.run(1, busy=random.random() < 0.5)
                 assert not any(trial.reports()), f"seed {seed}: {logged(caplog)}"
-            assert len(trial["c"].replica.digest_check.differences.compared_at) == 2
+            assert len(trial["c"].digest_check.differences.compared_at) == 2
         shutil.rmtree(tmp_path / "trial")
 
 

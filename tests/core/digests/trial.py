@@ -80,7 +80,7 @@ class Trial(VirtualCluster):
         """Leave members with HashKV only, like a release before 0.5."""
         for name in names:
             del self[name].replica.calls._handlers[digests.DIGEST]
-            self[name].replica.digest_check.tick = lambda now: None
+            self[name].digest_check.tick = lambda now: None
 
     def run(self, seconds, busy=False):
         """If ``busy``, the members apply an entry while any request is under way."""
@@ -108,7 +108,7 @@ class Trial(VirtualCluster):
     def reports(self):
         """Return the names that each running member reports."""
         names = {member.id: name for name, member in self.members.items()}
-        odd = [m.replica.digest_check.differences.odd_members for m in self.up]
+        odd = [m.digest_check.differences.odd_members for m in self.up]
         return ["".join(sorted(map(names.get, members))) for members in odd]
 
     def alarms(self):

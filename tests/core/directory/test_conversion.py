@@ -6,7 +6,7 @@ from itertools import permutations
 
 import pytest
 
-from revstore.config import load_config
+from revstore.config.load import load_config
 from revstore.embedded.settings import make_settings
 from revstore.errors import ClosedError, ConfigError, LockedError, StorageError
 from revstore.plugin.manager import PluginManager

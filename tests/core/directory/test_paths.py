@@ -11,10 +11,10 @@ import pytest
 
 from revstore.client.endpoints import parse_endpoints
 from revstore.common.paths import AnyPath, absolute_path
-from revstore.config import load_config
 from revstore.config.builder import ConfigBuilder
 from revstore.config.flags import SETTINGS
 from revstore.config.formats import Format, convert_toml, parse_value
+from revstore.config.load import load_config
 from revstore.embedded.settings import make_settings
 from revstore.errors import ConfigError, UsageError
 from revstore.plugin.options import OptionText, convert_options

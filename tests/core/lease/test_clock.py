@@ -14,9 +14,7 @@ GAP_MAX_S = 0.5
 
 def make_clocks() -> tuple[ManualClock, LeaseClock]:
     real = ManualClock()
-    clock = LeaseClock(real)
-    clock.gap_max_s = GAP_MAX_S
-    return real, clock
+    return real, LeaseClock(real, GAP_MAX_S)
 
 
 def counted(gaps: list[float]) -> float:

@@ -148,7 +148,7 @@ def test_damaged_value_fails_only_its_key(engine):
     (key, stored), (other, _) = contents(engine, (CURRENT,))[CURRENT][:2]
     set_row(engine, CURRENT, key, flip(stored, 3))
     store, reported = Store(engine), []
-    store.backend.on_damage = reported.append
+    store.backend.damage_found.add(reported.append)
     assert store.get(other)
     for read in (store.get, lambda key: put(store, key)):
         with pytest.raises(CorruptionError, match=f"key {key!r}.*checksum"):

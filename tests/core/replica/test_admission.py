@@ -87,7 +87,7 @@ def test_proposals(cluster, protection, kind, urls, is_added):
     change = MemberChange(MemberChangeKind[kind], 7, urls, is_learner=True)
     proposal = Proposal(change, resident.describe().seats)
     question = encode(Query(settings.cluster_token, urls, proposal=proposal))
-    refusal = decode(leader.on_question(question), Report).refusal
+    refusal = decode(resident.on_question(question), Report).refusal
     cluster.advance(1.0)
     assert len(leader.members()) == 1 + is_added
     assert ("member add" in refusal) != is_added
@@ -106,7 +106,8 @@ def test_calls_need_a_seat(cluster):
         caller = PeerCalls(cluster.clock, send, seed=0)
         links = Mock()
         links.send = lambda to, lane, payload: caller.receive(leader.member_id, payload)
-        Peering(leader).use(links)
+        leader.disconnect()
+        Peering(leader).use(links, Mock())
         results = []
         caller.call(leader.member_id, name, b"secret", 1.0, results.append)
         return results

@@ -18,9 +18,10 @@ from revstore.replica.identity.copy_decision import (
     Responder,
     decide_copy,
 )
-from revstore.replica.identity.forced_recovery import find_forcing, read_forcings
+from revstore.replica.identity.forced_recovery import find_forcing
 from revstore.replica.identity.standing import Forcing, Standing
 from revstore.replica.settings import MemberSettings, PluginChoice
+from revstore.replica.startup.forcings import read_forcings
 from tests.support.members.virtual_cluster import (
     UNSYNCED_LOG,
     VirtualCluster,

@@ -8,14 +8,17 @@ from unittest.mock import Mock
 
 import pytest
 
+from revstore.activity.monitor import Activity
 from revstore.api.service import build_table
 from revstore.errors import ApiError, CorruptionError
 from revstore.interfaces.transport import Traffic
 from revstore.proto import rpc_pb2
+from revstore.replica.agreement.check import DigestCheck
 from revstore.replica.peers.calls import PeerCalls
 from revstore.replica.settings import PluginChoice
 from revstore.requests import Tag
-from revstore.server.metrics import MetricsPage
+from revstore.server.hookspecs import Serving
+from revstore_metrics.page import MetricsPage
 from tests.support.members.virtual_cluster import UNSYNCED_LOG
 from tests.support.members.virtual_shell import VirtualShell
 
@@ -30,9 +33,11 @@ def exercise(shell: VirtualShell) -> None:
         if not isinstance(view, ApiError):
             view.close()
 
-    node = Mock(replica=replica, peering=None, repairs=0)
+    replica.attach(DigestCheck(replica, Mock(read_note=lambda name: None)))
+    replica.attach(Activity(replica))
+    node = Mock(replica=replica, peering=None)
     node.loop_delays = replica.flusher.commits
-    metrics = MetricsPage(node, build_table(replica), Traffic(), extensive=False)
+    metrics = MetricsPage(Serving(node, build_table(replica)), Traffic())
     replica.calls.serve("Size", lambda *call: replica.backend.stats())
     peer = PeerCalls(shell.clock, replica.receive_call, 0)
     for step in (

@@ -19,9 +19,10 @@ from revstore.replica.damage.peer_status import (
 )
 from revstore.replica.damage.repair_files import RepairFiles
 from revstore.replica.identity.copy_decision import RecordedFlags
-from revstore.replica.identity.force_flag import FlagRecord, ForceFlag
+from revstore.replica.identity.force_flag import ForceFlag
 from revstore.replica.identity.standing import Standing
 from revstore.replica.settings import MemberSettings
+from revstore.replica.startup.force_record import FlagRecord
 from tests.support.clock import ManualClock
 
 CLUSTER, OWN = 7, 1
@@ -138,7 +139,7 @@ def start(path, peers, **flags):
         is_forced = asyncio.run(flag.takes_effect(peers))
     except ConfigError:
         return "refuse"
-    flag.save()
+    flag.record.save()
     if not is_forced:
         return "ignore"
     waited_s = peers.clock.time - peers.started_at

@@ -36,7 +36,8 @@ def test_timeout_error(
 ) -> None:
     """The error blames a recent election, or an unreachable leader or quorum."""
     replica = make_replica(member)
-    replica.is_reachable = None if reachable is None else reachable.__contains__
+    replica.links = None if reachable is None else Mock()
+    replica.is_reachable = (reachable or set()).__contains__
     leadership = Leadership(replica)
     leadership.on_leader_changed()
     assert leadership.timeout_error(started_at) is error
@@ -50,4 +51,4 @@ def test_leader_loss_is_reported_once() -> None:
         replica.leader = leader
         for second in range(10):
             leadership.tick(start + second)
-        assert replica.on_leader_lost.call_count == calls
+        assert replica.events.leader_lost.notify.call_count == calls

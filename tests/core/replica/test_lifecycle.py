@@ -14,7 +14,13 @@ from revstore.replica.settings import MemberSettings, PluginChoice
 from revstore.requests import MemberChange, MemberChangeKind
 from revstore.server.asyncio_shell import AsyncNode
 from revstore.state.snapshot import format as layout
-from tests.support.members.nodes import TIMEOUT_S, make_urls, open_node, put
+from tests.support.members.nodes import (
+    TIMEOUT_S,
+    make_urls,
+    open_alone,
+    open_node,
+    put,
+)
 
 
 async def open_cluster(path: Path) -> list[AsyncNode]:
@@ -37,7 +43,7 @@ async def test_open_publishes_attributes(tmp_path: Path, consensus: str) -> None
         data_dir=tmp_path, name="m", consensus=PluginChoice(consensus), client_urls=urls
     )
     for _ in range(2):
-        node = await AsyncNode.open(settings)
+        node = await open_alone(settings)
         (member,) = node.replica.members()
         await node.close()
         assert (member.name, tuple(member.clientURLs)) == ("m", urls)
@@ -50,10 +56,10 @@ async def test_initial_corruption_check(tmp_path: Path) -> None:
     """
     settings = MemberSettings(data_dir=tmp_path, initial_corrupt_check=True)
     with patch.object(Corruption, "check_at_start", lambda _, done: done("it differs")):
-        await (await AsyncNode.open(settings)).close()
+        await (await open_alone(settings)).close()
         with pytest.raises(CorruptionError, match="it differs"):
-            await AsyncNode.open(settings)
-    node = await AsyncNode.open(settings)
+            await open_alone(settings)
+    node = await open_alone(settings)
     await node.close()
     assert node.replica.applied > 0
 
@@ -86,7 +92,7 @@ async def test_leader_closes_without_quorum(tmp_path: Path) -> None:
 async def test_follower_closes_without_leader(tmp_path: Path) -> None:
     """A forwarded write fails if the leader never responds."""
     *others, follower = await open_cluster(tmp_path)
-    follower.replica.send = lambda messages: None
+    follower.peering.send = lambda messages: None
     write = put(follower)
     await close(follower, *others)
     assert isinstance(write.result(), ApiError)
@@ -95,7 +101,7 @@ async def test_follower_closes_without_leader(tmp_path: Path) -> None:
 async def test_close_drains_pending_writes(tmp_path: Path) -> None:
     """A closing member keeps resending lost messages, so the write completes."""
     leader, *followers = await open_cluster(tmp_path)
-    with patch.object(leader.replica, "send"):
+    with patch.object(leader.peering, "send"):
         write = put(leader)
     await close(leader, *followers)
     assert not isinstance(write.result(), ApiError)

@@ -13,8 +13,10 @@ from tests.support.members.virtual_cluster import MakeCluster
 def test_changes_wait_for_steady_links(make_cluster: MakeCluster, change: str) -> None:
     """The interval starts when a link opens, and again after each interruption."""
     cluster = make_cluster(health_interval_s=5.0)
-    down: set[int] = set()
-    cluster["a"].replica.is_reachable = lambda member: member not in down
+    down = {member.id for member in cluster.up}
+    cluster["a"].is_reachable = lambda member: member not in down
+    cluster.advance(0.1)
+    down.clear()
     request = {
         "MemberAdd": rpc_pb2.MemberAddRequest(peerURLs=["http://d:2380"]),
         "MemberRemove": rpc_pb2.MemberRemoveRequest(ID=cluster["b"].id),

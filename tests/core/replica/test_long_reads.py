@@ -164,7 +164,7 @@ def test_failing_read(loop: FakeLoop, raised: Exception, error: Exception) -> No
 
 def test_only_a_long_lone_read_waits_for_writes(loop: FakeLoop) -> None:
     """A short read runs beside writes, even if it arrives behind a waiting one."""
-    loop.tasks.has_writes = lambda: True
+    loop.tasks.wait_for_writes(lambda: True)
     loop.read("long", 100 * TURN_STEPS)
     for _ in range(TURN_STEPS):
         loop.iterate()

@@ -26,16 +26,18 @@ async def test_repeated_question_holds_no_messages(monkeypatch):
     replica.clock.now.return_value = replica.settings.election_timeout_s = 1.0
     replica.cluster.member.return_value.raft_attributes.peer_urls = ["http://b:2380"]
     replica.calls.call = lambda *arguments: questions.put_nowait(arguments[-1])
-    peering, messenger = Mock(cleared=set()), Mock(ask=AsyncMock(return_value={}))
+    messenger = Mock(ask=AsyncMock(return_value={}))
     messenger.peers.transport.capabilities.etcd_peers = True
-    checking = asyncio.create_task(ReleaseCheck(replica, peering, messenger).run())
-    peering.on_uncleared(Message(MessageType.PRE_VOTE, 1, PEER, 1))
+    check = ReleaseCheck(replica, messenger)
+    checking = asyncio.create_task(check.run())
+    vote = Message(MessageType.PRE_VOTE, 1, PEER, 1)
+    assert not check.admits(vote)
 
     await respond(questions, Program.PREVIOUS)
-    assert peering.cleared == {PEER}
+    assert check.admits(vote)
     messenger.ask.assert_not_called()  # This protocol has no status.
     await respond(questions, Program.TOO_OLD)
-    assert not peering.cleared
+    assert not check.admits(vote)
     checking.cancel()
 
 

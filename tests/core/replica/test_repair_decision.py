@@ -9,21 +9,21 @@ from unittest.mock import AsyncMock, Mock
 import msgspec
 import pytest
 
-from revstore.config.flags import ServerConfig
 from revstore.errors import (
     CorruptionError,
     DivergedError,
     OutdatedError,
     TransportError,
 )
-from revstore.plugin.manager import PluginManager
 from revstore.replica.damage import repair
 from revstore.replica.damage import repair_files as files
 from revstore.replica.damage.peer_status import describe_status, encode_peer_status
 from revstore.replica.peers.peering import PeerSettings
 from revstore.replica.settings import MemberSettings
 from revstore.server.asyncio_shell import AsyncNode
+from revstore.server.opener import Opener
 from revstore.server.repair import Repairs
+from tests.support.members.nodes import make_setup, open_alone
 from tests.support.members.repairs import announced
 from tests.support.members.virtual_cluster import MakeCluster
 
@@ -62,13 +62,13 @@ def test_former_peers_are_not_asked(
                 return encode_peer_status(describe_status(peer.replica))
         raise TransportError("unreachable")
 
-    monkeypatch.setattr(AsyncNode, "open", AsyncMock(return_value=Mock()))
+    monkeypatch.setattr(Opener, "open", AsyncMock(return_value=Mock()))
     monkeypatch.setattr(repair, "SETTLE_TIMEOUTS", 0)
     if not is_repaired:
         monkeypatch.setattr(repair, "WAIT_MIN_S", 0)
         monkeypatch.setattr(repair, "WAIT_TIMEOUTS", 0)
     peers = PeerSettings(Mock(ask=ask, capabilities=Mock(etcd_peers=False)), ())
-    repairs = Repairs(replica.settings, PluginManager(), peers, [], ServerConfig())
+    repairs = Repairs(make_setup(replica.settings, peers), [])
     opening = repairs.open_node(CorruptionError("a row is damaged"))
     if is_repaired:
         asyncio.run(opening)
@@ -84,7 +84,7 @@ def test_new_cluster_records_that_it_has_no_peers(tmp_path: Path) -> None:
     async def run() -> None:
         for force in (False, True):
             settings = MemberSettings(data_dir=tmp_path, force_new_cluster=force)
-            await (await AsyncNode.open(settings)).close()
+            await (await open_alone(settings)).close()
 
     asyncio.run(run())
     assert files.read_contacts(tmp_path).peer_urls == ()
@@ -94,7 +94,7 @@ def test_divergence_is_recorded_at_close(tmp_path: Path) -> None:
     """A server that is shutting down does not get as far as deciding on a repair."""
 
     async def run() -> None:
-        node = await AsyncNode.open(MemberSettings(data_dir=tmp_path))
+        node = await open_alone(MemberSettings(data_dir=tmp_path))
         node.replica.fail(DivergedError("entry 7 differs"))
         await node.close()
 
@@ -108,7 +108,7 @@ def test_outdated_log_is_recorded_at_once(tmp_path: Path) -> None:
     """The process may be killed before it has closed the member."""
 
     async def run() -> bool:
-        node = await AsyncNode.open(MemberSettings(data_dir=tmp_path))
+        node = await open_alone(MemberSettings(data_dir=tmp_path))
         node.replica.fail(OutdatedError("the log ends early"))
         is_noted = (tmp_path / repair.OUTDATED).exists()
         await node.close()
@@ -129,7 +129,7 @@ def test_start_does_not_lift_a_new_restriction(
 
     async def run() -> bool:
         settings = MemberSettings(data_dir=tmp_path)
-        repairs = Repairs(settings, PluginManager(), None, [], ServerConfig())
+        repairs = Repairs(make_setup(settings), [])
         node = await repairs.open_node(None)
         is_noted = (tmp_path / repair.OUTDATED).exists()
         await node.close()
@@ -143,7 +143,7 @@ def test_damage_in_the_last_flush_is_recorded(tmp_path: Path) -> None:
     """It takes the same path as any other, so the next start verifies every row."""
 
     async def run() -> None:
-        node = await AsyncNode.open(MemberSettings(data_dir=tmp_path))
+        node = await open_alone(MemberSettings(data_dir=tmp_path))
         damage = CorruptionError("a page is damaged")
         node.replica.flusher.flush_at_close = Mock(side_effect=damage)
         await node.close()

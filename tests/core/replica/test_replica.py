@@ -252,7 +252,7 @@ def test_leader_loss_is_reported(shell: VirtualShell) -> None:
         peer_urls=("http://a:1",),
     )
     calls: list[float] = []
-    replica.on_leader_lost = lambda: calls.append(shell.clock.time)
+    replica.events.leader_lost.add(lambda: calls.append(shell.clock.time))
     start = shell.clock.time
     shell.advance(10.0)
     assert len(calls) == 1

@@ -22,14 +22,15 @@ def test_two_removals_from_one_member_list(tmp_path):
     with VirtualCluster(tmp_path, count=5) as cluster:
         cluster.settle()
         leader = cluster.elect("a").replica
-        seats = Resident(leader.settings, Mock(), Mock(), leader).describe().seats
+        resident = Resident(leader.settings, Mock(), Mock(), leader)
+        seats = resident.describe().seats
         token = leader.settings.cluster_token
         refusals = []
         for name in "de":
             cluster.advance(6.0)
             change = MemberChange(MemberChangeKind.REMOVE, cluster[name].id)
             question = encode(Query(token, proposal=Proposal(change, seats)))
-            refusals.append(decode(leader.on_question(question), Report).refusal)
+            refusals.append(decode(resident.on_question(question), Report).refusal)
         cluster.advance(1.0)
         assert refusals == ["", "the member list has changed"]
         assert leader.voter_ids() == {cluster[name].id for name in "abce"}

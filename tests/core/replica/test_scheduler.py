@@ -65,12 +65,13 @@ def test_tasks_progress_on_a_saturated_loop(requests_s):
 def test_patient_task_waits_for_writes_but_keeps_its_share():
     """It leaves a short write alone, and gets a third of the time beside endless ones."""
     loop = Loop()
-    loop.scheduler.has_writes = lambda: True
+    writes = ["put"]
+    loop.scheduler.wait_for_writes(lambda: bool(writes))
     Task(loop.scheduler, lambda: loop.spend("task", SLICE_S), is_patient=True).start()
     durations = [loop.spend("writes", 0.001) and loop.iterate() for _ in range(100)]
     assert not any(durations[:4])
     assert 0.3 < loop.spent_s["task"] / loop.spent_s.total() < 0.4
-    loop.scheduler.has_writes = lambda: False
+    writes.clear()
     assert loop.iterate()
 
 

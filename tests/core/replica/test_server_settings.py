@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from revstore.config import LoadedConfig, load_config, parse_flags
+from revstore.config.load import LoadedConfig, load_config
+from revstore.config.parser import parse_flags
 from revstore.errors import ConfigError
 from revstore.interfaces.transport import TransportCapabilities
 from revstore.plugin.manager import PluginManager

@@ -70,11 +70,15 @@ class Member:
         self.hub = WatchHub(self.store, self.clock, settings, random=Random(seed))
         self.wakeups = 0
         self.jobs = []
-        self.hub.on_work = self._wake
+        self.offload = None
+        self.hub.work_added.add(self._wake)
 
     def use_jobs(self) -> None:
         """Let reads of the flushed history wait for ``run_job``."""
-        self.hub.sweep.offload = lambda job, done: self.jobs.extend((job.run, done))
+        self.offload = lambda job, done: self.jobs.extend((job.run, done))
+
+    def step(self) -> bool:
+        return self.hub.step(self.offload)
 
     def run_job(self) -> bool:
         """Run a job or report its end; return False if there is none."""
@@ -105,7 +109,7 @@ class Member:
     def run(self) -> int:
         """Let the hub catch up, and return the number of steps it took."""
         steps = 1
-        while self.hub.step() or self.run_job():
+        while self.step() or self.run_job():
             steps += 1
             assert steps < 10_000, "the hub did not finish"
         return steps

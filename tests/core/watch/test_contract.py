@@ -254,7 +254,7 @@ class Scenario:
             before = len(client.sink.responses)
             self.write()
             self.member.notify()
-            self.member.hub.step()
+            self.member.step()
             assert len(client.sink.responses) == before
 
     def progress(self) -> None:
@@ -292,7 +292,7 @@ class Scenario:
 
     def run(self, steps: int) -> None:
         actions: list[Callable[[], object]] = [self.write] * 8
-        actions += [self.member.hub.step, self.member.run_job, self.read] * 6
+        actions += [self.member.step, self.member.run_job, self.read] * 6
         actions += [self.create] * 3 + [self.progress] * 2
         actions += [self.open, self.cancel, self.close]
         actions += [self.compact, self.jump, self.tick]

@@ -36,7 +36,7 @@ def test_watchers_that_never_become_live():
     _, sink = member.open(*[create(b"k")] * 2)
     for _ in range(100):
         write_batch(member, 2)
-        member.hub.step()
+        member.step()
     member.run()
     assert sizes(sink) == [1] * 400
 

@@ -358,9 +358,9 @@ def test_live_watchers_do_not_wait_for_a_job() -> None:
     member.store.flush()
     _, sink = member.open(create(b"a", start=2), create(b"b", b"d"))
     sink.take()
-    assert not member.hub.step()
+    assert not member.step()
     member.write((b"b", b""), (b"c", b""))
-    while member.hub.step():
+    while member.step():
         pass
     assert sink.read() == ["#1 b@3 c@3"]
     member.run()

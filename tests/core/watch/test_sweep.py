@@ -49,10 +49,10 @@ def test_watcher_near_the_head_does_not_wait(steps_before):
     member.put(b"a", times=100)
     _, old = member.open(create(b"a", start=2))
     for _ in range(steps_before):
-        member.hub.step()
+        member.step()
     _, new = member.open(create(b"a", start=95))
     for _ in range(4):
-        member.hub.step()
+        member.step()
     assert revisions(new) == list(range(95, 102))
     assert member.run() <= 10
     assert revisions(old) == list(range(2, 102))
@@ -81,7 +81,7 @@ def test_new_watchers_starve_nobody(starts):
     for _ in range(100):
         for start in starts:
             stream, _ = member.open(create(b"a", start=start))
-        member.hub.step()
+        member.step()
         stream.close()
     assert revisions(sink) == list(range(152, 202))
 
@@ -116,6 +116,6 @@ def test_steps_serve_a_bounded_number_of_watchers():
     _, sink = member.open(*[create(b"a", start=5)] * 50)
     sink.take()
     for _ in range(5):
-        member.hub.step()
+        member.step()
         assert len(sink.take()) == 10
     assert member.store.reads == 1

@@ -8,7 +8,8 @@ import pytest
 
 import revstore
 from revstore.cli.restore_url import restore_if_empty
-from revstore.config import load_config, parse_flags
+from revstore.config.load import load_config
+from revstore.config.parser import parse_flags
 from revstore.errors import ApiError, ConfigError
 from revstore.interfaces.listener import DEFAULT_PEER_URL
 from revstore.proto import rpc_pb2

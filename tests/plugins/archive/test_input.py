@@ -8,7 +8,8 @@ import pytest
 import revstore
 from revstore.cli.restore_url import restore_if_empty
 from revstore.common.url_secrets import split_url
-from revstore.config import load_config, parse_flags
+from revstore.config.load import load_config
+from revstore.config.parser import parse_flags
 from revstore.errors import ConfigError, RevstoreError
 from revstore.redaction import redact
 from revstore.server.member_settings import member_settings

@@ -7,7 +7,8 @@ from types import SimpleNamespace
 import pytest
 
 import revstore
-from revstore.config import load_config, parse_flags
+from revstore.config.load import load_config
+from revstore.config.parser import parse_flags
 from revstore.errors import ConfigError, UsageError
 from revstore.interfaces.listener import Listener
 from revstore.plugin.listeners import listener_plugins, make_listeners

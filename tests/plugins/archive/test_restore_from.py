@@ -7,7 +7,8 @@ import pytest
 
 import revstore
 from revstore.cli.restore_url import restore_if_empty
-from revstore.config import load_config, parse_flags
+from revstore.config.load import load_config
+from revstore.config.parser import parse_flags
 from revstore.errors import ConfigError, RevstoreError
 from revstore.replica.startup.manifest import has_data
 from revstore.server.initial_restore import Source

@@ -15,6 +15,7 @@ from typing import Any, NamedTuple, TypeVar, cast
 from google.protobuf.message import Message
 
 from revstore import errors
+from revstore.activity.monitor import Activity
 from revstore.api.inprocess import DirectCall, DirectStream, invoke, open_stream
 from revstore.api.messages import message_types
 from revstore.api.service import Services, build_table
@@ -23,6 +24,7 @@ from revstore.errors import ApiError
 from revstore.interfaces.consensus import Role
 from revstore.proto import rpc_pb2
 from revstore.proto.auth_pb2 import Permission
+from revstore.replica.components import Components, Events
 from revstore.replica.headers import Headers
 from revstore.replica.leases import Leases
 from revstore.replica.long_reads import LongReads
@@ -103,13 +105,15 @@ class FakeMember(Closing):
         self.leader = MEMBER
         self.is_learner = False
         self.outvoted = ""
-        self.outvote_observers = {}
+        self.events = Events()
+        self.components = Components()
+        self.client_watches = {}
         self.role = Role.LEADER
         self.term = TERM
         self.applied = 0
         self.stopped = False
         self.multi_member = False
-        self.peer_schemes = ()
+        self.links = None
         self.cluster_version = "3.6.0"
         self.strict_reconfig_check = True
         self.downgrade_target = ""
@@ -139,6 +143,8 @@ class FakeMember(Closing):
         self.leases = Leases(
             self.replica, cast(Proposer, self), cast(Reads, self), self.long_reads
         )
+        self.activity = Activity(self.replica)
+        self.components.append(self.activity)
         self.services: Services = build_table(self.replica)
 
     # The Replica interface.

@@ -7,12 +7,15 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
+from revstore.config.flags import ServerConfig
 from revstore.errors import ApiError
 from revstore.proto import rpc_pb2
 from revstore.replica.peers.peering import PeerSettings
 from revstore.replica.settings import MemberSettings, PluginChoice
 from revstore.requests import Tag
 from revstore.server.asyncio_shell import AsyncNode
+from revstore.server.hookspecs import Setup
+from revstore.server.opener import Opener
 from revstore.types import ApplyResult
 from revstore_tcp.transport import TcpTransport
 from tests.support.cluster import free_host
@@ -25,6 +28,15 @@ PeerUrls = dict[str, tuple[str, ...]]
 def make_urls(*names: str) -> PeerUrls:
     # A free port on 127.0.0.1 could be taken by another test before we bind it.
     return {name: (f"tcp://{free_host()}:2380",) for name in names}
+
+
+def make_setup(settings: MemberSettings, peers: PeerSettings | None = None) -> Setup:
+    """Return what a server with default flags would have, apart from these."""
+    return Setup(settings, peers=peers, flags=ServerConfig().flags())
+
+
+async def open_alone(settings: MemberSettings) -> AsyncNode:
+    return await Opener(make_setup(settings)).open()
 
 
 async def open_node(
@@ -42,7 +54,7 @@ async def open_node(
         **options,
     )
     peers = PeerSettings(TcpTransport(), urls[name])
-    return await AsyncNode.open(settings, random=Random(name), peers=peers)
+    return await Opener(make_setup(settings, peers), random=Random(name)).open()
 
 
 def put(node: AsyncNode, key: bytes = b"k") -> asyncio.Future[ApplyResult | ApiError]:

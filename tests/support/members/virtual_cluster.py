@@ -17,8 +17,11 @@ from revstore.common.closing import Closing
 from revstore.errors import ApiError
 from revstore.interfaces.consensus import Message, MessageType
 from revstore.proto import rpc_pb2
+from revstore.replica.agreement.check import DigestCheck
+from revstore.replica.damage.repair_files import RepairFiles
 from revstore.replica.mode import Mode
 from revstore.replica.peers.codec import MessageEncoder, decode_message
+from revstore.replica.peers.links import Links
 from revstore.replica.replica import Replica
 from revstore.replica.settings import PluginChoice
 from revstore.replica.snapshots import (
@@ -37,7 +40,7 @@ REQUEST = b"\x00\x01"
 PACKAGE = "/etcdserverpb."
 
 
-class VirtualMember(VirtualShell):
+class VirtualMember(VirtualShell, Links):
     """A member of a ``VirtualCluster``."""
 
     def __init__(self, cluster: VirtualCluster, name: str, path: Path) -> None:
@@ -63,10 +66,15 @@ class VirtualMember(VirtualShell):
             | options,
         )
         self.id = replica.member_id
-        replica.send, replica.send_call = self._send, self._send_call
+        self.digest_check = DigestCheck(replica, RepairFiles.of(replica.settings))
+        replica.attach(self.digest_check)
+        replica.connect(self)
         self.table = build_table(replica)
 
-    def _send(self, messages: Sequence[Message]) -> None:
+    def is_reachable(self, member: int) -> bool:
+        return True
+
+    def send(self, messages: Sequence[Message]) -> None:
         for message in messages:
             if message.type is MessageType.SNAP:
                 deliver = partial(self.cluster.deliver, self)
@@ -75,7 +83,7 @@ class VirtualMember(VirtualShell):
                 data = self.encoder.encode(message)
                 self.cluster.wire.append((self.id, message.to, data))
 
-    def _send_call(self, member: int, payload: bytes) -> bool:
+    def send_call(self, member: int, payload: bytes) -> bool:
         self.cluster.wire.append((self.id, member, payload))
         return (self.id, member) not in self.cluster.cut_links
 

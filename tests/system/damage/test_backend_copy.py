@@ -15,7 +15,6 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 from msgspec.structs import replace
 
-from revstore.config.flags import ServerConfig
 from revstore.errors import CorruptionError, OutdatedError, StorageError
 from revstore.interfaces.consensus import (
     ConfChange,
@@ -40,6 +39,7 @@ from revstore.server import repair as server_repair
 from revstore.server.repair import Repairs
 from revstore.state.snapshot.writer import describe
 from tests.support.faults.damage import digest, flip_pattern
+from tests.support.members.nodes import make_setup
 from tests.support.members.repairs import (
     Killed,
     announced,
@@ -103,11 +103,10 @@ def repair_from(source: VirtualMember, stored: MemberSettings) -> str:
         cluster.deliver = deliver
         return Mock(send=send, close=AsyncMock())
 
-    source.replica.is_reachable = lambda member: True
     ask = AsyncMock(return_value=encode_peer_status(describe_status(source.replica)))
     transport = Mock(join=join, ask=ask, capabilities=Mock(etcd_peers=False))
     peers = PeerSettings(transport, ())
-    process = Repairs(stored, PluginManager(), peers, [], ServerConfig()).repair
+    process = Repairs(make_setup(stored, peers), []).repair
     damage = process.before_start() or CorruptionError("a row is damaged")
     try:
         return "rebuilt" if asyncio.run(process.run(damage)) else "copied"

@@ -26,6 +26,8 @@ from revstore.interfaces.transport import (
 from revstore.library.methods import COMPACT
 from revstore.proto import rpc_pb2
 from revstore.replica.replica import Replica
+from revstore.server.features import Features
+from revstore.server.hookspecs import Opening, Setup
 
 DRAIN_S = 8.0
 """How long a closing owner lets calls finish; less than ``EXIT_WAIT_S``."""
@@ -45,11 +47,14 @@ class OwnerService:
         self._compact_revision = replica.store.compact_revision
         self._resumed_at = replica.clock.now() + (RESUME_S if is_takeover else 0)
         # Whoever reaches the socket could also open the directory.
-        replica.auth.default_user = "root"
+        replica.auth.treat_anonymous_as("root")
         own_methods = [
             Method(REVISIONS.method.path, MethodKind.UNARY, self._revisions),
             Method(SYNC.method.path, MethodKind.UNARY, self._sync),
         ]
+        # The other features need peers or HTTP.
+        settings = replica.settings
+        Features(["activity"]).attach(replica, Setup(settings), Opening(settings))
         self._table = build_table(replica, own_methods)
         compact = self._table[COMPACT.path].unary
         assert compact is not None
@@ -94,7 +99,7 @@ class OwnerService:
             self._report_progress()
 
     def _report_progress(self) -> None:
-        for stream in tuple(self._table.activity.watch_streams):
+        for stream in tuple(self._replica.client_watches):
             stream.progress()
 
     def pass_on_lease_deadlines(self) -> None:

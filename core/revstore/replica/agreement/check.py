@@ -8,19 +8,17 @@ an idle cluster writes nothing.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import partial
 
 import msgspec
 
 from revstore.common import logs
+from revstore.common.observers import Observers
 from revstore.errors import ApiError, Code
-from revstore.replica.agreement.corruption import Corruption
 from revstore.replica.agreement.differences import Differences, Matches, Values
 from revstore.replica.agreement.digests import (
-    DIGEST,
-    DIGEST_TIMEOUT_S,
     HARMLESS_ASPECTS,
     MARKER,
     Digest,
@@ -30,10 +28,10 @@ from revstore.replica.agreement.digests import (
 )
 from revstore.replica.agreement.hashes import HashCheck
 from revstore.replica.agreement.quarantine import Quarantine
-from revstore.replica.peers.calls import PeerCalls
-from revstore.replica.proposals import Proposer
-from revstore.replica.reads import Reads
-from revstore.replica.shared_state import ReplicaView
+from revstore.replica.components import Component
+from revstore.replica.damage import repair
+from revstore.replica.peers.calls import DIGEST, DIGEST_TIMEOUT_S
+from revstore.replica.replica import Replica
 from revstore.requests import Tag
 from revstore.types import ApplyResult
 
@@ -51,27 +49,22 @@ class _DigestRound:
     """The peers that do not know the call."""
 
 
-class DigestCheck:
+class DigestCheck(Component):
     """Runs one round at a time."""
 
-    def __init__(
-        self,
-        replica: ReplicaView,
-        digests: Digests,
-        calls: PeerCalls,
-        proposer: Proposer,
-        reads: Reads,
-        corruption: Corruption,
-    ) -> None:
+    def __init__(self, replica: Replica, files: repair.Files) -> None:
         self._replica = replica
-        self._digests = digests
-        self._calls = calls
-        self._proposer = proposer
-        self._corruption = corruption
-        self._hashes = HashCheck(replica, corruption, reads, self._record)
+        self._calls = replica.calls
+        self._proposer = replica.proposer
+        self._corruption = replica.corruption
+        self._hashes = HashCheck(
+            replica, replica.corruption, replica.reads, self._record
+        )
+        self.digests = Digests(replica)
         self.differences = Differences(replica)
-        self.quarantine = Quarantine(replica, calls)
-        self.on_results: Callable[[Mapping[int, Matches]], None] | None = None
+        self.quarantine = Quarantine(replica, files)
+        self.compared: Observers[[Mapping[int, Matches]]] = Observers()
+        """A round has ended, with these results by peer."""
         self._is_running = False
         self._last_index = 0
         self._due_at = replica.clock.now() + replica.settings.digest_check_s
@@ -99,7 +92,7 @@ class DigestCheck:
         return [member for member in members if member != self._replica.member_id]
 
     def _start(self, peers: list[int]) -> None:
-        replica, marker = self._replica, self._digests.marker_index
+        replica, marker = self._replica, self.digests.marker_index
         is_marked = marker > self._last_index
         index = self._last_index = marker if is_marked else replica.applied
         current = _DigestRound(index, is_marked, set(peers))
@@ -132,7 +125,7 @@ class DigestCheck:
             self.differences.retain(current.hash_peers)
             current.digests.clear()
         if any(current.digests.values()):
-            self._digests.get(current.index, partial(self._compare, current))
+            self.digests.get(current.index, partial(self._compare, current))
         else:
             self._compare(current, {})
         if current.hash_peers:
@@ -147,7 +140,7 @@ class DigestCheck:
             for peer, other in current.digests.items()
         }
         self._record(current.index, results, current.digests)
-        has_marker = current.is_marked or self._digests.marker_index > current.index
+        has_marker = current.is_marked or self.digests.marker_index > current.index
         if not all(results.values()) and not has_marker and self._replica.leader:
             payload = MARKER.SerializeToString()
             self._proposer.propose(Tag.ALARM, payload, MARKER, self._on_marked)
@@ -165,8 +158,7 @@ class DigestCheck:
         self.quarantine.update(self.differences)
         if self._replica.has_external_log and self._replica.is_leader:
             self.quarantine.inform(self.differences, results)
-        if self.on_results is not None:
-            self.on_results(results)
+        self.compared.notify(results)
         may_alarm = settings.corrupt_check_s or settings.compact_hash_check_s
         if may_alarm and self._replica.is_leader:
             corrupt: set[int] = set()

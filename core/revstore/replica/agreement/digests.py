@@ -16,19 +16,13 @@ import msgspec
 from revstore import errors
 from revstore.errors import ApiError
 from revstore.proto import rpc_pb2
-from revstore.replica.applier import Applier
-from revstore.replica.flusher import Flusher
-from revstore.replica.peers.calls import PeerCalls
-from revstore.replica.reads import Reads
-from revstore.replica.shared_state import ReplicaView
+from revstore.replica.peers.calls import DIGEST, DIGEST_TIMEOUT_S
+from revstore.replica.replica import Replica
 from revstore.requests import OnResponse
 from revstore.state.auth.sums import AuthSummer, AuthSums
 from revstore.state.mvcc.checked_view import checked_view
 from revstore.state.mvcc.key_sums import KeySums
 
-DIGEST = "Digest"
-"""The peer call. Its request is a log index, and its response a ``Digest``."""
-DIGEST_TIMEOUT_S = 10.0
 FLUSH_WAIT_S = 3.0
 """How long a digest waits for a regular flush, which is cheaper than an extra one."""
 MARKER = rpc_pb2.AlarmRequest(action="GET", memberID=int.from_bytes(b"digest", "big"))
@@ -87,25 +81,18 @@ class _FutureDigest:
 class Digests:
     """Takes a member's digests, and serves them to its peers."""
 
-    def __init__(
-        self,
-        replica: ReplicaView,
-        calls: PeerCalls,
-        reads: Reads,
-        applier: Applier,
-        flusher: Flusher,
-    ) -> None:
+    def __init__(self, replica: Replica) -> None:
         self._replica = replica
-        self._reads = reads
-        self._applier = applier
-        self._flusher = flusher
+        self._reads = replica.reads
+        self._applier = replica.applier
+        self._flusher = replica.flusher
         self._auth = AuthSummer()
         self._marked: dict[int, _FutureDigest] = {}
         self._unfinished = 0
         self.marker_index = 0
         """The index of the last marker that was applied, or 0."""
-        applier.on_alarm = self._on_alarm
-        calls.serve(DIGEST, self._serve)
+        replica.events.alarm_applied.add(self._on_alarm)
+        replica.calls.serve(DIGEST, self._serve)
 
     def get(self, index: int, done: OnDigest) -> None:
         """Pass on the digest at an index that has been applied. Raises: StorageError."""

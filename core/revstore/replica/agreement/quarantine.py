@@ -1,7 +1,6 @@
 """Keeps a member whose data a majority has outvoted from passing that data on.
 
-The member sets ``ReplicaView.outvoted``. It then serves only what a backup needs, sends
-and accepts no snapshot, and hands over if it leads.
+``ReplicaView.set_outvoted`` says what such a member still does.
 
 Invariants:
 
@@ -15,16 +14,17 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Collection
 
 import msgspec
 
 from revstore import errors
 from revstore.common import logs
 from revstore.replica.agreement.differences import Differences, Votes
-from revstore.replica.agreement.digests import DIGEST_TIMEOUT_S, Aspect
-from revstore.replica.peers.calls import PeerCalls
-from revstore.replica.shared_state import ReplicaView
+from revstore.replica.agreement.digests import Aspect
+from revstore.replica.damage import repair
+from revstore.replica.peers.calls import DIGEST_TIMEOUT_S
+from revstore.replica.replica import Replica
 from revstore.requests import OnResponse
 
 LOG = logs.get(__name__)
@@ -45,21 +45,18 @@ EXTERNAL_LOG_ADVICE = (
 class Quarantine:
     """A member's verdict on its own data."""
 
-    def __init__(self, replica: ReplicaView, calls: PeerCalls) -> None:
+    def __init__(self, replica: Replica, files: repair.Files) -> None:
+        """Take over the verdict of an earlier process, if there is one."""
         self._replica = replica
-        self._calls = calls
+        self._files = files
         self._aspects: frozenset[str] = frozenset()
-        self._save: Callable[[bytes | None], None] = lambda note: None
         if replica.has_external_log:
-            calls.serve(VOTES, self._serve_votes)
-
-    def resume(self, note: bytes | None, save: Callable[[bytes | None], None]) -> None:
-        """Take over the note of an earlier process, and pass each new one to ``save``."""
-        if note is not None:
+            replica.calls.serve(VOTES, self._serve_votes)
+        if (note := files.read_note(repair.OUTVOTED)) is not None:
             names = set(note.decode(errors="replace").split()).intersection(Aspect)
             # On a full disk, only an empty file could be written.
-            self._set(names or {Aspect.KEYS})
-        self._save = save
+            self._aspects = frozenset(names or {Aspect.KEYS})
+            self._announce()
 
     def update(self, differences: Differences) -> None:
         """Begin or end the quarantine after a comparison or a membership change."""
@@ -73,7 +70,9 @@ class Quarantine:
         for peer in peers:
             body = msgspec.json.encode(differences.votes(peer))
             # The next round repeats a lost call, and 0.6.0 does not know it.
-            self._calls.call(peer, VOTES, body, DIGEST_TIMEOUT_S, lambda response: None)
+            self._replica.calls.call(
+                peer, VOTES, body, DIGEST_TIMEOUT_S, lambda response: None
+            )
 
     def _serve_votes(self, sender: int, body: bytes, respond: OnResponse) -> None:
         try:
@@ -92,18 +91,19 @@ class Quarantine:
     def _set(self, aspects: Collection[str]) -> None:
         if self._aspects == frozenset(aspects):
             return
-        replica = self._replica
         self._aspects = frozenset(aspects)
-        names = sorted(aspects)
-        self._save(" ".join(names).encode() or None)
-        if names:
-            replica.outvoted = (
-                f"this member's data differs from the majority's ({', '.join(names)})"
-            )
-            advice = EXTERNAL_LOG_ADVICE if replica.has_external_log else ADVICE
-            LOG.error(f"{replica.outvoted}, so it has stopped serving. {advice}")
-        else:
-            replica.outvoted = ""
+        note = " ".join(sorted(aspects)).encode()
+        repair.try_note(self._files, repair.OUTVOTED, note or None)
+        self._announce()
+
+    def _announce(self) -> None:
+        replica = self._replica
+        if not self._aspects:
             LOG.warn("a majority has this member's data, so it serves again")
-        for callback in tuple(replica.outvote_observers.values()):
-            callback()
+            replica.set_outvoted("")
+            return
+        names = ", ".join(sorted(self._aspects))
+        difference = f"this member's data differs from the majority's ({names})"
+        advice = EXTERNAL_LOG_ADVICE if replica.has_external_log else ADVICE
+        LOG.error(f"{difference}, so it has stopped serving. {advice}")
+        replica.set_outvoted(difference)

@@ -21,6 +21,7 @@ from revstore.replica.auto_membership.messages import (
     own_urls,
 )
 from revstore.replica.auto_membership.surveyor import Surveyor
+from revstore.replica.components import Component
 from revstore.replica.damage import repair
 from revstore.replica.peers.messenger import Messenger
 from revstore.replica.replica import Replica
@@ -30,8 +31,8 @@ from revstore.requests import MemberChangeKind
 LOG = logs.get(__name__)
 
 
-class Resident:
-    """Attaches itself to a replica. The shell runs ``run`` and obeys ``may_serve``."""
+class Resident(Component):
+    """Automatic membership for a member whose data is open."""
 
     def __init__(
         self,
@@ -59,8 +60,7 @@ class Resident:
         self._logged_refusal: list[str] = []
         query = Query(settings.cluster_token, own_urls(settings), replica.member_id)
         self._surveyor = Surveyor(settings, messenger, query)
-        replica.on_question = self._on_question
-        replica.membership.removal.on_complete = self._note_removal
+        replica.events.removal_completed.add(self._note_removal)
 
     def may_serve(self) -> bool:
         """Return whether a member that has caught up may accept clients."""
@@ -155,7 +155,7 @@ class Resident:
 
     def _is_linked(self, seat: Seat | None) -> bool:
         replica = self._replica
-        if seat is None or replica.is_reachable is None:
+        if seat is None or replica.links is None:
             return False
         return seat.id == replica.member_id or replica.is_reachable(seat.id)
 
@@ -169,7 +169,7 @@ class Resident:
 
     # ----- queries
 
-    def _on_question(self, question: bytes) -> bytes:
+    def on_question(self, question: bytes) -> bytes:
         replica = self._replica
         query = decode(question, Query)
         if query is None or query.token != self._settings.cluster_token:

@@ -209,7 +209,7 @@ class Rebuild:
     def _request_fence(self, leader: int) -> None:
         replica = self._replica
         # The peer protocol of etcd has no such call.
-        if self._calling or self._calls.send_request is not None:
+        if self._calling or (replica.links is not None and replica.links.speaks_etcd):
             return
         self._calling = True
         body, timeout_s = (
@@ -248,17 +248,17 @@ class RebuildService:
 
     def _serve_copy(self, sender: int, body: bytes, respond: OnResponse) -> None:
         replica = self._replica
-        send, is_reachable = replica.send, replica.is_reachable
         if _find_peer(replica.cluster, sender) is None:
             respond(errors.MEMBER_NOT_FOUND)
         elif replica.installing:
             respond(errors.INSTALLING)
         elif replica.outvoted or _disarming(replica, replica.member_id):
             respond(errors.CORRUPT)  # This member's data differs from the others'.
-        elif send is None or is_reachable is None or not is_reachable(sender):
+        elif replica.links is None or not replica.is_reachable(sender):
             respond(NOT_SENT)
         else:
-            send([Message(MessageType.SNAP, sender, replica.member_id, replica.term)])
+            request = Message(MessageType.SNAP, sender, replica.member_id, replica.term)
+            replica.links.send([request])
             respond(b"")
 
     def _serve(self, sender: int, body: bytes, respond: OnResponse) -> None:

@@ -7,7 +7,6 @@ starting member therefore first asks who responds at the URLs that its peers cal
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from math import inf
 from typing import TYPE_CHECKING
 
@@ -48,7 +47,7 @@ ADVICE = (
 
 
 class CopyCheck:
-    """Sets ``may_be_copy``, so create it before the replica has links."""
+    """Holds the links back, so create it before the replica has any."""
 
     def __init__(
         self, replica: Replica, files: repair.Files, messenger: Messenger, process: int
@@ -62,31 +61,36 @@ class CopyCheck:
         self._recorded = recorded or self._flags.update(DEFAULT_FLAGS)
         self._is_settled = False
         self._ask_at = self._remind_at = -inf
-        replica.may_be_copy = True
+        self._is_called = False
+        replica.events.peer_connected.add(self._on_called)
+        replica.hold_links()
 
-    async def run_once(self, is_called: Callable[[], bool]) -> None:
+    def _on_called(self, member: int) -> None:
+        self._is_called = True
+
+    async def run_once(self) -> None:
         """Take the next step. Raises: StorageError."""
         replica = self._replica
         if self._is_settled or replica.forks.is_forcing:
             return
-        found = self._local_findings(is_called())
+        found = self._local_findings()
         if not found.is_certain and replica.clock.now() >= self._ask_at:
             responder, is_linked = await self._ask(found.listed_urls)
             if replica.stopped or replica.installing:
                 return
-            found = self._local_findings(is_called())._replace(
+            found = self._local_findings()._replace(
                 responder=responder, is_linked_elsewhere=is_linked
             )
         self._obey(decide_copy(found))
 
-    def _local_findings(self, is_called: bool) -> CopyFindings:
+    def _local_findings(self) -> CopyFindings:
         replica = self._replica
         is_alone = replica.member_ids == [replica.member_id] or replica.is_standalone()
         return CopyFindings(
             self._flags,
             self._recorded,
             self._listed_urls(),
-            is_called=is_called,
+            is_called=self._is_called,
             is_alone=is_alone,
             is_forced=replica.settings.force_new_cluster,
             has_links=not replica.may_be_copy,
@@ -134,9 +138,9 @@ class CopyCheck:
         match verdict.action:
             case CopyAction.ACCEPT:
                 self._is_settled = True
-                self._open_links()
+                self._replica.release_links()
             case CopyAction.PRESUME:
-                self._open_links()
+                self._replica.release_links()
             case CopyAction.WAIT:
                 self._report(verdict.reason)
             case CopyAction.TAKE_OWN_URLS:
@@ -144,12 +148,6 @@ class CopyCheck:
             case CopyAction.EXIT:
                 text = f"this member runs on a copy, because {verdict.reason}. {ADVICE}"
                 self._replica.fail(ConfigError(text))
-
-    def _open_links(self) -> None:
-        replica = self._replica
-        if replica.may_be_copy:
-            replica.may_be_copy = False
-            replica.update_membership()
 
     def _record(self, record: RecordedFlags) -> None:
         self._recorded = record

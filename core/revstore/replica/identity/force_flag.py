@@ -11,8 +11,6 @@ from collections.abc import Collection, Sequence
 from enum import StrEnum
 from typing import TYPE_CHECKING, NamedTuple
 
-import msgspec
-
 from revstore.common import logs
 from revstore.errors import ConfigError
 from revstore.replica.damage import repair
@@ -31,6 +29,7 @@ from revstore.replica.identity.copy_decision import (
     decide_copy,
 )
 from revstore.replica.settings import MemberSettings
+from revstore.replica.startup.force_record import FlagAge, ForceRecord
 
 if TYPE_CHECKING:
     from revstore.replica.peers.messenger import Messenger
@@ -43,20 +42,6 @@ REFUSAL = (
     "keep only this member's data, stop the others first. To serve a copy, give it its "
     "own --initial-advertise-peer-urls"
 )
-
-
-class FlagRecord(msgspec.Struct, frozen=True):
-    """The state of the flag at a directory's last start."""
-
-    is_given: bool
-    boot_id: str = ""
-    """The machine's boot ID when the flag last took effect, if the system has one."""
-
-
-class FlagAge(StrEnum):
-    NEW = "the last start did not have the flag"
-    LEFTOVER = "the last start had the flag, or may have had it"
-    REBOOTED = "leftover, and the machine has restarted since the flag took effect"
 
 
 class PeerState(StrEnum):
@@ -119,15 +104,7 @@ class ForceFlag:
     ) -> None:
         self._settings = settings
         self._files = files
-        self._record = FlagRecord(is_given=False)
-        if settings.force_new_cluster:
-            self._record = FlagRecord(is_given=True, boot_id=boot_id)
-        self._previous = repair.read_note(files, repair.FORCE_FLAG, FlagRecord)
-
-    @property
-    def is_new(self) -> bool:
-        """True if the flag was added for this start, and so is the operator's choice."""
-        return self._record.is_given and self._find_age() is FlagAge.NEW
+        self.record = ForceRecord(files, settings.force_new_cluster, boot_id)
 
     async def takes_effect(self, messenger: Messenger) -> bool:
         """Return whether to force the member.
@@ -146,25 +123,8 @@ class ForceFlag:
             raise ConfigError(REFUSAL)
         if action is ForceAction.IGNORE:
             self._report_ignored(found.peers)
-            if self._previous is not None:
-                self._record = self._previous
+            self.record.keep_previous()
         return action is ForceAction.FORCE
-
-    def save(self) -> None:
-        """Record this start's flag. Call this once the member is open."""
-        note = msgspec.json.encode(self._record)
-        repair.try_note(self._files, repair.FORCE_FLAG, note)
-
-    def _find_age(self) -> FlagAge:
-        previous = self._previous
-        if previous is None:
-            # A server of 0.6.0 has written this note, but none about the flag.
-            has_served = self._files.read_note(repair.DEPLOYMENT) is not None
-            return FlagAge.LEFTOVER if has_served else FlagAge.NEW
-        if not previous.is_given:
-            return FlagAge.NEW
-        is_same_boot = previous.boot_id == self._record.boot_id
-        return FlagAge.LEFTOVER if is_same_boot else FlagAge.REBOOTED
 
     async def _wait_for_peers(
         self, messenger: Messenger, contacts: repair.Contacts
@@ -193,7 +153,7 @@ class ForceFlag:
         recorded = recorded or flags.update(DEFAULT_FLAGS)
         urls = {*contacts.peer_urls, *recorded.peer_urls}
         statuses = await _ask_cluster(messenger, urls, contacts.cluster_id)
-        member_id, age = contacts.member_id, self._find_age()
+        member_id, age = contacts.member_id, self.record.find_age()
         peers = [status for status in statuses if status.member_id != member_id]
         return ForceFindings(
             age,

@@ -17,7 +17,7 @@ the member has kept its majority, and the survivor is silent or was linked to th
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from math import inf
 from typing import TYPE_CHECKING
 
@@ -38,35 +38,6 @@ LOG = logs.get(__name__)
 ASK_TIMEOUTS = 2
 """Election timeouts between the questions to a survivor that is already known."""
 REMINDER_S = 60.0
-
-
-def read_forcings(files: repair.Files) -> tuple[Forcing, ...]:
-    """Return the recoveries that the directory's member was the survivor of."""
-    return repair.read_note(files, repair.FORCINGS, tuple[Forcing, ...]) or ()
-
-
-def record_forcing(files: repair.Files, forcing: Forcing) -> None:
-    """Call this once the removals are in the log, or the note could stop a real peer."""
-    note = _encode_forcings([*read_forcings(files), forcing])
-    repair.try_note(files, repair.FORCINGS, note)
-
-
-def drop_unconfirmed_forcings(files: repair.Files, removed: Collection[int]) -> None:
-    """Forget the recoveries whose removals are not among those in the log.
-
-    The note outlasts its log if a backup is put back over the directory.
-
-    Raises: StorageError, since the peers would take a remaining note as confirmed.
-    """
-    recorded = read_forcings(files)
-    confirmed = [each for each in recorded if each.removed.issubset(removed)]
-    if len(confirmed) < len(recorded):
-        LOG.info("forgetting a forced recovery that is not in this member's log")
-        files.write_note(repair.FORCINGS, _encode_forcings(confirmed))
-
-
-def _encode_forcings(forcings: Sequence[Forcing]) -> bytes | None:
-    return msgspec.json.encode(forcings, order="deterministic") if forcings else None
 
 
 def find_forcing(peer: PeerStatus, member_id: int) -> Forcing | None:

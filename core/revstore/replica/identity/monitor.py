@@ -5,12 +5,13 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from revstore.errors import StorageError
+from revstore.replica.components import Component
 from revstore.replica.damage import repair
 from revstore.replica.identity.copies import CopyCheck
-from revstore.replica.identity.forced_recovery import RecoveryCheck, read_forcings
+from revstore.replica.identity.forced_recovery import RecoveryCheck
 from revstore.replica.identity.standing import Standing
-from revstore.replica.peers.peering import Peering
 from revstore.replica.replica import Replica
+from revstore.replica.startup.forcings import read_forcings
 
 if TYPE_CHECKING:
     from revstore.replica.peers.messenger import Messenger
@@ -19,8 +20,8 @@ PAUSE_TIMEOUTS = 0.5
 """Election timeouts between the checks."""
 
 
-class IdentityMonitor:
-    """Create it before the links. The shell runs ``run`` and obeys ``may_serve``."""
+class IdentityMonitor(Component):
+    """Create it before the links."""
 
     def __init__(
         self,
@@ -45,28 +46,26 @@ class IdentityMonitor:
         is_in_doubt = replica.may_be_copy or replica.membership.removal.hearsay
         return self._recovery.has_asked and not is_in_doubt
 
-    async def run(self, peering: Peering) -> None:
+    async def run(self) -> None:
         """Run until the replica stops."""
         replica = self._replica
-        peering.standing = self._standing
         pause_s = PAUSE_TIMEOUTS * replica.settings.election_timeout_s
         try:
             while not replica.stopped:
                 if not replica.installing:
-                    await self._copies.run_once(lambda: peering.is_called)
+                    await self._copies.run_once()
                 if not (replica.may_be_copy or replica.installing or replica.stopped):
-                    await self._recovery.run_once(self._standing())
+                    await self._recovery.run_once(self.standing())
                 await self._messenger.sleep(pause_s)
         except StorageError as exc:
             replica.fail(exc)
 
-    def _standing(self) -> Standing:
+    def standing(self) -> Standing:
         replica = self._replica
-        is_reachable = replica.is_reachable or (lambda member: False)
         return Standing(
             process=self._process,
             may_be_copy=replica.may_be_copy,
-            linked=frozenset(filter(is_reachable, replica.member_ids)),
+            linked=frozenset(filter(replica.is_reachable, replica.member_ids)),
             unix_time=replica.wall_now(),
             forcings=self._forcings,
             majority_s=replica.leadership.majority_s(),

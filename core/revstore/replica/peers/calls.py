@@ -45,6 +45,13 @@ CallHandler = Callable[[int, bytes, OnResponse], None]
 """Called with the caller's member ID, the body and a response callback."""
 Send = Callable[[int, bytes], bool]
 """Hands a payload to the transport; returns False if it was rejected."""
+SendRequest = Callable[[int, str, bytes, OnResponse], bool]
+"""See ``Links.send_request``."""
+
+DIGEST = "Digest"
+"""The call that asks for a member's digest at a log index. A feature serves it, but
+etcd's peer protocol has to know its name."""
+DIGEST_TIMEOUT_S = 10.0
 
 _HEADER = Struct(">BBQ")
 _CODE = Struct(">I")
@@ -74,8 +81,24 @@ class _Call(NamedTuple):
 class PeerCalls:
     """A member's outgoing and incoming calls. Not thread-safe."""
 
-    def __init__(self, clock: Clock, send: Send, seed: int) -> None:
-        """``seed`` must be unique across restarts (invariant 2)."""
+    def __init__(
+        self,
+        clock: Clock,
+        send: Send,
+        seed: int,
+        *,
+        send_request: SendRequest = lambda *call: False,
+        admits: Callable[[int], bool] = lambda sender: True,
+        on_storage_error: Callable[[StorageError], None] = lambda error: None,
+    ) -> None:
+        """``seed`` must be unique across restarts (invariant 2).
+
+        ``admits`` returns whether to serve a sender's requests. ``on_storage_error`` is
+        called if a handler or a response callback raises one.
+        """
+        self._send_request = send_request
+        self._admits = admits
+        self._on_storage_error = on_storage_error
         self._clock = clock
         self._send = send
         self._last_id = seed & _ID_MASK
@@ -84,13 +107,6 @@ class PeerCalls:
         self._public: set[str] = set()
         self._incoming: dict[int, set[int]] = {}
         self._final_error: ApiError | None = None
-        self.send_request: Callable[[int, str, bytes, OnResponse], None] | None = None
-        """Overrides ``send`` for peers that speak another protocol. Called with the
-        member ID, call name, body and response callback."""
-        self.admits: Callable[[int], bool] = lambda sender: True
-        """Returns whether to serve a sender's requests."""
-        self.on_storage_error: Callable[[StorageError], None] = lambda error: None
-        """Called if a handler or a response callback raises one."""
 
     def __len__(self) -> int:
         return len(self._calls)
@@ -119,8 +135,7 @@ class PeerCalls:
             done(self._final_error or errors.TOO_MANY_REQUESTS)
             return call_id
         self._calls[call_id] = _Call(member, self._clock.now() + timeout_s, done)
-        if self.send_request is not None:
-            self.send_request(member, name, body, partial(self.complete, call_id))
+        if self._send_request(member, name, body, partial(self.complete, call_id)):
             return call_id
         header = _HEADER.pack(FIRST_BYTE, Kind.REQUEST, call_id) + bytes((len(name),))
         if not self._send(member, header + name.encode("ascii") + body):
@@ -177,12 +192,12 @@ class PeerCalls:
         try:
             self.complete(call_id, result)
         except StorageError as exc:
-            self.on_storage_error(exc)
+            self._on_storage_error(exc)
         except Exception:
             LOG.exception("completion callback raised", sender=f"{sender:x}")
 
     def _on_request(self, sender: int, call_id: int, name: str, body: bytes) -> None:
-        if name not in self._public and not self.admits(sender):
+        if name not in self._public and not self._admits(sender):
             # A real member tries again, and this one may have learned of it by then.
             self._reply(sender, call_id, NOT_SENT)
             return
@@ -208,7 +223,7 @@ class PeerCalls:
             handler(sender, body, respond)
         except StorageError as exc:
             respond(errors.storage_failure(exc))
-            self.on_storage_error(exc)
+            self._on_storage_error(exc)
         except Exception as exc:
             # Respond anyway so that the caller does not have to wait for a timeout.
             LOG.exception("peer call failed", name=name)

@@ -8,14 +8,14 @@ Invariants:
    removal is durable locally. See ``removal`` for when it shuts down.
 3. A new or lagging member may not know the leader's address and would be unable to
    reply. Members therefore announce their peer URLs periodically (etcd: X-PeerURLs).
-4. A member that may be a copy (``identity.copies``) listens, but has no links.
+4. A member that may be a copy (``Replica.hold_links``) listens, but has no links.
 5. With authentication, only listed members are served calls. Anyone can get a link by
    an announcement, and calls can return keys and add members.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from math import inf
 from random import Random
 from typing import Protocol
@@ -41,9 +41,9 @@ from revstore.interfaces.peers import (
 )
 from revstore.proto import membership_pb2, rpc_pb2
 from revstore.replica.damage import peer_status
-from revstore.replica.identity.standing import Standing
 from revstore.replica.peers.calls import FIRST_BYTE
 from revstore.replica.peers.codec import MessageEncoder, decode_message, message_lane
+from revstore.replica.peers.links import Links
 from revstore.replica.peers.snapshot_streams import SnapshotStreams
 from revstore.replica.replica import Replica
 from revstore.state.apply.rules import is_from_etcd
@@ -92,7 +92,7 @@ class SnapshotSender(Protocol):
         """Send the snapshot requested by a SNAP message."""
 
 
-class Peering(PeerHandler):
+class Peering(PeerHandler, Links):
     """A replica's peer links. Create it with ``Peering.join``."""
 
     def __init__(self, replica: Replica) -> None:
@@ -105,20 +105,12 @@ class Peering(PeerHandler):
         self._encoder = MessageEncoder()
         self._peers: Peers | None = None
         self._streams: SnapshotStreams | None = None
-        self.snapshot_sender: SnapshotSender | None = None
-        self.maybe_withhold_snapshot: Callable[[int], bool] = lambda member: False
-        """If it returns True, it must report the snapshot to consensus as failed."""
+        self._snapshot_sender: SnapshotSender | None = None
         self._advise_at = -inf
         self.obstacle = ""
         """A reason not to finish the startup, found in a peer's response."""
         self.is_called = False
         """True once a peer has connected to this member."""
-        self.standing: Callable[[], Standing | None] = lambda: None
-        self.on_connected: Callable[[int], None] = lambda member: None
-        self.cleared: set[int] = set()
-        """The members whose messages go straight to the replica."""
-        self.on_uncleared: Callable[[Message], None] = self._receive
-        """Gets the messages of all other members."""
 
     @classmethod
     async def join(
@@ -132,8 +124,13 @@ class Peering(PeerHandler):
             require_arrow()
         elif obstacle := arrow_obstacle():
             LOG.warn(f"this member cannot be part of a larger cluster: {obstacle}")
-        replica.peer_schemes = settings.transport.capabilities.channel_schemes
         peering = cls(replica)
+        await peering._listen(settings, random)
+        return peering
+
+    async def _listen(self, settings: PeerSettings, random: Random) -> None:
+        replica = self._replica
+        self.schemes = settings.transport.capabilities.channel_schemes
         options = PeerOptions(
             cluster_id=replica.cluster_id,
             member_id=replica.member_id,
@@ -142,25 +139,20 @@ class Peering(PeerHandler):
             advertised_urls=replica.settings.peer_urls,
             tls=settings.tls,
         )
-        peers = await settings.transport.join(options, peering)
+        peers = await settings.transport.join(options, self)
         try:
-            peering.snapshot_sender = peering._streams = SnapshotStreams(replica, peers)
-            peering.use(peers)
+            self._streams = SnapshotStreams(replica, peers)
+            self.use(peers, self._streams)
         except BaseException:
-            await peering.close()
+            await self.close()
             raise
         LOG.info("listening for members", addresses=list(peers.addresses()))
-        return peering
 
-    def use(self, peers: Peers) -> None:
+    def use(self, peers: Peers, snapshot_sender: SnapshotSender) -> None:
         """Connect the replica to these links. Called by ``join``."""
         self._peers = peers
-        self._replica.send = self.send
-        self._replica.send_call = self.send_call
-        self._replica.calls.admits = self._may_call
-        self._replica.is_reachable = self.is_reachable
-        self._replica.on_membership_changed = self.update_links
-        self.update_links()
+        self._snapshot_sender = snapshot_sender
+        self._replica.connect(self)
 
     @property
     def peers(self) -> Peers:
@@ -174,8 +166,7 @@ class Peering(PeerHandler):
 
     async def close(self) -> None:
         """Close all links."""
-        self._replica.send = self._replica.send_call = None
-        self._replica.is_reachable = self._replica.on_membership_changed = None
+        self._replica.disconnect()
         if self._streams is not None:
             await self._streams.close()
         if self._peers is not None:
@@ -252,10 +243,11 @@ class Peering(PeerHandler):
         )
 
     def _send_snapshot(self, message: Message) -> None:
-        if self.maybe_withhold_snapshot(message.to):
+        components = self._replica.components
+        if any(each.withholds_snapshot(message.to) for each in components):
             return
-        if self.snapshot_sender is not None:
-            self.snapshot_sender.send(message)
+        if self._snapshot_sender is not None:
+            self._snapshot_sender.send(message)
 
     def introduce(self, member: int, now: float) -> None:
         """Send this member's peer URLs to another member (invariant 3)."""
@@ -298,20 +290,15 @@ class Peering(PeerHandler):
             return
         if message.to != self._replica.member_id:
             LOG.warn("misrouted message", member=f"{sender:x}", to=f"{message.to:x}")
-        elif sender in self.cleared:
-            self._replica.receive((message,))
         else:
-            self.on_uncleared(message)
+            self._replica.receive((message,))
 
-    def _may_call(self, sender: int) -> bool:
+    def may_call(self, sender: int) -> bool:
         """See invariant 5. With an external log, the log says who is a peer."""
         replica = self._replica
         if not replica.auth.enabled or replica.has_external_log:
             return True
         return any(member.id == sender for member in peer_status.known_members(replica))
-
-    def _receive(self, message: Message) -> None:
-        self._replica.receive((message,))
 
     def _on_announcement(self, sender: int, payload: bytes) -> None:
         try:
@@ -372,17 +359,20 @@ class Peering(PeerHandler):
     def admit(self, member: int) -> str:
         """See ``PeerHandler`` and invariant 2."""
         self.is_called = True
-        self.on_connected(member)
+        self._replica.events.peer_connected.notify(member)
         return REMOVED if self._replica.membership.removal.rejects(member) else ""
 
     def on_question(self, question: bytes) -> bytes:
         """Return the member list to a member that wants to join, or our status."""
         replica = self._replica
         if question == peer_status.STATUS_REQUEST:
-            status = peer_status.describe_status(replica, self.standing())
+            standings = (each.standing() for each in replica.components)
+            standing = next(filter(None, standings), None)
+            status = peer_status.describe_status(replica, standing)
             return peer_status.encode_peer_status(status)
         if question != MEMBER_LIST_REQUEST:
-            return replica.on_question(question) if replica.on_question else b""
+            responses = (each.on_question(question) for each in replica.components)
+            return next(filter(None, responses), b"")
         response = rpc_pb2.MemberListResponse(members=replica.members())
         response.header.cluster_id = replica.cluster_id
         response.header.member_id = replica.member_id

@@ -46,16 +46,11 @@ from revstore.replica.damage.rebuild import (
 )
 from revstore.replica.damage.repair_files import RepairFiles
 from revstore.replica.external import cache
-from revstore.replica.identity.copy_decision import GivenFlags
-from revstore.replica.identity.forced_recovery import (
-    drop_unconfirmed_forcings,
-    read_forcings,
-    record_forcing,
-)
 from revstore.replica.identity.standing import Forcing, log_end
+from revstore.replica.leases import outage_min_s
 from revstore.replica.mode import MANUAL, Mode
 from revstore.replica.replica import Replica
-from revstore.replica.settings import MemberSettings
+from revstore.replica.settings import DEFAULT_PEER_URL, MemberSettings
 from revstore.replica.shared_state import Parts
 from revstore.replica.shell_interface import Shell
 from revstore.replica.snapshot_inbox import Inbox
@@ -68,6 +63,11 @@ from revstore.replica.startup.conf_entries import (
     logged_removals,
 )
 from revstore.replica.startup.datadir import DataDir
+from revstore.replica.startup.forcings import (
+    drop_unconfirmed_forcings,
+    read_forcings,
+    record_forcing,
+)
 from revstore.requests import Tag
 from revstore.state.apply import entries
 from revstore.state.apply.alarms import Alarms
@@ -219,9 +219,6 @@ def open_member(
         is_forced = settings.force_new_cluster and replica.wal.last_index()
         if directory.is_new or is_forced:
             repair.lift_restrictions(files)
-        save_verdict = partial(repair.try_note, files, repair.OUTVOTED)
-        verdict = files.read_note(repair.OUTVOTED)
-        replica.digest_check.quarantine.resume(verdict, save_verdict)
         directory.complete()
     except BaseException:
         _close_quietly(partial(close_member, member))
@@ -481,6 +478,7 @@ def _open_state(
         min_ttl_s=_min_ttl_s(settings),
         random=random,
         checkpoints=settings.lease_checkpoints,
+        gap_max_s=outage_min_s(settings),
     )
     watch_options = WatchOptions(
         notify_interval_s=settings.progress_notify_s,
@@ -549,7 +547,7 @@ def _check_owner(
 ) -> None:
     """Check that the data is this member's. Raises: ConfigError."""
     urls = set(settings.peer_urls)
-    if not GivenFlags.of(settings).peer_urls and len(settings.initial_cluster) < 2:
+    if urls == {DEFAULT_PEER_URL} and len(settings.initial_cluster) < 2:
         return  # Without the flags, the default URL says nothing about this member.
     # As in etcd, --initial-cluster is ignored once a membership is stored. Until then,
     # it has the real IDs only if the member was created with this list and token.

@@ -24,8 +24,8 @@ from revstore.errors import ApiError, TransportError
 from revstore.interfaces.etcd_peers import EtcdPeers, HttpReply
 from revstore.proto import lease_pb2, rpc_pb2
 from revstore.replica import forwarding
-from revstore.replica.agreement import corruption, digests
-from revstore.replica.peers.calls import NOT_SENT
+from revstore.replica.agreement import corruption
+from revstore.replica.peers import calls
 from revstore.replica.replica import Replica
 from revstore.requests import MemberChange, MemberChangeKind, OnResponse
 from revstore.server import old_releases
@@ -77,13 +77,13 @@ class EtcdCalls:
             forwarding.MEMBER_CHANGE: self._change_members,
             corruption.HASH_KV: self._hash,
             old_releases.PROGRAM: self._program,
-            digests.DIGEST: self._digest,
+            calls.DIGEST: self._digest,
         }
 
     def send_request(
         self, member: int, name: str, body: bytes, on_response: OnResponse
     ) -> None:
-        """See ``PeerCalls.send_request``."""
+        """Make a call; see ``Links.send_request``."""
 
         async def run() -> None:
             try:
@@ -116,7 +116,7 @@ class EtcdCalls:
             return await self._peers.request(member, method, path, body, token)
         except TransportError as exc:
             LOG.debug("no response", member=f"{member:x}", path=path, error=f"{exc}")
-            raise NOT_SENT.fresh() from exc
+            raise calls.NOT_SENT.fresh() from exc
 
     async def _poll(
         self, member: int, path: str, body: bytes, timeout_s: float
@@ -199,7 +199,7 @@ class EtcdCalls:
         raise ApiError(errors.Code.UNKNOWN, f"member promote: {text.strip()}")
 
     async def _digest(self, member: int, body: bytes) -> bytes:
-        reply = await self._poll(member, DIGEST, body, digests.DIGEST_TIMEOUT_S)
+        reply = await self._poll(member, DIGEST, body, calls.DIGEST_TIMEOUT_S)
         if reply.status == 404:
             raise ApiError(errors.Code.UNIMPLEMENTED, "the member has no digest")
         if reply.status != 200:

@@ -13,8 +13,9 @@ from revstore.common import logs
 from revstore.interfaces.consensus import Message, MessageType
 from revstore.interfaces.etcd_peers import INCOMPATIBLE, EtcdPeers
 from revstore.interfaces.peers import Peers
-from revstore.replica.peers.peering import Peering
+from revstore.replica.peers.peering import Peering, SnapshotSender
 from revstore.replica.replica import Replica
+from revstore.requests import OnResponse
 from revstore.server.background import start_task
 from revstore.server.etcd.calls import EtcdCalls
 from revstore.server.etcd.old_members import ADVICE
@@ -28,21 +29,29 @@ LOG = logs.get(__name__)
 class EtcdPeering(Peering):
     """Peer links that speak etcd's protocol; created by ``EtcdPeering.join``."""
 
+    speaks_etcd = True
+
     def __init__(self, replica: Replica) -> None:
         super().__init__(replica)
         self.http = peer_routes(replica)
+        self.snapshot_codec = EtcdSnapshotCodec(replica)
         self._calls: EtcdCalls | None = None
         self._incompatible: set[int] = set()
 
-    def use(self, peers: Peers) -> None:
+    def use(self, peers: Peers, snapshot_sender: SnapshotSender) -> None:
         assert isinstance(peers, EtcdPeers)
         replica = self._replica
         self._calls = EtcdCalls(replica, peers)
-        replica.cluster.max_learners = replica.settings.max_learners
-        replica.calls.send_request = self._calls.send_request
-        replica.snapshots.codec = EtcdSnapshotCodec(replica)
         self._calls.track(start_task(replica, monitor_version(replica, self._calls)))
-        super().use(peers)
+        super().use(peers, snapshot_sender)
+
+    def send_request(
+        self, member: int, name: str, body: bytes, on_response: OnResponse
+    ) -> bool:
+        """See ``Links``."""
+        assert self._calls is not None
+        self._calls.send_request(member, name, body, on_response)
+        return True
 
     async def close(self) -> None:
         if self._calls is not None:

@@ -13,13 +13,13 @@ import msgspec
 
 from revstore import errors
 from revstore.api.http import JSON, HttpCall, HttpRoutes
-from revstore.api.http_health import add_version
+from revstore.api.http_version import add_version
 from revstore.errors import ApiError
 from revstore.interfaces.transport_tools import TEXT
 from revstore.proto import lease_pb2, rpc_pb2
 from revstore.replica import forwarding
 from revstore.replica.agreement import corruption
-from revstore.replica.agreement.digests import DIGEST
+from revstore.replica.peers.calls import DIGEST
 from revstore.replica.replica import Replica
 from revstore.requests import MemberChange, MemberChangeKind, OnResponse
 from revstore.server.etcd import calls

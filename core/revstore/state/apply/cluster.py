@@ -141,9 +141,14 @@ class ClusterState:
         self.version = ""
         """The cluster version; empty until it is decided."""
         self.reload()
-        self.max_learners: int | None = None
-        """Learner limit enforced at apply time, as etcd does. It must be the same on
-        all members, and is None unless the cluster has etcd members."""
+        self._learners_max: int | None = None
+
+    def limit_learners(self, count: int) -> None:
+        """Enforce a limit at apply time, as etcd does, for a cluster with etcd members.
+
+        It must be the same on all members.
+        """
+        self._learners_max = count
 
     def reload(self) -> None:
         """Reload the cluster version after the store's contents have been replaced."""
@@ -254,7 +259,7 @@ class ClusterState:
     def _at_learner_limit(self) -> bool:
         """Return whether the learner limit has been reached."""
         learners = [m for m in self.members() if m.raft_attributes.is_learner]
-        return self.max_learners is not None and len(learners) >= self.max_learners
+        return self._learners_max is not None and len(learners) >= self._learners_max
 
     def _urls_in_use(self, proposed: membership_pb2.Member) -> bool:
         proposed_urls = set(proposed.raft_attributes.peer_urls)

@@ -78,13 +78,16 @@ class AuthStore(AuthChecks):
                 f"bcrypt cost {bcrypt_cost} is outside the range {low}..{high}"
             )
         self.bcrypt_cost = bcrypt_cost
-        self.default_user = ""
-        """With ``certificate_users``, the user of a call without any credentials."""
+        self._default_user = ""
         self._certificate_users = certificate_users
         self.observers: dict[object, Callable[[], None]] = {}
         """Callbacks by owner, called at once after a change that may reduce access."""
         self.tokens = make_tokens(auth_token, clock, random, token_ttl_s, wall_now)
         super().__init__(AuthState(store))
+
+    def treat_anonymous_as(self, user: str) -> None:
+        """With ``certificate_users``, give this user to calls without credentials."""
+        self._default_user = user
 
     @property
     def users(self) -> list[str]:
@@ -139,7 +142,7 @@ class AuthStore(AuthChecks):
         return info
 
     def _certificate_user(self, metadata: Mapping[str, str]) -> AuthInfo | None:
-        name = metadata.get(CERTIFICATE_NAME, self.default_user)
+        name = metadata.get(CERTIFICATE_NAME, self._default_user)
         # A gateway's certificate says nothing about the users behind it.
         if not self._certificate_users or not name or GATEWAY_HEADER in metadata:
             return None

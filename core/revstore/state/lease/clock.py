@@ -17,9 +17,9 @@ from revstore.interfaces.ports import Clock
 class LeaseClock:
     """Counts the time between confirmations, unless they are too far apart."""
 
-    def __init__(self, clock: Clock) -> None:
+    def __init__(self, clock: Clock, gap_max_s: float = inf) -> None:
         self._clock = clock
-        self.gap_max_s = inf
+        self.gap_max_s = gap_max_s
         """A longer gap between two confirmations is an outage. It is also the grace
         period after an outage, in which clients reconnect and retry."""
         self.uncounted_s = 0.0

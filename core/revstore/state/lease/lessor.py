@@ -18,6 +18,7 @@ import heapq
 import math
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
+from math import inf
 from operator import attrgetter
 from random import Random
 from struct import Struct
@@ -141,14 +142,16 @@ class Lessor:
         min_ttl_s: int = 2,
         random: Random,
         checkpoints: bool = False,
+        gap_max_s: float = inf,
     ) -> None:
         """Load the leases, starting out as a non-primary.
 
         ``min_ttl_s`` is 1.5 times the election timeout, rounded up. With
         ``checkpoints``, long leases keep their remaining time when the leader changes.
+        See ``LeaseClock`` for ``gap_max_s``.
         """
         self._store = store
-        self.clock = LeaseClock(clock)
+        self.clock = LeaseClock(clock, gap_max_s)
         """All deadlines are on this clock."""
         self._random = random
         self._checkpoints = checkpoints

@@ -22,6 +22,7 @@ from msgspec.structs import replace
 
 from revstore.common import native
 from revstore.common.gil import chunks, paced, pause_if_due
+from revstore.common.observers import Observers
 from revstore.common.steps import clear
 from revstore.errors import CorruptionError
 from revstore.interfaces.backend import (
@@ -34,7 +35,7 @@ from revstore.interfaces.backend import (
     WriteBatch,
 )
 from revstore.state.mvcc.batches import find_checksums
-from revstore.state.mvcc.checked_view import CheckedView, Report, handle_error
+from revstore.state.mvcc.checked_view import CheckedView, handle_error
 from revstore.state.mvcc.checksums import EMPTY, Ledger, Tally, checksums, seal
 from revstore.state.mvcc.key_filter import KeyFilter
 from revstore.state.mvcc.meta_row import (
@@ -96,8 +97,8 @@ class CheckedBackend(Backend):
         self.capabilities = engine.capabilities
         self.damage: CorruptionError | None = None
         """The first damage that any reader or writer found."""
-        self.on_damage: Report | None = None
-        """Called once, when ``damage`` is set, on the thread that found it."""
+        self.damage_found: Observers[[CorruptionError]] = Observers()
+        """Notified once, when ``damage`` is set, on the thread that found it."""
         self.lock = native.Lock()
         self.followers: list[Follower] = []
         self._damage_lock = native.Lock()
@@ -107,13 +108,12 @@ class CheckedBackend(Backend):
         """The ledger while the contents are being replaced."""
 
     def report(self, error: CorruptionError) -> None:
-        """Record damage, and pass the first to ``on_damage``."""
+        """Record damage, and pass the first on."""
         with self._damage_lock:
             if self.damage is not None:
                 return
             self.damage = error
-        if self.on_damage is not None:
-            self.on_damage(error)
+        self.damage_found.notify(error)
 
     def snapshot(self) -> CheckedView:
         """See ``Backend.snapshot``. Also raises FormatError for other formats."""

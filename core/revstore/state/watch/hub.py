@@ -15,9 +15,10 @@ from __future__ import annotations
 
 import heapq
 from bisect import bisect_left
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from random import Random
 
+from revstore.common.observers import Observers
 from revstore.common.steps import Steps, advance, finish
 from revstore.interfaces.ports import Clock
 from revstore.state.mvcc.store import Store
@@ -25,7 +26,7 @@ from revstore.state.watch.encode import NO_WATCH_ID, Batch, Piece
 from revstore.state.watch.options import WatchOptions
 from revstore.state.watch.registry import Registry
 from revstore.state.watch.stream import WatchStream
-from revstore.state.watch.sweep import Sweep
+from revstore.state.watch.sweep import Offload, Sweep
 from revstore.state.watch.watcher import (
     Selection,
     Spec,
@@ -64,8 +65,8 @@ class WatchHub:
         self._notify_due: list[tuple[float, int, WatchStream]] = []
         self._notify_streams: set[WatchStream] = set()
         self._notify_sequence = 0
-        self.on_work: Callable[[], None] | None = None
-        """Called when there is new work for ``step``."""
+        self.work_added: Observers[[]] = Observers()
+        """There is new work for ``step``."""
 
     @property
     def delivering(self) -> bool:
@@ -237,18 +238,20 @@ class WatchHub:
         if self._progress:
             self._wake()
 
-    def step(self) -> bool:
-        """Do a bounded amount of work. Return True if there is more."""
+    def step(self, offload: Offload | None = None) -> bool:
+        """Do a bounded amount of work. Return True if there is more.
+
+        With ``offload``, the flushed history is read on another thread.
+        """
         if self._delivery is not None:
             advance(self._delivery)
-        can_sweep = self.sweep.step()
+        can_sweep = self.sweep.step(offload)
         if self._progress:
             self._report_progress()
         return can_sweep or self._delivery is not None
 
     def _wake(self) -> None:
-        if self.on_work is not None:
-            self.on_work()
+        self.work_added.notify()
 
     # ----- progress
 

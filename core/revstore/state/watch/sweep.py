@@ -58,21 +58,19 @@ class Sweep:
         self._turns = 0
         """The number of chunks that have been read."""
         self._hints = JoinHints()
-        self.offload: Offload | None = None
-        """Runs a job on another thread, then calls back. If None, ``step`` reads."""
 
-    def step(self) -> bool:
+    def step(self, offload: Offload | None) -> bool:
         """Do a bounded amount of work. Return True if more can be done at once."""
         if self._is_reading:
             return False
         behind = self._watchers.behind
         if behind:
-            turn = self._turn or self._take_turn()
+            turn = self._turn or self._take_turn(uses_jobs=offload is not None)
             outcome = next(turn, False)
             self._turn = None if outcome is False else turn
-            if isinstance(outcome, Job) and self.offload is not None:
+            if isinstance(outcome, Job) and offload is not None:
                 self._is_reading = True
-                self.offload(outcome, self._on_read)
+                offload(outcome, self._on_read)
                 return False
         if not self._watchers.has_lagging:
             self.abandon()
@@ -89,7 +87,7 @@ class Sweep:
         self._is_reading = False
         self._on_work()
 
-    def _take_turn(self) -> Steps[None]:
+    def _take_turn(self, *, uses_jobs: bool) -> Steps[None]:
         store = self._store
         behind = self._watchers.behind
         if behind.oldest() < store.compact_revision:
@@ -102,7 +100,7 @@ class Sweep:
             return
         self._turns += 1
         head = store.history_revision
-        chunk = yield from self._read(watchers)
+        chunk = yield from self._read(watchers, uses_jobs)
         yield from self._send(chunk, watchers, reaches_head=chunk.next_revision > head)
 
     def _cancel_compacted(self) -> None:
@@ -141,7 +139,7 @@ class Sweep:
         self._watchers.block(watcher, watcher.next_revision)
         return False
 
-    def _read(self, watchers: Sequence[Watcher]) -> Steps[Chunk]:
+    def _read(self, watchers: Sequence[Watcher], uses_jobs: bool) -> Steps[Chunk]:
         store = self._store
         options = self._options
         specs = {watcher.spec for watcher in watchers}
@@ -156,7 +154,7 @@ class Sweep:
             max(options.chunk_bytes, shares * options.chunk_bytes_per_watcher),
             previous=any(spec.previous for spec in specs),
             keys=KeyRanges(spec.key_range for spec in specs),
-            jobs=None if self.offload is None else jobs,
+            jobs=jobs if uses_jobs else None,
             hints=self._hints,
         )
         chunk = Chunk(first, next_revision, Batch(events, store, floor))

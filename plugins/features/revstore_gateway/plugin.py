@@ -1,0 +1,56 @@
+"""Mounts the gateway. Its code is loaded by the first request, which may never come."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from revstore.config.setting import CLIENTS, Protection
+from revstore.errors import Code
+from revstore.server.hookspecs import FeatureSettings, Phase, Serving, Setup, hookimpl
+
+if TYPE_CHECKING:
+    from revstore.api.http import HttpCall, HttpRoutes
+    from revstore.interfaces.transport import GiveUp
+    from revstore.server.client_sockets import Listener
+
+PREFIXES = ("/v3/", "/v3beta/")
+UPLOAD_PATHS = frozenset(
+    prefix + call for prefix in PREFIXES for call in ("watch", "lease/keepalive")
+)
+"""The calls that take a stream of requests."""
+
+
+@hookimpl
+def add_settings() -> FeatureSettings:
+    switch = CLIENTS.setting(
+        True, "Enable the JSON gateway at /v3/.", protection=Protection.WHEN_OFF
+    )
+    return FeatureSettings({"enable-grpc-gateway": switch})
+
+
+@hookimpl
+def add_routes(
+    routes: HttpRoutes, phase: Phase, listener: Listener, setup: Setup
+) -> None:
+    if not listener.serves_http_api:
+        return
+    if not isinstance(phase, Serving):
+        body = {"code": Code.UNAVAILABLE, "message": phase.rejection}
+        routes.register("/v3/", lambda call: call.json(503, body))
+    elif setup.flags["enable-grpc-gateway"]:
+        _add_on_first_use(routes, phase, listener.options.request_bytes_max)
+
+
+def _add_on_first_use(
+    routes: HttpRoutes, phase: Serving, request_bytes_max: int
+) -> None:
+    def load_and_serve(call: HttpCall) -> GiveUp | None:
+        from revstore.api.gateway import add_gateway
+
+        replica = phase.node.replica
+        limits = request_bytes_max, replica.max_txn_ops
+        return add_gateway(routes, replica, phase.table, *limits)(call)
+
+    for prefix in PREFIXES:
+        routes.register(prefix, load_and_serve)
+    routes.upload_paths.update(UPLOAD_PATHS)

@@ -1,0 +1,1 @@
+"""The member's hooks, and the features as plugins."""
