@@ -87,7 +87,7 @@ def _make_logger() -> logging.Logger:
         error = record.exc_info[1] if record.exc_info else None
         return not isinstance(error, HttpProcessingError)
 
-    logger = logging.Logger(__name__, logging.ERROR)
+    logger = logging.Logger("revstore.console", logging.ERROR)
     logger.addFilter(is_bug)
     return logger
 

@@ -15,6 +15,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from types import MappingProxyType
 
+from revstore.common import logs
 from revstore.errors import ApiError
 from revstore.interfaces.transport import (
     Call,
@@ -29,7 +30,7 @@ from revstore.interfaces.transport_tools import (
     unimplemented,
 )
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger(logs.logger_name(__name__))
 
 NO_METADATA: Mapping[str, str] = MappingProxyType({})
 

@@ -87,7 +87,19 @@ class Log:
 
 
 def get(name: str) -> Log:
-    return Log(logging.getLogger(name))
+    """Return the logger for the module with this name."""
+    return Log(logging.getLogger(logger_name(name)))
+
+
+def logger_name(module: str) -> str:
+    """Return ``revstore.lmdb`` for any module of ``revstore_lmdb``, and so on.
+
+    A handler on ``revstore`` thus gets every line, and a filter survives a moved module.
+    """
+    package = module.partition(".")[0]
+    if package == "revstore":
+        return package
+    return f"revstore.{package.removeprefix('revstore_')}"
 
 
 class LineBudget:

@@ -487,7 +487,7 @@ class EmbeddedShell:
         failure = member.replica.failure
         if failure is not None:
             # Include the traceback: the program's log format may not show extra fields.
-            logging.getLogger(__name__).error(
+            logging.getLogger(logs.logger_name(__name__)).error(
                 "the store in %s has failed: %s",
                 self.directory,
                 failure,

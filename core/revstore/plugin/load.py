@@ -11,6 +11,7 @@ import msgspec
 import pluggy
 
 from revstore import hookspecs
+from revstore.common import logs
 from revstore.errors import PluginError
 from revstore.hookspecs import API_VERSION, GROUP, Plugin
 from revstore.plugin.kinds import HOOKS, TYPES, get_kind
@@ -23,7 +24,7 @@ _PORT_ADVICE = (
     f"declare api_version={API_VERSION}"
 )
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger(logs.logger_name(__name__))
 
 # pluggy inspects every name in a namespace, and each plugin has its own manager.
 _SPECS = ModuleType(hookspecs.__name__)

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import logging
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, cast
@@ -23,6 +22,7 @@ from revstore.interfaces.channel import (
     ChannelStream,
     NotSent,
 )
+from revstore.interfaces.plugin_tools import get_logger
 from revstore.interfaces.transport import (
     ClientServer,
     Method,
@@ -42,7 +42,7 @@ from revstore_percall.plugin import CAPABILITIES, SCHEME
 OPEN, MESSAGE, END = b"O", b"M", b"E"
 HEADER_BYTES = 5
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 
 def frame(kind: bytes, payload: bytes) -> bytes:
