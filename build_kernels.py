@@ -28,7 +28,8 @@ from zlib import crc32
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 ROOT = Path(__file__).resolve().parent
-FOLDERS = [ROOT / name for name in ("core", "plugins", "backends", "transports")]
+FOLDERS = [ROOT / name for name in ("core", "plugins/member", "backends", "transports")]
+"""The folders whose packages have kernels."""
 HEADERS = ROOT / "core" / "revstore" / "common"
 SUFFIX = sysconfig.get_config_var("EXT_SUFFIX")
 # Python's lists keep their bounds checks; only ``spans`` has raw pointers.

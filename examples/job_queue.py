@@ -13,9 +13,10 @@ from __future__ import annotations
 import sys
 from dataclasses import dataclass
 
-import revstore
 from revstore.codecs import Json
 from revstore.recipes import Queue
+
+import revstore
 
 
 @dataclass

@@ -5,8 +5,9 @@ The other cells can be rerun.
 """
 
 # %%
-import revstore
 from revstore.codecs import Json
+
+import revstore
 
 store = revstore.open("experiments", codec=Json(dict[str, float]))
 print(store)

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 
-from revstore.config.profiles import PROFILES
 from revstore_bench import disks
 from revstore_bench.results import Comparison, Run
 from revstore_bench.verdict import Choice, candidates, choose, join
+from revstore_server.config.profiles import PROFILES
 
 NETWORK_PROFILE = "network-disk"
 NO_LIMITED_DISK = (

@@ -23,11 +23,11 @@ INTERVAL_S = 0.0005
 STAGES = {
     "revstore_http2": "HTTP/2 frames",
     "revstore_grpc": "calls and socket writes",
-    "revstore.api": "parsing, checks and responses",
-    "revstore.replica": "queues and batches",
+    "revstore_api": "parsing, checks and responses",
+    "revstore_replica": "queues and batches",
     "revstore_raft": "consensus",
     "revstore_wal": "encoding the log",
-    "revstore.state": "applying or looking up",
+    "revstore_state": "applying or looking up",
 }
 LOOP = "the event loop"
 LOG = "writing the log"

@@ -25,7 +25,6 @@ import msgspec
 import psutil
 
 from revstore.errors import CompactedError
-from revstore.replica.settings import FLUSH_INTERVAL_S
 from revstore_bench import cgroups, chores, remote, timeline
 from revstore_bench.channel_clients import ChannelClients
 from revstore_bench.devices import Traffic
@@ -39,6 +38,7 @@ from revstore_bench.subjects import DURABLE, Subject
 from revstore_bench.timeline import Progress, Timeline, percentiles
 from revstore_bench.volumes import Volume
 from revstore_bench.workload import WRITES, Workload
+from revstore_replica.settings import FLUSH_INTERVAL_S
 
 FILL_TRANSACTIONS = 500
 """Transactions generated at a time."""

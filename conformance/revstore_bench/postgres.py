@@ -16,7 +16,6 @@ from typing import NamedTuple
 import psutil
 from msgspec.structs import replace
 
-from revstore.client.loopthread import LoopThread
 from revstore_bench.comparisons import MANY_CLIENTS, Benchmark, WorkloadBenchmark
 from revstore_bench.measure import Sample
 from revstore_bench.processes import cpu_s
@@ -28,6 +27,7 @@ from revstore_bench.suites import suite_command
 from revstore_bench.tables import Target
 from revstore_bench.targets import FailoverBenchmark
 from revstore_bench.workload import Workload
+from revstore_client.loopthread import LoopThread
 from revstore_conformance.transport.channel import Proxy
 from revstore_postgres.temporary import LocalServer, local_server
 

@@ -15,7 +15,6 @@ from typing import TypeVar
 from google.protobuf.message import Message
 
 from revstore.proto import rpc_pb2
-from revstore.server.self_signed import self_signed_pair
 from revstore_bench import cgroups
 from revstore_bench.connection import TIMEOUT_S, Connection, LoadError
 from revstore_bench.parts import CONSENSUS, PEER_TRANSPORT, TRANSPORT, log_service
@@ -23,6 +22,7 @@ from revstore_bench.processes import MeasurementError
 from revstore_bench.remote import PUT, put_all, put_op
 from revstore_bench.subjects import ETCD, REVSTORE, Subject
 from revstore_bench.volumes import Volume
+from revstore_server.self_signed import self_signed_pair
 
 STATUS = "/etcdserverpb.Maintenance/Status"
 MEMBER_ADD = "/etcdserverpb.Cluster/MemberAdd"

@@ -26,12 +26,12 @@ import msgspec
 
 import revstore.aio
 from revstore.cli.main import main
-from revstore.client.aio import AsyncClient
 from revstore.errors import ApiError, TransportError, Unavailable
 from revstore.hookspecs import API_VERSION, hookimpl
 from revstore.interfaces.channel import ChannelOptions
 from revstore.plugin.manager import PluginManager
 from revstore.redaction import redact
+from revstore_client.aio import AsyncClient
 from revstore_conformance.harness import MemberSetup, PluginUnderTest
 
 T = TypeVar("T")
@@ -42,11 +42,11 @@ LEASE_WAIT_S = 8.0
 """How long a lease of one second may outlive its TTL while one leader answers."""
 POLL_S = 0.2
 PRELOADED = (
-    "revstore.cli.serve",
+    "revstore_serve.commands",
     "revstore.cli.version",
-    "revstore.discovery",
-    "revstore.server.server",
-    "revstore.server.metrics",
+    "revstore_membership.discovery",
+    "revstore_server.server",
+    "revstore_metrics.member",
     "revstore_grpc.transport",
     "revstore_lmdb.backend",
     "revstore_raft.plugin",

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from revstore.api.inprocess import DirectCall
 from revstore.interfaces.transport import CallBatch, Method
+from revstore_api.inprocess import DirectCall
 
 
 class DirectBatch(CallBatch):

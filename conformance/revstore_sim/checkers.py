@@ -20,10 +20,10 @@ from revstore.interfaces.consensus import (
     Snapshot,
     Status,
 )
-from revstore.replica.agreement.check import DigestCheck
-from revstore.replica.agreement.differences import Matches, Values
-from revstore.replica.replica import Replica
 from revstore.types import ConfState, Entry, Event
+from revstore_integrity.agreement.check import DigestCheck
+from revstore_integrity.agreement.differences import Matches, Values
+from revstore_replica.replica import Replica
 from revstore_sim.disk import SimulatedWal
 from revstore_sim.journal import Journal
 from revstore_sim.world import World

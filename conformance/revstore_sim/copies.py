@@ -11,8 +11,8 @@ from math import inf
 from msgspec.structs import replace
 
 from revstore.errors import ConfigError
-from revstore.replica.damage import repair
-from revstore.replica.damage.peer_status import decode_peer_status
+from revstore_replica.damage import repair
+from revstore_replica.peers.peer_status import decode_peer_status
 from revstore_sim.checkers import MessageChecker
 from revstore_sim.cluster import Actor, SimCluster
 from revstore_sim.node import Node

@@ -7,17 +7,17 @@ from functools import partial
 
 from revstore.interfaces.backend import KeyspaceBatch
 from revstore.interfaces.consensus import Message, MessageType
-from revstore.replica.damage.peer_status import describe_status
-from revstore.replica.damage.repair import SETTLE_TIMEOUTS, SUSPECT
-from revstore.state.mvcc.scrub import check_view
-from revstore.state.mvcc.tables import CHANGES, CURRENT, LEASE
 from revstore_conformance.simulated_disk import SimulatedFiles
 from revstore_memory.backend import MemorySnapshot, Tables
+from revstore_replica.damage.repair import SETTLE_TIMEOUTS, SUSPECT
+from revstore_replica.peers.peer_status import describe_status
 from revstore_sim.budget import FaultBudget
 from revstore_sim.cluster import Actor
 from revstore_sim.disk import COPY_BYTES, LARGE_DISK_BYTES, damage_wal
 from revstore_sim.node import Node
 from revstore_sim.repairs import RepairProcess
+from revstore_state.mvcc.checks.scrub import check_view
+from revstore_state.mvcc.rows.tables import CHANGES, CURRENT, LEASE
 
 LAG_S = 4.0
 """How long a minority is cut off before the damage; long enough for an election."""

@@ -6,16 +6,16 @@ from collections.abc import Sequence
 
 from revstore.errors import CorruptionError
 from revstore.interfaces.consensus import Message
-from revstore.replica.damage import rebuild, repair
-from revstore.replica.damage.backend_copy import BackendCopy
-from revstore.replica.damage.rebuild import REPLICATION_TYPES, Rebuild, RebuildService
-from revstore.replica.damage.repair import Damage, Repair
-from revstore.replica.damage.scrubber import Scrubber
-from revstore.replica.replica import Replica
-from revstore.replica.shell_interface import GuardedShell
-from revstore.requests import OnResponse
-from revstore.state.mvcc import checked_view
+from revstore_replica.damage import rebuild, repair
+from revstore_replica.damage.backend_copy import BackendCopy
+from revstore_replica.damage.rebuild import REPLICATION_TYPES, Rebuild, RebuildService
+from revstore_replica.damage.repair import Damage, Repair
+from revstore_replica.damage.scrubber import Scrubber
+from revstore_replica.replica import Replica
+from revstore_replica.shell_interface import GuardedShell
 from revstore_sim.mutant_registry import Patch, mutant
+from revstore_state.mvcc.checks import checked_view
+from revstore_state.requests import OnResponse
 
 
 @mutant("damage", seeds=(3,))

@@ -27,14 +27,14 @@ from revstore.interfaces.backend import (
 )
 from revstore.interfaces.consensus import Consensus, ConsensusStart
 from revstore.interfaces.wal import OnDurable
-from revstore.replica.damage.repair import OUTDATED, SUSPECT
-from revstore.state.mvcc.tables import META
 from revstore.types import Entry, HardState
 from revstore_conformance.simulated_disk import Operation, PowerCut, SimulatedFiles
 from revstore_memory.backend import MemoryBackend, Tables
 from revstore_memory.table import Table
+from revstore_replica.damage.repair import OUTDATED, SUSPECT
 from revstore_sim.consensus import plugins
 from revstore_sim.world import World
+from revstore_state.mvcc.rows.tables import META
 from revstore_wal.log import SegmentWal
 from revstore_wal.options import SegmentOptions
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from revstore.replica.identity import forced_recovery
-from revstore.replica.identity.copies import CopyCheck
-from revstore.replica.identity.copy_decision import GivenFlags
-from revstore.replica.identity.forced_recovery import RecoveryCheck
-from revstore.replica.leadership import Leadership
+from revstore_integrity.identity import forced_recovery
+from revstore_integrity.identity.copies import CopyCheck
+from revstore_integrity.identity.copy_decision import GivenFlags
+from revstore_integrity.identity.forced_recovery import RecoveryCheck
+from revstore_replica.cluster.leadership import Leadership
 from revstore_sim.mutant_registry import Patch, mutant
 
 

@@ -6,11 +6,11 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from revstore.replica.auto_membership import decision
-from revstore.replica.auto_membership.decision import Propose, Survey, Wait
-from revstore.replica.auto_membership.messages import Report, Roster, Seat
-from revstore.replica.auto_membership.surveyor import Surveyor
-from revstore.replica.startup.bootstrap import JoinInfo
+from revstore_membership.automatic import decision
+from revstore_membership.automatic.decision import Propose, Survey, Wait
+from revstore_membership.automatic.messages import Report, Roster, Seat
+from revstore_membership.automatic.surveyor import Surveyor
+from revstore_replica.startup.bootstrap import JoinInfo
 from revstore_sim.mutant_registry import Patch, mutant
 
 

@@ -14,9 +14,6 @@ from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
-from revstore.activity.monitor import Activity
-from revstore.api.inprocess import DirectCall, DirectStream, invoke, open_stream
-from revstore.api.service import Services, build_table
 from revstore.errors import (
     INSTALLING,
     ApiError,
@@ -24,25 +21,28 @@ from revstore.errors import (
     DivergedError,
     OutdatedError,
 )
-from revstore.replica.agreement.check import DigestCheck
-from revstore.replica.batching import Pump
-from revstore.replica.damage import repair
-from revstore.replica.damage.peer_status import PeerStatus
-from revstore.replica.identity.monitor import IdentityMonitor
-from revstore.replica.ids import member_id
-from revstore.replica.mode import Mode, server_mode
-from revstore.replica.replica import Replica
-from revstore.replica.settings import MemberSettings, PluginChoice
-from revstore.replica.startup.bootstrap import (
+from revstore.types import ConfState
+from revstore_activity.monitor import Activity
+from revstore_api.inprocess import DirectCall, DirectStream, invoke, open_stream
+from revstore_api.service import Services, build_table
+from revstore_conformance.simulated_disk import PowerCut
+from revstore_integrity.agreement.check import DigestCheck
+from revstore_integrity.identity.monitor import IdentityMonitor
+from revstore_net import deadlines
+from revstore_replica.cluster.ids import member_id
+from revstore_replica.damage import repair
+from revstore_replica.mode import Mode, server_mode
+from revstore_replica.peers.peer_status import PeerStatus
+from revstore_replica.replica import Replica
+from revstore_replica.serving.batching import Pump
+from revstore_replica.settings import MemberSettings, PluginChoice
+from revstore_replica.startup.bootstrap import (
     JoinInfo,
     MemberStorage,
     announce,
     is_announced,
     open_replica,
 )
-from revstore.types import ConfState
-from revstore_conformance.simulated_disk import PowerCut
-from revstore_net import deadlines
 from revstore_sim.batches import DirectBatch
 from revstore_sim.checkers import MemberChecker, MessageChecker, Observations
 from revstore_sim.consensus import plugin_options

@@ -6,18 +6,17 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from revstore.replica import ids
-from revstore.replica.auto_membership.decision import Found
-from revstore.replica.auto_membership.messages import Query, Roster, decode
-from revstore.replica.auto_membership.newcomer import (
+from revstore_conformance.simulated_disk import SimulatedFiles
+from revstore_membership.automatic.decision import Found
+from revstore_membership.automatic.messages import Query, Roster, decode
+from revstore_membership.automatic.newcomer import (
     Newcomer,
     needs_identity,
     opening_settings,
 )
-from revstore.replica.auto_membership.resident import Resident
-from revstore.replica.startup.bootstrap import JoinInfo
-from revstore.requests import MemberChangeKind
-from revstore_conformance.simulated_disk import SimulatedFiles
+from revstore_membership.automatic.resident import Resident
+from revstore_replica.cluster import ids
+from revstore_replica.startup.bootstrap import JoinInfo
 from revstore_sim.cluster import SimCluster
 from revstore_sim.coroutines import drive
 from revstore_sim.disk import Disk
@@ -25,6 +24,7 @@ from revstore_sim.messenger import SimulatedMessenger
 from revstore_sim.node import Node
 from revstore_sim.repairs import NodeFiles, RepairProcess
 from revstore_sim.world import World
+from revstore_state.requests import MemberChangeKind
 
 
 def roster_of(size: int) -> Roster:

@@ -14,9 +14,9 @@ from functools import partial
 from itertools import islice
 from typing import NoReturn
 
-from revstore.api.inprocess import DirectStream
-from revstore.api.watch import WATCH
 from revstore.proto import kv_pb2, rpc_pb2
+from revstore_api.inprocess import DirectStream
+from revstore_api.watch import WATCH
 from revstore_sim.cluster import Actor, SimCluster
 from revstore_sim.journal import Change
 from revstore_sim.node import Node

@@ -22,20 +22,21 @@ from revstore.lazy import lazy_names
 
 if TYPE_CHECKING:
     from revstore import aio, client, codecs, errors, recipes
-    from revstore.client.retry import OutcomeUnknown
-    from revstore.client.sync import connect
     from revstore.common.native_faults import set_fault_handlers
     from revstore.common.prefixes import prefix_end
-    from revstore.embedded.open_sync import open_store as open
-    from revstore.embedded.sharing.sync import SharedStore
-    from revstore.embedded.sync import EmbeddedStore
     from revstore.errors import ApiError, RevstoreError
-    from revstore.library.rows import Rows
-    from revstore.library.sync.lease import Lease
-    from revstore.library.sync.store import Store, TypedStore, View
-    from revstore.library.sync.watch import Watcher
-    from revstore.library.txn import Compare, Delete, Get, Operation, Put, Txn
-    from revstore.library.values import (
+    from revstore.version import __version__
+    from revstore_client.retry import OutcomeUnknown
+    from revstore_client.sync import connect
+    from revstore_embedded.open_sync import open_store as open
+    from revstore_embedded.sharing.sync import SharedStore
+    from revstore_embedded.sync import EmbeddedStore
+    from revstore_library.rows import Rows
+    from revstore_library.sync.lease import Lease
+    from revstore_library.sync.store import Store, TypedStore, View
+    from revstore_library.sync.watch import Watcher
+    from revstore_library.txn import Compare, Delete, Get, Operation, Put, Txn
+    from revstore_library.values import (
         DeleteResult,
         EventType,
         HashResult,
@@ -49,8 +50,7 @@ if TYPE_CHECKING:
         WatchCanceled,
         WatchEvent,
     )
-    from revstore.offline.restore import restore
-    from revstore.version import __version__
+    from revstore_offline.restore import restore
 
 __all__ = [
     "ApiError",
@@ -128,7 +128,7 @@ __getattr__, __dir__ = lazy_names(
 # importing revstore can still use their stores.
 @atexit.register
 def _prepare_exit() -> None:
-    running = sys.modules.get("revstore.embedded.open_stores")
+    running = sys.modules.get("revstore_embedded.open_stores")
     if running is not None:
         running.close_all()
     native = sys.modules.get("revstore.common.native")

@@ -15,15 +15,15 @@ from typing import TYPE_CHECKING
 from revstore.lazy import lazy_names
 
 if TYPE_CHECKING:
-    from revstore.client.aio import connect
     from revstore.common.closing import AsyncOpening
-    from revstore.embedded.aio import AsyncEmbeddedStore
-    from revstore.embedded.open_aio import open_store as open
-    from revstore.embedded.sharing.aio import AsyncSharedStore
-    from revstore.library.aio.lease import AsyncLease
-    from revstore.library.aio.store import AsyncStore, AsyncTypedStore, AsyncView
-    from revstore.library.aio.watch import AsyncWatcher
-    from revstore.library.rows import AsyncRows
+    from revstore_client.aio import connect
+    from revstore_embedded.aio import AsyncEmbeddedStore
+    from revstore_embedded.open_aio import open_store as open
+    from revstore_embedded.sharing.aio import AsyncSharedStore
+    from revstore_library.aio.lease import AsyncLease
+    from revstore_library.aio.store import AsyncStore, AsyncTypedStore, AsyncView
+    from revstore_library.aio.watch import AsyncWatcher
+    from revstore_library.rows import AsyncRows
 
 __all__ = [
     "AsyncEmbeddedStore",

@@ -11,12 +11,12 @@ import pytest
 
 from revstore.errors import CorruptionError
 from revstore.interfaces.backend import Durability, WriteBatch
-from revstore.state.mvcc.tables import CURRENT
 from revstore_lmdb import long_keys
 from revstore_lmdb.padding import PADDING, database_names
 from revstore_lmdb.page_map import WALK
 from revstore_lmdb.pages import HEADER_BYTES, LOWER_BACK, PageFile, decode_tree
 from revstore_lmdb.tree_check import TreeCheck
+from revstore_state.mvcc.rows.tables import CURRENT
 from tests.support.stores.backends import open_backend
 
 

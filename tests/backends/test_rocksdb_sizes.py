@@ -9,16 +9,16 @@ from msgspec.structs import replace
 
 import revstore
 from revstore.common.clock import MonotonicClock
-from revstore.embedded.settings import make_settings
 from revstore.errors import ApiError, ConfigError
 from revstore.interfaces.backend import Durability
-from revstore.offline.defragment import defragment
 from revstore.plugin.manager import PluginManager
 from revstore.proto.rpc_pb2 import AlarmRequest
-from revstore.replica.startup.bootstrap import close_member, open_member
-from revstore.state.apply.alarms import Alarms
-from revstore.state.mvcc.store import Store
 from revstore_conformance.backend.harness import write_pairs
+from revstore_embedded.settings import make_settings
+from revstore_offline.defragment import defragment
+from revstore_replica.startup.bootstrap import close_member, open_member
+from revstore_state.apply.alarms import Alarms
+from revstore_state.mvcc.store import Store
 from tests.backends.rocksdb_support import open_rocksdb
 from tests.support.stores import released_data
 from tests.support.stores.backends import open_backend

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from revstore.api.inprocess import DirectCall
+from revstore_api.inprocess import DirectCall
 from revstore_sim import batches
 
 

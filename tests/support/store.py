@@ -9,13 +9,13 @@ from typing import Any, TypeVar
 from revstore.common.steps import finish
 from revstore.errors import ApiError
 from revstore.proto.kv_pb2 import KeyValue
-from revstore.state.mvcc.hashing import hash_rows
-from revstore.state.mvcc.options import StoreOptions
-from revstore.state.mvcc.query import RangeQuery
-from revstore.state.mvcc.store import Store
-from revstore.state.mvcc.tables import KEYSPACES, LEASE, lease_key_prefix
 from revstore.types import ApplyResult
 from revstore_memory.backend import MemoryBackend
+from revstore_state.mvcc.checks.hashing import hash_rows
+from revstore_state.mvcc.options import StoreOptions
+from revstore_state.mvcc.reads.query import RangeQuery
+from revstore_state.mvcc.rows.tables import KEYSPACES, LEASE, lease_key_prefix
+from revstore_state.mvcc.store import Store
 
 T = TypeVar("T")
 

@@ -10,9 +10,9 @@ from collections.abc import Iterator, Sequence
 from itertools import groupby
 from pathlib import Path
 
-from revstore.config import unsupported
-from revstore.config.flags import SETTINGS
-from revstore.config.formats import Format
+from revstore_server.config import unsupported
+from revstore_server.config.flags import SETTINGS
+from revstore_server.config.formats import Format
 
 BEGIN = "<!-- settings: begin (generated) -->"
 END = "<!-- settings: end -->"

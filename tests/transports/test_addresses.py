@@ -13,10 +13,10 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
-from revstore.client.endpoints import parse_endpoints
 from revstore.common import resolver
 from revstore.common.urls import same_urls
 from revstore.interfaces.channel import NotSent
+from revstore_client.endpoints import parse_endpoints
 from revstore_conformance.transport.server import until
 from revstore_net.addresses import parse_http_url
 from tests.support.dns import FakeDns

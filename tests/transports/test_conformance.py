@@ -10,13 +10,6 @@ from collections.abc import Callable, Mapping, Sequence
 
 import pytest
 
-from revstore.api.inprocess import (
-    NO_METADATA,
-    DirectCall,
-    DirectStream,
-    invoke,
-    open_stream,
-)
 from revstore.errors import ApiError, message_too_large
 from revstore.interfaces.channel import Channel, ChannelOptions, ChannelStream
 from revstore.interfaces.transport import (
@@ -25,6 +18,13 @@ from revstore.interfaces.transport import (
     ServiceTable,
     Transport,
     TransportCapabilities,
+)
+from revstore_api.inprocess import (
+    NO_METADATA,
+    DirectCall,
+    DirectStream,
+    invoke,
+    open_stream,
 )
 from revstore_conformance.harness import short_name
 from revstore_conformance.transport.server import (

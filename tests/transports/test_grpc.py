@@ -10,10 +10,10 @@ from unittest.mock import Mock
 
 import pytest
 
-from revstore.api.http import HttpRoutes
 from revstore.errors import ApiError, Code, ConfigError
 from revstore.interfaces.channel import NotSent
 from revstore.interfaces.transport import Stream, StreamHandler
+from revstore_api.http import HttpRoutes
 from revstore_conformance.transport.server import (
     TIMEOUT_S,
     bidi,

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from revstore.api.http import HttpCall, HttpRoutes
 from revstore.interfaces.transport import HttpBody, ServeOptions
+from revstore_api.http import HttpCall, HttpRoutes
 from revstore_conformance.transport.server import TIMEOUT_S, until
 from revstore_grpc.http1 import EVENTS_PER_ITERATION, STALL_TIMEOUT_S
 from revstore_grpc.limits import HTTP_HEAD_BYTES_MAX, JSON_EXPANSION

@@ -15,14 +15,14 @@ from itertools import product
 import hpack
 import pytest
 
-from revstore.api.gateway import Exchange, add_gateway
-from revstore.api.gateway_requests import CHEAP_VALUES_MAX, INLINE_BYTES_MAX, Body
-from revstore.api.gateway_streams import StreamBody
-from revstore.api.gateway_uploads import UploadReader
-from revstore.api.http import HttpCall, HttpRoutes
-from revstore.api.inprocess import DirectCall, DirectStream
 from revstore.interfaces.transport import SMALL_RESPONSE_BYTES, ServeOptions
+from revstore_api.http import HttpCall, HttpRoutes
+from revstore_api.inprocess import DirectCall, DirectStream
+from revstore_gateway.gateway import Exchange, add_gateway
 from revstore_gateway.plugin import UPLOAD_PATHS
+from revstore_gateway.requests import CHEAP_VALUES_MAX, INLINE_BYTES_MAX, Body
+from revstore_gateway.streams import StreamBody
+from revstore_gateway.uploads import UploadReader
 from revstore_grpc.plain_http import Http2Response
 from revstore_grpc.server import GrpcServer, connection_limits
 from revstore_http2.codes import PREFACE, FrameType, Setting

@@ -15,7 +15,7 @@ from urllib.parse import urlsplit
 import pytest
 import uvloop
 
-from revstore.api.http import HttpCall, HttpRoutes
+from revstore_api.http import HttpCall, HttpRoutes
 from revstore_conformance.transport.server import TIMEOUT_S, until
 from revstore_grpc.http1 import STALL_TIMEOUT_S, WRITE_BYTES
 from revstore_grpc.server import GrpcServer

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from revstore.client.endpoints import parse_endpoints
 from revstore.plugin.manager import PluginManager
-from revstore.server.client_sockets import make_listeners
+from revstore_client.endpoints import parse_endpoints
+from revstore_server.client_sockets import make_listeners
 from revstore_tcp.transport import TcpTransport
 from tests.support.config import load
 

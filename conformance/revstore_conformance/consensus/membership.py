@@ -14,7 +14,6 @@ from revstore.interfaces.consensus import (
     ConfChangeType,
     Role,
 )
-from revstore.state.apply.cluster import NO_CHANGE, decode_conf_change
 from revstore_conformance.consensus.clauses import needs
 from revstore_conformance.consensus.cluster import (
     TICKS_MAX,
@@ -23,6 +22,7 @@ from revstore_conformance.consensus.cluster import (
     conf_change,
 )
 from revstore_conformance.consensus.leadership import progress
+from revstore_state.apply.cluster import NO_CHANGE, decode_conf_change
 
 
 def check_c15_voters_are_added_and_removed(cluster: ModelCluster) -> None:

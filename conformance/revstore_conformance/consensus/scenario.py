@@ -24,7 +24,6 @@ from revstore.interfaces.consensus import (
     Role,
 )
 from revstore.interfaces.peers import Lane
-from revstore.replica.peers.codec import message_lane
 from revstore_conformance.checks import STEPS_TITLE
 from revstore_conformance.consensus.cluster import (
     ROUNDS_MAX,
@@ -36,6 +35,7 @@ from revstore_conformance.consensus.cluster import (
 from revstore_conformance.consensus.history import Violation, members_of
 from revstore_conformance.consensus.wire import may_be_duplicated
 from revstore_conformance.harness import PluginUnderTest
+from revstore_replica.peers.codec import message_lane
 
 MIB = 1 << 20
 BACKLOGS: tuple[Sequence[int], ...] = (

@@ -11,8 +11,8 @@ from revstore.interfaces.consensus import (
     Message,
     MessageType,
 )
-from revstore.replica.peers.codec import MessageEncoder, decode_message
 from revstore_conformance.consensus.history import Violation
+from revstore_replica.peers.codec import MessageEncoder, decode_message
 
 TEXT_CHARACTERS_MAX = 300
 

@@ -1,4 +1,1 @@
-"""Observes a member's calls: logs the slow ones, and samples them for viewers.
-
-See docs/design/api.md.
-"""
+"""The public names of sampled load; see ``reports``."""

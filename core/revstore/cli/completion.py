@@ -46,10 +46,10 @@ def complete(root: click.Command, instruction: str) -> int:
 
 def _complete_serve_flags(previous: str, incomplete: str) -> list[CompletionItem]:
     """Complete a flag or its value: a plugin, a choice, or else a file."""
-    from revstore.config.flags import SETTINGS
-    from revstore.config.formats import Format
-    from revstore.config.parser import COMMAND_FLAGS
     from revstore.plugin.manager import PluginManager
+    from revstore_server.config.flags import SETTINGS
+    from revstore_server.config.formats import Format
+    from revstore_server.config.parser import COMMAND_FLAGS
 
     flag = previous.lstrip("-") if previous.startswith("-") else ""
     setting = SETTINGS.get(flag)

@@ -27,7 +27,7 @@ class CliTools(CommandTools):
 
     @contextmanager
     def scratch_store(self) -> Iterator[tuple[Replayer, Path]]:
-        from revstore.offline.replay import ScratchStore, scratch_directory
+        from revstore_offline.replay import ScratchStore, scratch_directory
 
         with scratch_directory() as scratch, ScratchStore(scratch) as store:
             yield store, scratch

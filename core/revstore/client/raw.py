@@ -11,20 +11,19 @@ from typing import TYPE_CHECKING
 from revstore.lazy import lazy_names
 
 if TYPE_CHECKING:
-    from revstore.client.aio import connection_of, open_client
-    from revstore.client.caller import Caller, CallOptions
-    from revstore.client.endpoints import (
+    from revstore_client.aio import connection_of, open_client
+    from revstore_client.caller import Caller, CallOptions
+    from revstore_client.endpoints import (
         parse_endpoints,
         preferred_urls,
         shared_endpoint,
     )
-    from revstore.client.pool import cancel_all
-    from revstore.client.progress import PROBE_REVISION
-    from revstore.client.retry import TOKEN_ERRORS
-    from revstore.client.values import decode_status
-    from revstore.config.formats import TLS_SCHEMES
-    from revstore.library.api_errors import typed_error
-    from revstore.library.arguments import (
+    from revstore_client.pool import cancel_all
+    from revstore_client.progress import PROBE_REVISION
+    from revstore_client.retry import TOKEN_ERRORS
+    from revstore_client.values import decode_status
+    from revstore_library.api_errors import typed_error
+    from revstore_library.arguments import (
         ALL,
         INT64_MAX,
         Span,
@@ -33,11 +32,11 @@ if TYPE_CHECKING:
         time_left,
         to_number,
     )
-    from revstore.library.arrow import pairs_table
-    from revstore.library.calls import TARGET_PAGE_BYTES
-    from revstore.library.calls import count as count_call
-    from revstore.library.calls import latest_revision as latest_revision_call
-    from revstore.library.methods import (
+    from revstore_library.arrow import pairs_table
+    from revstore_library.calls import TARGET_PAGE_BYTES
+    from revstore_library.calls import count as count_call
+    from revstore_library.calls import latest_revision as latest_revision_call
+    from revstore_library.methods import (
         MEMBER_LIST,
         RANGE,
         STATUS,
@@ -47,7 +46,8 @@ if TYPE_CHECKING:
         Response,
         RetryPolicy,
     )
-    from revstore.library.values import cancel_reason, make_pair, to_key
+    from revstore_library.values import cancel_reason, make_pair, to_key
+    from revstore_server.config.formats import TLS_SCHEMES
 
 __all__ = [
     "ALL", "INT64_MAX", "MEMBER_LIST", "PROBE_REVISION", "RANGE", "STATUS",

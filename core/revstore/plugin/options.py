@@ -15,10 +15,10 @@ from typing import Annotated, Any, get_args
 
 import msgspec
 
-from revstore.common.option_spellings import field_name, parse_spelling
 from revstore.common.paths import absolute_path
 from revstore.common.suggest import close_matches
 from revstore.errors import ConfigError, PluginError
+from revstore.plugin.option_spellings import field_name, parse_spelling
 from revstore.redaction import REDACTED, add_secret, redact
 
 SECRET = msgspec.Meta(extra={"secret": True})

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from revstore.activity.monitor import Activity
-from revstore.replica.replica import Replica
-from revstore.server.metric_families import (
+from revstore_activity.monitor import Activity
+from revstore_replica.replica import Replica
+from revstore_server.metric_families import (
     OPERATIONS,
     Family,
     by_success,

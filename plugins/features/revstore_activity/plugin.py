@@ -5,18 +5,18 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
-from revstore.server.hookspecs import hookimpl
+from revstore_server.hookspecs import hookimpl
 
 if TYPE_CHECKING:
-    from revstore.replica.components import Component
-    from revstore.replica.replica import Replica
-    from revstore.server.asyncio_shell import AsyncNode
-    from revstore.server.metric_families import Family
+    from revstore_replica.components import Component
+    from revstore_replica.replica import Replica
+    from revstore_server.asyncio_shell import AsyncNode
+    from revstore_server.metric_families import Family
 
 
 @hookimpl
 def attach_member(replica: Replica) -> Sequence[Component]:
-    from revstore.activity.monitor import Activity
+    from revstore_activity.monitor import Activity
 
     return [Activity(replica)]
 

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from revstore.config.setting import CLIENTS, Protection
 from revstore.errors import Code
-from revstore.server.hookspecs import FeatureSettings, Phase, Serving, Setup, hookimpl
+from revstore_server.config.setting import CLIENTS, Protection
+from revstore_server.hookspecs import FeatureSettings, Phase, Serving, Setup, hookimpl
 
 if TYPE_CHECKING:
-    from revstore.api.http import HttpCall, HttpRoutes
     from revstore.interfaces.transport import GiveUp
-    from revstore.server.client_sockets import Listener
+    from revstore_api.http import HttpCall, HttpRoutes
+    from revstore_server.client_sockets import Listener
 
 PREFIXES = ("/v3/", "/v3beta/")
 UPLOAD_PATHS = frozenset(
@@ -45,7 +45,7 @@ def _add_on_first_use(
     routes: HttpRoutes, phase: Serving, request_bytes_max: int
 ) -> None:
     def load_and_serve(call: HttpCall) -> GiveUp | None:
-        from revstore.api.gateway import add_gateway
+        from revstore_gateway.gateway import add_gateway
 
         replica = phase.node.replica
         limits = request_bytes_max, replica.max_txn_ops

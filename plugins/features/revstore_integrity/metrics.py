@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from revstore.replica.agreement.check import DigestCheck
-from revstore.replica.replica import Replica
-from revstore.server.metric_families import Family, gauge
+from revstore_integrity.agreement.check import DigestCheck
+from revstore_replica.replica import Replica
+from revstore_server.metric_families import Family, gauge
 
 
 def collect(replica: Replica) -> Iterator[Family]:

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
-from revstore.server.hookspecs import Opening, Preparation, Setup, hookimpl
+from revstore_server.hookspecs import Opening, Preparation, Setup, hookimpl
 
 if TYPE_CHECKING:
-    from revstore.replica.components import Component
-    from revstore.replica.replica import Replica
-    from revstore.server.asyncio_shell import AsyncNode
-    from revstore.server.metric_families import Family
+    from revstore_replica.components import Component
+    from revstore_replica.replica import Replica
+    from revstore_server.asyncio_shell import AsyncNode
+    from revstore_server.metric_families import Family
 
 
 @hookimpl

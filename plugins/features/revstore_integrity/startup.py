@@ -7,16 +7,16 @@ from random import SystemRandom
 from msgspec.structs import replace
 
 from revstore.common.platform import boot_id
-from revstore.replica.agreement.check import DigestCheck
-from revstore.replica.components import Component
-from revstore.replica.damage import repair
-from revstore.replica.damage.repair_files import RepairFiles
-from revstore.replica.identity.force_flag import ForceFlag
-from revstore.replica.identity.monitor import IdentityMonitor
-from revstore.replica.peers.peering import PeerSettings
-from revstore.replica.replica import Replica
-from revstore.server.hookspecs import Opening, Preparation, Setup
-from revstore.server.messenger import PeerMessenger
+from revstore_integrity.agreement.check import DigestCheck
+from revstore_integrity.identity.force_flag import ForceFlag
+from revstore_integrity.identity.monitor import IdentityMonitor
+from revstore_replica.components import Component
+from revstore_replica.damage import repair
+from revstore_replica.damage.repair_files import RepairFiles
+from revstore_replica.peers.peering import PeerSettings
+from revstore_replica.replica import Replica
+from revstore_server.hookspecs import Opening, Preparation, Setup
+from revstore_server.messenger import PeerMessenger
 
 
 class ForceCheck(Preparation):
@@ -60,7 +60,7 @@ def make_checks(
             IdentityMonitor(replica, files, messenger, process, can_rejoin=can_rejoin)
         )
     if files.read_note(repair.MIGRATED) is not None:
-        from revstore.server.migration_check import MigrationCheck
+        from revstore_integrity.agreement.migration_check import MigrationCheck
 
         checks.append(MigrationCheck(replica, files, digest_check))
     return checks

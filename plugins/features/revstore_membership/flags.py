@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import TYPE_CHECKING
 
-from revstore.config.formats import Format
-from revstore.config.setting import CLUSTER, Protection
+from revstore_server.config.formats import Format
+from revstore_server.config.setting import CLUSTER, Protection
 
 if TYPE_CHECKING:
-    from revstore.config.builder import ConfigBuilder
+    from revstore_server.config.builder import ConfigBuilder
 
 _setting = CLUSTER.setting
 

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from revstore.server.hookspecs import FeatureSettings, Preparation, Setup, hookimpl
 from revstore_membership import flags
+from revstore_server.hookspecs import FeatureSettings, Preparation, Setup, hookimpl
 
 if TYPE_CHECKING:
-    from revstore.config.flags import ServerConfig
-    from revstore.replica.components import Component
-    from revstore.replica.replica import Replica
+    from revstore_replica.components import Component
+    from revstore_replica.replica import Replica
+    from revstore_server.config.flags import ServerConfig
 
 
 @hookimpl
@@ -23,7 +23,7 @@ def add_settings() -> FeatureSettings:
 def complete_config(config: ServerConfig) -> ServerConfig | None:
     if not (config.get("discovery-srv") or config.get("discovery-token")):
         return None
-    from revstore.discovery import with_discovered_members
+    from revstore_membership.discovery import with_discovered_members
 
     return with_discovered_members(config)
 
@@ -32,7 +32,7 @@ def complete_config(config: ServerConfig) -> ServerConfig | None:
 def prepare_member(setup: Setup) -> Preparation | None:
     if not setup.flags["auto-membership"]:
         return None
-    from revstore.server.auto_membership import AutoOpening
+    from revstore_membership.startup import AutoOpening
 
     return AutoOpening(setup)
 
@@ -41,6 +41,6 @@ def prepare_member(setup: Setup) -> Preparation | None:
 def attach_member(replica: Replica, setup: Setup) -> Sequence[Component]:
     if not setup.flags["auto-membership"]:
         return []
-    from revstore.server.auto_membership import make_resident
+    from revstore_membership.startup import make_resident
 
     return [make_resident(replica, setup)]

@@ -8,13 +8,13 @@ from time import perf_counter
 
 import msgspec
 
-from revstore.api.service import Services
 from revstore.common.histogram import Histogram
 from revstore.errors import ApiError, Code
 from revstore.interfaces.transport import Call, Method, OnRoom, UnaryFunction
-from revstore.replica.components import Component
-from revstore.replica.replica import Replica
-from revstore.server.metric_families import Family, Labels, counter, histogram
+from revstore_api.service import Services
+from revstore_replica.components import Component
+from revstore_replica.replica import Replica
+from revstore_server.metric_families import Family, Labels, counter, histogram
 
 BUCKETS_S = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10)
 CODE_NAMES = {int(code): code.name.title().replace("_", "") for code in Code}

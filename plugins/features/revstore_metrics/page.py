@@ -9,13 +9,13 @@ from typing import Any, cast
 from prometheus_client import ProcessCollector, generate_latest
 from prometheus_client.metrics_core import Metric
 
-from revstore.api.http import HttpCall
 from revstore.common.histogram import Histogram
 from revstore.errors import StorageError
 from revstore.interfaces.transport import Traffic
-from revstore.server import features
-from revstore.server.hookspecs import Serving
-from revstore.server.metric_families import Family, counter, gauge
+from revstore_api.http import HttpCall
+from revstore_server import features
+from revstore_server.hookspecs import Serving
+from revstore_server.metric_families import Family, counter, gauge
 
 TEXT_FORMAT = {"content-type": "text/plain; version=0.0.4; charset=utf-8"}
 PROCESS_ALIASES = {"process_open_fds": "os_fd_used", "process_max_fds": "os_fd_limit"}

@@ -5,17 +5,17 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
-from revstore.config.formats import Format
-from revstore.config.setting import LOGS
-from revstore.server.hookspecs import FeatureSettings, Phase, Setup, hookimpl
+from revstore_server.config.formats import Format
+from revstore_server.config.setting import LOGS
+from revstore_server.hookspecs import FeatureSettings, Phase, Setup, hookimpl
 
 if TYPE_CHECKING:
-    from revstore.api.http import HttpRoutes
-    from revstore.api.service import Services
-    from revstore.replica.components import Component
-    from revstore.server.asyncio_shell import AsyncNode
-    from revstore.server.client_sockets import Listener
-    from revstore.server.metric_families import Family
+    from revstore_api.http import HttpRoutes
+    from revstore_api.service import Services
+    from revstore_replica.components import Component
+    from revstore_server.asyncio_shell import AsyncNode
+    from revstore_server.client_sockets import Listener
+    from revstore_server.metric_families import Family
 
 
 @hookimpl
@@ -46,8 +46,8 @@ def add_routes(routes: HttpRoutes, phase: Phase, listener: Listener) -> None:
 
 @hookimpl
 def collect_metrics(node: AsyncNode, table: Services) -> Iterable[Family]:
-    from revstore.server import metrics
     from revstore_metrics import calls
+    from revstore_metrics import member as metrics
 
     yield from metrics.collect(node, table)
     yield from calls.collect(node.replica, table)

@@ -7,12 +7,12 @@ from __future__ import annotations
 
 from functools import cache
 
-from revstore.api.http import HttpCall, HttpFunction, HttpRoutes
-from revstore.api.http_health import add_damage_probes, add_probes, add_startup_probes
-from revstore.api.service import Services
 from revstore.interfaces.transport import Traffic
-from revstore.replica.replica import Replica
-from revstore.server.hookspecs import Phase, Repairing, Serving, Starting
+from revstore_api.http import HttpCall, HttpFunction, HttpRoutes
+from revstore_api.service import Services
+from revstore_metrics.probes import add_damage_probes, add_probes, add_startup_probes
+from revstore_replica.replica import Replica
+from revstore_server.hookspecs import Phase, Repairing, Serving, Starting
 
 FIRST_PAGE = "# TYPE etcd_server_has_leader gauge\netcd_server_has_leader 0\n"
 REPAIR_PAGE = """\

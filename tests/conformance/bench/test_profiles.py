@@ -2,13 +2,13 @@
 
 import pytest
 
-from revstore.config.profiles import PROFILES
 from revstore_bench.answer import NETWORK_PROFILE
 from revstore_bench.disks import CLOUD
 from revstore_bench.guide import render
 from revstore_bench.plots import plan
 from revstore_bench.results import load
 from revstore_bench.verdict import TIE_BREAK_MIN, choose, lead_over
+from revstore_server.config.profiles import PROFILES
 from tests.support.repository import REPOSITORY
 
 SWEEP = REPOSITORY / "docs/runs/backends.parquet"

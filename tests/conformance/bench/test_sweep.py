@@ -8,7 +8,6 @@ from pathlib import Path
 import pytest
 
 from revstore.cli.main import main
-from revstore.replica.settings import FLUSH_INTERVAL_S
 from revstore_bench import measure, steady, steal
 from revstore_bench.guide import render
 from revstore_bench.measure import Task
@@ -17,6 +16,7 @@ from revstore_bench.results import Run
 from revstore_bench.runner import run_all
 from revstore_bench.subjects import Subject
 from revstore_bench.workload import Workload
+from revstore_replica.settings import FLUSH_INTERVAL_S
 from tests.conformance.bench.runner import LMDB
 
 METRICS = {"rate", "cpu_us", "offered", "p50_us", "p99_us", "memory_mb", "disk_mb"}

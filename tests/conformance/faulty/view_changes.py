@@ -15,8 +15,8 @@ from revstore.interfaces.consensus import (
     ReadState,
     Role,
 )
-from revstore.state.apply.cluster import decode_conf_change
 from revstore.types import EntryType
+from revstore_state.apply.cluster import decode_conf_change
 
 # ----- messages
 

@@ -14,7 +14,7 @@ import pytest
 
 from revstore.common import logs
 from revstore.errors import ConfigError
-from revstore.server.server import explicit_settings
+from revstore_server.server import explicit_settings
 from tests.support.config import load
 
 log = logs.get("revstore.test.logs")

@@ -13,17 +13,17 @@ from hypothesis import strategies as st
 from revstore import redaction
 from revstore.cli.main import main
 from revstore.common import logs
-from revstore.config.load import load_config
-from revstore.config.parser import parse_flags
-from revstore.config.plugins import plugin_problems
 from revstore.errors import ConfigError, RevstoreError, StorageError
-from revstore.server.member_settings import member_settings
-from revstore.server.server import peer_settings
 from revstore_bench.subjects import parse_subjects
 from revstore_conformance.checks import run_check
 from revstore_conformance.harness import find
 from revstore_conformance.html_report import to_html
 from revstore_conformance.report import make_report
+from revstore_server.config.load import load_config
+from revstore_server.config.parser import parse_flags
+from revstore_server.config.plugins import plugin_problems
+from revstore_server.member_settings import member_settings
+from revstore_server.server import peer_settings
 
 PASSWORD = "hunter2-s3cret"
 DSN = f"db://admin:{PASSWORD}@example.invalid/main"

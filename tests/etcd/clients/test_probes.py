@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from revstore.client import AsyncClient
-from revstore.client.aio import connect
-from revstore.library import methods
 from revstore.proto import rpc_pb2
+from revstore_client.aio import connect
+from revstore_library import methods
 from tests.etcd.clients.server_pair import start_servers
 from tests.support.server import ANY_PORT
 

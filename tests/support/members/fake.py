@@ -15,25 +15,36 @@ from typing import Any, NamedTuple, TypeVar, cast
 from google.protobuf.message import Message
 
 from revstore import errors
-from revstore.activity.monitor import Activity
-from revstore.api.inprocess import DirectCall, DirectStream, invoke, open_stream
-from revstore.api.messages import message_types
-from revstore.api.service import Services, build_table
 from revstore.common.closing import Closing
 from revstore.errors import ApiError
 from revstore.interfaces.consensus import Role
 from revstore.proto import rpc_pb2
 from revstore.proto.auth_pb2 import Permission
-from revstore.replica.components import Components, Events
-from revstore.replica.headers import Headers
-from revstore.replica.leases import Leases
-from revstore.replica.long_reads import LongReads
-from revstore.replica.mode import server_mode
-from revstore.replica.proposals import Proposer
-from revstore.replica.reads import Reads
-from revstore.replica.replica import Replica
-from revstore.replica.scheduler import Scheduler
-from revstore.requests import (
+from revstore.types import ApplyResult
+from revstore_activity.monitor import Activity
+from revstore_api.inprocess import DirectCall, DirectStream, invoke, open_stream
+from revstore_api.messages import message_types
+from revstore_api.service import Services, build_table
+from revstore_memory.backend import MemoryBackend
+from revstore_replica.components import Components, Events
+from revstore_replica.mode import server_mode
+from revstore_replica.replica import Replica
+from revstore_replica.scheduler import Scheduler
+from revstore_replica.serving.headers import Headers
+from revstore_replica.serving.leases import Leases
+from revstore_replica.serving.long_reads import LongReads
+from revstore_replica.serving.proposals import Proposer
+from revstore_replica.serving.reads import Reads
+from revstore_state.apply.alarms import Alarms
+from revstore_state.apply.cluster import ClusterState
+from revstore_state.apply.dispatch import StateMachine
+from revstore_state.apply.requests import PARSERS
+from revstore_state.auth.info import AuthInfo
+from revstore_state.auth.store import AuthStore
+from revstore_state.lease.lessor import Lessor
+from revstore_state.mvcc.rows.tables import KEYSPACES
+from revstore_state.mvcc.store import Store
+from revstore_state.requests import (
     GroupReplies,
     MemberChange,
     MemberChangeKind,
@@ -43,18 +54,7 @@ from revstore.requests import (
     OnSnapshot,
     ReplicaStatus,
 )
-from revstore.state.apply.alarms import Alarms
-from revstore.state.apply.cluster import ClusterState
-from revstore.state.apply.dispatch import StateMachine
-from revstore.state.apply.requests import PARSERS
-from revstore.state.auth.info import AuthInfo
-from revstore.state.auth.store import AuthStore
-from revstore.state.lease.lessor import Lessor
-from revstore.state.mvcc.store import Store
-from revstore.state.mvcc.tables import KEYSPACES
-from revstore.state.watch.hub import WatchHub
-from revstore.types import ApplyResult
-from revstore_memory.backend import MemoryBackend
+from revstore_state.watch.hub import WatchHub
 from tests.support.clock import ManualClock
 
 CLUSTER, MEMBER, TERM = 0xC1, 0xA1, 2

@@ -7,16 +7,16 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-from revstore.config.flags import ServerConfig
 from revstore.errors import ApiError
 from revstore.proto import rpc_pb2
-from revstore.replica.peers.peering import PeerSettings
-from revstore.replica.settings import MemberSettings, PluginChoice
-from revstore.requests import Tag
-from revstore.server.asyncio_shell import AsyncNode
-from revstore.server.hookspecs import Setup
-from revstore.server.opener import Opener
 from revstore.types import ApplyResult
+from revstore_replica.peers.peering import PeerSettings
+from revstore_replica.settings import MemberSettings, PluginChoice
+from revstore_server.asyncio_shell import AsyncNode
+from revstore_server.config.flags import ServerConfig
+from revstore_server.hookspecs import Setup
+from revstore_server.opener import Opener
+from revstore_state.requests import Tag
 from revstore_tcp.transport import TcpTransport
 from tests.support.cluster import free_host
 

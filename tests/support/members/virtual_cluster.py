@@ -11,20 +11,20 @@ from typing import Any
 
 from google.protobuf.message import Message as ProtoMessage
 
-from revstore.api.inprocess import DirectCall, DirectStream, invoke, open_stream
-from revstore.api.service import build_table
 from revstore.common.closing import Closing
 from revstore.errors import ApiError
 from revstore.interfaces.consensus import Message, MessageType
 from revstore.proto import rpc_pb2
-from revstore.replica.agreement.check import DigestCheck
-from revstore.replica.damage.repair_files import RepairFiles
-from revstore.replica.mode import Mode
-from revstore.replica.peers.codec import MessageEncoder, decode_message
-from revstore.replica.peers.links import Links
-from revstore.replica.replica import Replica
-from revstore.replica.settings import PluginChoice
-from revstore.replica.snapshots import (
+from revstore_api.inprocess import DirectCall, DirectStream, invoke, open_stream
+from revstore_api.service import build_table
+from revstore_integrity.agreement.check import DigestCheck
+from revstore_replica.damage.repair_files import RepairFiles
+from revstore_replica.mode import Mode
+from revstore_replica.peers.codec import MessageEncoder, decode_message
+from revstore_replica.peers.links import Links
+from revstore_replica.replica import Replica
+from revstore_replica.settings import PluginChoice
+from revstore_replica.storage.snapshots import (
     IncomingSnapshot,
     OutgoingSnapshot,
     SnapshotRejected,

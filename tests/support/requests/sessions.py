@@ -4,4 +4,4 @@ from __future__ import annotations
 
 from tests.support.repository import REPOSITORY
 
-SESSIONS = sorted((REPOSITORY / "tests/core/api/sessions").glob("*.txt"))
+SESSIONS = sorted((REPOSITORY / "tests/plugins/member/api/sessions").glob("*.txt"))

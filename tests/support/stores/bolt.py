@@ -1,7 +1,7 @@
 """Writes bbolt files from lists of rows."""
 
-from revstore.backup.bolt.writer import BucketRows, DatabaseWriter
-from revstore.state.mvcc.batches import RowBatch
+from revstore_backup.bolt.writer import BucketRows, DatabaseWriter
+from revstore_state.mvcc.bulk.batches import RowBatch
 
 
 def in_batches(pairs, rows):

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from revstore.interfaces.backend import Durability, WriteBatch
-from revstore.state.mvcc import tables
-from revstore.state.mvcc.checked import checked
-from revstore.state.mvcc.meta_row import plain_state
 from revstore_conformance.backend.harness import contents
+from revstore_state.mvcc.checks.checked import checked
+from revstore_state.mvcc.rows import tables
+from revstore_state.mvcc.rows.meta_row import plain_state
 
 
 def set_row(engine, keyspace, key, stored):

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from revstore.discovery.dns import Record, discover, find_local_record
 from revstore.errors import ConfigError
+from revstore_membership.discovery.dns import Record, discover, find_local_record
 from tests.support.config import load
 
 RECORDS = {

@@ -9,9 +9,9 @@ from dataclasses import replace
 import pytest
 
 import revstore.client
-from revstore.config.flags import ServerConfig
-from revstore.discovery.registry import discover
 from revstore.errors import ConfigError
+from revstore_membership.discovery.registry import discover
+from revstore_server.config.flags import ServerConfig
 from tests.support.config import load
 from tests.support.server import start_server
 

@@ -17,7 +17,8 @@ pytestmark = pytest.mark.slow
 AS_FIRST_PROCESS = ["unshare", "--pid", "--fork", "--kill-child"]
 SLOW_START = """
 import sys, time
-from revstore.cli import main, serve
+from revstore.cli import main
+from revstore_serve import commands as serve
 
 def load_config(*arguments, **options):
     print("loading", flush=True)

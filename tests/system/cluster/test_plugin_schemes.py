@@ -4,9 +4,9 @@ import pytest
 
 import revstore
 from revstore.cli.main import main
-from revstore.config.load import ConfigProblems
-from revstore.config.plugins import plugin_problems
 from revstore.plugin import PluginManager
+from revstore_server.config.load import ConfigProblems
+from revstore_server.config.plugins import plugin_problems
 from tests.support.cluster import Cluster, MemberProcess, free_host
 from tests.support.config import load
 from tests.support.etcdctl import ETCDCTL, NO_ETCDCTL

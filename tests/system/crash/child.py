@@ -24,13 +24,13 @@ from typing import Any
 import msgspec
 
 import revstore
-from revstore.embedded.sync import EmbeddedStore
-from revstore.library.calls import Call
-from revstore.library.methods import DELETE, TXN
-from revstore.replica.replica import Replica
-from revstore.requests import Tag
+from revstore_embedded.sync import EmbeddedStore
+from revstore_library.calls import Call
+from revstore_library.methods import DELETE, TXN
 from revstore_lmdb import free_pages
+from revstore_replica.replica import Replica
 from revstore_rocksdb import deleted_runs, ingest, journal
+from revstore_state.requests import Tag
 from tests.system.crash.frames import (
     Begin,
     Closed,

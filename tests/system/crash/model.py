@@ -12,17 +12,17 @@ from zlib import crc32
 import msgspec
 
 from revstore.proto.raft_internal_pb2 import InternalRaftRequest
-from revstore.state.apply.alarms import Alarms
-from revstore.state.apply.cluster import ClusterState
-from revstore.state.apply.dispatch import StateMachine
-from revstore.state.auth.store import AuthStore
-from revstore.state.lease.lessor import Lessor
-from revstore.state.mvcc import tables
-from revstore.state.mvcc.options import StoreOptions
-from revstore.state.mvcc.query import RangeQuery
-from revstore.state.mvcc.store import Store
 from revstore.types import ApplyResult
 from revstore_memory.backend import MemoryBackend
+from revstore_state.apply.alarms import Alarms
+from revstore_state.apply.cluster import ClusterState
+from revstore_state.apply.dispatch import StateMachine
+from revstore_state.auth.store import AuthStore
+from revstore_state.lease.lessor import Lessor
+from revstore_state.mvcc.options import StoreOptions
+from revstore_state.mvcc.reads.query import RangeQuery
+from revstore_state.mvcc.rows import tables
+from revstore_state.mvcc.store import Store
 from tests.support.clock import ManualClock
 from tests.support.lease_keys import lease_keys
 

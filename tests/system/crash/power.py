@@ -18,10 +18,10 @@ from random import Random
 from typing import Any
 
 from revstore.errors import ApiError, StorageError
-from revstore.replica.settings import PluginChoice
-from revstore.state.mvcc.store import Store
 from revstore.types import ApplyResult
 from revstore_conformance.simulated_disk import Operation
+from revstore_replica.settings import PluginChoice
+from revstore_state.mvcc.store import Store
 from revstore_wal.options import SegmentOptions
 from tests.support.members.virtual_shell import VirtualShell
 from tests.system.crash.disk import BACKEND, LOG, Machine, Plugins

@@ -6,8 +6,6 @@ from random import Random
 import pytest
 
 import revstore
-from revstore.replica.startup.manifest import manifest_backend
-from revstore.replica.startup.open_marker import remove_marker
 from revstore_conformance.simulated_disk import EVERYTHING
 from revstore_conformance.system_calls import (
     Replay,
@@ -15,6 +13,8 @@ from revstore_conformance.system_calls import (
     record,
     unavailable_reason,
 )
+from revstore_replica.startup.manifest import manifest_backend
+from revstore_replica.startup.open_marker import remove_marker
 from tests.support.stores import released_data
 from tests.support.stores.converting import (
     FILLED,

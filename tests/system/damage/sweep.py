@@ -29,7 +29,6 @@ from random import Random
 from typing import Any
 
 import revstore
-from revstore.embedded.settings import make_settings
 from revstore.errors import (
     ApiError,
     Code,
@@ -38,11 +37,12 @@ from revstore.errors import (
     StorageError,
     Unavailable,
 )
-from revstore.offline.check import check
-from revstore.offline.salvage import salvage
 from revstore.plugin.manager import PluginManager
-from revstore.replica.startup import open_marker
-from revstore.replica.startup.stopped_member import SourceOptions
+from revstore_embedded.settings import make_settings
+from revstore_offline.check import check
+from revstore_offline.salvage import salvage
+from revstore_replica.startup import open_marker
+from revstore_replica.startup.stopped_member import SourceOptions
 from tests.support.faults.damage import KINDS, damage, digest, files_by_kind
 
 BACKENDS = ("lmdb", "rocksdb")

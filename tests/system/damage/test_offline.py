@@ -20,19 +20,19 @@ from revstore.errors import (
     StorageError,
 )
 from revstore.interfaces.backend import Durability, WriteBatch
-from revstore.offline.check import check
-from revstore.offline.defragment import defragment
-from revstore.offline.migrate import migrate
-from revstore.offline.restore import restore_snapshot
-from revstore.offline.salvage import Salvage, salvage
 from revstore.plugin.manager import PluginManager
 from revstore.proto import rpc_pb2
-from revstore.replica.damage import repair
-from revstore.replica.damage import repair_files as files
-from revstore.replica.settings import MemberSettings, PluginChoice
-from revstore.replica.startup.datadir import has_data
-from revstore.requests import Tag
-from revstore.state.mvcc import tables
+from revstore_offline.check import check
+from revstore_offline.defragment import defragment
+from revstore_offline.migrate import migrate
+from revstore_offline.restore import restore_snapshot
+from revstore_offline.salvage import Salvage, salvage
+from revstore_replica.damage import repair
+from revstore_replica.damage import repair_files as files
+from revstore_replica.settings import MemberSettings, PluginChoice
+from revstore_replica.startup.datadir import has_data
+from revstore_state.mvcc.rows import tables
+from revstore_state.requests import Tag
 from tests.support.faults.damage import digest, flip_pattern
 from tests.support.faults.tmpfs import mount_tmpfs
 from tests.support.members.repairs import announced, replace_files, set_aside_until

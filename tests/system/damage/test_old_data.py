@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 
 import revstore
-from revstore.embedded.settings import make_settings
 from revstore.errors import CorruptionError
-from revstore.offline.salvage import salvage
 from revstore.plugin.manager import PluginManager
+from revstore_embedded.settings import make_settings
+from revstore_offline.salvage import salvage
 from tests.support.faults.damage import digest
 from tests.support.process import REVSTORE, run_command
 from tests.support.stores.released_data import DATA, contents, expected, files, unpack

@@ -6,14 +6,14 @@ from contextlib import closing
 import pytest
 
 import revstore
-from revstore.embedded.settings import make_settings
 from revstore.interfaces.backend import Durability, WriteBatch
-from revstore.offline.salvage import salvage
 from revstore.plugin.manager import PluginManager
 from revstore.proto.auth_pb2 import User
-from revstore.state.auth import passwords
-from revstore.state.auth.state import AuthState
-from revstore.state.mvcc import tables
+from revstore_embedded.settings import make_settings
+from revstore_offline.salvage import salvage
+from revstore_state.auth import passwords
+from revstore_state.auth.state import AuthState
+from revstore_state.mvcc.rows import tables
 from tests.support.faults.damage import overwrite, page_start
 from tests.system.damage.small_store import PAIRS, create, read
 

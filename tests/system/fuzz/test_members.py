@@ -16,15 +16,15 @@ from typing import Any
 import pytest
 from google.protobuf.message import Message
 
-from revstore.api.inprocess import DirectCall, DirectStream
 from revstore.errors import ApiError
 from revstore.interfaces.backend import Pair
 from revstore.proto import rpc_pb2 as rpc
-from revstore.replica.replica import Replica
-from revstore.requests import Tag
-from revstore.state.apply.requests import PARSERS
-from revstore.state.mvcc import tables
-from revstore.state.mvcc.store import Store
+from revstore_api.inprocess import DirectCall, DirectStream
+from revstore_replica.replica import Replica
+from revstore_state.apply.requests import PARSERS
+from revstore_state.mvcc.rows import tables
+from revstore_state.mvcc.store import Store
+from revstore_state.requests import Tag
 from tests.support.members.virtual_cluster import VirtualCluster, VirtualMember
 from tests.support.requests.malformed import RequestGenerator
 from tests.system.fuzz.runs import SEED_VARIABLE

@@ -9,8 +9,8 @@ from typing import Any
 import grpc
 import pytest
 
-from revstore.api.watch import WATCH
 from revstore.proto import rpc_pb2 as rpc
+from revstore_api.watch import WATCH
 from tests.support.requests.malformed import (
     RequestGenerator,
     length_field,

@@ -3,8 +3,8 @@
 import random
 
 from revstore.common.kernels import suspended
-from revstore.state.watch.encode import event_fields
 from revstore.types import Event
+from revstore_state.watch.encode import event_fields
 
 LONG_CASES = 200_000
 EVENTS = 300

@@ -15,16 +15,23 @@ from revstore.common import kernels
 from revstore.common.steps import finish
 from revstore.errors import CorruptionError
 from revstore.plugin.manager import PluginManager
-from revstore.state.mvcc import batches, changes, hashing, scrub
-from revstore.state.mvcc.checked_view import CheckedView
-from revstore.state.mvcc.checksums import seal
-from revstore.state.mvcc.compaction import obsolete_keys
-from revstore.state.mvcc.key_ranges import ALL_KEYS, KeyRanges
-from revstore.state.mvcc.log_pages import JOINED, NO_PREVIOUS, LogReader, Selection
-from revstore.state.mvcc.meta_row import read_ledger
-from revstore.state.mvcc.store import Store
-from revstore.state.mvcc.tables import CHANGES, KEYSPACES
 from revstore_conformance.backend.harness import contents
+from revstore_state.mvcc.bulk import batches
+from revstore_state.mvcc.checks import hashing, scrub
+from revstore_state.mvcc.checks.checked_view import CheckedView
+from revstore_state.mvcc.checks.checksums import seal
+from revstore_state.mvcc.history.compaction import obsolete_keys
+from revstore_state.mvcc.history.log_pages import (
+    JOINED,
+    NO_PREVIOUS,
+    LogReader,
+    Selection,
+)
+from revstore_state.mvcc.reads.key_ranges import ALL_KEYS, KeyRanges
+from revstore_state.mvcc.rows import changes
+from revstore_state.mvcc.rows.meta_row import read_ledger
+from revstore_state.mvcc.rows.tables import CHANGES, KEYSPACES
+from revstore_state.mvcc.store import Store
 from tests.support.store import compact
 from tests.support.stores.rows import set_row
 

@@ -5,11 +5,11 @@ from contextlib import nullcontext
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from revstore.backup.bolt.pages import PAGE_BYTES, join_rows
-from revstore.backup.bolt.reader import BoltFile
 from revstore.common import kernels
 from revstore.errors import CorruptionError
-from revstore.state.mvcc.batches import RowBatch
+from revstore_backup.bolt.pages import PAGE_BYTES, join_rows
+from revstore_backup.bolt.reader import BoltFile
+from revstore_state.mvcc.bulk.batches import RowBatch
 from tests.support.stores.bolt import write
 
 LONG_CASES = 100_000

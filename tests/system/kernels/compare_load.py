@@ -12,13 +12,13 @@ from revstore.common import kernels
 from revstore.common.steps import finish
 from revstore.errors import CorruptionError
 from revstore.interfaces.backend import Durability
-from revstore.state.mvcc import sorter
-from revstore.state.mvcc.log_loader import LogLoader
-from revstore.state.mvcc.meta_row import StoreState
-from revstore.state.mvcc.records import encode_kv, encode_tombstone
-from revstore.state.mvcc.refill import Refill
-from revstore.state.mvcc.tables import CURRENT, KEYSPACES, log_key
 from revstore_conformance.backend.harness import contents
+from revstore_state.mvcc.bulk.log_loader import LogLoader
+from revstore_state.mvcc.bulk.refill import Refill
+from revstore_state.mvcc.reads import sorter
+from revstore_state.mvcc.rows.meta_row import StoreState
+from revstore_state.mvcc.rows.records import encode_kv, encode_tombstone
+from revstore_state.mvcc.rows.tables import CURRENT, KEYSPACES, log_key
 from tests.support.store import memory_backend
 from tests.support.stores.bolt import in_batches
 

@@ -10,21 +10,21 @@ from unittest.mock import patch
 
 from msgspec.structs import replace
 
-from revstore.api.range_stream import RangeStreamer
-from revstore.api.reads import range_response
 from revstore.common import kernels
 from revstore.common.steps import finish
 from revstore.errors import ApiError
 from revstore.plugin.manager import PluginManager
 from revstore.proto import rpc_pb2
-from revstore.replica.long_reads import LongReads
-from revstore.replica.scheduler import Scheduler
-from revstore.state.apply.txn import read_txn
-from revstore.state.mvcc import records
-from revstore.state.mvcc.counts import CountCache
-from revstore.state.mvcc.store import Store
-from revstore.state.mvcc.tables import CURRENT, KEYSPACES
-from revstore.state.plans import make_query
+from revstore_api.range_stream import RangeStreamer
+from revstore_api.reads import range_response
+from revstore_replica.scheduler import Scheduler
+from revstore_replica.serving.long_reads import LongReads
+from revstore_state.apply.txn import read_txn
+from revstore_state.mvcc.reads.counts import CountCache
+from revstore_state.mvcc.rows import records
+from revstore_state.mvcc.rows.tables import CURRENT, KEYSPACES
+from revstore_state.mvcc.store import Store
+from revstore_state.plans import make_query
 from tests.support.clock import ManualClock
 
 LONG_CASES = 1_000_000
@@ -86,7 +86,7 @@ def stream(store, request):
     )
     # The modes end a page at different rows only if values are huge or most are deleted.
     page_rows = 32 if records.RANGES.code else 7
-    with patch("revstore.api.range_stream.STREAM_READ_ROWS", page_rows):
+    with patch("revstore_api.range_stream.STREAM_READ_ROWS", page_rows):
         RangeStreamer(replica, call).on_message(request.SerializeToString())
     while steps:
         steps.pop()()

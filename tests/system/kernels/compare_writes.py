@@ -12,16 +12,16 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from unittest import mock
 
-from revstore.api.service import build_table
 from revstore.common import kernels
 from revstore.errors import ApiError
 from revstore.proto import rpc_pb2 as r
-from revstore.replica.pending import Proposal
-from revstore.requests import Tag
-from revstore.state.apply.dispatch import StateMachine
-from revstore.state.apply.entries import RequestEncoder
-from revstore.state.auth.info import AuthInfo
-from revstore.state.mvcc.tables import KEYSPACES
+from revstore_api.service import build_table
+from revstore_replica.serving.pending import Proposal
+from revstore_state.apply.dispatch import StateMachine
+from revstore_state.apply.entries import RequestEncoder
+from revstore_state.auth.info import AuthInfo
+from revstore_state.mvcc.rows.tables import KEYSPACES
+from revstore_state.requests import Tag
 from tests.support.batches import DirectBatch
 from tests.support.members.virtual_shell import VirtualShell
 

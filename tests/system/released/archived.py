@@ -12,10 +12,10 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import revstore
-from revstore.backup.hashes import hash_state
 from revstore.common.steps import finish
 from revstore_archive.keys import new_key
 from revstore_archive.objects import FORMAT
+from revstore_backup.hashes import hash_state
 from tests.support.server import start_server
 from tests.support.stores.archives import files, wait_archived
 

@@ -9,19 +9,19 @@ from contextlib import closing
 import pytest
 
 import revstore
-from revstore import migrations
-from revstore.common.shared_files import SharedFiles
-from revstore.embedded.settings import make_settings
 from revstore.errors import StorageError
-from revstore.offline.defragment import defragment
-from revstore.offline.migrate import migrate
-from revstore.offline.salvage import salvage
 from revstore.plugin.manager import PluginManager
-from revstore.state.apply.cluster import ClusterState
-from revstore.state.mvcc.meta_row import oldest_format
-from revstore.state.mvcc.tables import ROW_KEYSPACES
-from revstore.state.snapshot.install import Installation
+from revstore_client.shared_files import SharedFiles
 from revstore_conformance.backend import harness
+from revstore_embedded.settings import make_settings
+from revstore_offline.defragment import defragment
+from revstore_offline.migrate import migrate
+from revstore_offline.salvage import salvage
+from revstore_state import migrations
+from revstore_state.apply.cluster import ClusterState
+from revstore_state.mvcc.rows.meta_row import oldest_format
+from revstore_state.mvcc.rows.tables import ROW_KEYSPACES
+from revstore_state.snapshot.install import Installation
 from tests.support.faults.damage import digest
 from tests.support.faults.tmpfs import mount_tmpfs
 from tests.support.process import run_command
@@ -38,8 +38,8 @@ FORMAT_1, FORMAT_2, FIRST_WITH_CHECKSUMS = "8fb6e99", "2bec8c6d", "bc133227"
 HALF_CONVERT = """
 import json, pathlib, sys
 import revstore
-from revstore.state.mvcc import checked
-from revstore.state.snapshot.writer import describe, write_snapshot
+from revstore_state.mvcc.checks import checked
+from revstore_state.snapshot.writer import describe, write_snapshot
 
 directory, backup, snapshot = sys.argv[1:]
 checked.CONVERT_ROWS = checked._CHUNK = 5
@@ -63,7 +63,7 @@ with revstore.open(directory) as store:
 ENDLESS_CONVERSION = """
 import sys
 from revstore.cli.main import main
-from revstore.migrations import format_2
+from revstore_state.migrations import format_2
 
 def convert(engine, on_batch):
     while True:

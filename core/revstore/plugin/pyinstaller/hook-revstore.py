@@ -10,7 +10,7 @@ UNUSED = (
     "revstore.cli",
     "revstore.examples",
     "revstore.plugin.pyinstaller",
-    "revstore.server",
+    "revstore_server",
     "revstore.testing",
     "revstore_etcd",
     "revstore_postgres",

@@ -1,1 +1,0 @@
-"""Compares the members' data, and reports those that differ (docs/adr/0039)."""

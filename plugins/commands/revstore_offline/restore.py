@@ -1,0 +1,139 @@
+"""Restores an etcd or revstore backup to a new member's data directory."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from secrets import token_bytes
+from time import time
+from typing import Any
+
+from revstore.common.paths import AnyPath
+from revstore.interfaces.backend import Backend
+from revstore.plugin.manager import PluginManager
+from revstore.types import ConfState, Entry, HardState
+from revstore_backup.file import Progress, no_progress, open_snapshot
+from revstore_backup.fingerprint import FingerprintLoader
+from revstore_backup.load import Bump, add_member
+from revstore_embedded.settings import make_settings
+from revstore_offline.datadir import (
+    BuildResult,
+    Identity,
+    MemberBuilder,
+    check_is_new,
+    new_directory,
+)
+from revstore_offline.replay import as_backup_file
+from revstore_replica.cluster import ids
+from revstore_replica.settings import MemberSettings
+from revstore_replica.startup.bootstrap import (
+    BOOTSTRAP_TERM,
+    PluginFactory,
+    initial_members,
+)
+from revstore_state.apply.cluster import ClusterState, member_context
+from revstore_state.mvcc.store import Store
+
+BATCH_ENTRIES = 1000
+
+
+def restore_snapshot(
+    file: Path,
+    settings: MemberSettings,
+    plugins: PluginFactory,
+    *,
+    skip_hash_check: bool = False,
+    bump_revision: Bump = 0,
+    progress: Progress = no_progress,
+) -> BuildResult:
+    """Create ``settings.data_dir``, raising the same errors as ``restore``.
+
+    Every member in ``settings.initial_cluster`` must be restored to the same state.
+    """
+    initial_members(settings)  # Reject bad flags before reading a large file.
+    check_is_new(settings.data_dir)
+    with open_snapshot(
+        file, skip_hash_check=skip_hash_check, progress=progress
+    ) as backup:
+        loader = FingerprintLoader(backup, settings.data_dir, progress, bump_revision)
+        return build_new_cluster(
+            settings, plugins, loader.load, fingerprint=loader.fingerprint
+        )
+
+
+def build_new_cluster(
+    settings: MemberSettings,
+    plugins: PluginFactory,
+    load_data: Callable[[Backend], Store],
+    requests: Sequence[bytes] = (),
+    *,
+    fingerprint: Callable[[], bytes] = token_bytes,
+) -> BuildResult:
+    """Create a new cluster's member, which applies ``requests`` at its first start.
+
+    ``fingerprint`` identifies the state once it is loaded. By default it is random, so no
+    other new member is taken to have the same state.
+    """
+    members = initial_members(settings)
+    member_id = next(m.ID for m in members if m.member_attributes.name == settings.name)
+    voters = tuple(member.ID for member in members)
+    log_id = ids.log_id(member_id, time())
+
+    def load(backend: Backend) -> Store:
+        store = load_data(backend)
+        cluster_id = ids.cluster_id(voters, fingerprint())
+        builder.identity = Identity(member_id, cluster_id, log_id)
+        # Record the initial membership as if its log entries had been applied.
+        cluster = ClusterState(store)
+        for member in members:
+            add_member(cluster, member_context(member))
+        cluster.set_conf_state(ConfState(voters))
+        store.set_applied(len(members), BOOTSTRAP_TERM)
+        return store
+
+    with new_directory(settings) as directory:
+        before_load = Identity(member_id, 0, log_id)
+        builder = MemberBuilder(settings, plugins, directory, before_load)
+        revision, meta = builder.write_backend(load)
+        entries = [
+            Entry(meta.term, index, data)
+            for index, data in enumerate(requests, meta.index + 1)
+        ]
+        batches = (
+            entries[start : start + BATCH_ENTRIES]
+            for start in range(0, len(entries), BATCH_ENTRIES)
+        )
+        state = HardState(term=meta.term, vote=0, commit=meta.index + len(entries))
+        builder.write_log(meta, state, batches)
+    return BuildResult(builder.identity, revision, len(entries))
+
+
+def restore(
+    file: AnyPath,
+    path: AnyPath,
+    *,
+    backend: str | None = None,
+    skip_hash_check: bool = False,
+    plugins: PluginManager | None = None,
+    **flags: Any,
+) -> None:
+    """Restore a revstore or etcd backup to a new directory for ``revstore.open``.
+
+    ``backend`` defaults to "lmdb". With ``skip_hash_check``, the file may also be a
+    stopped etcd's database. If ``file`` is a URL, ``flags`` are the flags that plugins
+    add to ``revstore restore``, with underscores.
+
+    Raises:
+        ConfigError: the directory already has data.
+        CorruptionError: the file is truncated, corrupt, or not a backup.
+        PluginError: the backend or its driver is missing.
+        StorageError: the file cannot be read, or the directory cannot be written.
+    """
+    settings = make_settings(path, backend=backend)
+    with as_backup_file(file, settings.data_dir, flags) as backup:
+        restore_snapshot(
+            backup,
+            settings,
+            plugins or PluginManager(),
+            skip_hash_check=skip_hash_check,
+        )

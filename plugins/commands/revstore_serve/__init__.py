@@ -1,0 +1,1 @@
+"""``revstore serve`` and ``revstore config``."""

@@ -1,0 +1,1 @@
+"""Compares the members' data by digests, and acts on a difference."""

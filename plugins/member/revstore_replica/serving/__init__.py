@@ -1,0 +1,1 @@
+"""The way of a request through the member: proposals, reads, leases and watches."""

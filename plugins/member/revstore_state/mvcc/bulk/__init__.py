@@ -1,0 +1,1 @@
+"""Copies and loads whole keyspaces, for snapshots, backups and restores."""

@@ -1,0 +1,1 @@
+"""Checksums, the scrub, and the hashes that members compare."""

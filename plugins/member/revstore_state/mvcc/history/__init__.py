@@ -1,0 +1,1 @@
+"""Reads past revisions in order, and compacts them."""

@@ -1,0 +1,1 @@
+"""Gets, ranges and counts, at the current revision or a past one."""

@@ -1,0 +1,1 @@
+"""The keyspaces, and the format of their rows."""

@@ -1,0 +1,1 @@
+"""Write transactions, the overlay that holds them, and its flush."""

@@ -1,1 +1,0 @@
-"""Tests for backup, restore and migration."""

@@ -1,1 +1,0 @@
-"""The member's hooks, and the features as plugins."""

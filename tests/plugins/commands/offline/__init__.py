@@ -1,0 +1,1 @@
+"""Tests for restore, migration and defragmentation."""

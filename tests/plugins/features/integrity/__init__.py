@@ -1,0 +1,1 @@
+"""Tests for the checks of identity and digests."""

@@ -1,0 +1,36 @@
+"""The leader's checks of the changes that automatic membership proposes."""
+
+from unittest.mock import Mock
+
+import pytest
+
+from revstore_membership.automatic.messages import (
+    Proposal,
+    Query,
+    Report,
+    decode,
+    encode,
+)
+from revstore_membership.automatic.resident import Resident
+from revstore_state.requests import MemberChange, MemberChangeKind
+from tests.support.members.virtual_cluster import VirtualCluster
+
+
+@pytest.mark.slow
+def test_two_removals_from_one_member_list(tmp_path):
+    """Each was judged safe by itself, so only the first one counts."""
+    with VirtualCluster(tmp_path, count=5) as cluster:
+        cluster.settle()
+        leader = cluster.elect("a").replica
+        resident = Resident(leader.settings, Mock(), Mock(), leader)
+        seats = resident.describe().seats
+        token = leader.settings.cluster_token
+        refusals = []
+        for name in "de":
+            cluster.advance(6.0)
+            change = MemberChange(MemberChangeKind.REMOVE, cluster[name].id)
+            question = encode(Query(token, proposal=Proposal(change, seats)))
+            refusals.append(decode(resident.on_question(question), Report).refusal)
+        cluster.advance(1.0)
+        assert refusals == ["", "the member list has changed"]
+        assert leader.voter_ids() == {cluster[name].id for name in "abce"}

@@ -1,0 +1,1 @@
+"""Tests for etcd's database files."""

@@ -1,0 +1,119 @@
+"""Auth tokens are valid across the whole cluster."""
+
+from __future__ import annotations
+
+import pytest
+
+from revstore import errors
+from revstore.proto import rpc_pb2 as r
+from revstore_api import gate
+from tests.support.members.virtual_cluster import (
+    MakeCluster,
+    VirtualCluster,
+    VirtualMember,
+)
+
+FUTURE_TOKEN = {"token": "abcdefghijklmnop.99999999"}
+LOCAL_READ = r.RangeRequest(key=b"k", serializable=True)
+
+
+def enable_auth(member: VirtualMember) -> None:
+    member.request("Auth/UserAdd", r.AuthUserAddRequest(name="root", password="pw"))
+    member.request("Auth/RoleAdd", r.AuthRoleAddRequest(name="root"))
+    grant = r.AuthUserGrantRoleRequest(user="root", role="root")
+    member.request("Auth/UserGrantRole", grant)
+    member.request("Auth/AuthEnable", r.AuthEnableRequest())
+
+
+def log_in(cluster: VirtualCluster, name: str) -> dict[str, str]:
+    request = r.AuthenticateRequest(name="root", password="pw")
+    response = cluster[name].request("Auth/Authenticate", request)
+    return {"token": r.AuthenticateResponse.FromString(response).token}
+
+
+@pytest.fixture
+def cluster(make_cluster: MakeCluster) -> VirtualCluster:
+    cluster = make_cluster(bcrypt_cost=4)
+    enable_auth(cluster["a"])
+    return cluster
+
+
+def test_token_is_valid_on_all_members(cluster: VirtualCluster) -> None:
+    """A token from one member can be used on the others."""
+    metadata = log_in(cluster, "b")
+    for name in "abc":
+        call = cluster[name].call("KV/Range", r.RangeRequest(key=b"k"), metadata)
+        cluster.settle()
+        assert isinstance(call.outcome, bytes), call.outcome
+
+
+def test_lagging_member_waits_for_token(cluster: VirtualCluster) -> None:
+    """If a member has not applied the login yet, requests with the token wait."""
+    cluster.drop_raft_messages_to("c")
+    metadata = log_in(cluster, "a")
+    call = cluster["c"].call("KV/Range", LOCAL_READ, metadata)
+    stream = cluster["c"].stream("Watch/Watch", metadata)
+    create = r.WatchCreateRequest(key=b"k")
+    stream.push(r.WatchRequest(create_request=create).SerializeToString())
+    cluster.settle()
+    assert call.outcome is None
+    cluster.stop_dropping()
+    assert isinstance(cluster.wait(call), bytes)
+    response = r.WatchResponse.FromString(stream.take() or b"")
+    assert response.created
+    assert not response.canceled
+
+
+def test_rejects_unknown_token(cluster: VirtualCluster) -> None:
+    """A token with an index that will never be applied is rejected after a timeout."""
+    metadata = FUTURE_TOKEN
+    call = cluster["b"].call("KV/Range", r.RangeRequest(key=b"k"), metadata)
+    keep_alive = cluster["b"].stream("Lease/LeaseKeepAlive", metadata)
+    keep_alive.push(b"")
+    assert cluster.wait(call) == errors.INVALID_AUTH_TOKEN
+    assert keep_alive.error == errors.INVALID_AUTH_TOKEN
+
+
+def test_token_check_without_leader(cluster: VirtualCluster) -> None:
+    """Without a leader, the error is NO_LEADER, so clients keep their tokens."""
+    cluster.partition("c")
+    cluster.advance(5.0)
+    metadata = FUTURE_TOKEN
+    call = cluster["c"].call("KV/Range", LOCAL_READ, metadata)
+    stream = cluster["c"].stream("Watch/Watch", metadata)
+    cluster.settle()
+    assert call.outcome == errors.NO_LEADER
+    assert stream.error == errors.NO_LEADER
+
+
+def test_stream_buffer_limit(
+    cluster: VirtualCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A stream buffers a limited amount of data while its token is being checked."""
+    monkeypatch.setattr(gate, "DEFERRED_BYTES_MAX", 2 * gate.MESSAGE_OVERHEAD_BYTES)
+    cluster.drop_raft_messages_to("c")
+    metadata = FUTURE_TOKEN
+    full = cluster["c"].stream("Watch/Watch", metadata)
+    canceled = cluster["c"].stream("Watch/Watch", metadata)
+    for _ in range(4):
+        assert full.error is None
+        full.push(b"")
+    assert full.error == errors.TOO_MANY_REQUESTS
+    canceled.push(b"")
+    canceled.cancel()
+    cluster.stop_dropping()
+    cluster.advance(1.0)
+    assert canceled.take() is None
+
+
+def test_lagging_member_waits_for_auth_enable(make_cluster: MakeCluster) -> None:
+    """A lagging member must not drop credentials because auth still looks disabled."""
+    cluster = make_cluster(bcrypt_cost=4)
+    cluster.drop_raft_messages_to("c")
+    enable_auth(cluster["a"])
+    metadata = log_in(cluster, "a")
+    call = cluster["c"].call("KV/Put", r.PutRequest(key=b"k"), metadata)
+    cluster.settle()
+    assert call.outcome is None
+    cluster.stop_dropping()
+    assert isinstance(cluster.wait(call), bytes)

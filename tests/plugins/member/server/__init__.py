@@ -1,0 +1,1 @@
+"""Tests for a server's start, its hooks and its shutdown."""

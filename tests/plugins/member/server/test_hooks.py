@@ -1,0 +1,137 @@
+"""Features join a server only through its hooks, and it runs without the optional ones."""
+
+import json
+import subprocess
+from unittest.mock import patch
+from urllib.error import HTTPError
+from urllib.request import urlopen
+
+import pluggy
+import pytest
+
+import revstore
+from revstore.plugin.sources import FEATURES, REQUIRED_FEATURES
+from revstore_api.inprocess import invoke
+from revstore_api.service import build_table
+from revstore_replica.settings import MemberSettings
+from tests.support.members.nodes import make_urls, open_alone, open_node, put
+from tests.support.process import REVSTORE
+from tests.support.server import start_server
+
+pytestmark = pytest.mark.slow
+
+OPTIONAL = [name for name in FEATURES if name not in REQUIRED_FEATURES]
+GREETER = """
+from revstore_server.config.setting import CLIENTS
+from revstore_server.hookspecs import FeatureSettings, Serving, hookimpl
+from revstore_server.metric_families import counter
+
+calls = []
+
+@hookimpl
+def add_settings():
+    return FeatureSettings({"greeting": CLIENTS.setting("hello", "Text at /greeting.")})
+
+@hookimpl
+def add_routes(routes, phase, setup):
+    def greet(call):
+        calls.append(call.path)
+        call.text(200, setup.flags["greeting"])
+
+    if isinstance(phase, Serving):
+        routes.register("/greeting", greet)
+
+@hookimpl
+def collect_metrics():
+    yield counter("revstore_greetings_total", "Greetings sent.", len(calls))
+"""
+
+
+def environment(tmp_path, code):
+    """Return variables with which Python runs ``code`` before the program."""
+    (tmp_path / "sitecustomize.py").write_text(code)
+    return {"PYTHONPATH": str(tmp_path)}
+
+
+def without(tmp_path, *features):
+    packages = [FEATURES[name].partition(".")[0] for name in features]
+    return environment(
+        tmp_path, f"import sys; sys.modules |= dict.fromkeys({packages})"
+    )
+
+
+def fetch(server, path, body=None):
+    """Return a page's text, or "" if the server does not have it."""
+    try:
+        with urlopen(server.url + path, body) as response:
+            return response.read().decode()
+    except HTTPError as error:
+        with error:
+            if error.code != 404:
+                raise
+        return ""
+
+
+@pytest.mark.parametrize("missing", [(), *zip(OPTIONAL), OPTIONAL], ids="+".join)
+def test_server_lacks_only_what_is_missing(tmp_path, missing):
+    """It starts, serves a client, and keeps the other features."""
+    env = without(tmp_path, *missing)
+    with start_server("lmdb", tmp_path / "data", env=env) as server:
+        with revstore.connect(server.url) as client:
+            client.put("k", "v")
+            assert client.get("k").value == b"v"
+        status = fetch(server, "/v3/maintenance/status", b"{}")
+        metrics = fetch(server, "/metrics")
+        assert json.loads(fetch(server, "/version"))
+        assert bool(status) == ("gateway" not in missing)
+        assert bool(metrics) == bool(fetch(server, "/health"))
+        assert bool(metrics) == ("metrics" not in missing)
+        has_meters = bool(metrics) and "activity" not in missing
+        assert ("etcd_mvcc_range_total" in metrics) == has_meters
+        assert ("revstore_member_diverged" in metrics) == bool(metrics)
+    help_text = subprocess.check_output([REVSTORE, "serve", "-h"], env=env, text=True)
+    assert ("--auto-membership=" in help_text) == ("membership" not in missing)
+
+
+@pytest.mark.parametrize("feature", REQUIRED_FEATURES)
+def test_missing_safety_check_stops_the_start(tmp_path, feature):
+    """Nothing is created."""
+    command = [REVSTORE, "serve", "--data-dir", tmp_path / "data"]
+    env = without(tmp_path, feature)
+    result = subprocess.run(
+        command, env=env, capture_output=True, text=True, timeout=60
+    )
+    assert result.returncode == 1
+    assert "no server runs without them" in result.stderr
+    assert not (tmp_path / "data").exists()
+
+
+def test_new_feature_needs_no_edit_to_the_member(tmp_path):
+    """Its flag is also a variable, its route is served, and its metric is scraped."""
+    (tmp_path / "greeter.py").write_text(GREETER)
+    listing = (
+        "from revstore.plugin.sources import FEATURES; FEATURES['new'] = 'greeter'"
+    )
+    env = environment(tmp_path, listing) | {"REVSTORE_GREETING": "good day"}
+    with start_server("lmdb", tmp_path / "data", env=env) as server:
+        assert fetch(server, "/greeting") == "good day"
+        assert "\nrevstore_greetings_total 1.0\n" in fetch(server, "/metrics")
+
+
+async def test_components_have_the_order_of_their_features(tmp_path):
+    """The server's own come last."""
+    node = await open_node(tmp_path, "a", make_urls("a"))
+    await node.close()
+    names = [type(component).__name__ for component in node.replica.components]
+    assert names == ["DigestCheck", "IdentityMonitor", "Activity", "ReleaseCheck"]
+
+
+async def test_requests_call_no_hook(tmp_path):
+    """pluggy takes microseconds per call."""
+    node = await open_alone(MemberSettings(data_dir=tmp_path))
+    table = build_table(node.replica)
+    with patch.object(pluggy.HookCaller, "__call__", side_effect=AssertionError):
+        call = invoke(table, "/etcdserverpb.KV/Put", b"\n\x01k")
+        await put(node)
+    await node.close()
+    assert isinstance(call.outcome, bytes)
