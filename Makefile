@@ -86,10 +86,11 @@ check: $(STAMP) ## check formatting, lint, types and import contracts without ch
 	$(BIN)/lint-imports
 	$(BIN)/mypy
 
-fix: $(STAMP) ## format the code, fix lint errors and regenerate the synchronous library and the reference pages
+fix: $(STAMP) ## format the code, fix lint errors and regenerate the synchronous library, the stubs and the reference pages
 	$(BIN)/ruff format .
 	$(BIN)/ruff check --fix .
 	$(BIN)/python -m tests.tools.make_sync
+	$(BIN)/python -m tests.tools.make_stubs
 	$(BIN)/python -m tests.tools.reference
 	cp docs/prometheus-alerts.yaml examples/deploy/chart/files/alerts.yaml
 	$(BIN)/python -m revstore_conformance.reference docs/plugins/interfaces.md

@@ -28,8 +28,9 @@ from zlib import crc32
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 ROOT = Path(__file__).resolve().parent
-FOLDERS = [ROOT / name for name in ("core", "plugins/member", "backends", "transports")]
-"""The folders whose packages have kernels."""
+_PATTERNS = ("core", "plugins/*/", "backends", "transports")
+FOLDERS = [folder for pattern in _PATTERNS for folder in sorted(ROOT.glob(pattern))]
+"""The folders that hold packages."""
 HEADERS = ROOT / "core" / "revstore" / "common"
 SUFFIX = sysconfig.get_config_var("EXT_SUFFIX")
 # Python's lists keep their bounds checks; only ``spans`` has raw pointers.

@@ -16,11 +16,11 @@ from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 
 from fastapi import FastAPI, HTTPException, Response
-from revstore.codecs import Json
 
 import revstore.aio
 from revstore import KeyValue, WatchCanceled
 from revstore.aio import AsyncTypedStore, AsyncWatcher
+from revstore.codecs import Json
 
 Settings = dict[str, str | int | bool]
 PREFIX = "config/"

@@ -13,10 +13,9 @@ from __future__ import annotations
 import sys
 from dataclasses import dataclass
 
+import revstore
 from revstore.codecs import Json
 from revstore.recipes import Queue
-
-import revstore
 
 
 @dataclass

@@ -5,9 +5,8 @@ The other cells can be rerun.
 """
 
 # %%
-from revstore.codecs import Json
-
 import revstore
+from revstore.codecs import Json
 
 store = revstore.open("experiments", codec=Json(dict[str, float]))
 print(store)

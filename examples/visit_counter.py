@@ -11,9 +11,9 @@ from contextlib import asynccontextmanager
 
 from fastapi import FastAPI
 from flask import Flask
-from revstore.codecs import Json
 
 import revstore
+from revstore.codecs import Json
 
 store = revstore.open("visits", shared="process", profile="cache", codec=Json(int))
 

@@ -6,8 +6,8 @@ import click
 import msgspec
 from google.protobuf.wrappers_pb2 import BytesValue
 from msgspec.structs import replace
-from revstore.activity.reports import POLL_PATH, MemberReport, Poll
 
+from revstore.activity.reports import POLL_PATH, MemberReport, Poll
 from revstore_bench.measure import Sample
 from revstore_bench.processes import MeasurementError, repeating
 from revstore_bench.runner import Entry

@@ -26,6 +26,13 @@ def tracked() -> tuple[Path, ...]:
     return tuple(path for name in names if (path := REPOSITORY / name).is_file())
 
 
+def packages() -> list[Path]:
+    """Return the importable packages. Those in ``plugins`` are one folder deeper."""
+    folders = [root + "/*" * (root == "plugins") for root in ROOTS]
+    markers = (REPOSITORY.glob(f"{folder}/*/__init__.py") for folder in folders)
+    return sorted(path.parent for paths in markers for path in paths)
+
+
 def _walk(root: str) -> list[Path]:
     files = filter(Path.is_file, (REPOSITORY / root).rglob("*"))
     return [path for path in files if not {".pyc", ".so"} & set(path.suffixes)]

@@ -6,7 +6,7 @@ import ast
 from functools import cache
 from pathlib import Path
 
-from tests.support.repository import REPOSITORY, ROOTS, relative, tracked
+from tests.support.repository import ROOTS, relative, tracked
 
 
 @cache
@@ -29,13 +29,3 @@ def source_files() -> tuple[Path, ...]:
 def tree(path: Path) -> ast.Module:
     """Parse a file."""
     return ast.parse(path.read_text(encoding="utf-8"), str(path))
-
-
-def packages() -> list[Path]:
-    """Return the importable packages in the source roots."""
-    return sorted(
-        directory
-        for root in ROOTS
-        for directory in (REPOSITORY / root).iterdir()
-        if (directory / "__init__.py").exists()
-    )

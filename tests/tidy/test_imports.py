@@ -50,8 +50,10 @@ def packages_with_tests():
 def folder_of(module):
     """Return the module's folder if that holds tests, or else its group."""
     parts = module.split(".")
-    folder = ".".join(parts[:3])
-    return folder if folder in packages_with_tests() else ".".join(parts[:2])
+    folders = (".".join(parts[:depth]) for depth in range(3, len(parts) + 1))
+    return next(
+        filter(packages_with_tests().__contains__, folders), ".".join(parts[:2])
+    )
 
 
 def may_import(importer, imported):

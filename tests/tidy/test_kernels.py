@@ -4,7 +4,7 @@ import ast
 import re
 from functools import cache
 
-from tests.support.repository import REPOSITORY, tracked
+from tests.support.repository import REPOSITORY, packages, tracked
 from tests.tidy.files import source_files
 
 KERNEL_LINE = re.compile(r"Kernel: ``([\w.]+)``\s+\(([\w/.]+)\)\.")
@@ -90,7 +90,8 @@ def marked_names(kernel):
     """Return the private names with a "Used by" comment beside or above them."""
     mark = rf"# Used by .*\b{kernel.stem}\b.*"
     name = r" *(?:def |self\.)?(_\w+)"
-    text = "".join(path.read_text() for path in kernel.parent.glob("*.py"))
+    package = next(path for path in packages() if kernel.is_relative_to(path))
+    text = "".join(path.read_text() for path in package.rglob("*.py"))
     beside = re.findall(rf"^{name}.*{mark}", text, re.MULTILINE)
     above = re.findall(rf"^ *{mark}\n{name}", text, re.MULTILINE)
     return {*beside, *above}

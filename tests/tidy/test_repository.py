@@ -4,15 +4,13 @@ from __future__ import annotations
 
 import re
 import tomllib
+from importlib import import_module
 from typing import Any
 
-import revstore
-from revstore import aio
-from revstore.client import raw
+from revstore import public_names
 from revstore.interfaces import plugin_tools
-from tests.support.repository import REPOSITORY, ROOTS, relative, tracked
-from tests.tidy.files import packages
-from tests.tools import make_sync
+from tests.support.repository import REPOSITORY, ROOTS, packages, relative, tracked
+from tests.tools import make_stubs, make_sync
 
 
 def _project() -> dict[str, Any]:
@@ -55,9 +53,14 @@ def test_plugins_may_import_what_the_manual_lists() -> None:
     }
     assert set(re.findall(r"`(.*?)`", cells)) == allowed
     assert [name for name in plugin_tools.__all__ if f"`{name}`" not in page] == []
-    for module in (plugin_tools, raw, revstore, aio):
-        assert sorted(module.__all__) == dir(module)
+
+
+def test_public_names_exist_and_have_stubs() -> None:
+    """Each can be imported, and ``make fix`` would change no stub."""
+    for path in public_names.NAMES:
+        module = import_module(path)
         assert all(hasattr(module, name) for name in module.__all__)
+        assert make_stubs.stub_path(path).read_text() == make_stubs.make_stub(path)
 
 
 def test_every_package_is_typed() -> None:

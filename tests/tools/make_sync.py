@@ -13,7 +13,7 @@ from pathlib import Path
 
 from tests.support.repository import REPOSITORY
 
-CORE = REPOSITORY / "core" / "revstore"
+LIBRARY = REPOSITORY / "plugins" / "library"
 
 HEADER = "# Generated from {source} by tests.tools.make_sync; do not edit.\n"
 
@@ -38,12 +38,12 @@ REPLACEMENTS = {
 
 def sources() -> list[Path]:
     """Return the asyncio modules to convert."""
-    patterns = ("embedded/**/*aio.py", "library/aio/*.py", "recipes/aio/*.py")
-    return [file for pattern in patterns for file in CORE.glob(pattern)]
+    patterns = ("revstore_embedded/**/*aio.py", "revstore_library/**/aio/*.py")
+    return [file for pattern in patterns for file in LIBRARY.glob(pattern)]
 
 
 def target_path(source: Path) -> Path:
-    return CORE / str(source.relative_to(CORE)).replace("aio", "sync")
+    return LIBRARY / str(source.relative_to(LIBRARY)).replace("aio", "sync")
 
 
 def make_sync(source: Path) -> str:
@@ -55,7 +55,7 @@ def make_sync(source: Path) -> str:
         stdin = [f"--stdin-filename={target_path(source)}", "-"]
         command = [sys.executable, "-m", "ruff", *action, "--quiet", *stdin]
         text = subprocess.check_output(command, input=text, text=True)
-    return HEADER.format(source=source.relative_to(CORE.parent).as_posix()) + text
+    return HEADER.format(source=source.relative_to(LIBRARY).as_posix()) + text
 
 
 if __name__ == "__main__":

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from revstore.interfaces.plugin_tools import UNIX_SCHEMES
 from revstore.interfaces.transport import TransportCapabilities
-from revstore_server.config.formats import TLS_SCHEMES
+from revstore.plugin.schemes import TLS_SCHEMES
 
 
 def all_schemes(capabilities: TransportCapabilities) -> list[str]:

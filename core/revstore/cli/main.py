@@ -23,18 +23,6 @@ GC_THRESHOLD = 250_000
 700, collections take a tenth of a server's startup; with this one, none runs."""
 
 _COMMANDS: dict[str, tuple[str, str]] = {
-    "serve": ("serve:serve", "Run a server."),
-    "restore": (
-        "offline:restore",
-        "Create a data directory from a backup or an archive.",
-    ),
-    "migrate": ("offline:migrate", "Convert data from etcd or another backend."),
-    "scale-down": (
-        "scale_down:scale_down",
-        "Shrink a cluster to the members in --initial-cluster.",
-    ),
-    "check": ("check:check", "Verify a data directory or a backup."),
-    "config": ("serve:config", "Check and show the configuration."),
     "plugins": ("plugins:plugins", "List, check and create plugins."),
     "completion": ("completion:completion", "Print a shell completion script."),
     "version": ("version:version", "Print version information."),
@@ -57,8 +45,18 @@ def _print_version(ctx: click.Context, param: click.Parameter, value: bool) -> N
         ctx.exit(output.OK)
 
 
+class _RootGroup(LazyGroup):
+    def _summaries(self) -> dict[str, str]:
+        """List the commands for a server first."""
+        from revstore.plugin.sources import SERVER_COMMANDS
+
+        summaries = super()._summaries()
+        first = {name: summaries[name] for name in SERVER_COMMANDS if name in summaries}
+        return first | summaries
+
+
 @click.group(
-    cls=LazyGroup,
+    cls=_RootGroup,
     package="revstore.cli",
     table=_COMMANDS,
     plugins=_plugin_commands,

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Iterable, Sequence
+from contextlib import AbstractContextManager
 from pathlib import Path
 
 from revstore.cli import output
@@ -25,9 +25,7 @@ class CliTools(CommandTools):
     def warn(self, *warnings: str) -> None:
         output.warn(*warnings)
 
-    @contextmanager
-    def scratch_store(self) -> Iterator[tuple[Replayer, Path]]:
-        from revstore_offline.replay import ScratchStore, scratch_directory
+    def scratch_store(self) -> AbstractContextManager[tuple[Replayer, Path]]:
+        from revstore.cli.files import scratch_store
 
-        with scratch_directory() as scratch, ScratchStore(scratch) as store:
-            yield store, scratch
+        return scratch_store()

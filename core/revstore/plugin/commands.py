@@ -16,7 +16,12 @@ from revstore.common.extras import install_hint
 from revstore.errors import PluginError
 from revstore.hookspecs import COMMANDS_GROUP, CommandPlugin
 from revstore.plugin.load import make_hook_manager
-from revstore.plugin.sources import CORE_DISTRIBUTION, installed_sources
+from revstore.plugin.sources import (
+    CORE_DISTRIBUTION,
+    SERVER_COMMANDS,
+    Source,
+    installed_sources,
+)
 
 if TYPE_CHECKING:
     import click
@@ -61,10 +66,7 @@ def find_commands(
     commands: dict[str, Command] = {}
     problems = []
     environ = os.environ if environ is None else environ
-    sources = installed_sources(environ, COMMANDS_GROUP)
-    own = [source for source in sources if source.distribution == CORE_DISTRIBUTION]
-    wanted = [source for source in own if source.name == name]
-    for source in wanted or dict.fromkeys(own + sources):
+    for source in _find_sources(environ, name):
         plugins: list[CommandPlugin] = []
         try:
             manager = make_hook_manager(importlib.import_module(source.module))
@@ -80,3 +82,12 @@ def find_commands(
                     f"by {commands[plugin.name].distribution}"
                 )
     return commands, problems
+
+
+def _find_sources(environ: Mapping[str, str], name: str) -> list[Source]:
+    if name in SERVER_COMMANDS:
+        return [Source(name, SERVER_COMMANDS[name], CORE_DISTRIBUTION)]
+    sources = installed_sources(environ, COMMANDS_GROUP)
+    own = [source for source in sources if source.distribution == CORE_DISTRIBUTION]
+    wanted = [source for source in own if source.name == name]
+    return wanted or list(dict.fromkeys(own + sources))

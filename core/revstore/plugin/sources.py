@@ -32,6 +32,16 @@ BUILTIN: dict[str, tuple[str, str]] = {
 keeps them in sync) so that startup need not scan every installed distribution.
 """
 
+SERVER_COMMANDS: dict[str, str] = {
+    "serve": "revstore_serve.plugin",
+    "restore": "revstore_offline.plugin",
+    "migrate": "revstore_offline.plugin",
+    "scale-down": "revstore_membership.plugin",
+    "check": "revstore_offline.plugin",
+    "config": "revstore_serve.plugin",
+}
+"""Like ``BUILTIN``, for the commands that run or maintain a server."""
+
 FEATURES: dict[str, str] = {
     "membership": "revstore_membership.plugin",
     "integrity": "revstore_integrity.plugin",
@@ -39,7 +49,7 @@ FEATURES: dict[str, str] = {
     "gateway": "revstore_gateway.plugin",
     "metrics": "revstore_metrics.plugin",
 }
-"""The plugins on the member's private hooks, in the order in which they are called.
+"""Like ``BUILTIN``, for the plugins on the member's hooks, which are called in this order.
 
 Membership may rewrite the settings that the checks of integrity then judge.
 """

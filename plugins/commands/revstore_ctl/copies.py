@@ -17,9 +17,8 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from revstore.cli.files import Flags, temporary_copy
-
 from revstore.cli import output
+from revstore.cli.files import Flags, temporary_copy
 from revstore.errors import StorageError
 from revstore_ctl.progress import Progress, no_progress
 

@@ -218,3 +218,10 @@ def _remove_abandoned(parent: Path) -> None:
         with suppress(OSError), (path / "lock").open("r+b") as lock:
             if try_lock(lock.fileno()):
                 shutil.rmtree(path)
+
+
+@contextmanager
+def scratch_store() -> Iterator[tuple[Replayer, Path]]:
+    """See ``CommandTools.scratch_store``."""
+    with scratch_directory() as scratch, ScratchStore(scratch) as store:
+        yield store, scratch

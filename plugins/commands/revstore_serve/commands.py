@@ -19,15 +19,13 @@ from revstore.plugin.option_spellings import field_name
 from revstore.redaction import REDACTED, redact
 from revstore_server import features
 from revstore_server.config import unsupported
+from revstore_server.config.command import RAW_ARGUMENTS, ServerFlagsCommand
 from revstore_server.config.flags import SECRETS, SETTINGS
 from revstore_server.config.formats import Format, format_value
 from revstore_server.config.load import ConfigProblems, LoadedConfig, load_config
 from revstore_server.config.parser import parse_flags
 from revstore_server.config.plugins import plugin_problems, plugin_warnings
 from revstore_server.config.profiles import PROFILES
-
-RAW_ARGUMENTS = {"ignore_unknown_options": True, "help_option_names": []}
-"""Leaves the flags to ``parse_flags``, because click does not support Go's syntax."""
 
 _SERVE_HELP = """\
 Usage: revstore serve [FLAGS]
@@ -61,7 +59,7 @@ Options:
   --json  Print JSON."""
 
 
-@click.command(context_settings=RAW_ARGUMENTS)
+@click.command(cls=ServerFlagsCommand, context_settings=RAW_ARGUMENTS)
 @click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
 def serve(arguments: tuple[str, ...]) -> int:
     """Run a server."""
@@ -157,7 +155,7 @@ def check(file: Path) -> None:
     click.echo(f"{file}: ok")
 
 
-@config.command(context_settings=RAW_ARGUMENTS)
+@config.command(cls=ServerFlagsCommand, context_settings=RAW_ARGUMENTS)
 @click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
 def show(arguments: tuple[str, ...]) -> None:
     """Show the effective settings and their sources."""

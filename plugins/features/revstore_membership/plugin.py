@@ -1,10 +1,11 @@
-"""Adds ``--auto-membership`` and discovery to a server."""
+"""Adds ``--auto-membership`` and discovery to a server, and ``revstore scale-down``."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
+from revstore import hookspecs as core_hooks
 from revstore_membership import flags
 from revstore_server.hookspecs import FeatureSettings, Preparation, Setup, hookimpl
 
@@ -44,3 +45,16 @@ def attach_member(replica: Replica, setup: Setup) -> Sequence[Component]:
     from revstore_membership.startup import make_resident
 
     return [make_resident(replica, setup)]
+
+
+@core_hooks.hookimpl
+def revstore_register_command(
+    register: Callable[[core_hooks.CommandPlugin], None],
+) -> None:
+    register(
+        core_hooks.CommandPlugin(
+            name="scale-down",
+            summary="Shrink a cluster to the members in --initial-cluster.",
+            target="revstore_membership.scale_down:scale_down",
+        )
+    )

@@ -12,6 +12,7 @@ from revstore.common.urls import socket_path
 from revstore.errors import UsageError
 from revstore.interfaces.channel import Channel, ChannelOptions, ChannelTls
 from revstore.plugin.manager import PluginManager
+from revstore.plugin.schemes import has_tls
 from revstore_client.owner_channel import OwnerChannel
 from revstore_client.shared_files import SHARED_SCHEME, TRANSPORT, SharedFiles
 from revstore_client.values import Member
@@ -120,8 +121,6 @@ def channel_opener(
 
 
 def _has_tls(url: str) -> bool:
-    from revstore_server.config.security import has_tls  # Slow to import.
-
     return has_tls(url)
 
 

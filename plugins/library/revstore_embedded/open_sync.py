@@ -1,4 +1,4 @@
-# Generated from revstore/embedded/open_aio.py by tests.tools.make_sync; do not edit.
+# Generated from revstore_embedded/open_aio.py by tests.tools.make_sync; do not edit.
 """``open``, for the synchronous API."""
 
 from __future__ import annotations

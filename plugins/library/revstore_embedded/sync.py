@@ -1,4 +1,4 @@
-# Generated from revstore/embedded/aio.py by tests.tools.make_sync; do not edit.
+# Generated from revstore_embedded/aio.py by tests.tools.make_sync; do not edit.
 """The embedded store's synchronous API.
 
 It runs the same member as a server, with the same guarantees and data directory layout.

@@ -1,7 +1,4 @@
-"""Codecs let you store your own types: ``revstore.open("data", codec=Json(User))``.
-
-Use ``Json``, ``MsgPack``, ``Text``, or any object that implements ``Codec``.
-"""
+"""The codecs, which ``revstore.codecs`` makes public."""
 
 from __future__ import annotations
 

@@ -6,9 +6,9 @@ import stat
 from collections.abc import Iterator
 from pathlib import Path
 
+from revstore.plugin.schemes import has_tls
 from revstore_replica.peers.peering import PeerSettings
 from revstore_server.config.flags import ServerConfig
-from revstore_server.config.security import has_tls
 
 GROUP_OR_OTHER_ACCESS = stat.S_IRWXG | stat.S_IRWXO
 

@@ -23,6 +23,7 @@ from revstore.errors import ConfigError
 from revstore.interfaces.peers import peer_transport
 from revstore.interfaces.transport import ClientServer
 from revstore.plugin.manager import PluginManager
+from revstore.plugin.schemes import has_tls
 from revstore.version import revstore_version
 from revstore_api.service import build_table
 from revstore_replica.peers.peering import PeerSettings
@@ -31,7 +32,6 @@ from revstore_server.client_sockets import Listener, listen, make_listeners
 from revstore_server.config.builder import DEFAULT_ORIGIN
 from revstore_server.config.flags import SECRETS, SETTINGS, ServerConfig
 from revstore_server.config.load import LoadedConfig
-from revstore_server.config.security import has_tls
 from revstore_server.hash_thread import run_hash
 from revstore_server.hookspecs import Serving, Setup
 from revstore_server.member_settings import member_settings

@@ -14,6 +14,7 @@ import pytest
 from revstore.cli import main
 from revstore.common import kernels, logs
 from revstore.errors import StorageError
+from revstore.plugin.sources import SERVER_COMMANDS
 from revstore.version import revstore_version
 from revstore_server.config.flags import SETTINGS
 from revstore_server.config.load import LoadedConfig
@@ -53,13 +54,13 @@ def test_no_heavy_imports() -> None:
 @pytest.mark.parametrize("flag", ["--help", "-h"])
 def test_every_command_has_help(cli: Cli, flag: str) -> None:
     """Every command prints its usage; ``ctl`` subcommands also list shared flags."""
-    context = click.Context(main.cli)
+    context, own = click.Context(main.cli), [*SERVER_COMMANDS, *main._COMMANDS]
 
     def check(path: str, command: click.Command | None) -> None:
         out = cli.out(f"{path} {flag}")
         assert f"Usage: revstore{path}" in out
         if isinstance(command, click.Group):
-            for name in command.list_commands(context) if path else main._COMMANDS:
+            for name in command.list_commands(context) if path else own:
                 check(f"{path} {name}", command.get_command(context, name))
         else:
             assert ("--endpoints" in out) == path.startswith(" ctl")

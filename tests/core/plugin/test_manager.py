@@ -16,7 +16,8 @@ from revstore.errors import ConfigError, PluginError, StorageError, UsageError
 from revstore.hookspecs import WalPlugin
 from revstore.interfaces.wal import WalCapabilities
 from revstore.plugin import KINDS, OptionText, PluginManager, PluginReport
-from revstore.plugin.sources import BUILTIN
+from revstore.plugin.commands import find_commands
+from revstore.plugin.sources import BUILTIN, FEATURES, SERVER_COMMANDS
 from tests.support.repository import REPOSITORY
 
 
@@ -47,10 +48,15 @@ def get_report(manager: PluginManager, name: str) -> PluginReport:
 
 
 def test_builtin_table_matches_entry_points() -> None:
-    """The built-in table matches the distribution's entry points."""
+    """The tables of shipped plugins match the distribution's entry points."""
     document = tomllib.loads((REPOSITORY / "pyproject.toml").read_text())
     declared = document["project"]["entry-points"]["revstore"]
     assert {name: module for name, (_, module) in BUILTIN.items()} == declared
+    features = document["project"]["entry-points"]["revstore.features"]
+    assert list(FEATURES.items()) == list(features.items())
+    commands, _ = find_commands()
+    for name in SERVER_COMMANDS:
+        assert find_commands(name=name)[0][name] == commands[name]
 
 
 def test_builtins_are_listed_without_metadata(

@@ -20,7 +20,8 @@ from revstore.interfaces.backend import Snapshot
 from revstore.plugin.doctor import check_signatures, diagnose
 from revstore.plugin.kinds import KINDS
 from revstore.plugin.manager import PluginManager
-from tests.support.repository import REPOSITORY, ROOTS
+from tests.support import repository
+from tests.support.repository import REPOSITORY
 
 HOOK_KINDS = {kind: kind for kind in KINDS} | {"external-log": "consensus"}
 
@@ -69,7 +70,7 @@ def test_rejects_unusable_names(tmp_path: Path) -> None:
 
 def test_rejects_the_names_of_shipped_packages(tmp_path):
     """pip would replace their files, and delete them with the plugin."""
-    packages = [p for root in ROOTS for p in (REPOSITORY / root).glob("revstore_*")]
+    packages = repository.packages()
     assert packages
     for package in packages:
         with pytest.raises(UsageError, match=f"overwrite .* {package.name};"):

@@ -6,10 +6,18 @@ import os
 from collections.abc import Iterable
 
 from revstore.common import kernels
-from revstore.plugin.sources import CORE_DISTRIBUTION, installed_sources
+from revstore.plugin.sources import CORE_DISTRIBUTION, FEATURES, installed_sources
+from revstore.public_names import NAMES
 
-BASE_PACKAGES = ("revstore", "revstore_http2", "revstore_net")
-"""No entry point names these."""
+BASE_PACKAGES = (
+    "revstore",
+    "revstore_http2",
+    "revstore_net",
+    "revstore_state",
+    "revstore_replica",
+    "revstore_backup",
+)
+"""No entry point names these, and they load kernels or other modules by name."""
 
 
 def hook_dirs() -> list[str]:
@@ -31,7 +39,9 @@ def collect(
     def is_used(module: str) -> bool:
         return not f"{module}.".startswith(prefixes)
 
-    modules: list[str] = []
+    # PyInstaller follows the imports of these, but cannot see who loads them.
+    modules = [origin for origins in NAMES.values() for origin in origins]
+    modules += FEATURES.values()
     for package in BASE_PACKAGES:
         modules += hooks.collect_submodules(package, is_used)
     files = hooks.copy_metadata(CORE_DISTRIBUTION)

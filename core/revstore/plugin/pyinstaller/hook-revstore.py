@@ -10,9 +10,9 @@ UNUSED = (
     "revstore.cli",
     "revstore.examples",
     "revstore.plugin.pyinstaller",
-    "revstore_server",
     "revstore.testing",
     "revstore_etcd",
+    "revstore_offline.commands",
     "revstore_postgres",
 )
 

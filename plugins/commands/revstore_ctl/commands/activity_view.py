@@ -7,12 +7,12 @@ from dataclasses import dataclass
 from time import localtime, strftime
 from typing import NamedTuple
 
-from revstore.activity.reports import client_label
 from rich.cells import cell_len, set_cell_size
 from rich.console import Console, ConsoleOptions, RenderResult
 from rich.table import Table
 from rich.text import Text
 
+from revstore.activity.reports import client_label
 from revstore.interfaces.plugin_tools import format_decimal_size as size
 from revstore_ctl.queries.activity import Load, Report, Row, SlowRequest
 

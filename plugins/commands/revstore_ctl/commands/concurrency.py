@@ -11,11 +11,11 @@ from contextlib import suppress
 from typing import Any
 
 import click
-from revstore.recipes import AsyncElection, AsyncHeldLock, LockLostError
 
 from revstore import KeyValue
 from revstore.cli import output
 from revstore.errors import RevstoreError, UsageError
+from revstore.recipes import AsyncElection, AsyncHeldLock, LockLostError
 from revstore_ctl.commands.session import Session, command
 from revstore_ctl.commands.values import decode, pair_fields, ttl_seconds
 

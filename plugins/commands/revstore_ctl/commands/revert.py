@@ -9,9 +9,9 @@ from pathlib import Path
 from typing import Any
 
 import click
-from revstore.cli.files import restore_flags
 
 from revstore.cli import output
+from revstore.cli.files import restore_flags
 from revstore.client import AsyncClient, connect
 from revstore.client.raw import ALL
 from revstore.errors import ConfigError, UsageError

@@ -10,11 +10,11 @@ from contextlib import aclosing, contextmanager, suppress
 
 import click
 import msgspec
-from revstore.activity.reports import DEPTH_MAX, ROWS_MAX
 from rich.console import Console
 from rich.live import Live
 from rich.text import Text
 
+from revstore.activity.reports import DEPTH_MAX, ROWS_MAX
 from revstore_ctl.commands import duration
 from revstore_ctl.commands.activity_view import ReportView
 from revstore_ctl.commands.session import Session, command

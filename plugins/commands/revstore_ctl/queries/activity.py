@@ -16,6 +16,7 @@ import msgspec
 from google.protobuf.message import DecodeError
 from google.protobuf.wrappers_pb2 import BytesValue
 from msgspec.structs import replace
+
 from revstore.activity.reports import (
     DEPTH_MAX,
     GRACE_S,
@@ -32,7 +33,6 @@ from revstore.activity.reports import (
     Tables,
     heaviest,
 )
-
 from revstore.client import AsyncClient, Member
 from revstore.client.raw import (
     Caller,

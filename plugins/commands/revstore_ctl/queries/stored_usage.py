@@ -5,7 +5,6 @@ from __future__ import annotations
 from pathlib import Path
 
 from revstore.cli.files import Flags, open_versions
-
 from revstore_ctl.progress import Progress, no_progress
 from revstore_ctl.queries.tally import open_tally
 from revstore_ctl.queries.usage import DEFAULT_SHAPE

@@ -30,7 +30,7 @@ from revstore_offline.commands.source import (
 )
 from revstore_offline.salvage import Salvage, salvage
 from revstore_replica.settings import MemberSettings
-from revstore_serve.commands import RAW_ARGUMENTS
+from revstore_server.config.command import RAW_ARGUMENTS
 from revstore_server.config.load import load_config
 from revstore_server.member_settings import member_settings
 

@@ -1,8 +1,4 @@
-"""Backups and stopped members' directories, for the plugins' commands.
-
-``flags`` are the options of ``revstore serve`` that locate a member's data: ``wal-dir``,
-``config`` and ``set``.
-"""
+"""The functions of ``revstore.cli.files``."""
 
 from __future__ import annotations
 
@@ -17,7 +13,7 @@ from revstore.cli import output
 from revstore.common.paths import absolute_path
 from revstore.common.url_secrets import split_url
 from revstore.errors import ConfigError
-from revstore.plugin.listeners import find_restorer, restore_flags
+from revstore.plugin.listeners import find_restorer
 from revstore.plugin.manager import PluginManager
 from revstore_backup.file import Progress, is_bare, open_snapshot
 from revstore_backup.summary import summarize
@@ -28,11 +24,6 @@ from revstore_offline.readable_copy import make_copy
 from revstore_offline.replay import replayed, scratch_directory
 from revstore_offline.versions import StoredVersions
 from revstore_replica.startup.stopped_member import NO_OPTIONS, SourceOptions
-
-__all__ = [
-    "Flags", "StoredVersions", "defragment_directory", "is_bare", "open_versions",
-    "restore_flags", "summarize_backup", "temporary_copy",
-]  # fmt: skip
 
 
 def open_versions(path: Path, flags: Flags) -> AbstractContextManager[StoredVersions]:

@@ -35,7 +35,7 @@ from revstore_offline.restore_external import restore_to_external_log
 from revstore_replica.settings import MemberSettings
 from revstore_replica.startup.manifest import has_data, read_manifest
 from revstore_replica.startup.stopped_member import NO_OPTIONS, SourceOptions
-from revstore_serve.commands import RAW_ARGUMENTS
+from revstore_server.config.command import RAW_ARGUMENTS, ServerFlagsCommand
 from revstore_server.config.formats import Format, parse_value
 from revstore_server.config.load import load_config
 from revstore_server.config.parser import is_switch, parse_flags
@@ -76,7 +76,7 @@ Options:
                        they are taken from --set and --config."""
 
 
-@click.command(context_settings=RAW_ARGUMENTS)
+@click.command(cls=ServerFlagsCommand, context_settings=RAW_ARGUMENTS)
 @click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
 def restore(arguments: tuple[str, ...]) -> None:
     """Create a data directory from a snapshot."""
@@ -106,7 +106,7 @@ def restore(arguments: tuple[str, ...]) -> None:
     atexit.register(gc.freeze)
 
 
-@click.command(context_settings=RAW_ARGUMENTS)
+@click.command(cls=ServerFlagsCommand, context_settings=RAW_ARGUMENTS)
 @click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
 def migrate(arguments: tuple[str, ...]) -> None:
     """Convert a data directory from etcd or another backend."""

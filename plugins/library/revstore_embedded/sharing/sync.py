@@ -1,4 +1,4 @@
-# Generated from revstore/embedded/sharing/aio.py by tests.tools.make_sync; do not edit.
+# Generated from revstore_embedded/sharing/aio.py by tests.tools.make_sync; do not edit.
 """A shared store's synchronous API.
 
 In the owner, it is the embedded store. Elsewhere, calls go through the ``Attachment``.

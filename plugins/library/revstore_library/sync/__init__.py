@@ -1,2 +1,2 @@
-# Generated from revstore/library/aio/__init__.py by tests.tools.make_sync; do not edit.
+# Generated from revstore_library/aio/__init__.py by tests.tools.make_sync; do not edit.
 """The synchronous API."""

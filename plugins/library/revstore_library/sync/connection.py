@@ -1,4 +1,4 @@
-# Generated from revstore/library/aio/connection.py by tests.tools.make_sync; do not edit.
+# Generated from revstore_library/aio/connection.py by tests.tools.make_sync; do not edit.
 """The interface that clients and embedded stores implement to back a ``Store``."""
 
 from __future__ import annotations

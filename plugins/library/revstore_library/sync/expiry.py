@@ -1,4 +1,4 @@
-# Generated from revstore/library/aio/expiry.py by tests.tools.make_sync; do not edit.
+# Generated from revstore_library/aio/expiry.py by tests.tools.make_sync; do not edit.
 """Writes with a TTL. Keys with the same deadline share a lease."""
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-# Generated from revstore/library/aio/lease.py by tests.tools.make_sync; do not edit.
+# Generated from revstore_library/aio/lease.py by tests.tools.make_sync; do not edit.
 """Leases, which delete their attached keys when they are no longer renewed."""
 
 from __future__ import annotations

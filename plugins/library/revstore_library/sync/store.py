@@ -1,4 +1,4 @@
-# Generated from revstore/library/aio/store.py by tests.tools.make_sync; do not edit.
+# Generated from revstore_library/aio/store.py by tests.tools.make_sync; do not edit.
 """The ``Store`` API, for embedded stores and for clients of revstore or etcd."""
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-# Generated from revstore/library/aio/watch.py by tests.tools.make_sync; do not edit.
+# Generated from revstore_library/aio/watch.py by tests.tools.make_sync; do not edit.
 """Watchers, which iterate over a store's events."""
 
 from __future__ import annotations

@@ -20,12 +20,9 @@ from revstore.common.quantities import (
     parse_years,
 )
 from revstore.errors import UsageError
+from revstore.plugin.schemes import SCHEMES
 from revstore.plugin.sources import BUILTIN, installed_sources
 from revstore_server.config.unsupported import GATES
-
-SCHEMES = ("http", "https", "unix", "unixs", "tcp", "tcps")
-"""URL schemes that are supported regardless of plugins."""
-TLS_SCHEMES = ("https", "unixs", "tcps")
 
 
 class Format(StrEnum):

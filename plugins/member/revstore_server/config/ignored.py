@@ -15,6 +15,7 @@ from typing import Any
 from revstore.common.quantities import parse_boolean
 from revstore.common.suggest import close_matches
 from revstore.plugin.listeners import is_listener_flag, listener_flags, listener_plugins
+from revstore.plugin.schemes import has_tls
 from revstore_server.config import checks, security
 from revstore_server.config.builder import ConfigBuilder, IgnoredValue
 from revstore_server.config.flags import SETTINGS
@@ -152,7 +153,6 @@ def _is_in_effect(name: str, wanted: Any, config: ConfigBuilder) -> bool:
     if name in _AUTO_TLS:
         return bool(actual or config[_AUTO_TLS[name]])
     if name in _LISTENERS:
-        has_tls = security.has_tls
         return all(map(has_tls, actual)) or not all(map(has_tls, wanted))
     if name == "data-dir":
         # Otherwise an empty store, without users, would take the place of the real one.

@@ -8,11 +8,10 @@ from itertools import chain
 from revstore.errors import ConfigError, PluginError
 from revstore.plugin.listeners import make_listeners
 from revstore.plugin.manager import PluginManager
+from revstore.plugin.schemes import SCHEMES, has_tls
 from revstore_server.config.builder import DEFAULT_ORIGIN
 from revstore_server.config.flags import ServerConfig
-from revstore_server.config.formats import SCHEMES
 from revstore_server.config.load import LoadedConfig
-from revstore_server.config.security import has_tls
 
 CLIENT_URLS = ("listen-client-urls", "advertise-client-urls")
 PEER_URLS = ("listen-peer-urls", "initial-advertise-peer-urls")

@@ -8,23 +8,14 @@ from collections.abc import Sequence
 from revstore.common.suggest import did_you_mean
 from revstore.errors import PluginError
 from revstore.plugin.manager import PluginManager
+from revstore.plugin.schemes import has_tls
 from revstore_server.config.builder import ConfigBuilder
-from revstore_server.config.formats import SCHEMES, TLS_SCHEMES
 
 LISTENERS = {
     "client": ("listen-client-urls", "listen-client-http-urls", "listen-metrics-urls"),
     "peer": ("listen-peer-urls",),
 }
 PREFIXES = {"client": "", "peer": "peer-"}
-
-
-def has_tls(url: str) -> bool:
-    """Return whether a URL's scheme uses TLS, also if a plugin defines the scheme."""
-    scheme = url.partition(":")[0]
-    if scheme in SCHEMES:
-        return scheme in TLS_SCHEMES
-    transports = PluginManager().transport_capabilities()
-    return any(each.tls and scheme in each.tls_schemes for each in transports)
 
 
 def uses_tls(config: ConfigBuilder) -> bool:

@@ -2,8 +2,8 @@
 
 import msgspec
 from google.protobuf.wrappers_pb2 import BytesValue
-from revstore.activity.reports import POLL_PATH, MemberReport, Poll
 
+from revstore.activity.reports import POLL_PATH, MemberReport, Poll
 from revstore_activity.monitor import Activity
 from revstore_api.inprocess import DirectCall, invoke, open_stream
 from revstore_api.service import build_table

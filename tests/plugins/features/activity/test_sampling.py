@@ -3,9 +3,9 @@
 from random import Random
 
 import pytest
-from revstore.activity.reports import GRACE_S, Load
 
 from revstore import errors
+from revstore.activity.reports import GRACE_S, Load
 from revstore.errors import ApiError
 from revstore.proto import rpc_pb2 as pb
 from revstore_activity import monitor, windows

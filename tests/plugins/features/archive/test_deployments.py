@@ -9,9 +9,9 @@ from random import Random
 
 import pytest
 from msgspec.structs import replace
-from revstore.cli.files import temporary_copy
 
 import revstore
+from revstore.cli.files import temporary_copy
 from revstore.errors import ConfigError, CorruptionError
 from revstore_archive import backlog, segments, takeover
 from revstore_archive.keys import new_key

@@ -5,10 +5,10 @@ from random import Random
 from types import SimpleNamespace
 
 import pytest
-from revstore.recipes import Queue
 
 import revstore
 from revstore.errors import CompactedError
+from revstore.recipes import Queue
 from revstore_embedded import history_warning, retention
 from revstore_library import ttl_leases
 

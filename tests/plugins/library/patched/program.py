@@ -58,6 +58,7 @@ def check_greenlets(store):
 def check_recipes(store):
     """Greenlets that share an election and a queue take turns."""
     import gevent
+
     from revstore.recipes import Election, Queue
 
     election, queue = Election(store, "election"), Queue(store, "jobs")

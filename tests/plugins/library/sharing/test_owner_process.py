@@ -11,11 +11,11 @@ from types import SimpleNamespace
 
 import psutil
 import pytest
-from revstore.recipes import Lock, Queue
 
 import revstore
 from revstore import errors
 from revstore.plugin.manager import PluginManager
+from revstore.recipes import Lock, Queue
 from revstore_client.shared_files import SharedFiles, is_locked
 from revstore_embedded.settings import make_settings
 from revstore_embedded.sharing import client_files, client_shell, launch

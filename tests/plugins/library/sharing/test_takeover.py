@@ -5,10 +5,10 @@ from concurrent.futures import ThreadPoolExecutor
 from threading import Event
 
 import pytest
-from revstore.recipes import Lock
 
 import revstore
 from revstore import errors
+from revstore.recipes import Lock
 from tests.plugins.library.sharing.opening import shared
 from tests.support.process import wait_for
 from tests.support.sharer import Sharer

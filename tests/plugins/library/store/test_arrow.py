@@ -6,9 +6,9 @@ from dataclasses import asdict, dataclass
 from datetime import UTC, date, datetime
 
 import pytest
-from revstore.codecs import Json
 
 import revstore
+from revstore.codecs import Json
 from revstore.errors import CodecError
 
 

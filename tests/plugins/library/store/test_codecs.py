@@ -14,8 +14,8 @@ import pydantic
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from revstore.codecs import Json, MsgPack, Text
 
+from revstore.codecs import Json, MsgPack, Text
 from revstore.errors import CodecError
 from revstore_library.conversion import CodecConverter
 from revstore_library.round_trip import RoundTrip

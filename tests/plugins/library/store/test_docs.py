@@ -122,7 +122,7 @@ def test_client_page_names() -> None:
     """Every name and method that docs/client.md mentions exists."""
     text = read_page("client")
     for name in re.findall(r"`revstore\.client\.(\w+)`", text):
-        assert name in revstore_client.__all__
+        assert name in revstore.client.__all__
     for service in (admin.Cluster, admin.Maintenance):
         (line,) = re.findall(rf"`client.{service.__name__.lower()}` has (.*)", text)
         assert set(re.findall(r"`(\w+)`", line)) <= set(dir(service))

@@ -4,11 +4,11 @@ from contextlib import suppress
 from unittest.mock import patch
 
 import pytest
-from revstore.codecs import Json
-from revstore.recipes import Queue
 
 import revstore
+from revstore.codecs import Json
 from revstore.errors import LimitError, UsageError
+from revstore.recipes import Queue
 from revstore_library.recipes.attempts import Attempts, JobPolicy
 from revstore_library.recipes.sync.queue import CANDIDATES
 from tests.plugins.library.store.stores import make_recipe

@@ -4,9 +4,9 @@ from threading import current_thread, main_thread
 from unittest.mock import patch
 
 import pytest
-from revstore.codecs import Json
 
 import revstore
+from revstore.codecs import Json
 from revstore.errors import CompactedError, UsageError
 from revstore_embedded import sync as embedded
 

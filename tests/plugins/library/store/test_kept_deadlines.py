@@ -1,10 +1,10 @@
 """Transactions set deadlines, and recipes keep those of the keys that they rewrite."""
 
 import pytest
-from revstore.recipes import Counter, Queue
 
 from revstore import Compare, Put, Txn
 from revstore.errors import LeaseNotFoundError, UsageError
+from revstore.recipes import Counter, Queue
 from tests.plugins.library.store.stores import make_recipe
 
 HOUR = 3600

@@ -9,10 +9,10 @@ from itertools import product
 
 import anyio.to_thread
 import pytest
-from revstore.recipes import AsyncLock, Election, Lock, LockLostError
 
 import revstore
 from revstore.errors import UsageError
+from revstore.recipes import AsyncLock, Election, Lock, LockLostError
 from tests.plugins.library.store.stores import make_recipe
 
 POOLS = [asyncio.to_thread, anyio.to_thread.run_sync]

@@ -5,11 +5,11 @@ from concurrent.futures import ThreadPoolExecutor
 from unittest.mock import patch
 
 import pytest
-from revstore.recipes import AsyncLock, Lock, LockLostError
 
 import revstore
 from revstore.aio import AsyncStore
 from revstore.errors import UsageError
+from revstore.recipes import AsyncLock, Lock, LockLostError
 from revstore_library.ttl_leases import DEADLINE_IDS, SERVER_IDS
 from tests.plugins.library.store.stores import make_recipe
 

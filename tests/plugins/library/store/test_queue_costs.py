@@ -7,9 +7,9 @@ from contextlib import asynccontextmanager
 from unittest.mock import patch
 
 import pytest
-from revstore.recipes import AsyncQueue, Queue
 
 import revstore
+from revstore.recipes import AsyncQueue, Queue
 from revstore_library.recipes.aio import idle_worker, search
 from revstore_library.recipes.queue_hints import hints_for
 from revstore_library.recipes.sync import search as sync_search

@@ -7,11 +7,11 @@ from itertools import count
 from select import select
 
 import pytest
-from revstore.recipes import Counter, Lock, Queue
 
 import revstore
 from revstore import OutcomeUnknown, Put
 from revstore.errors import Code
+from revstore.recipes import Counter, Lock, Queue
 from revstore_library.methods import RetryPolicy
 from tests.support.etcd import NO_TOOLS, tool
 from tests.support.process import wait_for

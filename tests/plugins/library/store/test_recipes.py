@@ -10,12 +10,12 @@ from typing import Any
 
 import pytest
 from msgspec.structs import replace
-from revstore.codecs import Json
 
 import revstore
 from revstore import Put, recipes
 from revstore.aio import AsyncStore
 from revstore.client import OutcomeUnknown
+from revstore.codecs import Json
 from revstore.errors import ClosedError, JobLostError, UsageError
 from revstore_library.ttl_leases import is_ttl_lease
 from tests.plugins.library.store.stores import as_async, make_recipe

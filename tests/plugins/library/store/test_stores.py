@@ -10,11 +10,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from revstore.codecs import Json, MsgPack, Pickle, Text
 
 import revstore
 from revstore import Compare, Delete, EventType, Get, KeyValue, Position, Put, errors
 from revstore.aio import AsyncStore
+from revstore.codecs import Json, MsgPack, Pickle, Text
 from revstore.errors import Unavailable, UsageError
 from revstore_embedded.settings import TUNABLE
 from tests.plugins.library.store.stores import Open, make_recipe

@@ -6,10 +6,10 @@ from types import SimpleNamespace
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from revstore.recipes import Lock, Queue
 
 import revstore
 from revstore.errors import UsageError
+from revstore.recipes import Lock, Queue
 from revstore_library import ttl_leases
 from revstore_library.ttl_leases import DEADLINE_IDS, TICKS_PER_S, deadline_tick
 from tests.support.sharer import Sharer

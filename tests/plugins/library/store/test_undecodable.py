@@ -5,10 +5,10 @@ from functools import partial
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from revstore.codecs import Json
 
 import revstore
 from revstore import Get, Put
+from revstore.codecs import Json
 from revstore.errors import CodecError
 from revstore_library.conversion import CodecConverter
 from revstore_library.values import EventType, KeyValue, WatchBatch, WatchEvent

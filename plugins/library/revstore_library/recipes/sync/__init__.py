@@ -1,4 +1,4 @@
-# Generated from revstore/recipes/aio/__init__.py by tests.tools.make_sync; do not edit.
+# Generated from revstore_library/recipes/aio/__init__.py by tests.tools.make_sync; do not edit.
 """Counters, locks, elections and queues (synchronous API)."""
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-# Generated from revstore/recipes/aio/access.py by tests.tools.make_sync; do not edit.
+# Generated from revstore_library/recipes/aio/access.py by tests.tools.make_sync; do not edit.
 """The ways in which all recipes use a store."""
 
 from __future__ import annotations

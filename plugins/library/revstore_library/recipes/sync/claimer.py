@@ -1,4 +1,4 @@
-# Generated from revstore/recipes/aio/claimer.py by tests.tools.make_sync; do not edit.
+# Generated from revstore_library/recipes/aio/claimer.py by tests.tools.make_sync; do not edit.
 """Claims the jobs that a search has found."""
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-# Generated from revstore/recipes/aio/contender.py by tests.tools.make_sync; do not edit.
+# Generated from revstore_library/recipes/aio/contender.py by tests.tools.make_sync; do not edit.
 """etcd's lock protocol: each contender has a leased key, and the oldest holds the lock."""
 
 from __future__ import annotations

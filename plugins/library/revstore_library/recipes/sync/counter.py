@@ -1,4 +1,4 @@
-# Generated from revstore/recipes/aio/counter.py by tests.tools.make_sync; do not edit.
+# Generated from revstore_library/recipes/aio/counter.py by tests.tools.make_sync; do not edit.
 """Counters."""
 
 from __future__ import annotations

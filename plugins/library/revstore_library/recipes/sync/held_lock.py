@@ -1,4 +1,4 @@
-# Generated from revstore/recipes/aio/held_lock.py by tests.tools.make_sync; do not edit.
+# Generated from revstore_library/recipes/aio/held_lock.py by tests.tools.make_sync; do not edit.
 """The handle for one acquisition of a lock."""
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-# Generated from revstore/recipes/aio/idle_worker.py by tests.tools.make_sync; do not edit.
+# Generated from revstore_library/recipes/aio/idle_worker.py by tests.tools.make_sync; do not edit.
 """Waits for a job, in such a way that a new one does not wake every idle worker.
 
 Workers that are woken for a job that another one gets form a line. Each watches the key

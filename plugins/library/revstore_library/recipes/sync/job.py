@@ -1,4 +1,4 @@
-# Generated from revstore/recipes/aio/job.py by tests.tools.make_sync; do not edit.
+# Generated from revstore_library/recipes/aio/job.py by tests.tools.make_sync; do not edit.
 """Claimed jobs, and what happens when they fail."""
 
 from __future__ import annotations

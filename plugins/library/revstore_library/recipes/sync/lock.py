@@ -1,4 +1,4 @@
-# Generated from revstore/recipes/aio/lock.py by tests.tools.make_sync; do not edit.
+# Generated from revstore_library/recipes/aio/lock.py by tests.tools.make_sync; do not edit.
 """Locks and elections."""
 
 from __future__ import annotations

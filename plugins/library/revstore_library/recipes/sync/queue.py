@@ -1,4 +1,4 @@
-# Generated from revstore/recipes/aio/queue.py by tests.tools.make_sync; do not edit.
+# Generated from revstore_library/recipes/aio/queue.py by tests.tools.make_sync; do not edit.
 """Job queues; ``revstore_library.recipes.attempts`` describes their keys."""
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-# Generated from revstore/recipes/aio/search.py by tests.tools.make_sync; do not edit.
+# Generated from revstore_library/recipes/aio/search.py by tests.tools.make_sync; do not edit.
 """Finds a queue's first free job, at a cost that does not depend on the claimed ones.
 
 While there are few claims, a search reads them all. Behind many, it starts at a

@@ -1,0 +1,5 @@
+"""Shared fixtures."""
+
+from tests.support.members.fixtures import member
+
+__all__ = ["member"]
