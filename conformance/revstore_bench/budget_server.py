@@ -23,6 +23,7 @@ INTERVAL_S = 0.0005
 STAGES = {
     "revstore_http2": "HTTP/2 frames",
     "revstore_grpc": "calls and socket writes",
+    "revstore_activity": "parsing, checks and responses",
     "revstore_api": "parsing, checks and responses",
     "revstore_replica": "queues and batches",
     "revstore_raft": "consensus",

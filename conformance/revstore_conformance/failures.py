@@ -10,7 +10,11 @@ from collections.abc import Callable
 from pathlib import Path
 from types import FrameType
 
-_HOST_PACKAGES = {"revstore", "__main__", "_pytest", "pytest", "pluggy", "hypothesis"}
+_HOST_PACKAGES = {
+    *("__main__", "_pytest", "pytest", "pluggy", "hypothesis", "revstore"),
+    *("revstore_state", "revstore_replica", "revstore_backup", "revstore_api"),
+    *("revstore_server", "revstore_library", "revstore_client", "revstore_embedded"),
+}
 
 
 class Unsupported(Exception):  # noqa: N818 - a verdict, not an error

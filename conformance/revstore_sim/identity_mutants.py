@@ -1,4 +1,4 @@
-"""A mutant for each rule of ``replica.identity``; see ``mutants``."""
+"""A mutant for each rule of ``revstore_integrity.identity``; see ``mutants``."""
 
 from __future__ import annotations
 

@@ -10,7 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.repository import relative
+from revstore.common.logs import logger_name
+from tests.support.repository import REPOSITORY, packages, relative
 from tests.tidy.files import python_files, source_files, tree
 
 
@@ -114,3 +115,37 @@ def test_interfaces_document_their_exceptions() -> None:
         if "Raises:" not in (ast.get_docstring(node) or "")
     ]
     assert not undocumented, undocumented
+
+
+def test_nothing_is_wired_by_assignment() -> None:
+    """A slot holds one function, so a second user would silently replace the first.
+
+    The replica's own parts share its state, but only values that are no functions.
+    """
+    shared_state = {"applied", "apply_sequence", "has_background_work", "removed"}
+    shared_state |= {"stall", "leader_changes_until"}
+    owners = re.compile(r"\b_?(replica|peering|routes|table)\b")
+    offenders = [
+        f"{relative(path)}:{node.lineno} {ast.unparse(node)}"
+        for path in source_files()
+        if relative(path).startswith("plugins/")
+        for node in ast.walk(tree(path))
+        if isinstance(node, ast.Attribute) and isinstance(node.ctx, ast.Store)
+        if owners.search(ast.unparse(node.value))
+        if not ("revstore_replica" in path.parts and node.attr in shared_state)
+    ]
+    assert not offenders, offenders
+
+
+def test_the_manual_lists_every_logger() -> None:
+    """Programs filter by these names, so moving a module must not change them unnoticed."""
+    users = [
+        package.name
+        for package in packages()
+        if _grep(r"(logs\.get|get_logger|logger_name)\(__name__", package.rglob("*.py"))
+    ]
+    page = (REPOSITORY / "docs/troubleshooting.md").read_text()
+    section = page.partition("## Loggers")[2].partition("\n## ")[0]
+    listed = set(re.findall(r"`(revstore[\w.]*)`", section))
+    assert listed == set(map(logger_name, users))
+    assert not _grep(r"Logger\(__name__", source_files())

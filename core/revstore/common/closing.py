@@ -73,7 +73,7 @@ def caller_frame() -> FrameType:
     frame = sys._getframe(1)
     while frame.f_back is not None:
         package = str(frame.f_globals.get("__name__", "")).partition(".")[0]
-        if package not in _INTERNAL_PACKAGES:
+        if package.partition("_")[0] not in _INTERNAL_PACKAGES:
             break
         frame = frame.f_back
     return frame

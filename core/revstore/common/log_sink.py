@@ -166,7 +166,7 @@ class LogSink(logging.Handler):
         if count := self.dropped - self._reported:
             message = "dropped log lines because the output was blocked or failing"
             record = logging.LogRecord(
-                __name__, logging.WARNING, __file__, 0, message, (), None
+                "revstore", logging.WARNING, __file__, 0, message, (), None
             )
             record.fields = {"count": count}
             if self._write(self._encode(record)):

@@ -6,7 +6,7 @@ Invariants:
    users or roles change in between, it fails with AUTH_OLD_REVISION.
 2. Calls that arrive together share a barrier, and are answered together while their
    responses are short.
-3. Long reads are spread over several loop iterations (``replica.long_reads``).
+3. Long reads are spread over several loop iterations (``serving.long_reads``).
 4. A large response that has no room is dropped, and read again once it has (``room``).
    It needs no new barrier: the later state is also one from within the call.
 5. Short reads, which may each wait for the disk, hold the loop for about ``TURN_S``.

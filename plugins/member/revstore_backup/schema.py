@@ -2,7 +2,7 @@
 
 ::
 
-    key               the revision history, as in ``mvcc.changes_reader``
+    key               the revision history, as in ``mvcc.history.changes_reader``
     meta              consistent_index, term, finishedCompactRev, scheduledCompactRev,
                       confState (JSON), storageVersion
     lease             ID (8, big endian) -> leasepb.Lease

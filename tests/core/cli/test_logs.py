@@ -17,7 +17,7 @@ from revstore.errors import ConfigError
 from revstore_server.server import explicit_settings
 from tests.support.config import load
 
-log = logs.get("revstore.test.logs")
+log = logs.get("revstore_test.logs")
 
 
 @contextmanager
@@ -77,7 +77,7 @@ def test_console_format() -> None:
     with capture("info", "console") as lines:
         log.info("hello", key="v")
     parts = lines[0].split("\t")
-    assert parts[1:3] == ["info", "revstore.test.logs"]
+    assert parts[1:3] == ["info", "revstore.test"]
     assert parts[4:] == ["hello", '{"key":"v"}']
 
 

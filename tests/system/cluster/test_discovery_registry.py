@@ -66,5 +66,6 @@ def test_invalid_size(registry: str, size: bytes) -> None:
 def test_tls_needs_a_tls_endpoint(registry: str) -> None:
     """A member that was told to use TLS does not register in plain text."""
     config = member_config(registry, "m", 1, "secure")
+    secure = {"discovery-insecure-transport": False}
     with pytest.raises(ConfigError, match=r"discovery-endpoints: .* without TLS"):
-        discover(replace(config, discovery_insecure_transport=False))
+        discover(replace(config, feature_flags=config.feature_flags | secure))

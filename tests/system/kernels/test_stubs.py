@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.kernels import needs_kernels
-from tests.support.repository import REPOSITORY, tracked
+from tests.support.repository import packages, tracked
 
 SOURCES = [path for path in tracked() if path.suffix == ".pyx"]
 
@@ -60,7 +60,8 @@ def check_constructor(node, source):
 @pytest.mark.parametrize("source", SOURCES, ids=lambda path: path.stem)
 def test_stub_matches_the_compiled_module(source):
     """The stub is read from the installation, so a wheel must ship it."""
-    _, *parts = source.relative_to(REPOSITORY).with_suffix("").parts
+    package = next(path for path in packages() if source.is_relative_to(path))
+    parts = source.relative_to(package.parent).with_suffix("").parts
     module = import_module(".".join(parts))
     stub = Path(module.__file__).with_name(f"{source.stem}.pyi")
     nodes = declared(ast.parse(stub.read_text()))

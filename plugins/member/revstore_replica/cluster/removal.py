@@ -9,7 +9,7 @@ can stop when a majority of the new voters have rejected it. After a timeout, a 
 rejection is enough, because that voter can inform the others.
 
 A peer that was forced into a new cluster rejects its former peers too;
-``identity.forced_recovery`` decides whether that counts.
+the integrity feature decides whether that counts.
 """
 
 from __future__ import annotations

@@ -57,7 +57,7 @@ DEPLOYMENT, FORCINGS, OUTLIVED = "deployment.json", "forcings.json", "outlived.j
 FORCE_FLAG = "force-flag.json"
 """For these four, see ``identity``."""
 OUTVOTED = "outvoted"
-"""The aspects in which a majority has other data; see ``agreement.quarantine``."""
+"""The aspects in which a majority has other data; see ``set_outvoted``."""
 NOTES = (
     *(CONTACTS, HISTORY, SUSPECT, OUTDATED, DIVERGED, MIGRATED, REMOVED, FORCED),
     *(DEPLOYMENT, FORCINGS, OUTLIVED, FORCE_FLAG, OUTVOTED),

@@ -1,7 +1,7 @@
 """Reports a replica's delays: slow applies, pending requests and late heartbeats.
 
 Pending requests are checked once per heartbeat, so that one that hangs is logged before
-it ends. ``activity.slow_log`` logs each slow call when it ends, with its client.
+it ends. The activity feature logs each slow call when it ends, with its client.
 """
 
 from __future__ import annotations

@@ -16,7 +16,7 @@ Invariants:
    Consensus retries at once, so repeated failures are reported after growing pauses.
 5. During a transfer and for a while afterwards, the log retains everything from the
    snapshot's last entry onward so that the receiver can catch up.
-6. An outvoted member neither spreads its data nor loses it (``agreement.quarantine``).
+6. An outvoted member neither spreads its data nor loses it (``set_outvoted``).
 """
 
 from __future__ import annotations

@@ -8,7 +8,7 @@ office forever. See docs/design/stalls.md. The rules use only the consensus cont
    campaigns after the healthy members have had their turn.
 3. Leases do not age while the leader is stalled.
 
-An outvoted member (``agreement.quarantine``) is kept from leading by the same rules.
+An outvoted member (``set_outvoted``) is kept from leading by the same rules.
 """
 
 from __future__ import annotations

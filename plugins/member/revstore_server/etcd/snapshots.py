@@ -1,7 +1,7 @@
 """Snapshots in etcd's format: a Raft message, followed by the database file.
 
 A received database is converted to revstore's format before it is installed
-(``replica.snapshots``). The rows are sorted by loading them into a temporary backend.
+(``storage.snapshots``). The rows are sorted by loading them into a temporary backend.
 """
 
 from __future__ import annotations

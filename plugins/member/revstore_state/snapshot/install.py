@@ -4,7 +4,7 @@ Invariants:
 
 1. Each step writes one bounded batch; nothing else may write to the backend in the
    meantime.
-2. A backend with the snapshot's state row has all its rows; see ``mvcc.refill``.
+2. A backend with the snapshot's state row has all its rows; see ``mvcc.bulk.refill``.
 3. The last batch is durable by the time the install finishes.
 4. An interrupted installation restarts from scratch, regardless of what the backend
    contains. The snapshot must therefore stay on disk until the install completes.

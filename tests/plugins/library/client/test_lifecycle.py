@@ -39,7 +39,7 @@ def inject_at_line(
     number: int,
     action: Callable[[], object],
     call: Callable[[], object],
-    path: str = "/revstore/",
+    path: str = "/revstore",
 ) -> bool:
     """Run ``action`` at the nth line that ``call`` executes, like a signal handler.
 

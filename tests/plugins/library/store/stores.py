@@ -30,7 +30,7 @@ def as_async(value: Any) -> Any:
     for kind in type(value).__mro__:
         name = f"Async{kind.__name__}"
         async_type = getattr(revstore.aio, name, None) or getattr(recipes, name, None)
-        if async_type is not None and kind.__module__.startswith("revstore."):
+        if async_type is not None and kind.__module__.startswith("revstore"):
             return AsyncAdapter(value, async_type)
     return AsyncAdapter(value, AsyncGenerator) if inspect.isgenerator(value) else value
 

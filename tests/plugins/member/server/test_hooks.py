@@ -16,35 +16,12 @@ from revstore_api.service import build_table
 from revstore_replica.settings import MemberSettings
 from tests.support.members.nodes import make_urls, open_alone, open_node, put
 from tests.support.process import REVSTORE
+from tests.support.repository import REPOSITORY
 from tests.support.server import start_server
 
 pytestmark = pytest.mark.slow
 
 OPTIONAL = [name for name in FEATURES if name not in REQUIRED_FEATURES]
-GREETER = """
-from revstore_server.config.setting import CLIENTS
-from revstore_server.hookspecs import FeatureSettings, Serving, hookimpl
-from revstore_server.metric_families import counter
-
-calls = []
-
-@hookimpl
-def add_settings():
-    return FeatureSettings({"greeting": CLIENTS.setting("hello", "Text at /greeting.")})
-
-@hookimpl
-def add_routes(routes, phase, setup):
-    def greet(call):
-        calls.append(call.path)
-        call.text(200, setup.flags["greeting"])
-
-    if isinstance(phase, Serving):
-        routes.register("/greeting", greet)
-
-@hookimpl
-def collect_metrics():
-    yield counter("revstore_greetings_total", "Greetings sent.", len(calls))
-"""
 
 
 def environment(tmp_path, code):
@@ -107,8 +84,11 @@ def test_missing_safety_check_stops_the_start(tmp_path, feature):
 
 
 def test_new_feature_needs_no_edit_to_the_member(tmp_path):
-    """Its flag is also a variable, its route is served, and its metric is scraped."""
-    (tmp_path / "greeter.py").write_text(GREETER)
+    """The contributors' example works; its flag is also a variable."""
+    guide = (
+        (REPOSITORY / "CONTRIBUTING.md").read_text().partition("### Add a feature")[2]
+    )
+    (tmp_path / "greeter.py").write_text(guide.split("```")[1].removeprefix("python"))
     listing = (
         "from revstore.plugin.sources import FEATURES; FEATURES['new'] = 'greeter'"
     )
