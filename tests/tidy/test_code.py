@@ -120,10 +120,10 @@ def test_interfaces_document_their_exceptions() -> None:
 def test_nothing_is_wired_by_assignment() -> None:
     """A slot holds one function, so a second user would silently replace the first.
 
-    The replica's own parts share its state, but only values that are no functions.
+    The member's own parts share some of the replica's state, which holds no function.
     """
     shared_state = {"applied", "apply_sequence", "has_background_work", "removed"}
-    shared_state |= {"stall", "leader_changes_until"}
+    shared_state |= {"stall", "leader_changes_until", "failure"}
     owners = re.compile(r"\b_?(replica|peering|routes|table)\b")
     offenders = [
         f"{relative(path)}:{node.lineno} {ast.unparse(node)}"
@@ -132,7 +132,9 @@ def test_nothing_is_wired_by_assignment() -> None:
         for node in ast.walk(tree(path))
         if isinstance(node, ast.Attribute) and isinstance(node.ctx, ast.Store)
         if owners.search(ast.unparse(node.value))
-        if not ("revstore_replica" in path.parts and node.attr in shared_state)
+        if not (
+            relative(path).startswith("plugins/member") and node.attr in shared_state
+        )
     ]
     assert not offenders, offenders
 

@@ -6,7 +6,9 @@ from revstore.common.spans cimport (
     Span, Writer, blank, compare, finish, is_missing, little_endian, missing, part,
     put_little_endian, put_span, put_zeros, span_of,
 )
-from revstore_state.mvcc.rows.builders cimport Builder, add_item, begin_column, end_column
+from revstore_state.mvcc.rows.builders cimport (
+    Builder, add_item, begin_column, end_column
+)
 from revstore_state.mvcc.rows.columns cimport Items, item, items_of
 
 from revstore_state.mvcc.bulk.batches import Column, RowBatch

@@ -3,7 +3,9 @@
 from libc.stdlib cimport calloc, free, qsort
 
 from revstore.common.spans cimport Span, byte_at, compare, equals, part, prefetch
-from revstore_state.mvcc.rows.builders cimport Builder, add_item, begin_column, end_column
+from revstore_state.mvcc.rows.builders cimport (
+    Builder, add_item, begin_column, end_column
+)
 from revstore_state.mvcc.rows.columns cimport Items, item, items_of
 
 from revstore_state.mvcc.bulk.batches import Column, RowBatch
