@@ -11,8 +11,8 @@ from math import inf
 from msgspec.structs import replace
 
 from revstore.errors import ConfigError
-from revstore_replica.damage import repair
 from revstore_replica.peers.peer_status import decode_peer_status
+from revstore_replica.startup import layout
 from revstore_sim.checkers import MessageChecker
 from revstore_sim.cluster import Actor, SimCluster
 from revstore_sim.node import Node
@@ -86,7 +86,7 @@ class Copies(Actor):
                 settings, peer_urls=(f"{node.url}/{self.loop.now}",)
             )
         else:
-            node.disk.notes.pop(repair.DEPLOYMENT, None)
+            node.disk.notes.pop(layout.DEPLOYMENT, None)
 
     def _start_copy(self) -> None:
         original = self._pick()
@@ -102,7 +102,7 @@ class Copies(Actor):
             copy.settings = replace(copy.settings, peer_urls=(copy.url,))
         if kind in ("deployment", "forced"):
             copy.settings = replace(copy.settings, cluster_token="copy")
-            if copy.disk.notes.get(repair.DEPLOYMENT):
+            if copy.disk.notes.get(layout.DEPLOYMENT):
                 copy.known_at = -inf
         if kind == "forced":
             copy.settings = replace(copy.settings, force_new_cluster=True)

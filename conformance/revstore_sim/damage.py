@@ -9,8 +9,9 @@ from revstore.interfaces.backend import KeyspaceBatch
 from revstore.interfaces.consensus import Message, MessageType
 from revstore_conformance.simulated_disk import SimulatedFiles
 from revstore_memory.backend import MemorySnapshot, Tables
-from revstore_replica.damage.repair import SETTLE_TIMEOUTS, SUSPECT
+from revstore_replica.damage.repair import SETTLE_TIMEOUTS
 from revstore_replica.peers.peer_status import describe_status
+from revstore_replica.startup.layout import SUSPECT
 from revstore_sim.budget import FaultBudget
 from revstore_sim.cluster import Actor
 from revstore_sim.disk import COPY_BYTES, LARGE_DISK_BYTES, damage_wal

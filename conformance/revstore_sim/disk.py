@@ -31,7 +31,7 @@ from revstore.types import Entry, HardState
 from revstore_conformance.simulated_disk import Operation, PowerCut, SimulatedFiles
 from revstore_memory.backend import MemoryBackend, Tables
 from revstore_memory.table import Table
-from revstore_replica.damage.repair import OUTDATED, SUSPECT
+from revstore_replica.startup.layout import OUTDATED, SUSPECT
 from revstore_sim.consensus import plugins
 from revstore_sim.world import World
 from revstore_state.mvcc.rows.tables import META

@@ -36,6 +36,7 @@ from revstore_replica.peers.peer_status import PeerStatus
 from revstore_replica.replica import Replica
 from revstore_replica.serving.batching import Pump
 from revstore_replica.settings import MemberSettings, PluginChoice
+from revstore_replica.startup import layout
 from revstore_replica.startup.bootstrap import (
     JoinInfo,
     MemberStorage,
@@ -266,10 +267,10 @@ class Node:
         if self.has_old_log:
             text = f"{self.name} may vote with a log that it knows to be outdated"
             world.fail("vote restrictions", text)
-        if self.files.read_note(repair.SUSPECT) is not None:
+        if self.files.read_note(layout.SUSPECT) is not None:
             for _ in self.replica.scrubber.run_pass():
                 pass
-            self.files.write_note(repair.SUSPECT, None)
+            self.files.write_note(layout.SUSPECT, None)
         if self._batching is not None:
             self._batching.attach(self.replica)
         assert isinstance(self.replica.wal, SimulatedWal)
@@ -330,7 +331,7 @@ class Node:
             announce(self.replica, on_result)
 
     def _save_contacts(self) -> None:
-        self.disk.notes[repair.CONTACTS] = repair.encode_contacts(self.replica)
+        self.disk.notes[layout.CONTACTS] = repair.encode_contacts(self.replica)
 
     def end_process(self) -> None:
         """Exit; the supervisor will start a new process."""

@@ -46,10 +46,10 @@ from revstore_backup.load import (
 from revstore_offline import datadir
 from revstore_offline.etcd_tail import check_tail
 from revstore_replica.cluster import ids
-from revstore_replica.damage import repair
 from revstore_replica.damage.repair_files import check_in_place
 from revstore_replica.external.cache import is_cache
 from revstore_replica.settings import MemberSettings
+from revstore_replica.startup import layout
 from revstore_replica.startup.bootstrap import PluginFactory
 from revstore_replica.startup.datadir import manifest_backend
 from revstore_replica.startup.stopped_member import (
@@ -97,7 +97,7 @@ def migrate(
     is_etcd = manifest_backend(source) is None
     if is_etcd and not (source / "member" / "snap").is_dir():
         raise ConfigError(wrong_kind(source, "a data directory"))
-    marks = [repair.MIGRATED] if is_etcd else []
+    marks = [layout.MIGRATED] if is_etcd else []
     with (
         datadir.new_directory(settings, source, marks) as directory,
         ExitStack() as stack,

@@ -11,10 +11,10 @@ from revstore_integrity.agreement.check import DigestCheck
 from revstore_integrity.identity.force_flag import ForceFlag
 from revstore_integrity.identity.monitor import IdentityMonitor
 from revstore_replica.components import Component
-from revstore_replica.damage import repair
 from revstore_replica.damage.repair_files import RepairFiles
 from revstore_replica.peers.peering import PeerSettings
 from revstore_replica.replica import Replica
+from revstore_replica.startup import layout
 from revstore_server.hookspecs import Opening, Preparation, Setup
 from revstore_server.messenger import PeerMessenger
 
@@ -59,7 +59,7 @@ def make_checks(
         checks.append(
             IdentityMonitor(replica, files, messenger, process, can_rejoin=can_rejoin)
         )
-    if files.read_note(repair.MIGRATED) is not None:
+    if files.read_note(layout.MIGRATED) is not None:
         from revstore_integrity.agreement.migration_check import MigrationCheck
 
         checks.append(MigrationCheck(replica, files, digest_check))

@@ -39,6 +39,7 @@ from revstore_replica.peers.peering import Peering, PeerSettings
 from revstore_replica.replica import Replica
 from revstore_replica.serving.batching import Pump
 from revstore_replica.settings import MemberSettings
+from revstore_replica.startup import layout
 from revstore_replica.startup.bootstrap import (
     JoinInfo,
     OpenMember,
@@ -168,7 +169,7 @@ class AsyncNode:
             from revstore_backup.feed import start_listeners
 
             start_listeners(replica, is_forced=self._is_chosen)
-        if self._files.read_note(repair.SUSPECT) is not None:
+        if self._files.read_note(layout.SUSPECT) is not None:
             await self._verify()
         if self._setup.peers is not None:
             self.peering = await self._join(self._setup.peers)
@@ -215,14 +216,14 @@ class AsyncNode:
         except StorageError as exc:
             self.replica.fail(exc)
             raise
-        repair.try_note(self._files, repair.SUSPECT, None)
+        repair.try_note(self._files, layout.SUSPECT, None)
 
     def _save_contacts(self) -> None:
         replica, files = self.replica, self._files
         had_peers = not replica.is_only_member or replica.settings.force_new_cluster
-        if had_peers or files.read_note(repair.CONTACTS) is not None:
+        if had_peers or files.read_note(layout.CONTACTS) is not None:
             note = repair.encode_contacts(replica)
-            save = partial(repair.try_note, files, repair.CONTACTS, note)
+            save = partial(repair.try_note, files, layout.CONTACTS, note)
             self.run_in_thread(save, lambda result: None)
 
     async def _wait_until_ready(self) -> None:

@@ -31,6 +31,7 @@ from revstore_replica.damage.repair_files import RepairFiles
 from revstore_replica.peers.peer_status import describe_status, encode_peer_status
 from revstore_replica.peers.peering import PeerSettings
 from revstore_replica.settings import MemberSettings, PluginChoice
+from revstore_replica.startup import layout
 from revstore_replica.startup.bootstrap import RejoinInfo
 from revstore_replica.storage import snapshots
 from revstore_replica.storage.snapshot_inbox import FileInbox
@@ -289,7 +290,7 @@ def test_working_cluster_is_not_called_lost(
 ) -> None:
     """The error names the real obstacle, and no way out that would split the cluster."""
     member = cluster["c"]
-    (member.path / repair.CONTACTS).write_bytes(repair.encode_contacts(member.replica))
+    (member.path / layout.CONTACTS).write_bytes(repair.encode_contacts(member.replica))
     settings = close(member)
     if change == "remove":
         cluster.advance(6)
@@ -433,7 +434,7 @@ def test_copy_interrupted_at_every_step(cluster: VirtualCluster) -> None:
     member = cluster["c"]
     log_id, settings = member.replica.log_id, close(member)
     for step in count():
-        (member.path / repair.HISTORY).unlink(missing_ok=True)
+        (member.path / layout.HISTORY).unlink(missing_ok=True)
         destroy_backend(member)
         with suppress(Killed), dying_at(step):
             assert repair_from(cluster["a"], settings) == "copied"

@@ -21,7 +21,7 @@ from typing import NamedTuple
 
 import pytest
 
-from revstore_replica.damage.repair import HISTORY
+from revstore_replica.startup.layout import HISTORY
 from tests.support.cluster import Cluster, MemberProcess
 from tests.support.faults.damage import KINDS, damage, files_by_kind
 from tests.support.servers import members

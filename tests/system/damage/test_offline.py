@@ -30,6 +30,7 @@ from revstore_offline.salvage import Salvage, salvage
 from revstore_replica.damage import repair
 from revstore_replica.damage import repair_files as files
 from revstore_replica.settings import MemberSettings, PluginChoice
+from revstore_replica.startup import layout
 from revstore_replica.startup.datadir import has_data
 from revstore_state.mvcc.rows import tables
 from revstore_state.requests import Tag
@@ -138,7 +139,7 @@ def test_rejected_write_stays_rejected(
 def test_migration_keeps_what_the_member_knows(data: Path) -> None:
     """A diverged member stays stopped, and a repair still asks the right peers."""
     contacts, new = repair.Contacts(1, 2, ()), data.with_name("new")
-    files.RepairFiles(data).write_note(repair.CONTACTS, msgspec.json.encode(contacts))
+    files.RepairFiles(data).write_note(layout.CONTACTS, msgspec.json.encode(contacts))
     repair.note_damage(
         files.RepairFiles(data), DivergedError("entry 7 differs"), was_serving=False
     )
@@ -149,9 +150,9 @@ def test_migration_keeps_what_the_member_knows(data: Path) -> None:
 
 
 NOTES = {
-    "outdated": (repair.OUTDATED, "", "outdated"),
-    "outdated in an older release": (repair.SUSPECT, OutdatedError("x"), "outdated"),
-    "diverged": (repair.DIVERGED, "entry 7 differs", "diverged"),
+    "outdated": (layout.OUTDATED, "", "outdated"),
+    "outdated in an older release": (layout.SUSPECT, OutdatedError("x"), "outdated"),
+    "diverged": (layout.DIVERGED, "entry 7 differs", "diverged"),
 }
 
 
@@ -198,7 +199,7 @@ def test_restore_forgets_what_the_old_member_knew(data: Path) -> None:
     with revstore.open(data) as store:
         store.backup(backup := data.with_name("backup"))
     files.RepairFiles(data).write_note(
-        repair.CONTACTS,
+        layout.CONTACTS,
         msgspec.json.encode(repair.Contacts(1, 2, ("http://old:2380",))),
     )
     repair.note_damage(

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from revstore_replica.damage import repair
 from revstore_replica.damage import repair_files as files
+from revstore_replica.startup import layout
 from tests.support.cluster import Cluster, MemberProcess
 from tests.support.faults.damage import digest, flip_pattern
 from tests.support.servers import members
@@ -163,7 +163,7 @@ def test_single_member_stops_until_its_data_is_intact(tmp_path: Path) -> None:
         flip_pattern(data_file, b"`mount=1000")
         a.start()
         assert members.contents(a) == DATA
-        assert not (a.data_dir / repair.SUSPECT).exists()
+        assert not (a.data_dir / layout.SUSPECT).exists()
 
 
 def test_member_with_a_lost_write_stays_stopped(tmp_path: Path) -> None:
@@ -192,4 +192,4 @@ def test_member_with_a_lost_write_stays_stopped(tmp_path: Path) -> None:
         a.command = cluster.command(a, "--force-new-cluster")
         a.start()
         assert members.contents(a) == DATA
-        assert not (a.data_dir / repair.DIVERGED).exists()
+        assert not (a.data_dir / layout.DIVERGED).exists()

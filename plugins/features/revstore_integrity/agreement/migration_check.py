@@ -21,6 +21,7 @@ from revstore_integrity.agreement.digests import Aspect
 from revstore_replica.components import Component
 from revstore_replica.damage import repair
 from revstore_replica.replica import Replica
+from revstore_replica.startup import layout
 
 LOG = logs.get(__name__)
 
@@ -53,7 +54,7 @@ class MigrationCheck(Component):
         if not self._has_passed:
             await _wait_for_equal_majority(self._replica, self._digest_check)
             self._has_passed = True
-        repair.try_note(self._files, repair.MIGRATED, None)
+        repair.try_note(self._files, layout.MIGRATED, None)
 
     def withholds_snapshot(self, member: int) -> bool:
         if self._has_passed:

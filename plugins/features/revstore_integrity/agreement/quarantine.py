@@ -25,6 +25,7 @@ from revstore_integrity.agreement.digests import Aspect
 from revstore_replica.damage import repair
 from revstore_replica.peers.calls import DIGEST_TIMEOUT_S
 from revstore_replica.replica import Replica
+from revstore_replica.startup import layout
 from revstore_state.requests import OnResponse
 
 LOG = logs.get(__name__)
@@ -52,7 +53,7 @@ class Quarantine:
         self._aspects: frozenset[str] = frozenset()
         if replica.has_external_log:
             replica.calls.serve(VOTES, self._serve_votes)
-        if (note := files.read_note(repair.OUTVOTED)) is not None:
+        if (note := files.read_note(layout.OUTVOTED)) is not None:
             names = set(note.decode(errors="replace").split()).intersection(Aspect)
             # On a full disk, only an empty file could be written.
             self._aspects = frozenset(names or {Aspect.KEYS})
@@ -93,7 +94,7 @@ class Quarantine:
             return
         self._aspects = frozenset(aspects)
         note = " ".join(sorted(aspects)).encode()
-        repair.try_note(self._files, repair.OUTVOTED, note or None)
+        repair.try_note(self._files, layout.OUTVOTED, note or None)
         self._announce()
 
     def _announce(self) -> None:

@@ -27,6 +27,7 @@ from revstore_integrity.identity.copy_decision import (
 from revstore_replica.damage import repair
 from revstore_replica.peers.peer_status import PeerStatus, ask_for_status, peer_urls
 from revstore_replica.replica import Replica
+from revstore_replica.startup import layout
 from revstore_state.requests import MemberChange, MemberChangeKind
 
 if TYPE_CHECKING:
@@ -57,7 +58,7 @@ class CopyCheck:
         self._messenger = messenger
         self._process = process
         self._flags = GivenFlags.of(replica.settings)
-        recorded = repair.read_note(files, repair.DEPLOYMENT, RecordedFlags)
+        recorded = repair.read_note(files, layout.DEPLOYMENT, RecordedFlags)
         self._recorded = recorded or self._flags.update(DEFAULT_FLAGS)
         self._is_settled = False
         self._ask_at = self._remind_at = -inf
@@ -152,7 +153,7 @@ class CopyCheck:
     def _record(self, record: RecordedFlags) -> None:
         self._recorded = record
         note = msgspec.json.encode(record, order="deterministic")
-        repair.try_note(self._files, repair.DEPLOYMENT, note)
+        repair.try_note(self._files, layout.DEPLOYMENT, note)
 
     def _take_own_urls(self) -> None:
         """Propose the change; the next step sees its result."""

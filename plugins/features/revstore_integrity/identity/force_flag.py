@@ -29,6 +29,7 @@ from revstore_replica.peers.peer_status import (
     status_from_member_list,
 )
 from revstore_replica.settings import MemberSettings
+from revstore_replica.startup import layout
 from revstore_replica.startup.force_record import FlagAge, ForceRecord
 
 if TYPE_CHECKING:
@@ -114,7 +115,7 @@ class ForceFlag:
         settings, files = self._settings, self._files
         if not settings.force_new_cluster:
             return False
-        contacts = repair.read_note(files, repair.CONTACTS, repair.Contacts)
+        contacts = repair.read_note(files, layout.CONTACTS, repair.Contacts)
         if files.is_empty() or contacts is None or not contacts.peer_urls:
             return True
         found = await self._wait_for_peers(messenger, contacts)
@@ -149,7 +150,7 @@ class ForceFlag:
         self, messenger: Messenger, contacts: repair.Contacts
     ) -> ForceFindings:
         flags = GivenFlags.of(self._settings)
-        recorded = repair.read_note(self._files, repair.DEPLOYMENT, RecordedFlags)
+        recorded = repair.read_note(self._files, layout.DEPLOYMENT, RecordedFlags)
         recorded = recorded or flags.update(DEFAULT_FLAGS)
         urls = {*contacts.peer_urls, *recorded.peer_urls}
         statuses = await _ask_cluster(messenger, urls, contacts.cluster_id)
@@ -163,7 +164,7 @@ class ForceFlag:
 
     def _report_ignored(self, peers: PeerState) -> None:
         if peers is PeerState.LOST:
-            note = self._settings.data_dir / repair.FORCE_FLAG
+            note = self._settings.data_dir / layout.FORCE_FLAG
             LOG.error(
                 "ignoring --force-new-cluster, which is left over from before this "
                 "machine restarted; remove the flag. If the other members are lost for "

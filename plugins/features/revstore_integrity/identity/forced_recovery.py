@@ -29,6 +29,7 @@ from revstore_replica.damage import repair
 from revstore_replica.peers.peer_status import PeerStatus, ask_for_status, peer_urls
 from revstore_replica.peers.standing import Forcing, Standing, log_end
 from revstore_replica.replica import Replica
+from revstore_replica.startup import layout
 
 if TYPE_CHECKING:
     from revstore_replica.peers.messenger import Messenger
@@ -83,7 +84,7 @@ class RecoveryCheck:
         self._messenger = messenger
         self._can_rejoin = can_rejoin
         self._removal = replica.membership.removal
-        outlived = repair.read_note(files, repair.OUTLIVED, frozenset[float])
+        outlived = repair.read_note(files, layout.OUTLIVED, frozenset[float])
         self.outlived = outlived or frozenset()
         # The operator has chosen this member's data, whatever its former peers say.
         self.has_asked = replica.settings.force_new_cluster
@@ -168,7 +169,7 @@ class RecoveryCheck:
                 return
             self.outlived |= {forcing.unix_time}
             note = msgspec.json.encode(sorted(self.outlived))
-            repair.try_note(self._files, repair.OUTLIVED, note)
+            repair.try_note(self._files, layout.OUTLIVED, note)
             self._report_split(survivor)
 
         replica.read(on_read)

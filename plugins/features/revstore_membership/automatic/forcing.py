@@ -14,6 +14,7 @@ from revstore_membership.automatic.surveyor import Surveyor
 from revstore_replica.damage import repair
 from revstore_replica.peers.messenger import Messenger
 from revstore_replica.settings import MemberSettings
+from revstore_replica.startup import layout
 
 LOG = logs.get(__name__)
 
@@ -28,11 +29,11 @@ class ForceRequest:
         self._files = files
         self._number = number
         self._is_recorded = False
-        used = repair.read_note(files, repair.FORCED, int)
+        used = repair.read_note(files, layout.FORCED, int)
         if used is not None:
             self._is_recorded = number <= used
         # A damaged note may have held this very number.
-        is_damaged = used is None and files.read_note(repair.FORCED) is not None
+        is_damaged = used is None and files.read_note(layout.FORCED) is not None
         self.is_pending = bool(number) and not (self._is_recorded or is_damaged)
         if number and not self.is_pending:
             LOG.warn(
@@ -43,7 +44,7 @@ class ForceRequest:
     def use_up(self) -> None:
         """Call this before the open member contacts a peer. Raises: StorageError."""
         if self._number and not self._is_recorded:
-            self._files.write_note(repair.FORCED, b"%d" % self._number)
+            self._files.write_note(layout.FORCED, b"%d" % self._number)
         self._is_recorded = True
         self.is_pending = False
 

@@ -20,6 +20,7 @@ from revstore_replica.damage import repair
 from revstore_replica.damage.repair import Contacts, Files
 from revstore_replica.peers.messenger import Messenger
 from revstore_replica.settings import MemberSettings
+from revstore_replica.startup import layout
 from revstore_replica.startup.bootstrap import JoinInfo
 
 LOG = logs.get(__name__)
@@ -27,7 +28,7 @@ LOG = logs.get(__name__)
 
 def removed_identity(files: Files) -> Contacts | None:
     """Return the IDs of the directory's member, if it has been removed."""
-    return repair.read_note(files, repair.REMOVED, Contacts)
+    return repair.read_note(files, layout.REMOVED, Contacts)
 
 
 def needs_identity(files: Files) -> bool:
@@ -65,7 +66,7 @@ class Newcomer(PeerHandler):
             settings.initial_cluster_state == "new" and not settings.force_new_cluster
         )
         former = removed_identity(files)
-        former = former or repair.read_note(files, repair.CONTACTS, Contacts)
+        former = former or repair.read_note(files, layout.CONTACTS, Contacts)
         self._own = Report(
             token=settings.cluster_token,
             urls=own_urls(settings),
@@ -108,6 +109,6 @@ class Newcomer(PeerHandler):
             files.set_aside(keep_log=False)
             LOG.warn("moved the former member's files to the subdirectory 'damaged'")
         # Last, so that the old log is never opened after a crash.
-        for note in (repair.CONTACTS, repair.REMOVED):
+        for note in (layout.CONTACTS, layout.REMOVED):
             if files.read_note(note) is not None:
                 files.write_note(note, None)

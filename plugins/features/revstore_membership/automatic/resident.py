@@ -26,6 +26,7 @@ from revstore_replica.damage import repair
 from revstore_replica.peers.messenger import Messenger
 from revstore_replica.replica import Replica
 from revstore_replica.settings import MemberSettings
+from revstore_replica.startup import layout
 from revstore_state.requests import MemberChangeKind
 
 LOG = logs.get(__name__)
@@ -161,7 +162,7 @@ class Resident(Component):
 
     def _note_removal(self) -> None:
         note = repair.encode_contacts(self._replica)
-        repair.try_note(self._files, repair.REMOVED, note)
+        repair.try_note(self._files, layout.REMOVED, note)
         LOG.warn(
             "the removal is complete; at its next start, this member joins as a new "
             "one if --initial-cluster lists it"

@@ -34,6 +34,14 @@ from revstore.interfaces.wal import Wal
 from revstore_replica.peers.peer_status import KnownMember, PeerStatus, known_members
 from revstore_replica.replica import Replica
 from revstore_replica.settings import MemberSettings
+from revstore_replica.startup.layout import (
+    CONTACTS,
+    DIVERGED,
+    HISTORY,
+    OUTDATED,
+    OUTVOTED,
+    SUSPECT,
+)
 from revstore_replica.storage.snapshot_inbox import Inbox
 from revstore_state.apply.cluster import OUTDATED as OUTDATED_ROW
 from revstore_state.apply.entries import decode_metadata
@@ -44,24 +52,6 @@ if TYPE_CHECKING:
     from revstore_replica.damage.backend_copy import BackendCopy
 
 LOG = logs.get(__name__)
-
-CONTACTS, HISTORY = "cluster.json", "repairs.json"
-SUSPECT, OUTDATED, DIVERGED = "suspect", "outdated", "diverged"
-MIGRATED = "migrated"
-"""The data comes from etcd, and has not been compared with the peers' yet."""
-REMOVED = "removed.json"
-"""The ``Contacts`` of a member that has left its cluster; see ``auto_membership``."""
-FORCED = "forced"
-"""The highest number that ``--force-new-cluster-once`` has had."""
-DEPLOYMENT, FORCINGS, OUTLIVED = "deployment.json", "forcings.json", "outlived.json"
-FORCE_FLAG = "force-flag.json"
-"""For these four, see ``identity``."""
-OUTVOTED = "outvoted"
-"""The aspects in which a majority has other data; see ``set_outvoted``."""
-NOTES = (
-    *(CONTACTS, HISTORY, SUSPECT, OUTDATED, DIVERGED, MIGRATED, REMOVED, FORCED),
-    *(DEPLOYMENT, FORCINGS, OUTLIVED, FORCE_FLAG, OUTVOTED),
-)
 
 WAIT_TIMEOUTS, WAIT_MIN_S = 15, 10.0
 """How long to wait for peers: this many election timeouts, but at least this time."""

@@ -28,7 +28,7 @@ from revstore.errors import ConfigError, StorageError
 from revstore_replica.damage import repair
 from revstore_replica.damage.repair import Contacts, Sizes
 from revstore_replica.settings import MemberSettings
-from revstore_replica.startup import open_marker
+from revstore_replica.startup import layout, open_marker
 from revstore_replica.startup.datadir import (
     ID_FILE,
     LOCK,
@@ -130,7 +130,7 @@ class RepairFiles:
             self.drop_damaged()
             make_durable(moving)
         # The manifest and its spare go first, so that a part never looks like the whole.
-        names = (MANIFEST, open_marker.NAME, repair.SUSPECT, repair.OUTDATED)
+        names = (MANIFEST, open_marker.NAME, layout.SUSPECT, layout.OUTDATED)
         _move(data_dir, [data_dir / name for name in names], moving)
         make_durable(member)
         _make_target(member, moving / MEMBER)
@@ -160,12 +160,12 @@ class RepairFiles:
 
 def read_contacts(data_dir: Path) -> Contacts | None:
     """Return the saved contacts, or None if they are missing or unreadable."""
-    return repair.read_note(RepairFiles(data_dir), repair.CONTACTS, Contacts)
+    return repair.read_note(RepairFiles(data_dir), layout.CONTACTS, Contacts)
 
 
 def replace_notes(data_dir: Path, source: Path | None) -> None:
     """Give a new member the notes of ``source``, or none. Raises: StorageError."""
-    for name in repair.NOTES:
+    for name in layout.NOTES:
         content = None if source is None else RepairFiles(source).read_note(name)
         RepairFiles(data_dir).write_note(name, content)
 

@@ -53,6 +53,7 @@ from revstore_replica.serving.leases import outage_min_s
 from revstore_replica.settings import DEFAULT_PEER_URL, MemberSettings
 from revstore_replica.shared_state import Parts
 from revstore_replica.shell_interface import Shell
+from revstore_replica.startup import layout
 from revstore_replica.startup.conf_entries import (
     add_voter,
     append_changes,
@@ -187,7 +188,7 @@ def open_member(
             raise restriction  # Invariant 4.
         inbox = files.make_inbox()
         if directory.is_new:  # The notes on an earlier log's identity may be left.
-            for name in (repair.DEPLOYMENT, repair.FORCINGS):
+            for name in (layout.DEPLOYMENT, layout.FORCINGS):
                 repair.try_note(files, name, None)
         storage = MemberStorage(
             directory.backend_path, directory.wal_path, inbox, files

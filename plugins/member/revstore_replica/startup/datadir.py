@@ -1,19 +1,6 @@
-"""The data directory: its layout, manifest and lock.
+"""Opens, locks and creates a data directory; ``layout`` draws its files.
 
-::
-
-    <data-dir>/            0700
-        revstore.json      the manifest: format number, plugins, directory ID
-        lock               locked by the process that has the directory open
-        open               exists while the directory is open; see ``open_marker``
-        retention          an embedded store's clock for auto-compaction
-        member/manifest.spare   see ``manifest``
-        member/wal/        the write-ahead log, unless ``wal-dir`` is set
-        member/<backend>/  the backend's files
-        member/converting  names both backends of a conversion, until one is deleted
-
-``member`` and the directories in it may be symbolic links or mount points.
-The server and the embedded library share this layout. Invariants:
+Invariants:
 
 1. The manifest exists only if the directory is complete; until then it is named
    ``revstore.json.new``. An interrupted or failed creation is rolled back.

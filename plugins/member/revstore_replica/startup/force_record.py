@@ -7,6 +7,7 @@ from enum import StrEnum
 import msgspec
 
 from revstore_replica.damage import repair
+from revstore_replica.startup import layout
 
 
 class FlagRecord(msgspec.Struct, frozen=True):
@@ -29,7 +30,7 @@ class ForceRecord:
     def __init__(self, files: repair.Files, is_given: bool, boot_id: str) -> None:
         self._files = files
         self._record = FlagRecord(is_given, boot_id if is_given else "")
-        self._previous = repair.read_note(files, repair.FORCE_FLAG, FlagRecord)
+        self._previous = repair.read_note(files, layout.FORCE_FLAG, FlagRecord)
 
     @property
     def is_new(self) -> bool:
@@ -40,7 +41,7 @@ class ForceRecord:
         previous = self._previous
         if previous is None:
             # A server of 0.6.0 has written this note, but none about the flag.
-            has_served = self._files.read_note(repair.DEPLOYMENT) is not None
+            has_served = self._files.read_note(layout.DEPLOYMENT) is not None
             return FlagAge.LEFTOVER if has_served else FlagAge.NEW
         if not previous.is_given:
             return FlagAge.NEW
@@ -55,4 +56,4 @@ class ForceRecord:
     def save(self) -> None:
         """Record this start's flag. Call this once the member is open."""
         note = msgspec.json.encode(self._record)
-        repair.try_note(self._files, repair.FORCE_FLAG, note)
+        repair.try_note(self._files, layout.FORCE_FLAG, note)

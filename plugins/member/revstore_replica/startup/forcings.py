@@ -12,19 +12,20 @@ import msgspec
 from revstore.common import logs
 from revstore_replica.damage import repair
 from revstore_replica.peers.standing import Forcing
+from revstore_replica.startup import layout
 
 LOG = logs.get(__name__)
 
 
 def read_forcings(files: repair.Files) -> tuple[Forcing, ...]:
     """Return the recoveries that the directory's member was the survivor of."""
-    return repair.read_note(files, repair.FORCINGS, tuple[Forcing, ...]) or ()
+    return repair.read_note(files, layout.FORCINGS, tuple[Forcing, ...]) or ()
 
 
 def record_forcing(files: repair.Files, forcing: Forcing) -> None:
     """Call this once the removals are in the log, or the note could stop a real peer."""
     note = _encode_forcings([*read_forcings(files), forcing])
-    repair.try_note(files, repair.FORCINGS, note)
+    repair.try_note(files, layout.FORCINGS, note)
 
 
 def drop_unconfirmed_forcings(files: repair.Files, removed: Collection[int]) -> None:
@@ -38,7 +39,7 @@ def drop_unconfirmed_forcings(files: repair.Files, removed: Collection[int]) -> 
     confirmed = [each for each in recorded if each.removed.issubset(removed)]
     if len(confirmed) < len(recorded):
         LOG.info("forgetting a forced recovery that is not in this member's log")
-        files.write_note(repair.FORCINGS, _encode_forcings(confirmed))
+        files.write_note(layout.FORCINGS, _encode_forcings(confirmed))
 
 
 def _encode_forcings(forcings: Sequence[Forcing]) -> bytes | None:

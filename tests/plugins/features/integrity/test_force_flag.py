@@ -22,6 +22,7 @@ from revstore_replica.peers.peer_status import (
 )
 from revstore_replica.peers.standing import Standing
 from revstore_replica.settings import MemberSettings
+from revstore_replica.startup import layout
 from revstore_replica.startup.force_record import FlagRecord
 from tests.support.clock import ManualClock
 
@@ -117,9 +118,9 @@ class UsedFiles(RepairFiles):
 def prepare(path, history):
     others = (URLS[2], URLS[3])
     notes = {
-        repair.CONTACTS: repair.Contacts(OWN, CLUSTER, others),
-        repair.DEPLOYMENT: RecordedFlags("live", frozenset({URLS[OWN]})),
-        repair.FORCE_FLAG: HISTORIES[history],
+        layout.CONTACTS: repair.Contacts(OWN, CLUSTER, others),
+        layout.DEPLOYMENT: RecordedFlags("live", frozenset({URLS[OWN]})),
+        layout.FORCE_FLAG: HISTORIES[history],
     }
     for name, note in notes.items():
         if note is not None:

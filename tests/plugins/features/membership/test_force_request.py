@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from revstore_membership.automatic.forcing import ForceRequest
-from revstore_replica.damage.repair import FORCED
 from revstore_replica.damage.repair_files import RepairFiles
+from revstore_replica.startup.layout import FORCED
 
 
 def start(path, number):

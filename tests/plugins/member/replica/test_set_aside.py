@@ -19,6 +19,7 @@ from revstore_offline.check import check
 from revstore_replica.damage import repair
 from revstore_replica.damage import repair_files as files
 from revstore_replica.settings import PluginChoice
+from revstore_replica.startup import layout
 from revstore_replica.startup.datadir import DataDir, has_data
 from tests.support.faults.damage import digest
 from tests.support.faults.tmpfs import mount_tmpfs
@@ -144,10 +145,10 @@ def test_open_directory_is_left_alone(shell: VirtualShell) -> None:
 @pytest.mark.parametrize("content", [b"", b"\xff\x00", b"[]", b'{"member_id": 1}'])
 def test_damaged_contacts_are_ignored(tmp_path: Path, content: bytes) -> None:
     """Unreadable contacts count as missing, and are replaced."""
-    (tmp_path / repair.CONTACTS).write_bytes(content)
+    (tmp_path / layout.CONTACTS).write_bytes(content)
     assert files.read_contacts(tmp_path) is None
     contacts = repair.Contacts(2**64 - 1, 2, ("http://b:2380",))
     files.RepairFiles(tmp_path).write_note(
-        repair.CONTACTS, msgspec.json.encode(contacts)
+        layout.CONTACTS, msgspec.json.encode(contacts)
     )
     assert files.read_contacts(tmp_path) == contacts

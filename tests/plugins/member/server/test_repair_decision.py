@@ -20,6 +20,7 @@ from revstore_replica.damage import repair_files as files
 from revstore_replica.peers.peer_status import describe_status, encode_peer_status
 from revstore_replica.peers.peering import PeerSettings
 from revstore_replica.settings import MemberSettings
+from revstore_replica.startup import layout
 from revstore_server.asyncio_shell import AsyncNode
 from revstore_server.opener import Opener
 from revstore_server.repair import Repairs
@@ -52,7 +53,7 @@ def test_former_peers_are_not_asked(
     member.close()
     if peer_urls is not None:
         contacts = repair.Contacts(member.id, replica.cluster_id, peer_urls)
-        (member.path / repair.CONTACTS).write_bytes(msgspec.json.encode(contacts))
+        (member.path / layout.CONTACTS).write_bytes(msgspec.json.encode(contacts))
     for file in member.path.glob("member/wal/*.wal"):
         file.unlink()
 
@@ -110,7 +111,7 @@ def test_outdated_log_is_recorded_at_once(tmp_path: Path) -> None:
     async def run() -> bool:
         node = await open_alone(MemberSettings(data_dir=tmp_path))
         node.replica.fail(OutdatedError("the log ends early"))
-        is_noted = (tmp_path / repair.OUTDATED).exists()
+        is_noted = (tmp_path / layout.OUTDATED).exists()
         await node.close()
         return is_noted
 
@@ -131,7 +132,7 @@ def test_start_does_not_lift_a_new_restriction(
         settings = MemberSettings(data_dir=tmp_path)
         repairs = Repairs(make_setup(settings), [])
         node = await repairs.open_node(None)
-        is_noted = (tmp_path / repair.OUTDATED).exists()
+        is_noted = (tmp_path / layout.OUTDATED).exists()
         await node.close()
         return is_noted
 
@@ -150,4 +151,4 @@ def test_damage_in_the_last_flush_is_recorded(tmp_path: Path) -> None:
         assert node.replica.damage is damage
 
     asyncio.run(run())
-    assert (tmp_path / repair.SUSPECT).exists()
+    assert (tmp_path / layout.SUSPECT).exists()
