@@ -9,12 +9,12 @@ from __future__ import annotations
 
 from contextlib import suppress
 from pathlib import Path
-from zlib import crc32
 
 import msgspec
 
 from revstore_library import ttl_leases
 from revstore_replica.replica import Replica
+from revstore_replica.startup.checksum_line import ChecksumLine
 
 FILE_NAME = "retention"
 RESUME_S = 0.5
@@ -24,7 +24,7 @@ WIND_DOWN_S = 1.0
 
 
 class Saved(msgspec.Struct):
-    """The file's second line. The first is its checksum."""
+    """The file's body, which follows a ``ChecksumLine``."""
 
     log_id: int
     samples: list[tuple[float, int]]
@@ -72,7 +72,7 @@ class Retention:
         draft = self._file.with_name(f".{FILE_NAME}.tmp")
         with suppress(OSError):  # The next call tries again.
             draft.touch(0o600)
-            draft.write_bytes(b"%d\n%s" % (crc32(body), body))
+            draft.write_bytes(ChecksumLine.DECIMAL.add(body))
             draft.replace(self._file)
             self._saved = samples
 
@@ -95,8 +95,8 @@ class Retention:
 
     def _load(self) -> list[tuple[float, int]]:
         try:
-            checksum, body = self._file.read_bytes().split(b"\n")
-            if int(checksum) != crc32(body):
+            body = ChecksumLine.DECIMAL.verify(self._file.read_bytes())
+            if body is None:
                 return []
             saved = msgspec.json.decode(body, type=Saved)
         except (OSError, ValueError, msgspec.DecodeError):

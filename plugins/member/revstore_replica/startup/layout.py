@@ -31,6 +31,7 @@ module in parentheses owns the file::
                              (revstore_client.shared_files)
 
 ``member`` and the directories in it may be symbolic links or mount points.
+``checksum_line`` has the format of the two files with a checksum line.
 
 A *note* is a small file with a fact about the member. It lies outside the log and the
 backend, so it can be read when they are damaged. ``repair.Files`` reads and writes notes.

@@ -10,11 +10,11 @@ import re
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
-from zlib import crc32
 
 from revstore.common.damage import damaged
 from revstore.errors import CorruptionError, FormatError
 from revstore.version import DIRECTORY_FORMAT
+from revstore_replica.startup.checksum_line import ChecksumLine
 
 MANIFEST = "revstore.json"
 UNFINISHED = "revstore.json.new"
@@ -90,8 +90,7 @@ def manifest_backend(path: Path) -> str | None:
 
 def _read_spare(path: Path) -> Manifest | None:
     with suppress(OSError):
-        checksum, _, text = (path / SPARE).read_bytes().partition(b"\n")
-        if text and checksum == b"%08x" % crc32(text):
+        if text := ChecksumLine.HEX.verify((path / SPARE).read_bytes()):
             return dict(json.loads(text))
     return None
 
@@ -101,4 +100,4 @@ def save_spare(path: Path, manifest: Manifest) -> None:
     if _read_spare(path) != manifest:
         text = json.dumps(manifest).encode()
         (path / SPARE).touch(0o600)
-        (path / SPARE).write_bytes(b"%08x\n%b" % (crc32(text), text))
+        (path / SPARE).write_bytes(ChecksumLine.HEX.add(text))
