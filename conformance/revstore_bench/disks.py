@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Sequence
 from contextlib import suppress
 
@@ -67,9 +66,7 @@ def parse_disk(text: str) -> Disk:
 
 def _parse_limits(text: str) -> Disk:
     limits: dict[str, int] = {}
-    # Accept the form in which results name a disk: "3,000 IOPS and 125 MB/s".
-    plain = re.sub(r"\d[\d,]*", _without_separators, text)
-    for part in map(str.strip, re.split(r",| and ", plain)):
+    for part in map(str.strip, text.split(",")):
         if part.lower().endswith("iops"):
             name = "iops"
             value = int(part[: -len("iops")])
@@ -83,11 +80,6 @@ def _parse_limits(text: str) -> Disk:
             raise ValueError(part)
         limits[name] = value
     return Disk(**limits)
-
-
-def _without_separators(number: re.Match[str]) -> str:
-    is_grouped = re.fullmatch(r"\d{1,3}(,\d{3})+", number[0])
-    return number[0].replace(",", "") if is_grouped else number[0]
 
 
 def describe(limits: str) -> str:

@@ -33,12 +33,27 @@ PUTS = Workload(name="puts", mix={"put": 1}, keys=100, clients=1)
     ("iops", "bytes_per_s"),
     list(product([0, 10, 3000, 256_000], [0, 10**5, 4 * 10**9])),
 )
-def test_a_disk_is_parsed_as_it_is_printed(iops, bytes_per_s):
-    """A limit from a report can be pasted, and so can the short form in any order."""
+def test_limits_are_parsed_in_any_order(iops, bytes_per_s):
+    """Either limit may be left out."""
     disk = Disk(iops, bytes_per_s)
     parts = [f"{iops}iops"] * bool(iops) + [f"{bytes_per_s}B/s"] * bool(bytes_per_s)
-    for text in (str(disk), ",".join(parts), ", ".join(reversed(parts))):
+    for text in (",".join(parts), ", ".join(reversed(parts))):
         assert parse_disk(text or " Local") == disk
+
+
+@pytest.mark.parametrize(
+    ("text", "disk"),
+    [
+        ("cloud", CLOUD),
+        ("3000iops,125MB/s", CLOUD),
+        ("6000iops,250MB/s", Disk(6000, 250_000_000)),
+        ("500iops", Disk(iops=500)),
+        ("60MB/s", Disk(bytes_per_s=60_000_000)),
+    ],
+)
+def test_the_manuals_forms_are_parsed(text, disk):
+    """These are in docs/benchmarks.md, and in the help."""
+    assert parse_disk(text) == disk
 
 
 @pytest.mark.parametrize(
@@ -46,7 +61,7 @@ def test_a_disk_is_parsed_as_it_is_printed(iops, bytes_per_s):
     [
         *("", "gp9", "3000", "0iops", "-5iops", "3.000iops", "10iops,20iops"),
         *("125MB", "125Mb/s", "125M/s", "1B/s", "local,cloud", "3000iops,"),
-        "3000,125MB/s",
+        *("3000,125MB/s", "3,000iops", "1,250MB/s", str(CLOUD)),
     ],
 )
 def test_an_unclear_disk_is_refused(text):
