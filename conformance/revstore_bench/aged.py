@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 from collections.abc import Sequence
 from contextlib import suppress
+from enum import Enum, auto
 from math import ceil
 from pathlib import Path
 
@@ -35,6 +36,42 @@ PACED_EVERY = 3
 LONG_SAMPLE_S = 4.5
 """The phase at full speed then outlasts the flush interval."""
 SERVER_SAMPLE_MIN_S = 1.0
+
+
+class Round(Enum):
+    """The kinds of round.
+
+    Each has a phase at full speed, for the throughput. A *paced* phase at a fixed rate
+    may follow, for the latencies. Disk writes can be counted only while a store runs
+    alone, because the device cannot tell whose writes it counts.
+    """
+
+    IN_TURNS = auto()
+    """A short paced phase. Embedded stores run in alternating time slices."""
+    PACED = auto()
+    """A short paced phase. Each store runs alone."""
+    PACED_OVER_FLUSH = auto()
+    """A paced phase that is long enough to include a flush. Each store runs alone."""
+    UNPACED = auto()
+    """No paced phase. Each store runs alone."""
+
+
+def choose_round(workload: Workload, disk: Disk, number: int) -> Round:
+    """Return the kind of a round. Any three in a row yield all of the figures."""
+    if disk.is_limited:
+        # No turns: a throttle would work off a suspended store's writes meanwhile.
+        if needs_latencies(workload) or not workload.writes:
+            return Round.PACED
+        return Round.PACED_OVER_FLUSH if number % PACED_EVERY == 0 else Round.UNPACED
+    if workload.writes and number % PACED_EVERY == 1:
+        # This round is set aside for counting the disk's writes.
+        return Round.PACED if needs_latencies(workload) else Round.UNPACED
+    return Round.IN_TURNS
+
+
+def needs_latencies(workload: Workload) -> bool:
+    """Return True if the verdict may depend on them, so that every round is paced."""
+    return workload.decided_by != "rate"
 
 
 class AgedBenchmark(WorkloadBenchmark):
@@ -100,7 +137,7 @@ class AgedBenchmark(WorkloadBenchmark):
         super().start_round(subjects, seconds)
         for task in self.tasks.values():
             # Paced puts share fewer syncs, so theirs is another figure.
-            is_pure = not task.paced or self.needs_latencies
+            is_pure = not task.paced or needs_latencies(self.workload)
             task.counts_writes = is_pure and not self.takes_turns()
 
     @property
@@ -109,27 +146,20 @@ class AgedBenchmark(WorkloadBenchmark):
         return self._rounds - self.warmups - 1
 
     @property
-    def needs_latencies(self) -> bool:
-        """True if the verdict may depend on them, so that every round is paced."""
-        return self.workload.decided_by != "rate"
-
-    @property
-    def _counts_writes(self) -> bool:
-        """True in the rounds that are set aside for it."""
-        return self.workload.writes and self.round_number % PACED_EVERY == 1
+    def _round(self) -> Round:
+        return choose_round(self.workload, self._disk, self.round_number)
 
     def paced_s(self, seconds: float) -> float:
-        if self.needs_latencies or not self.workload.writes:
-            return super().paced_s(seconds)
-        if self._disk.is_limited:
-            return 0 if self.round_number % PACED_EVERY else FLUSH_WAIT_S
-        return 0 if self._counts_writes else super().paced_s(seconds)
+        match self._round:
+            case Round.IN_TURNS | Round.PACED:
+                return super().paced_s(seconds)
+            case Round.PACED_OVER_FLUSH:
+                return FLUSH_WAIT_S
+            case Round.UNPACED:
+                return 0
 
     def takes_turns(self) -> bool:
-        # A throttle would work off a suspended store's writes during the others' turns,
-        # and the device cannot tell whose writes it counts.
-        is_alone = self._disk.is_limited or self._counts_writes
-        return super().takes_turns() and not is_alone
+        return self._round is Round.IN_TURNS and super().takes_turns()
 
     def tear_down(self, subject: Subject) -> Sample:
         self.limit_disk(subject, LOCAL)

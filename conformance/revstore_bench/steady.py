@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from revstore.common.quantities import parse_size
 from revstore.errors import UsageError
 from revstore_bench import cache_limit, measure
-from revstore_bench.aged import PACED_EVERY, AgedBenchmark, age
+from revstore_bench.aged import PACED_EVERY, AgedBenchmark, age, needs_latencies
 from revstore_bench.cache_limit import CacheLimit
 from revstore_bench.comparisons import PACED_FRACTION, calls_per_s
 from revstore_bench.disks import LOCAL, Disk
@@ -234,7 +234,7 @@ class SteadyBenchmark(AgedBenchmark):
         count = COLD_CALLS if self.workload.cold else max(count, 100)
         paced_s = seconds * PACED_FRACTION
         if self._spans_flush:
-            is_skipped = number % PACED_EVERY and not self.needs_latencies
+            is_skipped = number % PACED_EVERY and not needs_latencies(self.workload)
             paced_s = 0 if is_skipped else measure.FLUSH_WAIT_S
         is_paced = paced_s and number >= 0
         paced = max(int(self._offered * paced_s), PACED_MIN) if is_paced else 0
