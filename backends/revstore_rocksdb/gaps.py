@@ -7,6 +7,20 @@ of its range, and RocksDB drops them only when enough other writes cause a merge
    crosses the *gap*, and ``Gaps`` lets later reads seek past it.
 2. A write may fill a gap, so the next views find them anew. Once that has cost as much
    as a ``Cleanup``, the writer covers the gaps with range tombstones.
+
+The constants are estimates, and affect only speed and memory. Their benchmark is the
+workload ``time-series``, which reads ranges while it deletes and compacts old keys. To
+check a constant, measure before and after changing it::
+
+    revstore bench compare rocksdb --workload time-series --out before.parquet
+    revstore bench compare rocksdb --workload time-series --out after.parquet
+    revstore bench report after.parquet --baseline before.parquet
+
+That store is small. For the two constants about merges, use a workload file with the
+same mix and enough keys to exceed ``MERGED_BYTES_MAX``.
+
+``test_work_does_not_grow_with_age`` checks the aim without timing anything: it counts
+the entries that iterators skip, in a store that keeps creating and deleting keys.
 """
 
 from __future__ import annotations
@@ -17,12 +31,13 @@ from operator import itemgetter
 from revstore.interfaces.plugin_tools import native
 
 STEPS_MAX = 32
-"""Takes about as long as a seek."""
+"""Stepping over this many tombstones takes about as long as a seek."""
 DETOUR_S = 10e-6
 """The cost of giving up and seeking again."""
 KEY_BYTES_MAX = 1 << 20
 """Limits the memory for known gaps."""
 GAP_OVERHEAD_BYTES = 200
+"""The memory that a known gap takes besides its two keys."""
 COVERED_MAX = 256
 """Range tombstones per cleanup; each one slows down reads until it is merged."""
 FLUSH_S = 0.005
@@ -30,6 +45,7 @@ FLUSH_S = 0.005
 MERGE_S_PER_BYTE = 1e-9
 """A cleanup adds a table to level 0, and every fourth one rewrites the level below."""
 MERGED_BYTES_MAX = 256 << 20
+"""The most that such a merge is expected to rewrite, however large the store is."""
 
 clock = native.perf_counter
 
