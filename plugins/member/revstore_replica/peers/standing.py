@@ -1,4 +1,26 @@
-"""The part of a ``PeerStatus`` that the identity checks need."""
+"""The facts that a member reports so that its peers can detect a split cluster.
+
+They are part of ``PeerStatus``; docs/design/identity.md has the rules that use them.
+They guard against two failures.
+
+A forced recovery, in a cluster of A, B and C:
+
+1. A loses contact with B and C. An operator restarts it with ``--force-new-cluster``.
+2. A removes B and C from its member list, and records that as a ``Forcing``. It now
+   accepts writes alone, under the same cluster ID. A is called the *survivor*.
+3. B and C can reach A again, ask for its status, and find the record.
+4. If they were down, they must not serve: together they are a majority of the old
+   member list, and would accept writes that A never sees.
+5. If they were only cut off from A, they have served clients all along, and must go on.
+   They know this case by having had a leader for longer than the record's age.
+
+A copied data directory:
+
+1. A process starts on a copy of B's directory, so it has B's IDs.
+2. If it connected to A and C, it would displace the real B's connections.
+3. So it first asks for the status at B's URLs. If another process responds with B's
+   IDs, it is a copy, and calls no peer.
+"""
 
 from __future__ import annotations
 
@@ -10,43 +32,67 @@ from revstore.interfaces.consensus import LogReader
 def log_end(log: LogReader) -> tuple[int, int]:
     """Return the last entry's term and index. Raises: StorageError.
 
-    Results compare as logs do in an election: the log with the greater result has all
-    committed entries of the other.
+    Compare two results as Raft compares logs in an election: the log with the greater
+    result has all committed entries of the other.
     """
     index = log.last_index()
     return log.term(index) or 0, index
 
 
 class Forcing(msgspec.Struct, frozen=True):
-    """A forced recovery, as recorded by the member that was forced: the survivor."""
+    """The survivor's record of a forced recovery."""
 
     unix_time: float
     """The time of the recovery by the survivor's clock. It also serves as its ID."""
     removed: frozenset[int]
+    """The IDs of the members that the survivor removed."""
     log_end: tuple[int, int]
-    """The survivor's ``log_end`` before the recovery."""
+    """The survivor's ``log_end`` before the recovery.
+
+    A removed member whose log ends later may have writes that the survivor lacks.
+    """
 
 
 class Standing(msgspec.Struct, frozen=True):
     """A running member's report on itself. The field names are part of the protocol."""
 
     process: int
-    """A random number, by which a process recognizes its own response."""
+    """A random number for this process.
+
+    A copy has the original's IDs, so only this shows which of the two has responded.
+    """
     may_be_copy: bool
-    """True while the member calls no peer, because it may run on a copy."""
+    """True while the member calls no peer, because it may run on a copy.
+
+    A stale DNS record can lead the original to its copy. It must not then conclude
+    that it is the copy itself.
+    """
     linked: frozenset[int]
-    """The members that this one has a connection to."""
+    """The members that this one has a connection to.
+
+    A cloned machine may resolve the original's name to itself, and so get its own
+    response. It then finds the original here, as a connection that it has not made.
+    """
     unix_time: float
-    """The member's clock, from which a peer computes the age of each forcing."""
+    """The member's current time.
+
+    A peer subtracts ``Forcing.unix_time`` to get the age of a recovery. Both times are
+    from the same clock, so the machines' clocks need not agree.
+    """
     forcings: tuple[Forcing, ...]
-    """The recoveries in which this member was forced."""
+    """The forced recoveries in which this member was the survivor."""
     majority_s: float
     """The time for which this member has had a leader, apart from brief elections."""
     outlived: frozenset[float]
-    """The IDs of the recoveries that this member disregards.
+    """The IDs of the recoveries during which this member's majority kept working.
 
-    A peer was forced while this member's majority was working. Once all members have
-    restarted, ``majority_s`` no longer shows that, so they remember it here.
+    Suppose that B and C go on (step 5), and later both restart. ``majority_s`` begins
+    at 0 again, so they would seem to have been down during the recovery, and would
+    stop. They therefore save its ID on disk, and report it here.
     """
     has_confirmed_forcings: bool = False
-    """True if ``forcings`` was checked against the log, which 0.6.0 does not do."""
+    """True if the member has checked that its log has the removals in ``forcings``.
+
+    If a backup is put back over the survivor's directory, the record remains although
+    the recovery is undone. It would then stop healthy peers. 0.6.0 does not check.
+    """
