@@ -25,7 +25,7 @@ from revstore_replica.startup.datadir import has_data, read_manifest
 
 if TYPE_CHECKING:
     from revstore_embedded.configured import Configuration
-    from revstore_embedded.sharing.shell import SharedShell
+    from revstore_embedded.sharing.standby import StandbyShell
 
 LOG = logs.get(__name__)
 
@@ -76,7 +76,7 @@ def make_shared_shell(
     timeout_s: float | None = 0.0,
     call_timeout_s: float | None = 10.0,
     **options: Any,
-) -> SharedShell:
+) -> StandbyShell:
     """Like ``make_shell``, for a shared store."""
     from revstore_embedded.sharing.client_shell import ClientShell
     from revstore_embedded.sharing.shell import SharedShell

@@ -26,6 +26,7 @@ from revstore_embedded.loop_promises import LoopPromise
 from revstore_embedded.rows import decode_pair
 from revstore_embedded.sharing.methods import REVISIONS, SYNC
 from revstore_embedded.sharing.shell import SharedShell
+from revstore_embedded.sharing.standby import StandbyShell
 from revstore_library.aio.connection import AsyncConnection, AsyncFeed, AsyncRenewal
 from revstore_library.aio.store import AsyncStore
 from revstore_library.api_errors import typed_error
@@ -42,9 +43,9 @@ T = TypeVar("T")
 class AsyncSharedConnection(AsyncMemberConnection):
     """Routes each call. After a fork or a full disk, the next call gets a new shell."""
 
-    shell: SharedShell
+    shell: StandbyShell
 
-    def __init__(self, shell: SharedShell, token: str = "") -> None:
+    def __init__(self, shell: StandbyShell, token: str = "") -> None:
         self._is_copy = bool(token)
         super().__init__(shell)
         self._token = token or secrets.token_hex(8)
@@ -63,7 +64,7 @@ class AsyncSharedConnection(AsyncMemberConnection):
         self.shell.check_open()
         return False
 
-    def _rejoin(self, old: SharedShell) -> None:
+    def _rejoin(self, old: StandbyShell) -> None:
         shell = old.make_successor()
         shell.set_owner(self)
         # Of several threads, one wins. A lock could deadlock in a signal handler.
@@ -170,7 +171,7 @@ def _unpickle(
     token: str,
     settings: MemberSettings,
     timeout_s: float | None,
-    shell_type: type[SharedShell] = SharedShell,
+    shell_type: type[StandbyShell] = SharedShell,
 ) -> AsyncSharedConnection:
     connection = _unpickled.pop(token, None)
     if connection is None or connection.shell.closing:
@@ -183,7 +184,7 @@ def _unpickle(
     return connection
 
 
-async def _run(shell: SharedShell, function: Callable[[], Awaitable[T]]) -> T:
+async def _run(shell: StandbyShell, function: Callable[[], Awaitable[T]]) -> T:
     """Run a coroutine function on the attachment's thread."""
     promise = LoopPromise(shell)
     with shell.running(function, promise):
@@ -194,7 +195,9 @@ async def _run(shell: SharedShell, function: Callable[[], Awaitable[T]]) -> T:
 class AsyncAttachedFeed(AsyncFeed):
     """A watch on the attachment's thread, which runs these methods in order."""
 
-    def __init__(self, shell: SharedShell, request: rpc_pb2.WatchCreateRequest) -> None:
+    def __init__(
+        self, shell: StandbyShell, request: rpc_pb2.WatchCreateRequest
+    ) -> None:
         self._shell = shell
         self._inner: StreamFeed
 
@@ -225,7 +228,7 @@ class AsyncAttachedRenewal(AsyncRenewal):
     """A lease that the attachment's thread renews."""
 
     def __init__(
-        self, shell: SharedShell, lease_id: int, ttl_s: int, alive_at: float
+        self, shell: StandbyShell, lease_id: int, ttl_s: int, alive_at: float
     ) -> None:
         self._shell = shell
         self._lease_id = lease_id

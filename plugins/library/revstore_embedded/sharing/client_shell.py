@@ -1,4 +1,4 @@
-"""The shell of ``shared="process"``: it never owns the store, but sees to it that one does."""
+"""The shell of ``shared="process"``: a separate process owns the store."""
 
 from __future__ import annotations
 
@@ -13,7 +13,8 @@ from revstore_embedded.open_stores import EXIT_WAIT_S
 from revstore_embedded.promises import Promise
 from revstore_embedded.sharing.client_files import ClientFile, live_clients
 from revstore_embedded.sharing.launch import Launch, launch
-from revstore_embedded.sharing.shell import RETRY_S, SharedShell
+from revstore_embedded.sharing.standby import RETRY_S, StandbyShell
+from revstore_replica.replica import Replica
 from revstore_replica.settings import MemberSettings
 
 RETRY_MAX_S = 4.0
@@ -25,8 +26,8 @@ PROBE_S = 0.2
 """The same for another client's test of the lock, which takes microseconds."""
 
 
-class ClientShell(SharedShell):
-    """Where a ``SharedShell`` would take over, this one starts an owner process."""
+class ClientShell(StandbyShell):
+    """Starts an owner process when the store has no owner."""
 
     def __init__(
         self,
@@ -36,7 +37,7 @@ class ClientShell(SharedShell):
         lock_deadline: float | None,
         call_timeout_s: float | None,
     ) -> None:
-        """Raises the errors of ``SharedShell``, or UsageError."""
+        """Raises the errors of ``StandbyShell``, or UsageError."""
         if plugins is not None:
             raise UsageError(
                 'with shared="process", the store runs in another process, which loads '
@@ -67,6 +68,10 @@ class ClientShell(SharedShell):
         if (file := self._file) is not None:
             file.release(lease_id)
 
+    def _open_member(self) -> Replica:
+        """Stand by until the store closes, and then raise ClosedError."""
+        return self._stand_by(self._try_start_owner)
+
     @property
     def _is_starting_owner(self) -> bool:
         return self._launch is not None and self._launch.is_working
@@ -80,7 +85,7 @@ class ClientShell(SharedShell):
             self._has_timed_out = True
             raise
 
-    def _try_take_over(self) -> None:
+    def _try_start_owner(self) -> None:
         try:
             if self._launch is None:
                 self._launch_if_needed()

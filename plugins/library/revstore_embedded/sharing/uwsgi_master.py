@@ -18,7 +18,7 @@ from revstore.common import logs, native
 from revstore.common.fork import make_immortal, runs_hooks
 
 if TYPE_CHECKING:
-    from revstore_embedded.sharing.shell import SharedShell
+    from revstore_embedded.sharing.standby import StandbyShell
 
 LOG = logs.get(__name__)
 
@@ -26,10 +26,10 @@ THREADS_WAIT_S = 1.0
 """Limits the wait for the stores' threads, since clients have such threads too."""
 POLL_S = 0.01
 
-_shells: WeakSet[SharedShell] = WeakSet()
+_shells: WeakSet[StandbyShell] = WeakSet()
 
 
-def leave_before_forks(shell: SharedShell) -> None:
+def leave_before_forks(shell: StandbyShell) -> None:
     """Register a shell, if this process has yet to fork uWSGI's workers."""
     uwsgi: Any = sys.modules.get("uwsgi")
     if not hasattr(uwsgi, "worker_id"):
