@@ -59,11 +59,12 @@ from revstore_embedded.jobs import JobFunction
 from revstore_embedded.lock_free_reads import HeadReader
 from revstore_embedded.promises import Promise
 from revstore_embedded.upkeep import Upkeep
-from revstore_replica.damage.repair_files import check_in_place
+from revstore_replica.damage.repair_files import RepairFiles, check_in_place
 from revstore_replica.mode import EMBEDDED
 from revstore_replica.replica import Replica
 from revstore_replica.settings import MemberSettings
 from revstore_replica.startup.bootstrap import OpenMember, close_member, open_member
+from revstore_replica.startup.layout import OUTVOTED
 
 LOG = logs.get(__name__)
 
@@ -353,6 +354,7 @@ class EmbeddedShell:
                     raise open_stores.add_advice(exc, self) from exc
                 native.sleep(LOCK_POLL_S)
         self._member = member
+        _resume_quarantine(member.replica)
         if self.settings.listener_flags:  # Most programs never need these modules.
             from revstore_backup.feed import start_embedded_listeners
 
@@ -572,3 +574,13 @@ def _poisoned_error(text: str, cause: Exception) -> RevstoreError:
     error = PoisonedError(text)
     error.__cause__ = cause
     return error
+
+
+def _resume_quarantine(replica: Replica) -> None:
+    """Attach the checks of integrity if the directory is an outvoted member's."""
+    settings = replica.settings
+    if RepairFiles.of(settings).read_note(OUTVOTED) is not None:
+        from revstore_server.features import Features
+        from revstore_server.hookspecs import Opening, Setup
+
+        Features(["integrity"]).attach(replica, Setup(settings), Opening(settings))
