@@ -125,6 +125,18 @@ def test_pages_have_one_title_and_no_broken_links() -> None:
     assert not problems, problems
 
 
+def test_ci_names_only_tests_that_exist() -> None:
+    """A stale folder would otherwise stop the run only once it has got that far."""
+    script = (REPOSITORY / ".ci/run").read_text()
+    paths = [
+        folder + name
+        for folder, names in re.findall(r"\b(tests/[\w./]*)(?:\{(.*?)\})?", script)
+        for name in names.split(",")
+    ]
+    assert paths
+    assert not [path for path in paths if not (REPOSITORY / path).exists()]
+
+
 def test_index_reaches_every_page() -> None:
     """``docs/README.md`` links to every other page of the manual."""
     docs = REPOSITORY / "docs"
