@@ -36,12 +36,17 @@ class Features:
     """The hooks of some features, with their results in order."""
 
     def __init__(self, names: Sequence[str]) -> None:
-        """Raises: PluginError if a required feature is missing."""
+        """Raises: PluginError if a required feature is missing, or one has no hooks."""
         manager = pluggy.PluginManager(hookspecs.PROJECT)
         manager.add_hookspecs(hookspecs)
         for name in reversed(names):  # pluggy calls the latest plugin first.
             if (module := _import(name)) is not None:
                 manager.register(module, name)
+                if not manager.get_hookcallers(module):
+                    raise PluginError(
+                        f"{module.__name__} implements no hook; mark its functions with "
+                        f"hookimpl from {hookspecs.__name__}"
+                    )
         manager.check_pending()
         self._hook = manager.hook
 

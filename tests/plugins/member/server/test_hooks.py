@@ -2,6 +2,8 @@
 
 import json
 import subprocess
+import sys
+from types import ModuleType
 from unittest.mock import patch
 from urllib.error import HTTPError
 from urllib.request import urlopen
@@ -10,10 +12,12 @@ import pluggy
 import pytest
 
 import revstore
+from revstore.errors import PluginError
 from revstore.plugin.sources import FEATURES, REQUIRED_FEATURES
 from revstore_api.inprocess import invoke
 from revstore_api.service import build_table
 from revstore_replica.settings import MemberSettings
+from revstore_server.features import Features
 from tests.support.members.nodes import make_urls, open_alone, open_node, put
 from tests.support.process import REVSTORE
 from tests.support.repository import REPOSITORY
@@ -96,6 +100,24 @@ def test_new_feature_needs_no_edit_to_the_member(tmp_path):
     with start_server("lmdb", tmp_path / "data", env=env) as server:
         assert fetch(server, "/greeting") == "good day"
         assert "\nrevstore_greetings_total 1.0\n" in fetch(server, "/metrics")
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        "def add_settings(): pass",
+        "from revstore.hookspecs import hookimpl\n@hookimpl\ndef add_settings(): pass",
+    ],
+    ids=["no marker", "the public hooks' marker"],
+)
+def test_feature_without_hooks_is_refused(monkeypatch, code):
+    """pluggy would ignore its functions, and the server would start without it."""
+    module = ModuleType("unmarked")
+    exec(code, vars(module))
+    monkeypatch.setitem(sys.modules, "unmarked", module)
+    monkeypatch.setitem(FEATURES, "new", "unmarked")
+    with pytest.raises(PluginError, match="unmarked implements no hook"):
+        Features(["new"])
 
 
 async def test_components_have_the_order_of_their_features(tmp_path):
