@@ -151,3 +151,11 @@ def test_the_manual_lists_every_logger() -> None:
     listed = set(re.findall(r"`(revstore[\w.]*)`", section))
     assert listed == set(map(logger_name, users))
     assert not _grep(r"Logger\(__name__", source_files())
+
+
+def test_messages_name_public_modules() -> None:
+    """An error or a public docstring must not send a user to a private import."""
+    private = r"revstore_library\.(codecs|recipes\.[{A-Z])|revstore_client\.admin`"
+    assert not _grep(
+        rf"^(?!\s*(from|import) ).*(use|see|in) `*({private})", source_files()
+    )

@@ -129,7 +129,7 @@ def connect(
     transport. The client is ready as soon as one endpoint responds, and balances calls
     across the healthy ones. It is bound to the running event loop.
 
-    ``codec``: converts values to and from your own types; see ``revstore_library.codecs``.
+    ``codec``: converts values to and from your own types; see ``revstore.codecs``.
     ``user``, ``password``, ``tls``: the client's credentials, and the CA to trust. With
     ``tls``, an ``http://`` or ``tcp://`` endpoint is an error.
     ``timeout_s``: the timeout for each call, including retries; None disables it.

@@ -154,7 +154,7 @@ class Client(Store):
         super().__init__(connection)
         thread = connection.thread
         self._client = client = AsyncClient(connection.inner)
-        # Blocking versions of the classes in ``revstore_client.admin``.
+        # Blocking versions of the classes in ``revstore.client.admin``.
         self.cluster: Any = BlockingProxy(thread, client.cluster)
         self.maintenance: Any = BlockingProxy(thread, client.maintenance)
         self.auth: Any = BlockingProxy(thread, client.auth)

@@ -63,7 +63,7 @@ def open_store(
 ) -> Any:
     """Open or create a store in a directory. Pass ":memory:" for a temporary store.
 
-    ``codec`` converts values to and from your own type; see ``revstore_library.codecs``.
+    ``codec`` converts values to and from your own type; see ``revstore.codecs``.
     ``backend`` is "lmdb", "rocksdb" or "memory". It defaults to whatever the directory
     already uses, or "lmdb" for a new one. ``timeout_s`` is how long to wait if another
     process has the directory open. ``wal``, ``consensus``, ``backend_options``,

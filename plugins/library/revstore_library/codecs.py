@@ -152,7 +152,7 @@ class Pickle:
     def __init__(self) -> NoReturn:
         raise UsageError(
             "pickle is not supported: unpickling can run arbitrary code, and renaming "
-            "a class makes old values unreadable; use revstore_library.codecs.Json or "
+            "a class makes old values unreadable; use revstore.codecs.Json or "
             "MsgPack with a dataclass or a msgspec.Struct"
         )
 

@@ -19,7 +19,7 @@ Response = TypeVar("Response", bound=Message)
 
 
 class RetryPolicy(StrEnum):
-    """Defines when a failed call may be sent again; ``client.retry`` applies it."""
+    """Defines when a failed call may be sent again; the client applies it."""
 
     REPEATABLE = "repeatable"
     """For reads, and for writes that can safely be executed twice."""

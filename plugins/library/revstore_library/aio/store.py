@@ -528,7 +528,7 @@ class AsyncStore(AsyncBaseStore[bytes, bytes | str]):
         super().__init__(connection, BYTES)
 
     def with_codec(self, codec: Codec[T]) -> AsyncTypedStore[T]:
-        """Return the same store with a codec; see ``revstore_library.codecs``."""
+        """Return the same store with a codec; see ``revstore.codecs``."""
         return AsyncTypedStore(self._connection, CodecConverter(codec))
 
 

@@ -520,7 +520,7 @@ class Store(BaseStore[bytes, bytes | str]):
         super().__init__(connection, BYTES)
 
     def with_codec(self, codec: Codec[T]) -> TypedStore[T]:
-        """Return the same store with a codec; see ``revstore_library.codecs``."""
+        """Return the same store with a codec; see ``revstore.codecs``."""
         return TypedStore(self._connection, CodecConverter(codec))
 
 

@@ -201,7 +201,7 @@ async def test_sync_async_mismatch() -> None:
     """The error suggests the right recipe for the store."""
     async with revstore.aio.open(":memory:") as store:
         for name in ("Counter", "Lock", "Election", "Queue"):
-            with pytest.raises(UsageError, match=f"recipes.Async{name}$"):
+            with pytest.raises(UsageError, match=f"revstore.recipes.Async{name}$"):
                 getattr(recipes, name)(store, "x")
     with revstore.open(":memory:", codec=Json(int)) as store:
         assert recipes.Counter(store, "x").add() == 1

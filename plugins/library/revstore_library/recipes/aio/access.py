@@ -27,9 +27,7 @@ def plain_store(recipe: object, store: AsyncBaseStore[Any, Any]) -> AsyncStore:
         return store.plain
     name = type(recipe).__name__
     other = name[5:] if name.startswith("Async") else f"Async{name}"
-    raise UsageError(
-        f"{name} cannot use {store!r}; use revstore_library.recipes.{other}"
-    )
+    raise UsageError(f"{name} cannot use {store!r}; use revstore.recipes.{other}")
 
 
 async def claim_lease(store: AsyncStore, ttl_s: int) -> AsyncLease:

@@ -28,9 +28,7 @@ def plain_store(recipe: object, store: BaseStore[Any, Any]) -> Store:
         return store.plain
     name = type(recipe).__name__
     other = name[5:] if name.startswith("Async") else f"Async{name}"
-    raise UsageError(
-        f"{name} cannot use {store!r}; use revstore_library.recipes.{other}"
-    )
+    raise UsageError(f"{name} cannot use {store!r}; use revstore.recipes.{other}")
 
 
 def claim_lease(store: Store, ttl_s: int) -> Lease:
