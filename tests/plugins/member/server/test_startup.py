@@ -21,12 +21,14 @@ PACKAGES = {
     *("bcrypt", "click", "google", "google_crc32c", "lmdb", "msgspec", "pluggy"),
     *("typing_extensions", "uvloop", "revstore", "revstore_grpc", "revstore_http2"),
     *("revstore_lmdb", "revstore_net", "revstore_raft", "revstore_tcp", "revstore_wal"),
+    *("revstore_api", "revstore_replica", "revstore_serve", "revstore_server"),
+    "revstore_state",
     *(module.partition(".")[0] for module in FEATURES.values()),
 }
 """All packages outside the standard library that a default start may load."""
 UNUSED = (
     *("email", "http.client", "importlib.metadata", "tomllib", "urllib.request"),
-    *("difflib", "revstore_backup", "revstore.client", "revstore_embedded"),
+    *("difflib", "revstore_backup", "revstore_client", "revstore_embedded"),
     *("revstore_library", "revstore_offline", "revstore_server.external"),
     *(
         "revstore_net.tls",
