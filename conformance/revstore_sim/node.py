@@ -1,6 +1,6 @@
 """A real replica running in a simulated process, with its own clock and disk.
 
-The shell makes no decisions (``replica.shell_interface``). All work goes through
+The shell makes no decisions (``shell_interface``). All work goes through
 ``schedule``, which drops it if the process has exited and defers it while the process
 is frozen. On thawing, the backlog runs at once and in order, and the clock has jumped.
 """

@@ -1,7 +1,7 @@
 """Member settings.
 
-A server fills them from its flags (``server.member_settings``). Most are also
-keywords of ``revstore.open``, which ``embedded.options`` lists for type checkers.
+A server fills them from its flags (``revstore_server.member_settings``). Most are also
+keywords of ``revstore.open``, which ``revstore_embedded.options`` lists for type checkers.
 """
 
 from __future__ import annotations

@@ -2,8 +2,8 @@
 
 A feature is a package in ``plugins/features`` whose module ``plugin`` implements some of
 them, each marked with ``hookimpl``. An implementation names only the arguments that it
-needs. A server imports every such module, so it should import the rest of its package
-inside the hooks.
+needs, and gives them no defaults, which pluggy would use instead. A server imports every
+such module, so it should import the rest of its package inside the hooks.
 
 The hooks run at a start or for a scrape, never for a client's request.
 """
@@ -130,7 +130,8 @@ def add_settings() -> FeatureSettings | None:
 def complete_config(config: ServerConfig) -> ServerConfig | None:
     """Return the configuration with what had to be looked up, or None to keep it.
 
-    It is called before the server has a loop, and may block.
+    It is called before the server has a loop, and may block. Once a feature has returned
+    a configuration, the later ones are not asked.
     """
 
 

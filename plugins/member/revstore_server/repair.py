@@ -1,4 +1,4 @@
-"""Opens a server's member, and does the I/O for its repairs (``replica.damage.repair``)."""
+"""Opens a server's member, and does the I/O for its repairs (``damage.repair``)."""
 
 from __future__ import annotations
 

@@ -2,7 +2,7 @@
 
 The last revision need not change a watched key, so the server has to say when the watch
 has caught up. A progress notification does that, except on older releases of etcd 3.4
-and 3.5, which send it at once. There, two probes do; see ``client.progress``.
+and 3.5, which send it at once. There, two probes do; see ``revstore_client.progress``.
 """
 
 from __future__ import annotations

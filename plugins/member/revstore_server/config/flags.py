@@ -6,7 +6,7 @@ generated from ``ServerConfig`` and from the features' settings.
 Names match etcd's flags. Durations are in seconds,
 except for ``heartbeat_interval`` and ``election_timeout`` (milliseconds, as in etcd).
 Flags that have no effect in revstore are listed in ``unsupported``.
-A flag reaches the replica only if ``server.member_settings`` passes it on.
+A flag reaches the replica only if ``revstore_server.member_settings`` passes it on.
 """
 
 from __future__ import annotations

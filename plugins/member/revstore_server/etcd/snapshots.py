@@ -32,7 +32,7 @@ from revstore_state.snapshot.writer import describe, write_snapshot
 
 
 class EtcdSnapshotCodec(SnapshotCodec):
-    """See ``replica.snapshots.SnapshotCodec``."""
+    """See ``SnapshotCodec``."""
 
     def __init__(self, replica: Replica) -> None:
         self._cluster_id = replica.cluster_id
