@@ -18,7 +18,7 @@ from revstore_sim.disk import COPY_BYTES, LARGE_DISK_BYTES, damage_wal
 from revstore_sim.node import Node
 from revstore_sim.repairs import RepairProcess
 from revstore_state.mvcc.checks.scrub import check_view
-from revstore_state.mvcc.rows.tables import CHANGES, CURRENT, LEASE
+from revstore_state.mvcc.tables import CHANGES, CURRENT, LEASE
 
 LAG_S = 4.0
 """How long a minority is cut off before the damage; long enough for an election."""

@@ -34,7 +34,7 @@ from revstore_memory.table import Table
 from revstore_replica.startup.layout import OUTDATED, SUSPECT
 from revstore_sim.consensus import plugins
 from revstore_sim.world import World
-from revstore_state.mvcc.rows.tables import META
+from revstore_state.mvcc.tables import META
 from revstore_wal.log import SegmentWal
 from revstore_wal.options import SegmentOptions
 

@@ -44,8 +44,8 @@ from revstore_state.lease.clock import LeaseClock
 from revstore_state.lease.lessor import Lessor
 from revstore_state.mvcc.bulk import refill
 from revstore_state.mvcc.rows.meta_row import STATE_KEY, decode_state, encode_state
-from revstore_state.mvcc.rows.tables import CLUSTER, KEYSPACES, META
 from revstore_state.mvcc.store import Store
+from revstore_state.mvcc.tables import CLUSTER, KEYSPACES, META
 from revstore_state.mvcc.writes.flush import FlushJob
 from revstore_state.requests import OnFinished, OnResponse, Tag
 from revstore_state.snapshot.install import Installation

@@ -35,7 +35,7 @@ from revstore_sim.disk import (
     SimulatedWal,
 )
 from revstore_sim.snapshots import SnapshotTarget
-from revstore_state.mvcc.rows.tables import KEYSPACES
+from revstore_state.mvcc.tables import KEYSPACES
 
 if TYPE_CHECKING:
     from revstore_sim.node import Node

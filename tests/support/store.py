@@ -14,8 +14,8 @@ from revstore_memory.backend import MemoryBackend
 from revstore_state.mvcc.checks.hashing import hash_rows
 from revstore_state.mvcc.options import StoreOptions
 from revstore_state.mvcc.reads.query import RangeQuery
-from revstore_state.mvcc.rows.tables import KEYSPACES, LEASE, lease_key_prefix
 from revstore_state.mvcc.store import Store
+from revstore_state.mvcc.tables import KEYSPACES, LEASE, lease_key_prefix
 
 T = TypeVar("T")
 

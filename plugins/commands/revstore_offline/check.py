@@ -32,7 +32,7 @@ from revstore_replica.storage.snapshot_inbox import FileInbox
 from revstore_state.apply.cluster import ClusterState
 from revstore_state.apply.entries import decode_log_id, decode_metadata
 from revstore_state.migrations.old_rows import check_view
-from revstore_state.mvcc.rows import tables
+from revstore_state.mvcc import tables
 
 OnProgress = Callable[[float], None]
 """Called with the fraction of the work that is done."""

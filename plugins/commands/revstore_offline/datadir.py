@@ -36,7 +36,7 @@ from revstore_replica.startup.stopped_member import (
 from revstore_replica.storage.snapshot_inbox import FileInbox
 from revstore_state.apply import entries
 from revstore_state.apply.cluster import ClusterState
-from revstore_state.mvcc.rows import tables
+from revstore_state.mvcc import tables
 from revstore_state.mvcc.store import Store
 
 

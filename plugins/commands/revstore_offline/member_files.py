@@ -29,7 +29,7 @@ from revstore_replica.startup.manifest import (
 from revstore_replica.startup.open_marker import check_not_copied
 from revstore_replica.startup.stopped_member import SourceOptions, find_log
 from revstore_state.migrations.copies import ConvertingRefill
-from revstore_state.mvcc.rows import tables
+from revstore_state.mvcc import tables
 from revstore_state.mvcc.rows.meta_row import STATE_KEY, StoreState, decode_state
 from revstore_state.snapshot.install import Installation
 

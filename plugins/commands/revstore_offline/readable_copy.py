@@ -28,7 +28,7 @@ from revstore_offline.salvage import is_request, plan_salvage
 from revstore_offline.versions import ETCD_DATABASE, open_database
 from revstore_replica.startup.stopped_member import SourceOptions
 from revstore_state.auth.state import AuthState
-from revstore_state.mvcc.rows import tables
+from revstore_state.mvcc import tables
 from revstore_state.mvcc.store import Store
 
 FOREVER_S = 100 * 365 * 86400

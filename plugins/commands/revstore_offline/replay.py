@@ -39,7 +39,7 @@ from revstore_state.apply.cluster import ClusterState
 from revstore_state.apply.dispatch import StateMachine
 from revstore_state.auth.store import AuthStore
 from revstore_state.lease.lessor import Lessor
-from revstore_state.mvcc.rows import tables
+from revstore_state.mvcc import tables
 from revstore_state.mvcc.store import Store
 
 LOG = logs.get(__name__)

@@ -47,9 +47,9 @@ from revstore_state.apply.dispatch import decode_entry
 from revstore_state.auth.state import AuthState
 from revstore_state.migrations.copies import load_rows
 from revstore_state.migrations.old_rows import check_view
+from revstore_state.mvcc import tables
 from revstore_state.mvcc.bulk.batches import RowBatch
 from revstore_state.mvcc.bulk.log_loader import is_well_formed
-from revstore_state.mvcc.rows import tables
 from revstore_state.mvcc.rows.meta_row import StoreState
 from revstore_state.mvcc.rows.records import decode_kv
 from revstore_state.mvcc.store import Store

@@ -20,7 +20,7 @@ from revstore_backup.load import read_state
 from revstore_offline.member_files import InspectionView, MemberFiles
 from revstore_replica.startup.stopped_member import SourceOptions
 from revstore_state.migrations.old_rows import check_view
-from revstore_state.mvcc.rows import tables
+from revstore_state.mvcc import tables
 from revstore_state.mvcc.rows.changes import decode_change
 from revstore_state.mvcc.rows.meta_row import PLAIN_FORMAT
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from revstore.common import logs
 from revstore_replica.replica import Replica
-from revstore_state.mvcc.rows.tables import CHANGES, CURRENT, REPLACED
+from revstore_state.mvcc.tables import CHANGES, CURRENT, REPLACED
 
 LOG = logs.get(__name__)
 

@@ -23,7 +23,7 @@ from revstore_embedded.jobs import Job, JobFunction, identity
 from revstore_embedded.promises import Promise
 from revstore_replica.replica import Replica
 from revstore_state.mvcc.reads.query import RangeQuery, bounds
-from revstore_state.mvcc.rows.tables import CURRENT
+from revstore_state.mvcc.tables import CURRENT
 from revstore_state.mvcc.writes.layers import MISSING
 
 FALLBACK: bytes = bytes(bytearray(b"\x00fallback\x00"))

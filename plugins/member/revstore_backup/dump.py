@@ -31,7 +31,7 @@ from revstore_backup.schema import KEY, system_buckets
 from revstore_state.mvcc.bulk.batches import RowBatch
 from revstore_state.mvcc.bulk.export_import import StoreView
 from revstore_state.mvcc.rows.meta_row import STATE_KEY, StoreState, decode_state
-from revstore_state.mvcc.rows.tables import META
+from revstore_state.mvcc.tables import META
 
 _MAGIC = b"RVSTDUMP"
 _HISTORY = "log"

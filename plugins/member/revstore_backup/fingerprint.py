@@ -29,8 +29,8 @@ from revstore_state.apply.alarms import Alarms
 from revstore_state.mvcc.bulk.batches import RowBatch
 from revstore_state.mvcc.bulk.log_loader import is_same_user_key, sort_keys
 from revstore_state.mvcc.reads.sorter import Sorter
-from revstore_state.mvcc.rows.tables import SYSTEM_KEYSPACES, log_key
 from revstore_state.mvcc.store import Store
+from revstore_state.mvcc.tables import SYSTEM_KEYSPACES, log_key
 
 PUT_KEY_BYTES = len(log_key(0, 0, False))
 _BATCH_KEYS = 4096

@@ -30,13 +30,13 @@ from revstore_state.mvcc.bulk.batches import RowBatch
 from revstore_state.mvcc.bulk.log_loader import LogLoader
 from revstore_state.mvcc.options import StoreOptions
 from revstore_state.mvcc.rows.meta_row import StoreState
-from revstore_state.mvcc.rows.tables import (
+from revstore_state.mvcc.store import Store
+from revstore_state.mvcc.tables import (
     LEASE,
     lease_key_prefix,
     log_key,
     split_log_key,
 )
-from revstore_state.mvcc.store import Store
 
 _FLUSH_ROWS = 50_000
 

@@ -22,7 +22,7 @@ from revstore_backup.file import Database, Progress, open_snapshot
 from revstore_state.mvcc.bulk.batches import RowBatch
 from revstore_state.mvcc.bulk.log_loader import is_well_formed
 from revstore_state.mvcc.rows.records import decode_kv
-from revstore_state.mvcc.rows.tables import split_log_key
+from revstore_state.mvcc.tables import split_log_key
 
 _PARSERS: dict[bytes, Callable[[bytes], object]] = {
     schema.LEASES: Lease.FromString,

@@ -24,7 +24,7 @@ from revstore_state.mvcc.bulk.export_import import StoreView
 from revstore_state.mvcc.checks.checked_view import CheckedView, checked_view
 from revstore_state.mvcc.checks.scrub import verify_view
 from revstore_state.mvcc.history.changes_reader import log_batches
-from revstore_state.mvcc.rows.tables import (
+from revstore_state.mvcc.tables import (
     CHANGES,
     CURRENT,
     REPLACED,

@@ -28,8 +28,8 @@ from revstore_state.apply.cluster import ClusterState, member_context
 from revstore_state.auth.state import AuthState
 from revstore_state.mvcc.bulk.export_import import StoreView
 from revstore_state.mvcc.rows.meta_row import StoreState
-from revstore_state.mvcc.rows.tables import LEASE, decode_lease_prefix, log_key
 from revstore_state.mvcc.store import Store
+from revstore_state.mvcc.tables import LEASE, decode_lease_prefix, log_key
 
 KEY, META, LEASES, ALARM = b"key", b"meta", b"lease", b"alarm"
 AUTH, USERS, ROLES = b"auth", b"authUsers", b"authRoles"

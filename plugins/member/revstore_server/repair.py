@@ -41,7 +41,7 @@ from revstore_server.hookspecs import Repairing, Setup, Starting
 from revstore_server.opener import Opener
 from revstore_server.startup_ports import serve_while_repairing, serve_while_starting
 from revstore_state.apply.entries import decode_metadata
-from revstore_state.mvcc.rows.tables import KEYSPACES
+from revstore_state.mvcc.tables import KEYSPACES
 
 if TYPE_CHECKING:
     from revstore_replica.damage.backend_copy import BackendCopy

@@ -42,8 +42,8 @@ from revstore_state.apply.requests import PARSERS
 from revstore_state.auth.info import AuthInfo
 from revstore_state.auth.store import AuthStore
 from revstore_state.lease.lessor import Lessor
-from revstore_state.mvcc.rows.tables import KEYSPACES
 from revstore_state.mvcc.store import Store
+from revstore_state.mvcc.tables import KEYSPACES
 from revstore_state.requests import (
     GroupReplies,
     MemberChange,

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from revstore.interfaces.backend import Durability, WriteBatch
 from revstore_conformance.backend.harness import contents
-from revstore_state.mvcc.checks.checked import checked
-from revstore_state.mvcc.rows import tables
+from revstore_state.mvcc import tables
+from revstore_state.mvcc.checked import checked
 from revstore_state.mvcc.rows.meta_row import plain_state
 
 

@@ -19,9 +19,9 @@ from revstore_state.apply.cluster import ClusterState
 from revstore_state.apply.dispatch import StateMachine
 from revstore_state.auth.store import AuthStore
 from revstore_state.lease.lessor import Lessor
+from revstore_state.mvcc import tables
 from revstore_state.mvcc.options import StoreOptions
 from revstore_state.mvcc.reads.query import RangeQuery
-from revstore_state.mvcc.rows import tables
 from revstore_state.mvcc.store import Store
 from tests.support.clock import ManualClock
 from tests.support.lease_keys import lease_keys

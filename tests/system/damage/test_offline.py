@@ -32,7 +32,7 @@ from revstore_replica.damage import repair_files as files
 from revstore_replica.settings import MemberSettings, PluginChoice
 from revstore_replica.startup import layout
 from revstore_replica.startup.datadir import has_data
-from revstore_state.mvcc.rows import tables
+from revstore_state.mvcc import tables
 from revstore_state.requests import Tag
 from tests.support.faults.damage import digest, flip_pattern
 from tests.support.faults.tmpfs import mount_tmpfs

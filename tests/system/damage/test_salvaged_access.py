@@ -13,7 +13,7 @@ from revstore_embedded.settings import make_settings
 from revstore_offline.salvage import salvage
 from revstore_state.auth import passwords
 from revstore_state.auth.state import AuthState
-from revstore_state.mvcc.rows import tables
+from revstore_state.mvcc import tables
 from tests.support.faults.damage import overwrite, page_start
 from tests.system.damage.small_store import PAIRS, create, read
 

@@ -22,7 +22,7 @@ from revstore.proto import rpc_pb2 as rpc
 from revstore_api.inprocess import DirectCall, DirectStream
 from revstore_replica.replica import Replica
 from revstore_state.apply.requests import PARSERS
-from revstore_state.mvcc.rows import tables
+from revstore_state.mvcc import tables
 from revstore_state.mvcc.store import Store
 from revstore_state.requests import Tag
 from tests.support.members.virtual_cluster import VirtualCluster, VirtualMember

@@ -30,8 +30,8 @@ from revstore_state.mvcc.history.log_pages import (
 from revstore_state.mvcc.reads.key_ranges import ALL_KEYS, KeyRanges
 from revstore_state.mvcc.rows import changes
 from revstore_state.mvcc.rows.meta_row import read_ledger
-from revstore_state.mvcc.rows.tables import CHANGES, KEYSPACES
 from revstore_state.mvcc.store import Store
+from revstore_state.mvcc.tables import CHANGES, KEYSPACES
 from tests.support.store import compact
 from tests.support.stores.rows import set_row
 

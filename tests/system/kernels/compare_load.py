@@ -18,7 +18,7 @@ from revstore_state.mvcc.bulk.refill import Refill
 from revstore_state.mvcc.reads import sorter
 from revstore_state.mvcc.rows.meta_row import StoreState
 from revstore_state.mvcc.rows.records import encode_kv, encode_tombstone
-from revstore_state.mvcc.rows.tables import CURRENT, KEYSPACES, log_key
+from revstore_state.mvcc.tables import CURRENT, KEYSPACES, log_key
 from tests.support.store import memory_backend
 from tests.support.stores.bolt import in_batches
 

@@ -22,8 +22,8 @@ from revstore_replica.serving.long_reads import LongReads
 from revstore_state.apply.txn import read_txn
 from revstore_state.mvcc.reads.counts import CountCache
 from revstore_state.mvcc.rows import records
-from revstore_state.mvcc.rows.tables import CURRENT, KEYSPACES
 from revstore_state.mvcc.store import Store
+from revstore_state.mvcc.tables import CURRENT, KEYSPACES
 from revstore_state.plans import make_query
 from tests.support.clock import ManualClock
 

@@ -20,7 +20,7 @@ from revstore_replica.serving.pending import Proposal
 from revstore_state.apply.dispatch import StateMachine
 from revstore_state.apply.entries import RequestEncoder
 from revstore_state.auth.info import AuthInfo
-from revstore_state.mvcc.rows.tables import KEYSPACES
+from revstore_state.mvcc.tables import KEYSPACES
 from revstore_state.requests import Tag
 from tests.support.batches import DirectBatch
 from tests.support.members.virtual_shell import VirtualShell

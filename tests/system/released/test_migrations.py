@@ -20,7 +20,7 @@ from revstore_offline.salvage import salvage
 from revstore_state import migrations
 from revstore_state.apply.cluster import ClusterState
 from revstore_state.mvcc.rows.meta_row import oldest_format
-from revstore_state.mvcc.rows.tables import ROW_KEYSPACES
+from revstore_state.mvcc.tables import ROW_KEYSPACES
 from revstore_state.snapshot.install import Installation
 from tests.support.faults.damage import digest
 from tests.support.faults.tmpfs import mount_tmpfs
@@ -38,7 +38,7 @@ FORMAT_1, FORMAT_2, FIRST_WITH_CHECKSUMS = "8fb6e99", "2bec8c6d", "bc133227"
 HALF_CONVERT = """
 import json, pathlib, sys
 import revstore
-from revstore_state.mvcc.checks import checked
+from revstore_state.mvcc import checked
 from revstore_state.snapshot.writer import describe, write_snapshot
 
 directory, backup, snapshot = sys.argv[1:]

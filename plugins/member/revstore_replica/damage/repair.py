@@ -46,7 +46,7 @@ from revstore_replica.storage.snapshot_inbox import Inbox
 from revstore_state.apply.cluster import OUTDATED as OUTDATED_ROW
 from revstore_state.apply.entries import decode_metadata
 from revstore_state.mvcc.rows.meta_row import STATE_KEY, decode_state
-from revstore_state.mvcc.rows.tables import CLUSTER, META
+from revstore_state.mvcc.tables import CLUSTER, META
 
 if TYPE_CHECKING:
     from revstore_replica.damage.backend_copy import BackendCopy

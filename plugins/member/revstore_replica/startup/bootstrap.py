@@ -75,8 +75,8 @@ from revstore_state.apply.alarms import Alarms
 from revstore_state.apply.cluster import ClusterState
 from revstore_state.auth.store import AuthStore
 from revstore_state.lease.lessor import Lessor
+from revstore_state.mvcc import tables
 from revstore_state.mvcc.options import StoreOptions
-from revstore_state.mvcc.rows import tables
 from revstore_state.mvcc.rows.meta_row import STATE_KEY, decode_state
 from revstore_state.mvcc.store import Store
 from revstore_state.requests import Tag

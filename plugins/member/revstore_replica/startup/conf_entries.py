@@ -24,7 +24,7 @@ from revstore_state.apply.cluster import (
     member_context,
     promotion_context,
 )
-from revstore_state.mvcc.rows import tables
+from revstore_state.mvcc import tables
 from revstore_state.mvcc.store import Store
 
 LOG = logs.get(__name__)

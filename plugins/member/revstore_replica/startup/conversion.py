@@ -37,7 +37,7 @@ from revstore_state.apply.entries import decode_metadata
 from revstore_state.migrations import migrate
 from revstore_state.migrations.progress import ProgressLog
 from revstore_state.mvcc.rows.row_copy import Summary, copy_rows, summarize
-from revstore_state.mvcc.rows.tables import KEYSPACES
+from revstore_state.mvcc.tables import KEYSPACES
 
 LOG = logs.get(__name__)
 

@@ -27,7 +27,7 @@ from revstore_replica.startup.datadir import MEMBER, DataDir
 from revstore_replica.startup.manifest import Manifest, read_manifest
 from revstore_replica.storage.snapshot_inbox import FileInbox
 from revstore_replica.storage.snapshots import finish_install
-from revstore_state.mvcc.rows import tables
+from revstore_state.mvcc import tables
 from revstore_state.snapshot.writer import describe, write_snapshot
 
 OPTIONS_HINT = (

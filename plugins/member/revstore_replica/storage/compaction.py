@@ -22,7 +22,7 @@ from revstore.types import ApplyResult
 from revstore_replica.serving.proposals import Proposer
 from revstore_replica.shared_state import ReplicaView
 from revstore_replica.storage.flusher import Flusher
-from revstore_state.mvcc.rows.tables import CHANGES
+from revstore_state.mvcc.tables import CHANGES
 from revstore_state.requests import Tag
 
 LOG = logs.get(__name__)

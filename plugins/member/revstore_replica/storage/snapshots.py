@@ -45,7 +45,7 @@ from revstore_replica.peers.codec import decode_message, encode_message
 from revstore_replica.shared_state import ReplicaView
 from revstore_replica.storage.snapshot_inbox import Inbox, Spool
 from revstore_state.mvcc.rows.meta_row import STATE_KEY, decode_state
-from revstore_state.mvcc.rows.tables import META
+from revstore_state.mvcc.tables import META
 from revstore_state.requests import OnSnapshot
 from revstore_state.snapshot.format import (
     ChecksumVerifier,

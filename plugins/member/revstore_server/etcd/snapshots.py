@@ -26,7 +26,7 @@ from revstore_replica.replica import Replica
 from revstore_replica.settings import PluginChoice
 from revstore_replica.storage.snapshot_inbox import Inbox
 from revstore_replica.storage.snapshots import IncomingSnapshot, SnapshotCodec
-from revstore_state.mvcc.rows import tables
+from revstore_state.mvcc import tables
 from revstore_state.snapshot.format import SnapshotHeader
 from revstore_state.snapshot.writer import describe, write_snapshot
 

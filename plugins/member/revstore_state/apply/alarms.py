@@ -13,7 +13,7 @@ from revstore import errors
 from revstore.errors import ApiError
 from revstore.proto import rpc_pb2
 from revstore.types import ApplyResult
-from revstore_state.mvcc.rows import tables
+from revstore_state.mvcc import tables
 from revstore_state.mvcc.store import Store
 from revstore_state.plans import all_puts
 from revstore_state.requests import Tag

@@ -22,7 +22,7 @@ from revstore_state.apply.kv import key_body
 from revstore_state.lease.lessor import TTL_MAX_S
 from revstore_state.mvcc.rows.changes import INDEX_EVERY
 from revstore_state.mvcc.reads.query import RangeQuery
-from revstore_state.mvcc.rows.tables import LEASE, LEASE_KEY
+from revstore_state.mvcc.tables import LEASE, LEASE_KEY
 from revstore_state.plans import STEP_OPS, PutPlan, TxnPlan
 from revstore.types import ApplyResult, Event
 

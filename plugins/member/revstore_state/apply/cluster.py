@@ -31,7 +31,7 @@ from revstore.interfaces.consensus import (
 from revstore.proto import membership_pb2, raft_pb2, rpc_pb2
 from revstore.types import ConfState, Entry, EntryType
 from revstore_state.apply.faults import is_out_of_memory
-from revstore_state.mvcc.rows import tables
+from revstore_state.mvcc import tables
 from revstore_state.mvcc.store import Store
 
 LOG = logs.get(__name__)

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from heapq import merge
 
-from revstore_state.mvcc.rows.tables import LEASE_KEY, lease_key_bounds
 from revstore_state.mvcc.store import Store
+from revstore_state.mvcc.tables import LEASE_KEY, lease_key_bounds
 from revstore_state.mvcc.writes.layers import Layers
 
 

@@ -9,8 +9,8 @@ from __future__ import annotations
 from revstore import errors
 from revstore.proto.auth_pb2 import Role, User
 from revstore_state.auth.permissions import ROOT, UserPermissions
-from revstore_state.mvcc.rows.tables import AUTH
 from revstore_state.mvcc.store import Store
+from revstore_state.mvcc.tables import AUTH
 
 ENABLED_KEY = b"enabled"
 REVISION_KEY = b"revision"

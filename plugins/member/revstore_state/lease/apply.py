@@ -12,8 +12,8 @@ from revstore.proto import rpc_pb2
 from revstore.proto.lease_pb2 import Lease as LeaseRow
 from revstore.types import ApplyResult
 from revstore_state.lease.lessor import TTL_MAX_S, Lessor
-from revstore_state.mvcc.rows.tables import LEASE, lease_key_prefix
 from revstore_state.mvcc.store import Store
+from revstore_state.mvcc.tables import LEASE, lease_key_prefix
 
 
 def apply_grant(

@@ -29,8 +29,8 @@ from revstore.interfaces.ports import Clock
 from revstore.proto.lease_pb2 import Lease as LeaseRow
 from revstore.proto.rpc_pb2 import LeaseCheckpoint
 from revstore_state.lease.clock import LeaseClock
-from revstore_state.mvcc.rows.tables import LEASE
 from revstore_state.mvcc.store import Store
+from revstore_state.mvcc.tables import LEASE
 
 TTL_MAX_S = 9_000_000_000
 """The same limit as in etcd."""

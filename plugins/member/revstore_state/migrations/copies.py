@@ -16,7 +16,7 @@ from revstore_state.mvcc.bulk.batches import RowBatch
 from revstore_state.mvcc.bulk.refill import Refill
 from revstore_state.mvcc.rows.meta_row import PLAIN_FORMAT, StoreState, read_state
 from revstore_state.mvcc.rows.row_copy import Progress, copy_rows
-from revstore_state.mvcc.rows.tables import ROW_KEYSPACES
+from revstore_state.mvcc.tables import ROW_KEYSPACES
 
 _CHUNK = 64
 

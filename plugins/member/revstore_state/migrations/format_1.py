@@ -38,7 +38,7 @@ from revstore_state.mvcc.rows.meta_row import (
     read_state,
 )
 from revstore_state.mvcc.rows.records import decode_key, decode_version
-from revstore_state.mvcc.rows.tables import (
+from revstore_state.mvcc.tables import (
     CHANGES,
     FORMAT_1_INDEX,
     FORMAT_1_LOG,

@@ -23,7 +23,7 @@ from revstore_state.mvcc.rows.meta_row import (
     encode_state,
     read_state,
 )
-from revstore_state.mvcc.rows.tables import META
+from revstore_state.mvcc.tables import META
 
 BATCH_ROWS = 20_000
 BATCH_BYTES = 8 << 20

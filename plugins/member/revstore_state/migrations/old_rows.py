@@ -13,10 +13,10 @@ from google.protobuf.message import DecodeError
 
 from revstore.interfaces.backend import Backend, Pair, Snapshot
 from revstore.proto.varint import read_varint
+from revstore_state.mvcc import tables
 from revstore_state.mvcc.checks import scrub
 from revstore_state.mvcc.checks.checked_view import CheckedView
 from revstore_state.mvcc.checks.checksums import Ledger
-from revstore_state.mvcc.rows import tables
 from revstore_state.mvcc.rows.changes import decode_change
 from revstore_state.mvcc.rows.meta_row import (
     FORMAT,

@@ -24,7 +24,7 @@ from revstore.errors import PoisonedError, UsageError
 from revstore.interfaces.backend import Backend, Durability, Pair
 from revstore.types import Event
 from revstore_state.mvcc.bulk.batches import BATCH_ROWS
-from revstore_state.mvcc.checks.checked import checked
+from revstore_state.mvcc.checked import checked
 from revstore_state.mvcc.checks.hashing import HashResult, hash_kv
 from revstore_state.mvcc.history.changes_reader import Offloading, read_events
 from revstore_state.mvcc.history.compaction import Compactor
@@ -44,8 +44,8 @@ from revstore_state.mvcc.reads.ranges import (
 from revstore_state.mvcc.reads.view import ReadTxn, View
 from revstore_state.mvcc.rows.meta_row import read_state
 from revstore_state.mvcc.rows.system import lease_key_pages, system_get, system_scan
-from revstore_state.mvcc.rows.tables import CURRENT, LEASE, lease_key_prefix
 from revstore_state.mvcc.suspended import SuspendedSnapshot
+from revstore_state.mvcc.tables import CURRENT, LEASE, lease_key_prefix
 from revstore_state.mvcc.writes.flush import FlushJob
 from revstore_state.mvcc.writes.flush_limits import FlushLimits
 from revstore_state.mvcc.writes.layers import PAGE_ROWS, Layers

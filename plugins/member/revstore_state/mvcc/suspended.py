@@ -15,7 +15,7 @@ from collections.abc import Iterator, Sequence
 from revstore import errors
 from revstore.interfaces.backend import Pair, Snapshot
 from revstore_state.mvcc.rows.system import system_scan
-from revstore_state.mvcc.rows.tables import ALARM, AUTH, CLUSTER
+from revstore_state.mvcc.tables import ALARM, AUTH, CLUSTER
 from revstore_state.mvcc.writes.layers import Layers
 
 CACHED_KEYSPACES = (CLUSTER, ALARM, AUTH)

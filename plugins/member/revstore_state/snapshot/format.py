@@ -22,7 +22,7 @@ import msgspec
 from revstore.common.extras import arrow_obstacle, install_hint
 from revstore.errors import ConfigError, CorruptionError, FormatError
 from revstore.types import ConfState, SnapshotMeta
-from revstore_state.mvcc.rows.tables import KEYSPACES, META
+from revstore_state.mvcc.tables import KEYSPACES, META
 
 FORMAT = 1
 MAGIC = b"RVSTSNAP"

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, BinaryIO
 from revstore.errors import CorruptionError
 from revstore.interfaces.backend import Backend, Durability
 from revstore_state.mvcc.rows.meta_row import STATE_KEY, StoreState, decode_state
-from revstore_state.mvcc.rows.tables import META
+from revstore_state.mvcc.tables import META
 from revstore_state.snapshot.reader import SnapshotReader, verify_snapshot
 
 if TYPE_CHECKING:

@@ -21,7 +21,7 @@ from revstore_state.mvcc.rows.meta_row import (
     decode_state,
     plain_state,
 )
-from revstore_state.mvcc.rows.tables import CLUSTER, META
+from revstore_state.mvcc.tables import CLUSTER, META
 from revstore_state.snapshot import format as layout
 from revstore_state.snapshot.format import SnapshotHeader
 

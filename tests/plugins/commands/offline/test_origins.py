@@ -17,7 +17,7 @@ from revstore_backup.file import open_snapshot
 from revstore_embedded.settings import make_settings
 from revstore_offline.restore import restore_snapshot
 from revstore_state.mvcc.rows.records import encode_kv, encode_tombstone
-from revstore_state.mvcc.rows.tables import log_key
+from revstore_state.mvcc.tables import log_key
 from tests.support.cluster import Cluster
 from tests.support.etcd import needs_tools, tool
 from tests.support.process import run_command, wait_for

@@ -15,7 +15,7 @@ from revstore.plugin.manager import PluginManager
 from revstore_embedded.settings import make_settings
 from revstore_offline.salvage import salvage
 from revstore_state.mvcc.rows.records import encode_kv
-from revstore_state.mvcc.rows.tables import log_key
+from revstore_state.mvcc.tables import log_key
 from tests.support.process import run_command
 from tests.support.stores.bolt import write
 

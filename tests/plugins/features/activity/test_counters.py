@@ -9,8 +9,8 @@ from revstore.proto import rpc_pb2 as pb
 from revstore_memory.backend import MemoryBackend
 from revstore_state.mvcc.reads.key_count import count_keys
 from revstore_state.mvcc.reads.query import RangeQuery
-from revstore_state.mvcc.rows.tables import KEYSPACES
 from revstore_state.mvcc.store import Store
+from revstore_state.mvcc.tables import KEYSPACES
 
 
 def test_key_count():

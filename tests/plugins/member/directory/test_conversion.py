@@ -13,7 +13,7 @@ from revstore_replica.startup import conversion
 from revstore_server.config.load import load_config
 from revstore_state.mvcc.bulk.batches import RowBatch
 from revstore_state.mvcc.bulk.refill import Refill
-from revstore_state.mvcc.rows.tables import CURRENT
+from revstore_state.mvcc.tables import CURRENT
 from tests.support.faults.tmpfs import mount_tmpfs
 from tests.support.stores.converting import backends_of, convert, fill, open_store
 from tests.support.stores.released_data import contents

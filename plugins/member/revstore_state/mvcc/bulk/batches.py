@@ -29,7 +29,7 @@ from revstore_state.mvcc.checks.checksums import (
     seed_of,
 )
 from revstore_state.mvcc.checks.findings import tally_finding
-from revstore_state.mvcc.rows.tables import META
+from revstore_state.mvcc.tables import META
 
 T = TypeVar("T")
 

@@ -15,7 +15,7 @@ from revstore_state.mvcc.checks.checked_view import checked_view
 from revstore_state.mvcc.history.changes_reader import log_batches
 from revstore_state.mvcc.rows.meta_row import read_state
 from revstore_state.mvcc.rows.system import system_get, system_scan
-from revstore_state.mvcc.rows.tables import (
+from revstore_state.mvcc.tables import (
     LEASE_KEY,
     lease_key_bounds,
 )

@@ -23,7 +23,8 @@ from revstore_state.mvcc.rows.formats cimport (
 )
 from revstore_state.mvcc.rows.runs cimport CHECKSUM_BYTES
 
-from revstore_state.mvcc.rows import changes, tables
+from revstore_state.mvcc.rows import changes
+from revstore_state.mvcc import tables
 from revstore_state.mvcc.bulk.batches import Column, RowBatch
 
 cdef enum:

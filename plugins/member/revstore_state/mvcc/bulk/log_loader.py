@@ -23,12 +23,13 @@ from revstore.common.steps import finish
 from revstore.errors import CorruptionError
 from revstore.interfaces.backend import Backend, Durability, Pair
 from revstore.proto.varint import varint
+from revstore_state.mvcc import tables
 from revstore_state.mvcc.bulk.batches import Column, RowBatch
 from revstore_state.mvcc.bulk.refill import LOAD, Refill
 from revstore_state.mvcc.reads.sorter import Sorter
-from revstore_state.mvcc.rows import changes, records, tables
+from revstore_state.mvcc.rows import changes, records
 from revstore_state.mvcc.rows.meta_row import StoreState
-from revstore_state.mvcc.rows.tables import (
+from revstore_state.mvcc.tables import (
     CHANGES,
     CURRENT,
     LEASE_KEY,

@@ -19,7 +19,7 @@ from revstore.common.steps import Steps
 from revstore.errors import CorruptionError, FormatError
 from revstore.interfaces.backend import Backend, Durability, Pair, WriteBatch
 from revstore_state.mvcc.bulk.batches import RowBatch
-from revstore_state.mvcc.checks.checked import checked
+from revstore_state.mvcc.checked import checked
 from revstore_state.mvcc.checks.checksums import (
     CHECKSUM_BYTES,
     EMPTY,
@@ -35,7 +35,7 @@ from revstore_state.mvcc.rows.meta_row import (
     StoreState,
     encode_state,
 )
-from revstore_state.mvcc.rows.tables import META, ROW_KEYSPACES
+from revstore_state.mvcc.tables import META, ROW_KEYSPACES
 
 if TYPE_CHECKING:
     from revstore_state.mvcc.bulk import load_kernel

@@ -41,7 +41,7 @@ from revstore_state.mvcc.checks.checksums import (
 from revstore_state.mvcc.checks.findings import Finding, row_finding, tally_finding
 from revstore_state.mvcc.checks.key_filter import KeyFilter
 from revstore_state.mvcc.rows.meta_row import read_ledger
-from revstore_state.mvcc.rows.tables import CURRENT, META
+from revstore_state.mvcc.tables import CURRENT, META
 
 if TYPE_CHECKING:
     from revstore_state.mvcc.checks import checks_kernel

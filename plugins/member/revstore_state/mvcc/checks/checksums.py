@@ -20,7 +20,7 @@ from google_crc32c import extend
 from revstore.common.gil import paced
 from revstore.common.kernels import Kernel
 from revstore.interfaces.backend import Pair
-from revstore_state.mvcc.rows.tables import META
+from revstore_state.mvcc.tables import META
 
 if TYPE_CHECKING:
     from revstore_state.mvcc.writes import flush_kernel

@@ -5,8 +5,8 @@ from __future__ import annotations
 import msgspec
 
 from revstore.errors import CorruptionError
+from revstore_state.mvcc import tables
 from revstore_state.mvcc.checks.checksums import Tally
-from revstore_state.mvcc.rows import tables
 
 BAD_CHECKSUM = "the row fails its checksum or format check"
 OUT_OF_ORDER = "rows are out of order"

@@ -40,7 +40,7 @@ from revstore_state.mvcc.history.changes_reader import unflushed_events
 from revstore_state.mvcc.history.log_pages import PAGES, LogPage, LogReader
 from revstore_state.mvcc.rows.changes import Position
 from revstore_state.mvcc.rows.records import decode_key
-from revstore_state.mvcc.rows.tables import ROW_KEYSPACES, split_log_key
+from revstore_state.mvcc.tables import ROW_KEYSPACES, split_log_key
 from revstore_state.mvcc.writes.layers import Layers
 
 _BUCKET = b"key"

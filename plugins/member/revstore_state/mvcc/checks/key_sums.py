@@ -13,7 +13,7 @@ from revstore.types import Event
 from revstore_state.mvcc.checks.checked_view import CheckedView
 from revstore_state.mvcc.checks.checksums import checksums
 from revstore_state.mvcc.rows.meta_row import read_state
-from revstore_state.mvcc.rows.tables import CURRENT, REPLACED, put_key
+from revstore_state.mvcc.tables import CURRENT, REPLACED, put_key
 
 _CHUNK_EVENTS = 128
 

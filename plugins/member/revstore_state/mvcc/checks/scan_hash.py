@@ -24,7 +24,7 @@ from revstore_state.mvcc.bulk.batches import (
 from revstore_state.mvcc.checks.checked_view import CheckedView
 from revstore_state.mvcc.rows.changes import ChangeReader, Position
 from revstore_state.mvcc.rows.meta_row import read_state
-from revstore_state.mvcc.rows.tables import (
+from revstore_state.mvcc.tables import (
     CURRENT,
     REPLACED,
     SUPERSEDED,

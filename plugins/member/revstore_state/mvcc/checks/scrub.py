@@ -24,15 +24,15 @@ from revstore_state.mvcc.bulk.batches import (
     read_in_place,
     scan_batches,
 )
+from revstore_state.mvcc.checked import CheckedBackend, Delta
 from revstore_state.mvcc.checks import findings
-from revstore_state.mvcc.checks.checked import CheckedBackend, Delta
 from revstore_state.mvcc.checks.checked_view import CheckedView, damaged
 from revstore_state.mvcc.checks.checksums import EMPTY, Ledger
 from revstore_state.mvcc.checks.findings import Finding, row_finding, tally_finding
 from revstore_state.mvcc.history.history import find_written_rows
 from revstore_state.mvcc.rows.changes import decode_change
 from revstore_state.mvcc.rows.meta_row import read_ledger
-from revstore_state.mvcc.rows.tables import CHANGES, CURRENT, META, ROW_KEYSPACES
+from revstore_state.mvcc.tables import CHANGES, CURRENT, META, ROW_KEYSPACES
 
 STEP_BYTES = 1 << 20
 DISORDER_MAX = 100

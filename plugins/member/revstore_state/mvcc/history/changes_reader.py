@@ -34,7 +34,7 @@ from revstore_state.mvcc.history.log_pages import (
 from revstore_state.mvcc.rows.changes import Position
 from revstore_state.mvcc.rows.meta_row import read_state
 from revstore_state.mvcc.rows.system import system_changes
-from revstore_state.mvcc.rows.tables import CHANGES, SUPERSEDED, log_key
+from revstore_state.mvcc.tables import CHANGES, SUPERSEDED, log_key
 from revstore_state.mvcc.writes.layers import Layers
 
 FIRST_CHANGE = 2

@@ -33,7 +33,7 @@ from revstore_state.mvcc.history.log_pages import PAGES
 from revstore_state.mvcc.rows.changes import decode_change
 from revstore_state.mvcc.rows.meta_row import StoreState
 from revstore_state.mvcc.rows.system import system_scan
-from revstore_state.mvcc.rows.tables import (
+from revstore_state.mvcc.tables import (
     CHANGES,
     REPLACED,
     SUPERSEDED,

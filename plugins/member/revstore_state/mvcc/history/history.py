@@ -20,7 +20,7 @@ from revstore_state.mvcc.checks.checked_view import damaged
 from revstore_state.mvcc.checks.findings import Finding
 from revstore_state.mvcc.rows.changes import INDEX_EVERY, Change
 from revstore_state.mvcc.rows.records import decode_mod_revision, decode_version
-from revstore_state.mvcc.rows.tables import (
+from revstore_state.mvcc.tables import (
     CURRENT,
     REPLACED,
     VERSIONS,

@@ -40,7 +40,7 @@ from revstore_state.mvcc.rows.changes import (
     decode_change,
 )
 from revstore_state.mvcc.rows.records import decode_key, encode_tombstone
-from revstore_state.mvcc.rows.tables import (
+from revstore_state.mvcc.tables import (
     CURRENT,
     REPLACED,
     SUPERSEDED,

@@ -11,7 +11,7 @@ import sys
 from bisect import bisect_right
 
 from revstore.interfaces.backend import Snapshot
-from revstore_state.mvcc.rows.tables import CURRENT
+from revstore_state.mvcc.tables import CURRENT
 from revstore_state.mvcc.writes.overlay import Overlay
 from revstore_state.mvcc.writes.pace import Pace
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from operator import countOf
 
 from revstore_state.mvcc.checks.checked_view import CheckedView
-from revstore_state.mvcc.rows.tables import CURRENT
+from revstore_state.mvcc.tables import CURRENT
 from revstore_state.mvcc.writes.layers import Layers
 
 

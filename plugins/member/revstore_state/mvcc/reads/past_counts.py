@@ -11,7 +11,7 @@ from bisect import bisect_left
 from revstore.interfaces.backend import Pair, Snapshot
 from revstore_state.mvcc.rows.changes import decode_change
 from revstore_state.mvcc.rows.records import RANGES
-from revstore_state.mvcc.rows.tables import CHANGES, revision_prefix
+from revstore_state.mvcc.tables import CHANGES, revision_prefix
 from revstore_state.mvcc.writes.pace import Pace
 
 STEP_CHANGES = 2048

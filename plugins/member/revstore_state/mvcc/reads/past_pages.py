@@ -28,7 +28,7 @@ from revstore_state.mvcc.rows.records import (
     decode_create_revision,
     decode_mod_revision,
 )
-from revstore_state.mvcc.rows.tables import (
+from revstore_state.mvcc.tables import (
     CURRENT,
     REPLACED,
     SUPERSEDED,

@@ -1,1 +1,1 @@
-"""The keyspaces, and the format of their rows."""
+"""The format of the rows in each keyspace."""

@@ -16,7 +16,7 @@ import msgspec
 from revstore.proto.varint import read_varint, varint
 from revstore_state.mvcc.bulk.batches import RowBatch, read_batch
 from revstore_state.mvcc.checks.checked_view import CheckedView
-from revstore_state.mvcc.rows.tables import CHANGES, deletion_key, revision_prefix
+from revstore_state.mvcc.tables import CHANGES, deletion_key, revision_prefix
 
 INDEX_EVERY = 16
 """VERSIONS indexes every deletion, and every put whose version is a multiple of this

@@ -18,7 +18,7 @@ from revstore.errors import CorruptionError, FormatError
 from revstore.interfaces.backend import Snapshot
 from revstore.version import ROW_FORMAT
 from revstore_state.mvcc.checks.checksums import Ledger
-from revstore_state.mvcc.rows.tables import META, REPLACED, ROW_KEYSPACES
+from revstore_state.mvcc.tables import META, REPLACED, ROW_KEYSPACES
 
 FORMAT = ROW_FORMAT
 PLAIN_FORMAT = 2

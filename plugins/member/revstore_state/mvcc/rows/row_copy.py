@@ -10,7 +10,7 @@ from revstore_state.mvcc.bulk.batches import RowBatch, scan_batches
 from revstore_state.mvcc.bulk.refill import Refill
 from revstore_state.mvcc.checks.checked_view import checked_view
 from revstore_state.mvcc.rows.meta_row import StoreState, read_state
-from revstore_state.mvcc.rows.tables import ROW_KEYSPACES
+from revstore_state.mvcc.tables import ROW_KEYSPACES
 
 Progress = Callable[[int], None]
 """Gets the size of each batch. It may raise an exception to stop the work."""

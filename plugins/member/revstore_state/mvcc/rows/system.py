@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from revstore.interfaces.backend import Backend, Pair
-from revstore_state.mvcc.rows.tables import LEASE_KEY, lease_key_bounds
+from revstore_state.mvcc.tables import LEASE_KEY, lease_key_bounds
 from revstore_state.mvcc.writes.layers import PAGE_ROWS, Layers
 
 

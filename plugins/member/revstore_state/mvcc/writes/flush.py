@@ -24,13 +24,13 @@ from revstore.common.steps import clear
 from revstore.errors import CorruptionError, StorageError, UsageError
 from revstore.interfaces.backend import Durability, KeyspaceBatch, Pair, WriteBatch
 from revstore.types import Event
-from revstore_state.mvcc.checks.checked import CheckedBackend, Previous
+from revstore_state.mvcc.checked import CheckedBackend, Previous
 from revstore_state.mvcc.checks.checked_view import damaged
 from revstore_state.mvcc.checks.checksums import FLUSH
 from revstore_state.mvcc.checks.findings import row_finding
 from revstore_state.mvcc.rows.changes import FIRST_PUT, deletion_value, put_value
 from revstore_state.mvcc.rows.meta_row import STATE_KEY, StoreState, encode_state
-from revstore_state.mvcc.rows.tables import (
+from revstore_state.mvcc.tables import (
     CHANGES,
     CURRENT,
     META,

@@ -37,7 +37,7 @@ from revstore_state.mvcc.rows.records import (
     decode_lease,
     strip_values,
 )
-from revstore_state.mvcc.rows.tables import CURRENT
+from revstore_state.mvcc.tables import CURRENT
 from revstore_state.mvcc.writes.overlay import Overlay
 from revstore_state.mvcc.writes.pace import Pace
 from revstore_state.mvcc.writes.tombstones import RangeTombstone, remove_row

@@ -26,7 +26,7 @@ from revstore_state.mvcc.rows.records import (
     decode_mod_revision,
     split_row,
 )
-from revstore_state.mvcc.rows.tables import LEASE_KEY, lease_key_prefix
+from revstore_state.mvcc.tables import LEASE_KEY, lease_key_prefix
 from revstore_state.mvcc.writes.overlay import Overlay
 
 Pages = Generator[list[bytes], None, None]

@@ -45,7 +45,7 @@ from revstore_state.mvcc.rows.records import (
     split_row,
     value_tag,
 )
-from revstore_state.mvcc.rows.tables import (
+from revstore_state.mvcc.tables import (
     LEASE_KEY,
     SUPERSEDED,
     lease_key_prefix,

@@ -17,7 +17,7 @@ from revstore_state.auth import state
 from revstore_state.auth.info import AuthInfo
 from revstore_state.auth.passwords import to_wire
 from revstore_state.auth.store import AUTH_APPLY, AuthStore
-from revstore_state.mvcc.rows.tables import AUTH
+from revstore_state.mvcc.tables import AUTH
 from revstore_state.requests import Tag
 from tests.plugins.member.state.auth.support import (
     apply,

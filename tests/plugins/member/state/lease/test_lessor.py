@@ -17,7 +17,7 @@ from revstore_state.apply.kv import apply_put
 from revstore_state.lease import lessor as lessor_module
 from revstore_state.lease.apply import apply_checkpoint, apply_grant, apply_revoke
 from revstore_state.lease.lessor import Lessor
-from revstore_state.mvcc.rows.tables import LEASE
+from revstore_state.mvcc.tables import LEASE
 from revstore_state.plans import PutPlan
 from tests.support.clock import ManualClock
 from tests.support.lease_keys import lease_keys

@@ -10,11 +10,11 @@ from revstore.errors import CorruptionError
 from revstore.types import ConfState
 from revstore_backup.save import Backup
 from revstore_state.apply.cluster import ClusterState
-from revstore_state.mvcc.checks.checked import checked
+from revstore_state.mvcc import tables
+from revstore_state.mvcc.checked import checked
 from revstore_state.mvcc.checks.hashing import hash_rows
 from revstore_state.mvcc.checks.scrub import Scrub, check_view
 from revstore_state.mvcc.reads.query import RangeQuery
-from revstore_state.mvcc.rows import tables
 from revstore_state.mvcc.store import Store
 from revstore_state.snapshot.writer import describe, write_snapshot
 from tests.support.store import ALL, all_keys, delete, put

@@ -15,12 +15,12 @@ from revstore.types import ApplyResult
 from revstore_conformance.backend.harness import contents
 from revstore_state.apply import kv, txn
 from revstore_state.apply.deferred_responses import Applied
+from revstore_state.mvcc import tables
 from revstore_state.mvcc.bulk.export_import import StoreView
 from revstore_state.mvcc.checks.scrub import check_view
 from revstore_state.mvcc.options import StoreOptions
 from revstore_state.mvcc.reads.query import RangeResult, range_body
 from revstore_state.mvcc.reads.ranges import read_range
-from revstore_state.mvcc.rows import tables
 from revstore_state.mvcc.rows.records import decode_key
 from revstore_state.mvcc.store import Store
 from revstore_state.mvcc.writes import write

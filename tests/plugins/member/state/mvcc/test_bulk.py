@@ -21,7 +21,7 @@ from revstore_state.mvcc.history import compaction
 from revstore_state.mvcc.history.changes_reader import log_batches
 from revstore_state.mvcc.history.log_pages import JoinHints
 from revstore_state.mvcc.reads.key_ranges import KeyRanges
-from revstore_state.mvcc.rows.tables import CHANGES, CURRENT
+from revstore_state.mvcc.tables import CHANGES, CURRENT
 from tests.plugins.member.state.mvcc.damaged import change, key_of
 from tests.plugins.member.state.mvcc.filled import KEYS, open_filled
 from tests.support.kernels import needs_kernels

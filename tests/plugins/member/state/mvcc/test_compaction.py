@@ -15,8 +15,8 @@ from revstore.proto import rpc_pb2
 from revstore_state.mvcc.options import StoreOptions
 from revstore_state.mvcc.reads.query import RangeQuery
 from revstore_state.mvcc.rows.records import decode_kv
-from revstore_state.mvcc.rows.tables import CHANGES, REPLACED, VERSIONS
 from revstore_state.mvcc.store import Store
+from revstore_state.mvcc.tables import CHANGES, REPLACED, VERSIONS
 from tests.plugins.member.state.mvcc.harness import Harness
 from tests.support.store import (
     ALL,

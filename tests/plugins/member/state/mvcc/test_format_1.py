@@ -24,8 +24,8 @@ from revstore_state.migrations.copies import ConvertingRefill
 from revstore_state.migrations.old_rows import open_view
 from revstore_state.mvcc.bulk.batches import RowBatch
 from revstore_state.mvcc.bulk.export_import import StoreView
-from revstore_state.mvcc.rows.tables import FORMAT_1_INDEX, FORMAT_1_LOG, KEYSPACES
 from revstore_state.mvcc.store import Store
+from revstore_state.mvcc.tables import FORMAT_1_INDEX, FORMAT_1_LOG, KEYSPACES
 from revstore_state.snapshot.install import Installation
 from revstore_state.snapshot.writer import describe, write_rows
 from tests.support.store import all_keys, finish_compaction, memory_backend

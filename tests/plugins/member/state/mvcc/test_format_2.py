@@ -11,7 +11,7 @@ from revstore.errors import ClosedError, CorruptionError, FormatError, StorageEr
 from revstore_conformance.backend.harness import contents, write_pairs
 from revstore_state.migrations import is_due, migrate, progress
 from revstore_state.migrations.old_rows import check_view
-from revstore_state.mvcc.rows import tables
+from revstore_state.mvcc import tables
 from revstore_state.mvcc.store import Store
 from tests.plugins.member.state.mvcc import damaged
 from tests.support.store import memory_backend

@@ -13,13 +13,13 @@ from revstore.common.steps import finish
 from revstore.errors import CorruptionError, StorageError
 from revstore.interfaces.backend import Durability
 from revstore_conformance.backend.harness import contents
+from revstore_state.mvcc import tables
 from revstore_state.mvcc.bulk import refill
 from revstore_state.mvcc.bulk.batches import RowBatch
 from revstore_state.mvcc.bulk.export_import import StoreView
 from revstore_state.mvcc.bulk.log_loader import LogLoader
-from revstore_state.mvcc.checks.checked import checked
+from revstore_state.mvcc.checked import checked
 from revstore_state.mvcc.reads import sorter
-from revstore_state.mvcc.rows import tables
 from revstore_state.mvcc.rows.meta_row import StoreState
 from revstore_state.mvcc.store import Store
 from tests.support.store import memory_backend

@@ -21,8 +21,8 @@ from revstore_state.mvcc.reads import counts, past_counts, past_pages
 from revstore_state.mvcc.reads.query import RangeQuery
 from revstore_state.mvcc.reads.ranges import Totals
 from revstore_state.mvcc.rows.records import decode_kv
-from revstore_state.mvcc.rows.tables import CURRENT, LEASE, LEASE_KEY, META, SUPERSEDED
 from revstore_state.mvcc.store import Store
+from revstore_state.mvcc.tables import CURRENT, LEASE, LEASE_KEY, META, SUPERSEDED
 from revstore_state.mvcc.writes.flush import FlushJob
 from revstore_state.mvcc.writes.overlay import Overlay
 from tests.support.lease_keys import lease_keys

@@ -19,8 +19,8 @@ from revstore.interfaces.backend import Pair
 from revstore.types import ConfState
 from revstore_conformance.backend.harness import write_pairs
 from revstore_state.mvcc.bulk.batches import RowBatch
-from revstore_state.mvcc.checks.checked import checked
-from revstore_state.mvcc.rows.tables import CURRENT, KEYSPACES, META
+from revstore_state.mvcc.checked import checked
+from revstore_state.mvcc.tables import CURRENT, KEYSPACES, META
 from revstore_state.snapshot import format as layout
 from revstore_state.snapshot import writer
 from revstore_state.snapshot.format import (

@@ -19,7 +19,7 @@ from revstore_replica.storage.snapshot_inbox import FileInbox
 from revstore_replica.storage.snapshots import finish_install
 from revstore_state.mvcc.bulk import refill
 from revstore_state.mvcc.rows.meta_row import decode_state
-from revstore_state.mvcc.rows.tables import META
+from revstore_state.mvcc.tables import META
 from revstore_state.snapshot.install import Installation
 from revstore_state.snapshot.writer import describe, write_snapshot
 from tests.plugins.member.state.snapshot.support import (

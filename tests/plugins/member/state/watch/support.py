@@ -10,8 +10,8 @@ from revstore.common.steps import Steps
 from revstore.proto import rpc_pb2
 from revstore.types import Event
 from revstore_memory.backend import MemoryBackend
-from revstore_state.mvcc.rows.tables import KEYSPACES
 from revstore_state.mvcc.store import Store
+from revstore_state.mvcc.tables import KEYSPACES
 from revstore_state.watch.hub import WatchHub
 from revstore_state.watch.options import WatchOptions
 from revstore_state.watch.stream import WatchStream

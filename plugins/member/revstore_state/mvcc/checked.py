@@ -45,7 +45,7 @@ from revstore_state.mvcc.rows.meta_row import (
     encode_state,
     read_ledger,
 )
-from revstore_state.mvcc.rows.tables import CURRENT, META
+from revstore_state.mvcc.tables import CURRENT, META
 from revstore_state.observers import Observers
 
 _REMOVE_ROWS = 2048
