@@ -18,8 +18,8 @@ import pytest
 from revstore.interfaces.transport import SMALL_RESPONSE_BYTES, ServeOptions
 from revstore_api.http import HttpCall, HttpRoutes
 from revstore_api.inprocess import DirectCall, DirectStream
-from revstore_gateway.gateway import Exchange, add_gateway
-from revstore_gateway.plugin import UPLOAD_PATHS
+from revstore_gateway.gateway import Exchange
+from revstore_gateway.plugin import UPLOAD_PATHS, add_gateway
 from revstore_gateway.requests import CHEAP_VALUES_MAX, INLINE_BYTES_MAX, Body
 from revstore_gateway.streams import StreamBody
 from revstore_gateway.uploads import UploadReader

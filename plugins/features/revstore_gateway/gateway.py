@@ -72,19 +72,17 @@ DEADLINE_CHECK_S = 0.05
 DEADLINE_EXCEEDED = ApiError(Code.DEADLINE_EXCEEDED, "context deadline exceeded")
 
 
-def add_gateway(
+def make_gateway(
     routes: HttpRoutes,
     replica: Replica,
     table: ServiceTable,
     request_bytes_max: int,
     txn_ops_max: int,
 ) -> HttpFunction:
-    """Mount the gateway at ``/v3/`` and its legacy alias, and return its handler."""
+    """Return the handler for ``/v3/``, whose streams end when ``routes`` drain."""
     conversions = Conversions(replica.scheduler)
     reader = RequestReader(conversions, request_bytes_max, txn_ops_max)
     gateway = Gateway(replica, table, reader, conversions)
-    routes.register("/v3/", gateway.serve)
-    routes.register("/v3beta/", gateway.serve)
     routes.draining.add(gateway.drain)
     return gateway.serve
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import cache
 from typing import TYPE_CHECKING
 
 from revstore.errors import Code
@@ -9,8 +10,9 @@ from revstore_server.config.setting import CLIENTS, Protection
 from revstore_server.hookspecs import FeatureSettings, Phase, Serving, Setup, hookimpl
 
 if TYPE_CHECKING:
-    from revstore.interfaces.transport import GiveUp
-    from revstore_api.http import HttpCall, HttpRoutes
+    from revstore.interfaces.transport import ServiceTable
+    from revstore_api.http import HttpFunction, HttpRoutes
+    from revstore_replica.replica import Replica
     from revstore_server.client_sockets import Listener
 
 PREFIXES = ("/v3/", "/v3beta/")
@@ -38,19 +40,26 @@ def add_routes(
         body = {"code": Code.UNAVAILABLE, "message": phase.rejection}
         routes.register("/v3/", lambda call: call.json(503, body))
     elif setup.flags["enable-grpc-gateway"]:
-        _add_on_first_use(routes, phase, listener.options.request_bytes_max)
-
-
-def _add_on_first_use(
-    routes: HttpRoutes, phase: Serving, request_bytes_max: int
-) -> None:
-    def load_and_serve(call: HttpCall) -> GiveUp | None:
-        from revstore_gateway.gateway import add_gateway
-
         replica = phase.node.replica
-        limits = request_bytes_max, replica.max_txn_ops
-        return add_gateway(routes, replica, phase.table, *limits)(call)
+        limits = listener.options.request_bytes_max, replica.max_txn_ops
+        add_gateway(routes, replica, phase.table, *limits)
+
+
+def add_gateway(
+    routes: HttpRoutes,
+    replica: Replica,
+    table: ServiceTable,
+    request_bytes_max: int,
+    txn_ops_max: int,
+) -> None:
+    """Mount the gateway at ``/v3/`` and its legacy alias."""
+
+    @cache
+    def load() -> HttpFunction:
+        from revstore_gateway.gateway import make_gateway
+
+        return make_gateway(routes, replica, table, request_bytes_max, txn_ops_max)
 
     for prefix in PREFIXES:
-        routes.register(prefix, load_and_serve)
+        routes.register(prefix, lambda call: load()(call))
     routes.upload_paths.update(UPLOAD_PATHS)

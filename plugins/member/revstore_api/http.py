@@ -13,6 +13,7 @@ import msgspec
 from msgspec.structs import replace
 
 from revstore.common import logs
+from revstore.errors import PluginError
 from revstore.interfaces.transport import (
     GiveUp,
     HttpAnswer,
@@ -96,7 +97,12 @@ class HttpRoutes:
         """The server is shutting down, so long-lived responses must end."""
 
     def register(self, path: str, handler: HttpFunction) -> None:
-        """Add or replace a handler. A trailing slash matches the whole subtree."""
+        """Add a handler. A trailing slash matches the whole subtree.
+
+        Raises: PluginError if the path has one already.
+        """
+        if path in self._handlers:
+            raise PluginError(f"the HTTP path {path!r} is registered twice")
         self._handlers[path] = handler
 
     def serve(

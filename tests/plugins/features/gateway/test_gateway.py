@@ -20,7 +20,7 @@ from revstore_api.http import HttpRoutes
 from revstore_api.inprocess import QUEUE_BYTES_MAX, DirectStream
 from revstore_gateway import requests as gateway_requests
 from revstore_gateway.conversions import Conversions
-from revstore_gateway.gateway import add_gateway, extract_metadata
+from revstore_gateway.gateway import extract_metadata
 from revstore_gateway.json_messages import (
     ROWS_PER_STEP,
     VALUES_PER_STEP,
@@ -30,6 +30,7 @@ from revstore_gateway.json_messages import (
     to_json_at_once,
     write_value,
 )
+from revstore_gateway.plugin import add_gateway
 from revstore_gateway.requests import CHEAP_VALUES_MAX, INLINE_BYTES_MAX, VALUES_MAX
 from revstore_gateway.rules import RULES
 from revstore_gateway.streams import STREAM_MESSAGES_MAX, StreamBody

@@ -7,8 +7,7 @@ import pytest
 
 from revstore.interfaces.transport import HttpReply, HttpUpload
 from revstore_api.http import HttpRoutes
-from revstore_gateway.gateway import add_gateway
-from revstore_gateway.plugin import UPLOAD_PATHS
+from revstore_gateway.plugin import UPLOAD_PATHS, add_gateway
 from revstore_gateway.rules import RULES
 
 

@@ -13,7 +13,7 @@ from revstore.interfaces.transport import HttpReply, OnRoom
 from revstore.proto import rpc_pb2 as r
 from revstore_api.http import HttpRoutes
 from revstore_api.inprocess import DirectCall, DirectStream, invoke
-from revstore_gateway.gateway import add_gateway
+from revstore_gateway.plugin import add_gateway
 from tests.support.members.fake import FakeMember
 
 ALL = {"key": b"k", "range_end": b"l"}

@@ -14,6 +14,7 @@ import pytest
 import revstore
 from revstore.errors import PluginError
 from revstore.plugin.sources import FEATURES, REQUIRED_FEATURES
+from revstore_api.http import HttpRoutes
 from revstore_api.inprocess import invoke
 from revstore_api.service import build_table
 from revstore_replica.settings import MemberSettings
@@ -137,3 +138,11 @@ async def test_requests_call_no_hook(tmp_path):
         await put(node)
     await node.close()
     assert isinstance(call.outcome, bytes)
+
+
+def test_path_has_one_handler():
+    """A second feature would otherwise take the first one's path in silence."""
+    routes = HttpRoutes()
+    routes.register("/health", print)
+    with pytest.raises(PluginError, match="'/health' is registered twice"):
+        routes.register("/health", print)

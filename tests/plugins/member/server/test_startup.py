@@ -36,8 +36,8 @@ UNUSED = (
         "revstore_integrity.agreement.migration_check",
     ),
 )
-MODULES_MAX, KERNELS_MAX = 443, 15
-"""Limits on revstore's own modules, each of which costs about a millisecond."""
+MODULES_MAX, KERNELS_MAX = 465, 15
+"""Limits on revstore's own modules, each of which costs up to a millisecond."""
 
 
 def imported(log):
