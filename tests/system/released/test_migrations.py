@@ -38,8 +38,8 @@ FORMAT_1, FORMAT_2, FIRST_WITH_CHECKSUMS = "8fb6e99", "2bec8c6d", "bc133227"
 HALF_CONVERT = """
 import json, pathlib, sys
 import revstore
-from revstore_state.mvcc import checked
-from revstore_state.snapshot.writer import describe, write_snapshot
+from revstore.state.mvcc import checked
+from revstore.state.snapshot.writer import describe, write_snapshot
 
 directory, backup, snapshot = sys.argv[1:]
 checked.CONVERT_ROWS = checked._CHUNK = 5

@@ -35,7 +35,7 @@ NOW_US = 1_800_000_000 * 10**6
 
 def start(path, *flags):
     loaded = load_config(parse_flags([f"--data-dir={path}", *flags]), {})
-    restore_if_empty(member_settings(loaded), source=Source.of(loaded.config))
+    restore_if_empty(member_settings(loaded), source=Source.of(loaded.config.flags()))
 
 
 def fill_up(store):

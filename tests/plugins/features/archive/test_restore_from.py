@@ -32,7 +32,7 @@ def write(path, url, value):
 def start(path, *flags):
     """Do what a server does before it opens its directory; return the state, if any."""
     loaded = load_config(parse_flags([f"--data-dir={path}", *map(str, flags)]), {})
-    restore_if_empty(member_settings(loaded), source=Source.of(loaded.config))
+    restore_if_empty(member_settings(loaded), source=Source.of(loaded.config.flags()))
     if not has_data(path):
         return None
     with revstore.open(path) as store:
