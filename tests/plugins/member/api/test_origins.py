@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import count
+
 import pytest
 
 from revstore_api import origins
@@ -19,14 +21,16 @@ STRANGERS = [
     "https://sub.app.example",
     "*",
 ]
+PATH_NUMBERS = count()
 
 
 def request(routes, method, origin=None):
     """Return the status, and the origin that may read the response."""
     responses = []
     headers = {"host": "db.example:2379"} | ({"origin": origin} if origin else {})
-    routes.register("/path", lambda call: call.text(204, ""))
-    routes.serve(method, "/path", headers, b"", lambda *parts: responses.append(parts))
+    path = f"/path{next(PATH_NUMBERS)}"
+    routes.register(path, lambda call: call.text(204, ""))
+    routes.serve(method, path, headers, b"", lambda *parts: responses.append(parts))
     ((status, fields, _),) = responses
     return status, fields.get("access-control-allow-origin")
 
