@@ -104,12 +104,14 @@ def _check_plain_clients(config: ConfigBuilder) -> None:
     if config.values.get("enable-grpc-gateway"):
         listeners["listen-client-http-urls"] = names
     has_use = any(has_tls(url) for listener in listeners for url in config[listener])
+    all_urls = [url for listener in listeners for url in config[listener]]
+    # Nobody can listen in on a socket, so a certificate alone would add nothing there.
+    harmless = unused if all(url.startswith("unix:") for url in all_urls) else ()
     for listener, settings in listeners.items():
         # File permissions guard a socket, which may serve beside a port with TLS.
         is_local = all(url.startswith("unix:") for url in config[listener])
-        _check_plain_urls(
-            config, listener, settings, names if has_use and is_local else ()
-        )
+        useful = names if has_use and is_local else harmless
+        _check_plain_urls(config, listener, settings, useful)
 
 
 def _check_plain_peers(config: ConfigBuilder) -> None:

@@ -242,6 +242,10 @@ def test_ignored_data_dir(tmp_path):
         "--listen-client-http-urls=http://127.0.0.1:2",
         "--discovery-token=a --discovery-endpoints=http://127.0.0.1:1 "
         "--discovery-cacert=ca",
+        f"{PAIR} --trusted-ca-file=ca --listen-client-urls=unix:/run/a",
+        f"{PAIR} --listen-client-urls=unix:/run/a,http://127.0.0.1:1",
+        f"{PAIR} --listen-client-urls=unix:/run/a "
+        "--listen-client-http-urls=http://127.0.0.1:1",
     ],
 )
 def test_tls_settings_without_tls(flags):
@@ -284,6 +288,7 @@ def test_way_out_for_a_member_in_use(flags, advice, addition):
         "--listen-metrics-urls=http://127.0.0.1:2",
         f"{PAIR} --trusted-ca-file=ca --listen-client-urls=unix:///run/a "
         "--listen-client-http-urls=https://127.0.0.1:1",
+        f"{PAIR} --listen-client-urls=unix:/run/a",
         f"{PEER_PAIR} --peer-trusted-ca-file=ca --consensus=solo",
         f"{PEER_PAIR} --peer-trusted-ca-file=ca "
         "--initial-cluster=default=http://localhost:2380,b=https://127.0.0.1:1",
