@@ -1,7 +1,7 @@
 """RocksDB's log is skipped while syncs are far apart."""
 
 import shutil
-from contextlib import closing
+from contextlib import closing, suppress
 from random import Random
 
 import pytest
@@ -40,9 +40,15 @@ def test_log_is_used_only_while_syncs_are_close(tmp_path):
 
 
 def copy_as_if_killed(store, target):
-    """Copy the files, which must not change meanwhile."""
+    """Copy the files. Those in use must not change meanwhile."""
     shutil.rmtree(target, ignore_errors=True)
-    shutil.copytree(store.directory, target)
+    shutil.copytree(store.directory, target, copy_function=copy_unless_deleted)
+
+
+def copy_unless_deleted(source, target):
+    """RocksDB deletes its obsolete files in the background."""
+    with suppress(FileNotFoundError):
+        shutil.copy2(source, target)
 
 
 @pytest.mark.slow
