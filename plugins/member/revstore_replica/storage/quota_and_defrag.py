@@ -73,11 +73,8 @@ class Space:
     def has_space(self, size: int) -> bool:
         """Return whether ``size`` more bytes fit within the quota and the limits."""
         quota = self._replica.settings.quota_bytes
-        if (
-            0
-            < quota
-            < self.flushed_bytes + self._replica.store.unflushed_bytes() + size
-        ):
+        needed = self.flushed_bytes + self._replica.store.unflushed_bytes() + size
+        if quota > 0 and needed > quota:
             self._refusal = errors.NO_SPACE
             return False
         for limit in self._limits:
