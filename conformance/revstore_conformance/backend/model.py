@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import warnings
 from collections.abc import Iterator
 
 from hypothesis import HealthCheck, settings
@@ -217,6 +218,9 @@ def check_against_model(harness: BackendHarness) -> None:
     )
     gc.freeze()  # Keep the collections in ``churn`` from scanning the whole process.
     try:
-        run_state_machine_as_test(Machine, settings=options)
+        with warnings.catch_warnings():
+            # Hypothesis looks for the owner of its own generator, which is frozen now.
+            warnings.filterwarnings("ignore", "It looks like `register_random`")
+            run_state_machine_as_test(Machine, settings=options)
     finally:
         gc.unfreeze()
