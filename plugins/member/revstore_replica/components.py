@@ -95,6 +95,8 @@ class Events:
         """The member with this ID has opened a connection."""
         self.leader_lost: Observers[[]] = Observers()
         """Three election timeouts have passed without a known leader."""
+        self.entries_applied: Observers[[]] = Observers()
+        """Entries have taken effect, but no result or watch event has shown that yet."""
         self.alarm_applied: Observers[[AlarmRequest]] = Observers()
         """An alarm request was applied, and no later entry yet."""
         self.outvoted_changed: Observers[[]] = Observers()

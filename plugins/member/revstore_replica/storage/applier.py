@@ -328,8 +328,7 @@ class Applier:
             finally:
                 # Even after a fault, the entries before it have taken effect.
                 if applied := [self.entries.popleft() for _ in results]:
-                    replica.store.set_applied(applied[-1].index, applied[-1].term)
-                    replica.applied = applied[-1].index
+                    self._set_applied(applied[-1])
         except Exception as exc:
             replica.fail(exc)
             results += [replica.stop_error()] * (len(requests) - len(results))
@@ -416,8 +415,7 @@ class Applier:
         outcome: Applied | ApiError,
         started_at: float,
     ) -> None:
-        self._replica.store.set_applied(entry.index, entry.term)
-        self._replica.applied = entry.index
+        self._set_applied(entry)
         durations = self.durations[self._tag]
         times = (
             durations.failed if isinstance(outcome, ApiError) else durations.succeeded
@@ -430,6 +428,13 @@ class Applier:
         self._log_if_slow(proposal, entry.index, started_at)
         if self._replica.store.expanding:
             self._expansion.start()
+
+    def _set_applied(self, entry: Entry) -> None:
+        """Call this before the entry's result is returned."""
+        replica = self._replica
+        replica.store.set_applied(entry.index, entry.term)
+        replica.applied = entry.index
+        replica.events.entries_applied.notify()
 
     def _read_result(self, proposal: Proposal | None, result: DeferredResult) -> None:
         if proposal is None:
