@@ -57,34 +57,20 @@ class StreamOutput:
 
 
 class FileOutput:
-    """A file, which is rotated at ``bytes_max`` unless that is 0."""
+    """A file that only grows; ``log_rotation`` has one that is rotated."""
 
-    def __init__(self, path: str, bytes_max: int = 0, backups: int = 0) -> None:
-        """Open the file for appending. Raises: OSError."""
-        self._path = os.path.abspath(path)
-        self._bytes_max = bytes_max
-        self._backups = backups
-        self._descriptor = self._open()
+    def __init__(self, path: str, mode: int = 0o666) -> None:
+        """Open the file for appending, or create it with ``mode``. Raises: OSError."""
+        self._descriptor = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, mode)
 
     def write(self, data: bytes) -> None:
-        size = os.fstat(self._descriptor).st_size if self._bytes_max else 0
-        if size and size + len(data) > self._bytes_max:
-            self._rotate()
         _write_all(self._descriptor, data)
+
+    def status(self) -> os.stat_result:
+        return os.fstat(self._descriptor)
 
     def close(self) -> None:
         os.close(self._descriptor)
-
-    def _open(self) -> int:
-        return os.open(self._path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o666)
-
-    def _rotate(self) -> None:
-        for number in range(self._backups, 0, -1):
-            source = f"{self._path}.{number - 1}" if number > 1 else self._path
-            with suppress(FileNotFoundError):
-                os.replace(source, f"{self._path}.{number}")
-        old, self._descriptor = self._descriptor, self._open()
-        os.close(old)
 
 
 class LogSink(logging.Handler):

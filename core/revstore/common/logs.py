@@ -15,13 +15,16 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from math import inf
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from revstore.common.log_sink import FileOutput, LogSink, Output, StreamOutput
 from revstore.errors import ConfigError
 from revstore.redaction import has_secrets, redact, redact_all
+
+if TYPE_CHECKING:
+    from revstore.common.log_rotation import Rotation
 
 LEVELS: dict[str, int] = {
     "debug": logging.DEBUG,
@@ -36,9 +39,9 @@ TIME_FORMAT = "%Y-%m-%dT%H:%M:%S.%fZ"
 BURST_LINES = 100
 LINES_PER_S = 10
 _NAMES = {number: name for name, number in LEVELS.items()}
-_STREAMS = ("default", "stderr", "stdout", "systemd/journal")
-_ROTATED_FILES_MAX = 1000
-"""The backup count used for maxbackups=0, which lumberjack treats as unlimited."""
+JOURNAL = "systemd/journal"
+STDERR_NAMES = ("default", "stderr")
+_STREAMS = (*STDERR_NAMES, "stdout", JOURNAL)
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,31 +125,6 @@ class LineBudget:
         return True
 
 
-class Rotation(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """etcd's rotation settings; ``maxage``, ``localtime``, ``compress`` are ignored."""
-
-    maxsize: int = 100
-    """Size in MiB at which a file is rotated."""
-    maxage: int = 0
-    maxbackups: int = 0
-    """Number of rotated files to keep; 0 keeps all."""
-    localtime: bool = False
-    compress: bool = False
-
-
-def parse_rotation(text: str) -> Rotation:
-    """Parse rotation settings from JSON. Raises: ConfigError."""
-    try:
-        rotation = msgspec.json.decode(text, type=Rotation)
-    except (msgspec.DecodeError, msgspec.ValidationError) as exc:
-        raise ConfigError(f"log-rotation-config-json: {exc}") from exc
-    if rotation.maxsize < 1 or rotation.maxbackups < 0:
-        raise ConfigError(
-            "log-rotation-config-json: maxsize must be >= 1 and maxbackups >= 0"
-        )
-    return rotation
-
-
 class JsonFormatter(logging.Formatter):
     """Formats each record as one line of JSON, with the keys in zap's order."""
 
@@ -209,28 +187,23 @@ def setup(
 
     Raises:
         ConfigError: the level or format is unknown, a file cannot be opened, or
-            rotation is enabled and the output is not a single file.
+            rotation is enabled and there is not exactly one file.
     """
     if level not in LEVELS:
         raise ConfigError(f"log-level: {level!r} is not one of {', '.join(LEVELS)}")
     if log_format not in ("json", "console"):
         raise ConfigError(f"log-format: {log_format!r} is neither json nor console")
-    files = [output for output in outputs if output not in _STREAMS]
-    if rotation is not None and (len(files) != 1 or len(outputs) != 1):
-        raise ConfigError(
-            "enable-log-rotation requires log-outputs to be a single file"
-        )
+    if rotation is not None:
+        _check_rotatable(outputs)
     formatter = JsonFormatter() if log_format == "json" else ConsoleFormatter()
-    # systemd forwards stderr to the journal.
-    outputs = ["stderr" if o in ("default", "systemd/journal") else o for o in outputs]
+    outputs = ["stderr" if o in STDERR_NAMES else o for o in outputs or ["default"]]
     root = logging.getLogger()
     with ExitStack() as undo:
         for handler in root.handlers[::-1]:
             root.removeHandler(handler)
             undo.callback(root.addHandler, handler)
         for output in dict.fromkeys(outputs):
-            handler = undo.enter_context(closing(LogSink(_output(output, rotation))))
-            handler.setFormatter(formatter)
+            handler = undo.enter_context(closing(_sink(output, formatter, rotation)))
             root.addHandler(handler)
             undo.callback(root.removeHandler, handler)
         # Otherwise warnings go straight to stderr, where they can block.
@@ -247,14 +220,42 @@ def dropped_lines() -> int:
     return sum(handler.dropped for handler in handlers if isinstance(handler, LogSink))
 
 
-def _output(name: str, rotation: Rotation | None) -> Output:
-    if name in ("stderr", "stdout"):
-        return StreamOutput(getattr(sys, name))
-    try:
-        if rotation is None:
-            return FileOutput(name)
-        backups = rotation.maxbackups or _ROTATED_FILES_MAX
-        return FileOutput(name, rotation.maxsize * 1024 * 1024, backups)
-    except OSError as exc:
-        reason = exc.strerror or str(exc)
-        raise ConfigError(f"log-outputs: {name} cannot be opened: {reason}") from exc
+def open_file(path: str, rotation: Rotation | None) -> Output:
+    """Open a file for a ``LogSink``. Raises: OSError."""
+    if rotation is None:
+        return FileOutput(path)
+    from revstore.common.log_rotation import RotatingFile
+
+    return RotatingFile(path, rotation)
+
+
+def _check_rotatable(outputs: Sequence[str]) -> None:
+    """Raise ConfigError unless exactly one of the outputs is a file."""
+    if sum(output not in _STREAMS for output in outputs) != 1:
+        raise ConfigError(
+            "enable-log-rotation requires exactly one file in log-outputs"
+        )
+
+
+def _sink(
+    name: str, formatter: logging.Formatter, rotation: Rotation | None
+) -> LogSink:
+    output: Output
+    if name == JOURNAL:
+        from revstore.common.log_journal import JournalFormatter, JournalOutput
+
+        output = JournalOutput(fallback=StreamOutput(sys.stderr))
+        formatter = JournalFormatter(formatter)
+    elif name in _STREAMS:
+        output = StreamOutput(getattr(sys, name))
+    else:
+        try:
+            output = open_file(name.removeprefix("file://"), rotation)
+        except OSError as exc:
+            reason = exc.strerror or str(exc)
+            raise ConfigError(
+                f"log-outputs: {name} cannot be opened: {reason}"
+            ) from exc
+    sink = LogSink(output)
+    sink.setFormatter(formatter)
+    return sink

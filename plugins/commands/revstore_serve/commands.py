@@ -91,7 +91,9 @@ def _run_server(loaded: LoadedConfig) -> int:
     if not config.force_new_cluster:  # That must not be repeated unasked.
         native_faults.restart_after_faults()
     if config.enable_log_rotation:
-        rotation = logs.parse_rotation(config.log_rotation_config_json)
+        from revstore.common.log_rotation import parse_rotation
+
+        rotation = parse_rotation(config.log_rotation_config_json)
     with logs.setup(config.log_level, config.log_format, config.log_outputs, rotation):
         for warning in loaded.warnings + plugin_warnings(loaded, manager):
             logs.get(__name__).warn("configuration", warning=warning)

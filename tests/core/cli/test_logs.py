@@ -108,14 +108,11 @@ def test_close_restores_the_handlers(tmp_path: Path) -> None:
     assert (list(root.handlers), root.level) == before
 
 
-def test_rotation(tmp_path: Path) -> None:
-    """A file is rotated at its maximum size, and old files are deleted."""
-    path = tmp_path / "log"
-    rotation = logs.parse_rotation('{"maxsize":1,"maxbackups":1}')
-    with logs.setup("info", "json", [str(path)], rotation):
-        for _ in range(5):
-            log.info("x" * 600_000)
-    assert sorted(file.name for file in tmp_path.iterdir()) == ["log", "log.1"]
+def test_no_output_means_stderr(capsys: pytest.CaptureFixture[str]) -> None:
+    """An empty list of outputs is the default one."""
+    with logs.setup("info", "json", []):
+        log.info("x")
+    assert json.loads(capsys.readouterr().err)["msg"] == "x"
 
 
 @pytest.mark.parametrize(
@@ -132,21 +129,6 @@ def test_invalid_settings_are_rejected(
     """Each error names the setting."""
     with pytest.raises(ConfigError, match=message):
         logs.setup(level, log_format, outputs)
-
-
-@pytest.mark.parametrize(
-    "text", ["", "[]", '{"maxsize":"x"}', '{"a":1}', '{"maxsize":0}']
-)
-def test_invalid_rotation_settings_are_rejected(text: str) -> None:
-    """The error names the setting."""
-    with pytest.raises(ConfigError, match="log-rotation-config-json"):
-        logs.parse_rotation(text)
-
-
-def test_rotation_requires_one_file() -> None:
-    """Standard output and error cannot be rotated."""
-    with pytest.raises(ConfigError, match="to be a single file"):
-        logs.setup("info", "json", ["stderr"], logs.Rotation())
 
 
 def test_passwords_are_not_logged() -> None:

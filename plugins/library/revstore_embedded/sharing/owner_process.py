@@ -15,6 +15,7 @@ from contextlib import suppress
 from typing import NoReturn
 
 from revstore.common import logs, native, open_file_limit
+from revstore.common.log_rotation import Rotation
 from revstore.common.platform import wait_for_shared_lock
 from revstore.errors import ClosedError, ConfigError, RevstoreError, StorageError
 from revstore_client.shared_files import SharedFiles
@@ -28,7 +29,7 @@ from revstore_replica.settings import MemberSettings
 
 LOG = logs.get(__name__)
 
-ROTATION = logs.Rotation(maxsize=1, maxbackups=1)
+ROTATION = Rotation(maxsize=1, maxbackups=1)
 RETRY_S = 1.0
 CLOSING_PROGRESS_S = 1.0
 WORK_MIN = 64

@@ -9,7 +9,6 @@ import re
 from contextlib import suppress
 from pathlib import Path
 
-from revstore.common.logs import parse_rotation
 from revstore.common.url_secrets import split_url
 from revstore.common.urls import same_urls
 from revstore.errors import ConfigError
@@ -197,11 +196,13 @@ def _check_token(config: ConfigBuilder) -> None:
 def _check_rotation(config: ConfigBuilder) -> None:
     if not config["enable-log-rotation"]:
         return
+    from revstore.common.log_rotation import parse_rotation, unknown_settings
+
     name = "log-rotation-config-json"
     try:
-        rotation = parse_rotation(config[name])
+        parse_rotation(config[name])
     except ConfigError as exc:
         config.problems.append(f"{config.origins[name]}: {exc}")
     else:
-        if rotation.maxage or rotation.localtime or rotation.compress:
-            config.warn(name, "ignores everything but maxsize and maxbackups")
+        for key in unknown_settings(config[name]):
+            config.warn(name, f"the key {key!r} is unknown, and ignored")

@@ -351,7 +351,7 @@ def test_risky_values_warn() -> None:
         "--quota-backend-bytes=9000000000",
         "--auto-compaction-mode=revision",
         "--enable-log-rotation",
-        '--log-rotation-config-json={"compress":true}',
+        '--log-rotation-config-json={"compres":true}',
         "--cert-file=a",
         "--key-file=b",
     )
