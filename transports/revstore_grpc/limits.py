@@ -54,3 +54,6 @@ HEADER_BLOCK_BYTES_MAX = 2 * 1024 * 1024
 """A larger header block closes the connection. Below this size, oversized headers are
 still decoded so that they fail only their own call.
 """
+
+TOKEN_CHARACTERS_MAX = 4096
+"""An idle HTTP connection remembers its token up to this length, to name its user."""

@@ -7,12 +7,14 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING
 
 from revstore.interfaces.transport import (
+    HTTP_CLIENT_NAME,
     GiveUp,
     HttpBody,
     HttpReply,
     HttpUpload,
     OnRoom,
 )
+from revstore_grpc.limits import TOKEN_CHARACTERS_MAX
 from revstore_http2.events import UploadStarted
 from revstore_net.response_room import Claim
 from revstore_net.unread_responses import STREAM_QUEUE_BYTES_FLOOR
@@ -57,6 +59,11 @@ class Responder(HttpReply):
         secure = self._link.transport.get_extra_info("sslcontext") is not None
         method, target, headers, body = request
         headers = {**headers, ":peer": self._link.peer_name}
+        if self._link.client_name:
+            headers[HTTP_CLIENT_NAME] = self._link.client_name
+        token = headers.get("authorization", "")
+        is_token = 0 < len(token) <= TOKEN_CHARACTERS_MAX
+        self._link.last_metadata = {"authorization": token} if is_token else {}
         self._is_awaiting = True
         give_up = handler.serve(method, target, headers, body, self, secure=secure)
         if self._is_awaiting:

@@ -302,6 +302,7 @@ class ServerLink(Link):
     def _serve(self, requests: list[Request], now: float) -> None:
         """Serve consecutive requests that have the same headers."""
         head = requests[0].head
+        self.last_metadata = head.metadata
         method: Method = head.route.target
         if method.unary is None:
             for request in requests:
@@ -464,6 +465,7 @@ class ServerLink(Link):
         message: bytes | None,
     ) -> None:
         head.route.counts.started += 1
+        self.last_metadata = head.metadata
         stream = GrpcStream(self, stream_id, head)
         if self.server.draining:
             stream.fail(STOPPED)
@@ -488,13 +490,18 @@ class ServerLink(Link):
         http1.receive(data)
         self.track_partial(http1.buffered_bytes)
 
+    def on_throttle_changed(self) -> None:
+        if self._http1 is None:  # An HTTP/1.1 client has one call at a time.
+            self._update_reading()
+
     def _update_reading(self) -> None:
         if self.closing:
             return
         # With full output, it is the client that does not read.
-        is_our_delay = self._requests_full and not self._output_full
+        must_wait = self._requests_full or self.is_throttled
+        is_our_delay = must_wait and not self._output_full
         self.server.backlog.set_paused(self, is_our_delay)
-        reading = not (self._output_full or self._requests_full)
+        reading = not (self._output_full or must_wait)
         if reading == self._reading:
             return
         self._reading = reading

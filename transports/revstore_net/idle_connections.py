@@ -77,6 +77,8 @@ class SilentConnection(BaseLink):
         self._release()
         protocol = self._factory()
         self.transport.set_protocol(protocol)
+        if isinstance(protocol, BaseLink):
+            protocol.opened_at = self.opened_at
         protocol.connection_made(self.transport)
         protocol.data_received(data)
 

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
+from itertools import count
 from ssl import SSLError
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
@@ -32,6 +33,9 @@ updated, so the connection must be aborted.
 
 _log = get_logger(__name__)
 
+_unix_numbers = count(1)
+"""The clients of a Unix socket rarely have an address, so they are numbered."""
+
 _failed_at: dict[tuple[str, int], float] = {}
 """When each address and port last failed to connect."""
 
@@ -53,6 +57,11 @@ class BaseLink(asyncio.Protocol):
         self.closed: asyncio.Future[None] = self.loop.create_future()
         self.peer_name = "unknown"
         self.peer_host = ""
+        self.opened_at = self.loop.time()
+        self.last_metadata: Mapping[str, str] = {}
+        """On a server, the credentials of the client's latest call."""
+        self.is_throttled = False
+        """True while a server must not read; see ``on_throttle_changed``."""
         self._paused = False
         self._timer: asyncio.TimerHandle | None = None
 
@@ -62,6 +71,20 @@ class BaseLink(asyncio.Protocol):
     def on_disconnect(self, reason: str) -> None:
         """Called exactly once, when the socket is closed."""
 
+    def on_throttle_changed(self) -> None:
+        """Called when ``is_throttled`` has changed, to pause or resume reading."""
+
+    def throttle(self, seconds: float) -> None:
+        """Stop reading for a while, unless that has begun already."""
+        if not self.is_throttled and not self.closing:
+            self._set_throttled(True)
+            self.loop.call_later(seconds, self._set_throttled, False)
+
+    def _set_throttled(self, is_throttled: bool) -> None:
+        self.is_throttled = is_throttled
+        if not self.closing:
+            self.on_throttle_changed()
+
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
         self.transport.set_write_buffer_limits(high=WRITE_HIGH_WATER)
@@ -69,9 +92,8 @@ class BaseLink(asyncio.Protocol):
         if isinstance(peer, tuple):
             self.peer_host = source_host(peer)
             self.peer_name = host_port(self.peer_host, peer[1])
-        else:
-            # A socket that was reset at once has no peer any more.
-            self.peer_name = "unknown" if peer is None else f"unix:{peer or ''}"
+        elif peer is not None:  # A socket that was reset at once has no peer any more.
+            self.peer_name = f"unix:{peer or next(_unix_numbers)}"
         self.on_connect()
 
     def connection_lost(self, exc: Exception | None) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from abc import abstractmethod
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Generic, Self
 from weakref import WeakSet
@@ -12,6 +12,7 @@ from weakref import WeakSet
 from revstore.errors import ApiError
 from revstore.interfaces.plugin_tools import get_logger
 from revstore.interfaces.transport import (
+    ClientConnection,
     ClientServer,
     Method,
     OnRoom,
@@ -24,8 +25,9 @@ from revstore.interfaces.transport_tools import INTERNAL_ERROR, services_of
 from revstore_net.addresses import ParseUrl
 from revstore_net.idle_connections import SilentConnection
 from revstore_net.inflight_requests import RequestTotal
-from revstore_net.link import LinkT, close_all
+from revstore_net.link import BaseLink, LinkT, close_all
 from revstore_net.listen import BaseListener, Listener, client_addresses
+from revstore_net.name_and_crl_checks import common_name
 from revstore_net.peers.caller_names import AddressCheckedConnection
 from revstore_net.response_room import Claim
 from revstore_net.unread_responses import Backlog
@@ -93,6 +95,10 @@ class LinkServer(ClientServer, Generic[LinkT]):
     def addresses(self) -> Sequence[str]:
         return tuple(self._listener.urls)
 
+    def client_connections(self) -> Sequence[ClientConnection]:
+        links = (*self.links, *self._silent)
+        return [LinkConnection(link) for link in links if not link.closing]
+
     async def drain(self, grace_s: float) -> None:
         self.draining = True
         self.backlog.room.drain()
@@ -108,6 +114,31 @@ class LinkServer(ClientServer, Generic[LinkT]):
         await self._drain_links(grace_s)
         await close_all(*self.links, *silent)
         await self._listener.release()
+
+
+class LinkConnection(ClientConnection):
+    """A link, as the member sees it."""
+
+    def __init__(self, link: BaseLink) -> None:
+        self._link = link
+
+    def peer(self) -> str:
+        return self._link.peer_name
+
+    def age_s(self) -> float:
+        return self._link.loop.time() - self._link.opened_at
+
+    def metadata(self) -> Mapping[str, str]:
+        link = self._link
+        if name := common_name(link.certificate()):
+            return {**link.last_metadata, CLIENT_NAME_KEY: name}
+        return link.last_metadata
+
+    def pause(self, seconds: float) -> None:
+        self._link.throttle(seconds)
+
+    def abort(self) -> None:
+        self._link.abort()
 
 
 class ServerStream(Stream):

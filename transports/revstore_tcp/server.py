@@ -157,11 +157,15 @@ class ServerLink(Link):
         requests = self.requests
         # Requests need no credit, so the only way to pace them is not to read.
         is_full = requests.count and (requests.should_pause() or requests.is_paced)
-        if output_bytes > OUTPUT_BYTES_MAX or is_full:
+        if output_bytes > OUTPUT_BYTES_MAX or is_full or self.is_throttled:
             self._input_paused = True
             self.transport.pause_reading()
             # If the socket is full, it is the client that does not read.
             self.server.backlog.set_paused(self, not self._paused)
+
+    def on_throttle_changed(self) -> None:
+        self.check_limits()
+        self.maybe_resume_reading()
 
     def pause_writing(self) -> None:
         super().pause_writing()
@@ -189,6 +193,8 @@ class ServerLink(Link):
 
     def maybe_resume_reading(self) -> None:
         if not self._input_paused or self._resume_scheduled or self.requests.is_paced:
+            return
+        if self.is_throttled:
             return
         if self.output_bytes() <= OUTPUT_BYTES_MAX // 2 and self.requests.can_resume():
             self._resume_scheduled = True
@@ -279,6 +285,7 @@ class ServerLink(Link):
         metadata = read_metadata(head.metadata) if head.metadata else {}
         if self._client_name:
             metadata[CLIENT_NAME_KEY] = self._client_name
+        self.last_metadata = metadata
         if not flags & _BODY and method.kind is not MethodKind.BIDI_STREAM:
             return _NO_MESSAGE
         call: TcpCall

@@ -70,6 +70,10 @@ BATCH_CALLS_MAX = 64
 SMALL_RESPONSE_BYTES = 64 * 1024
 """A response up to this size needs no ``Call.claim_room``, and so never waits."""
 
+HTTP_CLIENT_NAME = ":http-common-name"
+"""The header, and then the gateway's metadata key, for the common name of a verified
+certificate on a plain HTTP connection. As in etcd, it does not authenticate a user."""
+
 OnRoom = Callable[[ApiError | None], None]
 """Called with None once there is room, or with the error to fail the call with."""
 
@@ -419,12 +423,40 @@ class ServeOptions(msgspec.Struct, frozen=True):
     """A plain request for one of these may be served before its body is complete."""
 
 
+class ClientConnection(ABC):
+    """An open connection of a client, for operators to see and to control."""
+
+    @abstractmethod
+    def peer(self) -> str:
+        """Return its calls' ``Call.peer``, which no other has. Raises: nothing."""
+
+    @abstractmethod
+    def age_s(self) -> float:
+        """Return the time since it was accepted. Raises: nothing."""
+
+    @abstractmethod
+    def metadata(self) -> Mapping[str, str]:
+        """Return at least the credentials of its latest call. Raises: nothing."""
+
+    @abstractmethod
+    def pause(self, seconds: float) -> None:
+        """Stop reading for a while, unless it is paused already. Raises: nothing."""
+
+    @abstractmethod
+    def abort(self) -> None:
+        """Close it at once, which cancels its calls. Raises: nothing."""
+
+
 class ClientServer(ABC):
     """A running listener for clients."""
 
     @abstractmethod
     def addresses(self) -> Sequence[str]:
         """Return the listen URLs with their actual ports. Raises: nothing."""
+
+    def client_connections(self) -> Sequence[ClientConnection]:
+        """Return the open connections; by default, none are known. Raises: nothing."""
+        return ()
 
     @abstractmethod
     async def drain(self, grace_s: float) -> None:

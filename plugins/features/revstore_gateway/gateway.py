@@ -24,6 +24,7 @@ from msgspec.structs import replace
 from revstore.common.steps import Steps, finish
 from revstore.errors import STOPPED, ApiError, Code
 from revstore.interfaces.transport import (
+    HTTP_CLIENT_NAME,
     CallCounts,
     GiveUp,
     HttpUpload,
@@ -309,11 +310,14 @@ def extract_metadata(headers: Mapping[str, str]) -> Mapping[str, str]:
     if "authorization" in headers:
         metadata["authorization"] = headers["authorization"]
     # Names with a colon are reserved for identities verified by a transport.
-    return {
+    metadata = {
         name: value
         for name, value in metadata.items()
         if _METADATA_NAME.fullmatch(name)
     }
+    if HTTP_CLIENT_NAME in headers:
+        metadata[HTTP_CLIENT_NAME] = headers[HTTP_CLIENT_NAME]
+    return metadata
 
 
 def _response_steps(message_type: type[Message], message: bytes) -> Steps[bytes]:

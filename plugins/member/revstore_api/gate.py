@@ -28,6 +28,7 @@ from revstore.interfaces.transport import (
     UnaryFunction,
 )
 from revstore.proto import rpc_pb2
+from revstore_api.interception import Target
 from revstore_replica.replica import Replica
 from revstore_state.auth.tokens import token_index
 
@@ -178,21 +179,22 @@ class DeferredHandler(StreamHandler):
 
 
 def guard(
-    method: Method,
+    target: Target,
     replica: Replica,
     registry: set[LeaderStream],
     *,
     serves_learners: bool = False,
 ) -> Method:
     """Wrap a method in the common checks. Every call passes here, batched or not."""
+    method = target.method
     path, unary, stream, batch = method.path, None, None, None
     serves_learners = serves_learners or path in (STATUS, SNAPSHOT)
     if method.unary is not None:
-        unary = _guard_unary(path, method.unary, replica, serves_learners)
+        unary = _guard_unary(path, target, replica, serves_learners)
     if method.stream is not None:
-        stream = _guard_stream(path, method.stream, replica, registry, serves_learners)
+        stream = _guard_stream(path, target, replica, registry, serves_learners)
     if method.batch is not None:
-        batch = _guard_batch(method.batch, replica)
+        batch = _guard_batch(target, replica)
     return msgspec.structs.replace(method, unary=unary, stream=stream, batch=batch)
 
 
@@ -209,20 +211,20 @@ def _is_routine(replica: Replica, metadata: Mapping[str, str]) -> bool:
     )
 
 
-def _guard_batch(serve: BatchFunction, replica: Replica) -> BatchFunction:
+def _guard_batch(target: Target, replica: Replica) -> BatchFunction:
     def guarded(calls: CallBatch, messages: Sequence[bytes]) -> bool:
-        return _is_routine(replica, calls.metadata()) and serve(calls, messages)
+        return _is_routine(replica, calls.metadata()) and target.batch(calls, messages)
 
     return guarded
 
 
 def _guard_unary(
-    path: str, serve: UnaryFunction, replica: Replica, serves_learners: bool
+    path: str, target: Target, replica: Replica, serves_learners: bool
 ) -> UnaryFunction:
     def guarded(call: Call, message: bytes) -> None:
         metadata = call.metadata()
         if _is_routine(replica, metadata):
-            serve(call, message)
+            target.unary(call, message)
             return
         allow_learner = serves_learners or (path == RANGE and _is_serializable(message))
         rejection = _rejection(replica, metadata, allow_learner)
@@ -232,7 +234,7 @@ def _guard_unary(
         if rejection is not None:
             call.fail(rejection)
         elif not _token_is_ahead(replica, metadata):
-            serve(call, message)
+            target.unary(call, message)
         else:
             replica.read(lambda error: resume(call, message, error))
 
@@ -242,14 +244,14 @@ def _guard_unary(
         if error is not None:
             call.fail(error)
         else:
-            serve(call, message)
+            target.unary(call, message)
 
     return guarded
 
 
 def _guard_stream(
     path: str,
-    open_stream: StreamFunction,
+    target: Target,
     replica: Replica,
     registry: set[LeaderStream],
     serves_learners: bool,
@@ -257,7 +259,7 @@ def _guard_stream(
     def guarded(stream: Stream) -> StreamHandler:
         metadata = stream.metadata()
         if "hasleader" not in metadata and _is_routine(replica, metadata):
-            return open_stream(stream)
+            return target.stream(stream)
         rejection = _rejection(replica, metadata, serves_learners)
         rejection = rejection or _outvoted_rejection(replica, path, is_read=True)
         if rejection is not None:
@@ -271,10 +273,10 @@ def _guard_stream(
 
     def open_now(stream: Stream) -> StreamHandler:
         if stream.metadata().get("hasleader") != "true":
-            return open_stream(stream)
+            return target.stream(stream)
         proxy = LeaderStream(stream, registry)
         try:
-            handler = open_stream(proxy)
+            handler = target.stream(proxy)
         except BaseException:
             proxy.release()
             raise

@@ -17,16 +17,19 @@ from revstore.common.steps import Steps
 from revstore.errors import ApiError
 from revstore.interfaces.transport import Method, Stream, StreamHandler
 from revstore.proto import rpc_pb2
+from revstore.types import ApplyResult
 from revstore_api.gate import outvoted_error
 from revstore_api.messages import (
     RequestContext,
     check_sent_size,
     on_success,
+    reply_callback,
     reply_parts,
     stream_method,
     unary_methods,
 )
 from revstore_api.writes import Writes
+from revstore_replica.components import Revocation
 from revstore_replica.replica import Replica
 from revstore_replica.serving.leases import DEPOSED
 from revstore_state.apply import wire
@@ -42,6 +45,8 @@ LEASES_PER_STEP = 128
 
 PENDING_RENEWALS_MAX = 65_536
 """Per-stream limit on pending or unread renewals."""
+RENEWED_IDS_MIN = 64
+"""A stream remembers this many leases before it first forgets those that have ended."""
 
 _parse_grant = wire.client_parser(rpc_pb2.LeaseGrantRequest)
 
@@ -80,7 +85,18 @@ class _Grants(Writes):
 
 def _revoke(context: RequestContext, request: rpc_pb2.LeaseRevokeRequest) -> None:
     # The lease's keys are checked when the entry is applied, but it may have none.
-    context.propose(Tag.LEASE_REVOKE, request, context.require_user())
+    info = context.require_user()
+    replica, call = context.replica, context.call
+    reply = reply_callback(replica, call)
+    finished = replica.events.revocation_finished
+
+    def report(result: ApplyResult | ApiError) -> None:
+        user = info.username if info else ""
+        finished.notify(Revocation(request.ID, result, False, user, call.peer()))
+        reply(result)
+
+    done = report if finished else reply
+    replica.propose(Tag.LEASE_REVOKE, context.encode(request), request, done, info)
 
 
 def _time_to_live(
@@ -166,6 +182,14 @@ class KeepAliveHandler(StreamHandler):
         self._unread = 0
         self._closing = False
         self._closed = False
+        self.requests = 0
+        self.renewed: set[int] = set()
+        """The leases that the client has renewed here, some of which may have ended."""
+        self._renewed_max = RENEWED_IDS_MIN
+
+    @property
+    def is_closed(self) -> bool:
+        return self._closed
 
     def on_message(self, message: bytes) -> None:
         if self._closed:
@@ -186,12 +210,21 @@ class KeepAliveHandler(StreamHandler):
         if self._unread > limit or len(self._waiting) > limit:
             self._fail(errors.TOO_MANY_REQUESTS)
             return
+        self.requests += 1
+        if request.ID not in self.renewed:
+            self._remember(request.ID)
         if replica.is_leader and not self._waiting:
             renewed = replica.leases.renew_now(request.ID)
             if renewed is not None:
                 self._stream.send(replica.header() + renewed)
                 return
         self._renew_later(request.ID, message)
+
+    def _remember(self, lease_id: int) -> None:
+        if len(self.renewed) >= self._renewed_max:
+            self.renewed = set(filter(self._replica.lessor.__contains__, self.renewed))
+            self._renewed_max = 2 * len(self.renewed) + RENEWED_IDS_MIN
+        self.renewed.add(lease_id)
 
     def _renew_later(self, lease_id: int, message: bytes) -> None:
         replica = self._replica

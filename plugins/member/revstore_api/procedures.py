@@ -16,7 +16,14 @@ from __future__ import annotations
 
 import types
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Iterator
+from collections.abc import (
+    AsyncIterator,
+    Callable,
+    Coroutine,
+    Generator,
+    Iterator,
+    Mapping,
+)
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
@@ -35,6 +42,9 @@ from revstore_api.watch import WATCH
 from revstore_state.requests import parse
 
 _log = logs.get(__name__)
+
+NESTED = ":nested"
+"""The metadata key that marks a procedure's calls. Clients cannot send it."""
 
 WATCH_CLOSED = ApiError(Code.UNKNOWN, "revstore: watch closed unexpectedly")
 
@@ -72,7 +82,10 @@ class Caller(StreamHandler):
     async def call(self, path: str, request: Message, response: type[M]) -> M:
         """Make a unary call, raising ``ApiError`` if it fails."""
         path, message = f"/etcdserverpb.{path}", request.SerializeToString()
-        call = invoke(self.table, path, message, self.stream.metadata(), self._resume)
+        address = self.stream.peer()
+        call = invoke(
+            self.table, path, message, self._metadata(), self._resume, address
+        )
         while call.outcome is None:
             await _suspend()
         return response.FromString(call.result())
@@ -83,7 +96,9 @@ class Caller(StreamHandler):
         create = rpc_pb2.WatchCreateRequest(
             key=key, range_end=end, start_revision=revision
         )
-        stream = open_stream(self.table, WATCH, self.stream.metadata())
+        stream = open_stream(
+            self.table, WATCH, self._metadata(), address=self.stream.peer()
+        )
         stream.push(rpc_pb2.WatchRequest(create_request=create).SerializeToString())
         stream.on_event = self._resume
         try:
@@ -119,6 +134,9 @@ class Caller(StreamHandler):
 
     def on_writable(self) -> None:
         self._resume()
+
+    def _metadata(self) -> Mapping[str, str]:
+        return {**self.stream.metadata(), NESTED: "true"}
 
     def _resume(self, _: object = None) -> None:
         coroutine, self._suspended = self._suspended, None

@@ -19,6 +19,7 @@ from revstore_api import (
     watch,
 )
 from revstore_api.gate import LeaderStream, guard
+from revstore_api.interception import Target
 from revstore_replica.replica import Replica
 from revstore_state.auth.hash_queue import RunHash
 
@@ -34,6 +35,7 @@ class Services(dict[str, Method]):
         self.leader_streams = set[LeaderStream]()
         self.range_durations = Durations()
         """The reading time of Range calls."""
+        self._targets: list[Target] = []
 
     def add(self, methods: Iterable[Method], *, serves_learners: bool = False) -> None:
         """Raises: PluginError if a path is registered twice."""
@@ -41,10 +43,20 @@ class Services(dict[str, Method]):
         for method in methods:
             if method.path in self:
                 raise PluginError(f"method {method.path!r} is registered twice")
-            served = guard(method, replica, streams, serves_learners=serves_learners)
+            target = Target(method, replica.components)
+            self._targets.append(target)
+            served = guard(target, replica, streams, serves_learners=serves_learners)
             for component in replica.components:
                 served = component.wrap(served)
             self[method.path] = served
+
+    def without_gate(self) -> dict[str, Method]:
+        """Return the methods so far, for nested calls. These pass only interceptors."""
+        return {target.method.path: target.without_gate() for target in self._targets}
+
+    def update_interceptors(self) -> None:
+        for target in self._targets:
+            target.update(self._replica.components)
 
     def leader_lost(self) -> None:
         """Fail ``hasleader`` streams. Call after three leaderless election timeouts."""
@@ -72,13 +84,14 @@ def build_table(
     methods += [method for service in SERVICES for method in service.methods(replica)]
     methods += watch.methods(replica)
     methods += auth.methods(replica, run_hash)
-    # Lock and election calls have already passed the gate, so nested calls skip it.
-    methods += concurrency.methods({method.path: method for method in methods})
-    methods += extra
-    if reflect:
-        methods += reflection.methods([method.path for method in methods])
     table.add(methods)
+    # Lock and election calls have already passed the gate, so nested calls skip it.
+    table.add(concurrency.methods(table.without_gate()))
+    table.add(extra)
+    if reflect:
+        table.add(reflection.methods(list(table)))
     # Reflection does not list these, because they need no protobuf descriptor.
     for component in replica.components:
         table.add(component.methods(), serves_learners=True)
+    replica.events.interceptors_changed.add(table.update_interceptors)
     return table

@@ -33,6 +33,11 @@ class StreamAccess:
         self._user = ""
         self._began_unchecked = not replica.auth.enabled
 
+    @property
+    def user(self) -> str:
+        """The user who was last verified, even if the token has expired since."""
+        return self._user
+
     def identify(self) -> AuthInfo | None:
         """Verify the credentials for a new request. Raises: ApiError."""
         if not self._replica.auth.enabled:

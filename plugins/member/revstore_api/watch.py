@@ -22,6 +22,7 @@ from revstore_api.stream_access import LOGIN_REQUIRED, StreamAccess
 from revstore_replica.replica import Replica
 from revstore_state.auth.info import AuthInfo
 from revstore_state.requests import parse
+from revstore_state.watch.stream import WatchStream
 from revstore_state.watch.watcher import Spec
 
 WATCH = "/etcdserverpb.Watch/Watch"
@@ -68,6 +69,14 @@ class WatchHandler(StreamHandler):
         self._access = StreamAccess(replica, stream)
         replica.auth.observers[self] = self._on_access_changed
         replica.events.outvoted_changed.add(self._on_outvoted)
+
+    @property
+    def watch(self) -> WatchStream:
+        return self._watch
+
+    @property
+    def user(self) -> str:
+        return self._access.user
 
     def on_message(self, message: bytes) -> None:
         """Handle a request. Like etcd, ignore empty ones."""

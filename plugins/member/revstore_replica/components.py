@@ -7,14 +7,16 @@ events to whoever observes them.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from revstore_state.observers import Observers
 
 if TYPE_CHECKING:
+    from revstore.errors import ApiError
     from revstore.interfaces.consensus import Message
-    from revstore.interfaces.transport import Method
+    from revstore.interfaces.transport import ClientServer, Method
     from revstore.proto.rpc_pb2 import AlarmRequest
+    from revstore.types import ApplyResult
     from revstore_replica.peers.standing import Standing
 
 
@@ -70,6 +72,17 @@ class Component:
         """Return what serves a method's calls. A later component sees a call first."""
         return method
 
+    def intercept(self, method: Method) -> Method:
+        """Like ``wrap``, behind the gate, and also for the calls that locks make.
+
+        It is asked again after ``Events.interceptors_changed``, so a component that has
+        nothing to do can return the method itself, which costs a call nothing.
+        """
+        return method
+
+    def on_listening(self, server: ClientServer) -> None:
+        """Called for each listener, once it serves clients."""
+
 
 C = TypeVar("C", bound=Component)
 
@@ -83,6 +96,17 @@ class Components(list[Component]):
             if isinstance(component, kind):
                 return component
         raise LookupError(f"no {kind.__name__} is attached")
+
+
+class Revocation(NamedTuple):
+    """The outcome of a lease revocation that this member has proposed."""
+
+    lease: int
+    outcome: ApplyResult | ApiError
+    """Its revision is 0 if the lease had no keys."""
+    is_expiry: bool
+    user: str = ""
+    address: str = ""
 
 
 class Events:
@@ -105,5 +129,9 @@ class Events:
         """A write was refused for lack of space, and has raised no alarm."""
         self.removal_completed: Observers[[]] = Observers()
         """This member is about to stop, because the others no longer need it."""
+        self.interceptors_changed: Observers[[]] = Observers()
+        """A component's ``intercept`` would now return something else."""
+        self.revocation_finished: Observers[[Revocation]] = Observers()
+        """A revocation that this member has proposed was applied, or has failed."""
         self.failed: Observers[[]] = Observers()
         """``ReplicaView.failure`` has just been set."""

@@ -141,4 +141,8 @@ async def listen(
     """Start a listener. Raises ConfigError for an unusable address or certificate."""
     options = options_with_routes(listener, phase, setup)
     methods = table if listener.serves_rpc else {}
-    return await listener.transport.serve_clients(methods, options)
+    server = await listener.transport.serve_clients(methods, options)
+    if isinstance(phase, Serving) and (listener.serves_rpc or listener.serves_http_api):
+        for component in phase.node.replica.components:
+            component.on_listening(server)
+    return server

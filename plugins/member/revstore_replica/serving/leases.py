@@ -22,6 +22,7 @@ from revstore.common import logs
 from revstore.errors import ApiError
 from revstore.proto import rpc_pb2
 from revstore.types import ApplyResult
+from revstore_replica.components import Revocation
 from revstore_replica.serving.long_reads import LongReads
 from revstore_replica.serving.proposals import Proposer
 from revstore_replica.serving.reads import Reads
@@ -129,6 +130,8 @@ class Leases:
         self._proposer.propose_as_leader(Tag.LEASE_REVOKE, request, done)
 
     def _on_revoked(self, lease: int, result: ApplyResult | ApiError) -> None:
+        if finished := self._replica.events.revocation_finished:
+            finished.notify(Revocation(lease, result, is_expiry=True))
         if isinstance(result, ApiError) and result != errors.LEASE_NOT_FOUND:
             self._replica.lessor.revoke_failed(lease)
             LOG.warn("lease revoke failed", lease=lease, error=result.message)

@@ -141,6 +141,20 @@ class AuthStore(AuthChecks):
             raise errors.INVALID_AUTH_TOKEN.fresh()
         return info
 
+    def peek_user(self, metadata: Mapping[str, str]) -> str:
+        """Return the caller's name or "", without extending the life of its token."""
+        if not self._state.enabled:
+            return ""
+        token = get_token(metadata)
+        if token is None:
+            info = self._certificate_user(metadata)
+        else:
+            try:
+                info = self.tokens.peek(token, self._state.revision)
+            except errors.ApiError:
+                return ""
+        return info.username if info else ""
+
     def _certificate_user(self, metadata: Mapping[str, str]) -> AuthInfo | None:
         name = metadata.get(CERTIFICATE_NAME, self._default_user)
         # A gateway's certificate says nothing about the users behind it.
@@ -279,12 +293,13 @@ class AuthStore(AuthChecks):
             raise errors.INVALID_AUTH_MGMT.fresh()
         self._role(request.role)
         self._state.delete_role(request.role)
-        for name in self.users:
-            user = self._state.users[name]
-            if request.role in user.roles:
-                self._set_roles(user, [r for r in user.roles if r != request.role])
+        users = [self._state.users[name] for name in self.users]
+        holders = [user for user in users if request.role in user.roles]
+        for user in holders:
+            self._set_roles(user, [r for r in user.roles if r != request.role])
         self._state.bump()
-        self._notify_observers()
+        if holders:  # Checking every watcher again can take seconds.
+            self._notify_observers()
         return DONE
 
     def apply_role_get(self, request: rpc_pb2.AuthRoleGetRequest) -> ApplyResult:

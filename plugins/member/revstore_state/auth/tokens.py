@@ -44,6 +44,10 @@ class TokenProvider(ABC):
             ApiError: AUTH_OLD_REVISION, if the token is bound to an older revision.
         """
 
+    def peek(self, token: str, revision: int) -> AuthInfo | None:
+        """Like ``find``, but the token does not count as used."""
+        return self.find(token, revision)
+
     def invalidate_user(self, username: str) -> None:  # noqa: B027 - optional
         """Invalidate a user's tokens."""
 
@@ -97,6 +101,12 @@ class SimpleTokens(TokenProvider):
             return None
         entry.deadline = now + self._ttl_s
         self._tokens.move_to_end(token)
+        return AuthInfo(entry.username, revision)
+
+    def peek(self, token: str, revision: int) -> AuthInfo | None:
+        entry = self._tokens.get(token)
+        if entry is None or entry.deadline <= self._clock.now():
+            return None
         return AuthInfo(entry.username, revision)
 
     def _drop_expired(self, now: float) -> None:
