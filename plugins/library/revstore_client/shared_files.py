@@ -46,6 +46,8 @@ class SharedFiles:
         self.log = self.folder / "owner.log"
         """The owner process's warnings and errors."""
         self.leases = self.folder / "leases"
+        self.stamps = self.folder / "stamps"
+        """Shared memory, in which the owner shows which keys have changed."""
         self.reopened = self.folder / "reopened"
         """Exists from the first process's arrival until an owner serves the store."""
         self.socket = self.folder / SOCKET_NAME

@@ -29,7 +29,7 @@ from revstore_library.aio.connection import AsyncConnection, AsyncFeed, AsyncRen
 from revstore_library.aio.store import AsyncStore
 from revstore_library.api_errors import typed_error
 from revstore_library.calls import Call
-from revstore_library.values import Key, KeyValue, to_key
+from revstore_library.values import KeyValue
 from revstore_library.watch_cursor import WatchItem
 from revstore_replica.replica import Replica
 from revstore_state.mvcc.reads.query import RangeQuery
@@ -107,6 +107,15 @@ class AsyncMemberConnection(AsyncConnection):
 
     async def call(self, call: Call[T]) -> T:
         return await self.run_job(self._factory.job(call))
+
+    async def get(self, key: bytes) -> KeyValue | None:
+        shell, head = self.shell, self.shell.head
+        assert head is not None
+        is_usable = same_process[0] and shell.make_error is None
+        row = head.get(key) if is_usable else FALLBACK
+        if row is FALLBACK:
+            row = await self.run_job(head.fetch(key))
+        return None if row is None else decode_pair(row)
 
     async def put_all(self, items: list[tuple[bytes, bytes, int]]) -> int:
         return await self.run_job(self._factory.put_all(items))
@@ -258,19 +267,6 @@ class AsyncEmbeddedStore(AsyncStore):
     def __init__(self, member: AsyncMemberConnection) -> None:
         super().__init__(member)
         self._shell, self._head = member.shell, member.head
-
-    async def get(self, key: Key, *, revision: int = 0) -> KeyValue | None:
-        # This is the library's hottest path, so helper calls are inlined.
-        if revision:
-            return await super().get(key, revision=revision)
-        raw = key if type(key) is bytes and key else to_key(key)
-        if same_process[0] and self._shell.make_error is None:
-            row = self._head.get(raw)
-        else:
-            row = FALLBACK
-        if row is FALLBACK:
-            row = await self._connection.run_job(self._head.fetch(raw))
-        return None if row is None else decode_pair(raw, row)
 
     @property
     def compact_revision(self) -> int:

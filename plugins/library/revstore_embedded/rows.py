@@ -3,27 +3,29 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
+from revstore.common.kernels import Kernel
 from revstore.proto import kv_pb2
-from revstore_library.values import KeyValue
+from revstore_library.values import KeyValue, make_pair
 
-_parse = kv_pb2.KeyValue.FromString
+if TYPE_CHECKING:
+    from revstore_embedded import rows_kernel
+
+ROWS: Kernel[rows_kernel.Code] = Kernel(__package__, "rows")
 
 
-def decode_pair(key: bytes, row: bytes) -> KeyValue:
-    """Decode a key's stored row.
+def decode_pair(row: bytes) -> KeyValue:
+    """Decode a stored row.
 
-    This runs on every read, so it avoids the slower ``make_pair``.
+    Kernel: ``rows_kernel.decode_pair`` (tests/system/kernels/compare_rows.py).
     """
-    pair = _parse(row)
-    return KeyValue(
-        key,
-        pair.value,
-        pair.create_revision,
-        pair.mod_revision,
-        pair.version,
-        pair.lease,
-    )
+    if (code := ROWS.code) is not None:
+        pair = code.decode_pair(row)
+        if not isinstance(pair, str):
+            return pair
+        ROWS.decline(pair)
+    return make_pair(kv_pb2.KeyValue.FromString(row))
 
 
 def decode_found(rows: Sequence[bytes | None]) -> list[KeyValue | None]:
@@ -36,17 +38,13 @@ def decode_found(rows: Sequence[bytes | None]) -> list[KeyValue | None]:
 
 
 def decode_pairs(rows: Sequence[bytes]) -> list[KeyValue]:
-    """Decode stored rows; faster than calling ``decode_pair`` on each."""
+    """Decode stored rows; faster than calling ``decode_pair`` on each.
+
+    Kernel: ``rows_kernel.decode_pairs`` (tests/system/kernels/compare_rows.py).
+    """
+    code = ROWS.code
+    if code is not None and (pairs := ROWS.accept(code.decode_pairs(rows))) is not None:
+        return pairs
     # Reusing one message avoids allocating an arena per row.
     pair = kv_pb2.KeyValue()
-    return [
-        KeyValue(
-            pair.key,
-            pair.value,
-            pair.create_revision,
-            pair.mod_revision,
-            pair.version,
-            pair.lease,
-        )
-        for _ in map(pair.ParseFromString, rows)
-    ]
+    return [make_pair(pair) for _ in map(pair.ParseFromString, rows)]

@@ -30,7 +30,7 @@ from revstore_library.api_errors import typed_error
 from revstore_library.calls import Call
 from revstore_library.sync.connection import Connection, Feed, Renewal
 from revstore_library.sync.store import Store
-from revstore_library.values import Key, KeyValue, to_key
+from revstore_library.values import KeyValue
 from revstore_library.watch_cursor import WatchItem
 from revstore_replica.replica import Replica
 from revstore_state.mvcc.reads.query import RangeQuery
@@ -108,6 +108,15 @@ class MemberConnection(Connection):
 
     def call(self, call: Call[T]) -> T:
         return self.run_job(self._factory.job(call))
+
+    def get(self, key: bytes) -> KeyValue | None:
+        shell, head = self.shell, self.shell.head
+        assert head is not None
+        is_usable = same_process[0] and shell.make_error is None
+        row = head.get(key) if is_usable else FALLBACK
+        if row is FALLBACK:
+            row = self.run_job(head.fetch(key))
+        return None if row is None else decode_pair(row)
 
     def put_all(self, items: list[tuple[bytes, bytes, int]]) -> int:
         return self.run_job(self._factory.put_all(items))
@@ -255,19 +264,6 @@ class EmbeddedStore(Store):
     def __init__(self, member: MemberConnection) -> None:
         super().__init__(member)
         self._shell, self._head = member.shell, member.head
-
-    def get(self, key: Key, *, revision: int = 0) -> KeyValue | None:
-        # This is the library's hottest path, so helper calls are inlined.
-        if revision:
-            return super().get(key, revision=revision)
-        raw = key if type(key) is bytes and key else to_key(key)
-        if same_process[0] and self._shell.make_error is None:
-            row = self._head.get(raw)
-        else:
-            row = FALLBACK
-        if row is FALLBACK:
-            row = self._connection.run_job(self._head.fetch(raw))
-        return None if row is None else decode_pair(raw, row)
 
     @property
     def compact_revision(self) -> int:

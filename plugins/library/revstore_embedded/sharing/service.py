@@ -24,6 +24,7 @@ from revstore_client.shared_files import SharedFiles
 from revstore_embedded.retention import RESUME_S
 from revstore_embedded.sharing.client_files import kept_leases
 from revstore_embedded.sharing.methods import REVISIONS, SYNC
+from revstore_embedded.sharing.stamps import StampWriter
 from revstore_library.methods import COMPACT
 from revstore_replica.replica import Replica
 from revstore_server.features import Features
@@ -44,6 +45,7 @@ class OwnerService:
         self._files = files
         self._servers: list[ClientServer] = []
         """One for each time that the socket was created."""
+        self._stamps: StampWriter | None = None
         self._compact_revision = replica.store.compact_revision
         self._resumed_at = replica.clock.now() + (RESUME_S if is_takeover else 0)
         # Whoever reaches the socket could also open the directory.
@@ -65,7 +67,20 @@ class OwnerService:
         """Listen. The member must be the leader. Raises: ConfigError, OSError."""
         self._inherit_lease_deadlines()
         self._files.reopened.unlink(missing_ok=True)
+        self._publish_stamps()
         await self._listen(transport)
+
+    def _publish_stamps(self) -> None:
+        # Another member could acknowledge a write before this one has applied it.
+        if self._replica.is_only_member and not self._replica.has_external_log:
+            with suppress(OSError):  # The others then send us every read.
+                self._stamps = StampWriter(self._replica, self._files)
+
+    def withdraw_stamps(self) -> None:
+        """Call this before the member closes."""
+        stamps, self._stamps = self._stamps, None
+        if stamps is not None:
+            stamps.withdraw()
 
     async def restore_socket(self, transport: Transport) -> None:
         """Listen again if the socket's file was deleted."""

@@ -117,6 +117,7 @@ class SharedShell(StandbyShell):
         try:
             loop.run_until_complete(self._serve(loop))
         finally:
+            self._service.withdraw_stamps()
             self._loop = self._jobs.pipe = None
             loop.close()
         while not self._should_exit(replica):

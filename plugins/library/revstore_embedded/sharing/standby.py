@@ -30,6 +30,7 @@ from revstore_embedded.lock_free_reads import HeadReader
 from revstore_embedded.promises import Promise, ThreadPromise
 from revstore_embedded.sharing import inherited_sockets, uwsgi_master
 from revstore_embedded.sharing.attachment import Attachment
+from revstore_embedded.sharing.local_copy import LocalCopy
 from revstore_embedded.sharing.registration import Registration
 from revstore_embedded.sharing.waking_queue import WakingQueue
 from revstore_embedded.sharing.worker_exit import close_at_worker_exit
@@ -69,6 +70,7 @@ class StandbyShell(EmbeddedShell):
         self._transport = (plugins or PluginManager()).make_transport(TRANSPORT)
         self._registration = Registration(self._files, settings)
         self.attachment = Attachment(self._files, self._transport, call_timeout_s)
+        self.local_copy = LocalCopy(self._files)
         self._ran_out_of_space = False
         self._next_attempt = -inf
         """The earliest time for another attempt to get an owner."""
@@ -80,6 +82,7 @@ class StandbyShell(EmbeddedShell):
         """See ``Forkable``."""
         super().after_fork_in_child()
         self.owned_head = self._jobs.pipe = None
+        self.local_copy.close()
         inherited_sockets.release_all()
 
     def leave_until_next_call(self) -> None:
@@ -155,7 +158,9 @@ class StandbyShell(EmbeddedShell):
             self._registration.check_in_place()
             is_due = self.clock.now() >= self._next_attempt
             if is_due and (replica := ensure_owner()) is not None:
+                self.local_copy.close()
                 return replica
+            self.local_copy.follow_owner()
             if self._opening is not None:
                 previous, progress = progress, self._files.read_progress()
                 if progress > previous or self._is_starting_owner:
@@ -179,6 +184,7 @@ class StandbyShell(EmbeddedShell):
     def _try_attach(self, opening: Promise, deadline: float) -> None:
         """Finish opening if another process serves the store."""
         if self._owner_answers():
+            self.local_copy.follow_owner()  # It may have started only just now.
             self._opening = None
             opening.finish(None)
             return
@@ -212,4 +218,5 @@ class StandbyShell(EmbeddedShell):
     def _leave(self) -> None:
         assert self.make_error is not None
         self.attachment.close(self.make_error)
+        self.local_copy.close()
         self._registration.close()

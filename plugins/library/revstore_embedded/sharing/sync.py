@@ -21,9 +21,8 @@ from revstore_client.lease import LeaseRenewal
 from revstore_client.process_thread import UNPICKLED_MAX
 from revstore_client.watch import StreamFeed
 from revstore_embedded.jobs import JobFactory
-from revstore_embedded.lock_free_reads import FALLBACK
 from revstore_embedded.promises import ThreadPromise
-from revstore_embedded.rows import decode_pair
+from revstore_embedded.sharing.local_copy import UNKNOWN
 from revstore_embedded.sharing.methods import REVISIONS, SYNC
 from revstore_embedded.sharing.shell import SharedShell
 from revstore_embedded.sharing.standby import StandbyShell
@@ -33,7 +32,7 @@ from revstore_library.calls import Call
 from revstore_library.methods import COMPACT
 from revstore_library.sync.connection import Connection, Feed, Renewal
 from revstore_library.sync.store import Store
-from revstore_library.values import Key, KeyValue, to_key
+from revstore_library.values import KeyValue
 from revstore_library.watch_cursor import WatchItem
 from revstore_replica.replica import Replica
 from revstore_replica.settings import MemberSettings
@@ -100,6 +99,19 @@ class SharedConnection(MemberConnection):
             typed = typed_error(error, shell.settings)
             raise typed from typed.__cause__
         return call.decode(response)
+
+    def get(self, key: bytes) -> KeyValue | None:
+        shell = self.shell
+        if same_process[0] and shell.make_error is None:
+            if shell.owned_head is not None:
+                return MemberConnection.get(self, key)
+            if (pair := shell.local_copy.get(key)) is not UNKNOWN:
+                return pair
+        question = shell.local_copy.ask(key)
+        pair = Connection.get(self, key)
+        if question is not None:
+            shell.local_copy.keep(question, pair)
+        return pair
 
     def put_all(self, items: list[tuple[bytes, bytes, int]]) -> int:
         if self.is_owner():
@@ -209,6 +221,9 @@ class AttachedFeed(Feed):
         if ThreadPromise.blocks_thread:
             # The next write may take a blocking link, and must not overtake the watch.
             shell.run_blocking(lambda: self._inner.started())
+        else:
+            # Nor may a read overtake it, or a change between the two would go unseen.
+            shell.local_copy.doubt()
 
     def started(self) -> None:
         _run(self._shell, lambda: self._inner.started())
@@ -263,18 +278,6 @@ class SharedStore(EmbeddedStore):
 
     def __init__(self, connection: SharedConnection) -> None:
         Store.__init__(self, connection)
-
-    def get(self, key: Key, *, revision: int = 0) -> KeyValue | None:
-        # As in the base class, helper calls are inlined.
-        shell = self._connection.shell
-        head = shell.owned_head
-        if revision or head is None or not same_process[0]:
-            return Store.get(self, key, revision=revision)
-        raw = key if type(key) is bytes and key else to_key(key)
-        row = FALLBACK if shell.make_error is not None else head.get(raw)
-        if row is FALLBACK:
-            row = self._connection.run_job(head.fetch(raw))
-        return None if row is None else decode_pair(raw, row)
 
     @property
     def is_owner(self) -> bool:

@@ -10,6 +10,7 @@ from revstore.common.paths import AnyPath
 from revstore.proto import rpc_pb2
 from revstore_library import calls
 from revstore_library.calls import Call
+from revstore_library.conversion import BYTES
 from revstore_library.values import KeyValue
 from revstore_library.watch_cursor import WatchItem
 
@@ -105,6 +106,10 @@ class AsyncConnection(ABC):
             Unavailable: the store is closed or cannot be reached.
             StorageError: the disk failed.
         """
+
+    async def get(self, key: bytes) -> KeyValue | None:
+        """Return a key's current pair."""
+        return await self.call(calls.get(key, 0, BYTES))
 
     async def put_all(self, items: list[tuple[bytes, bytes, int]]) -> int:
         """Put (key, value, 0) tuples in one transaction; return its revision."""

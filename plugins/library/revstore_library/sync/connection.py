@@ -11,6 +11,7 @@ from revstore.common.paths import AnyPath
 from revstore.proto import rpc_pb2
 from revstore_library import calls
 from revstore_library.calls import Call
+from revstore_library.conversion import BYTES
 from revstore_library.values import KeyValue
 from revstore_library.watch_cursor import WatchItem
 
@@ -104,6 +105,10 @@ class Connection(ABC):
             Unavailable: the store is closed or cannot be reached.
             StorageError: the disk failed.
         """
+
+    def get(self, key: bytes) -> KeyValue | None:
+        """Return a key's current pair."""
+        return self.call(calls.get(key, 0, BYTES))
 
     def put_all(self, items: list[tuple[bytes, bytes, int]]) -> int:
         """Put (key, value, 0) tuples in one transaction; return its revision."""

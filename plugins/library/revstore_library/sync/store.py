@@ -74,8 +74,13 @@ class View(Generic[V]):
 
         Pass ``revision`` to read the key as of an earlier revision.
         """
-        call = calls.get(key, revision or self._revision, self._converter)
-        return self._connection.call(call)
+        converter = self._converter
+        if revision := revision or self._revision:
+            return self._connection.call(calls.get(key, revision, converter))
+        # This is the library's hottest path, so it avoids calls that change nothing.
+        raw = key if type(key) is bytes and key else to_key(key)
+        pair: KeyValue[Any] | None = self._connection.get(raw)
+        return pair if pair is None or converter.codec is None else converter.load(pair)
 
     def get_many(
         self, keys: Iterable[Key], *, revision: int = 0

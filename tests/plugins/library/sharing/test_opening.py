@@ -168,7 +168,7 @@ def test_a_signal_handlers_timeout_is_passed_on(tmp_path, step, is_connected):
     """It is an OSError, but no reason to try again."""
     with shared(tmp_path), shared(tmp_path) as store:
         if is_connected:
-            store.get("a")
+            store.get("other")
         alarm = patch.object(TcpBlockingLink, step, side_effect=TimeoutError("alarm"))
         with alarm, pytest.raises(TimeoutError, match="alarm"):
             store.get("a")
