@@ -166,7 +166,7 @@ class Activity(Component):
 
     def _describe_watcher(self, watcher: Watcher, count: int) -> LaggingWatcher:
         stream = self._replica.client_watches[watcher.stream]
-        key, end, *_ = watcher.spec
+        key, end = watcher.spec.key, watcher.spec.end
         return LaggingWatcher(
             **key_range(key, b"\0" if end is None else end).fields(),
             user=user_name(self._replica.auth, stream.metadata()),

@@ -2,7 +2,7 @@
 
 Invariants:
 
-1. A watcher is canceled by the entry or snapshot that takes away its user's permission,
+1. A watcher is canceled when an entry or snapshot takes away its user's permission,
    before any later event is sent. Events themselves are never checked.
 2. A rejected or canceled watcher is reported in a response, and the others go on. Only
    malformed messages, ``LOGIN_REQUIRED`` and an outvoted member close the stream.
@@ -23,7 +23,7 @@ from revstore_replica.replica import Replica
 from revstore_state.auth.info import AuthInfo
 from revstore_state.requests import parse
 from revstore_state.watch.stream import WatchStream
-from revstore_state.watch.watcher import Spec
+from revstore_state.watch.watcher import Spec, Watcher
 
 WATCH = "/etcdserverpb.Watch/Watch"
 
@@ -109,24 +109,28 @@ class WatchHandler(StreamHandler):
 
     def _on_access_changed(self) -> None:
         """Enforce invariant 1."""
+        if not self._replica.auth.enabled:
+            return
+        is_anonymous = not self._access.user
         try:
-            self._access.recheck(self._check_watchers)
+            self._access.recheck(lambda info: None)
         except ApiError as exc:
-            if exc == LOGIN_REQUIRED:
-                self._fail(exc)
+            self._fail(exc)
+            return
+        check = partial(self._cancel_if_forbidden, is_anonymous)
+        self._replica.hub.review(self._watch, check)
+
+    def _cancel_if_forbidden(self, was_anonymous: bool, watcher: Watcher) -> None:
+        if self._watch.closed:
+            return
+        try:
+            self._access.recheck(partial(self._check_watcher, watcher.spec))
+        except ApiError as exc:
+            if was_anonymous:
+                # Its certificate's user is denied, but the client may have a password.
+                self._fail(LOGIN_REQUIRED)
             else:
-                self._cancel_forbidden(status_text(exc))
-
-    def _check_watchers(self, info: AuthInfo | None) -> None:
-        for watcher in self._watch.watchers.values():
-            self._check_watcher(watcher.spec, info)
-
-    def _cancel_forbidden(self, reason: str) -> None:
-        for watcher in list(self._watch.watchers.values()):
-            try:
-                self._access.recheck(partial(self._check_watcher, watcher.spec))
-            except ApiError:
-                self._watch.cancel(watcher.watch_id, reason)
+                self._watch.cancel(watcher.watch_id, status_text(exc))
 
     def _check_watcher(self, spec: Spec, info: AuthInfo | None) -> None:
         range_end = b"\0" if spec.end is None else spec.end

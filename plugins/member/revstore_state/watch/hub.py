@@ -6,35 +6,33 @@ Invariants:
    and in whole revisions.
 2. A watcher that keeps up gets one response per revision, as from etcd. Some programs
    read only the first event of a response.
-3. ``notify`` serves only live watchers. ``step`` does a bounded amount of work for
-   lagging watchers (``sweep``) and for batches too large for ``notify``.
+3. No call holds up the loop, however many watchers there are. ``step`` continues the
+   work for live watchers (``delivery``), lagging ones (``sweep``) and streams
+   (``visits``).
 4. Progress is reported for a revision only after all events up to it have been sent.
+5. No event is sent while a ``review`` is pending.
 """
 
 from __future__ import annotations
 
 import heapq
-from bisect import bisect_left
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from itertools import islice
 from random import Random
 
-from revstore.common.steps import Steps, advance, finish
+from revstore.common.steps import Steps
 from revstore.interfaces.ports import Clock
 from revstore.types import Event
 from revstore_state.mvcc.store import Store
 from revstore_state.observers import Observers
-from revstore_state.watch.encode import NO_WATCH_ID, Batch, Piece
+from revstore_state.watch.delivery import Delivery
+from revstore_state.watch.encode import NO_WATCH_ID
 from revstore_state.watch.options import WatchOptions
 from revstore_state.watch.registry import Registry
 from revstore_state.watch.stream import WatchStream
 from revstore_state.watch.sweep import Offload, Sweep
-from revstore_state.watch.watcher import (
-    Selection,
-    Spec,
-    Watcher,
-    WatcherState,
-    WatchSink,
-)
+from revstore_state.watch.visits import Visits, visit_each
+from revstore_state.watch.watcher import Watcher, WatcherState, WatchSink
 
 
 class WatchHub:
@@ -52,15 +50,13 @@ class WatchHub:
         self._clock = clock
         self._options = options = options or WatchOptions()
         self._random = random or Random(0)
-        self._head = store.revision
-        """Live watchers have received every event up to this revision."""
         self.watchers = Registry(self._random, options.singles_max, self._wake)
         self.sweep = Sweep(store, clock, options, self.watchers, self._wake)
-        self._delivery: Steps[None] | None = None
-        """Delivers a large batch, followed by ``_queued``."""
-        self._queued: list[Event] = []
-        self._received = 0
-        """The newest revision that ``notify`` has accepted."""
+        self._delivery = Delivery(
+            store, options, self.watchers, self._wake, self._on_delivered
+        )
+        self._visits = Visits(options.at_once_watchers_max, self._wake)
+        self._reviews = Visits(options.at_once_watchers_max, self._wake)
         self._progress: dict[WatchStream, None] = {}
         self._notify_due: list[tuple[float, int, WatchStream]] = []
         self._notify_streams: set[WatchStream] = set()
@@ -71,7 +67,7 @@ class WatchHub:
     @property
     def delivering(self) -> bool:
         """True while events wait for the steps of a large batch."""
-        return self._delivery is not None
+        return self._delivery.is_busy
 
     @property
     def watcher_count(self) -> int:
@@ -96,91 +92,26 @@ class WatchHub:
         """
         if self.watchers.count == 0 or not events:
             return
-        last = self._received if self.delivering else self._head
-        if events[0].revision <= last:
-            events = events[bisect_left(events, last + 1, key=lambda e: e.revision) :]
-            if not events:
-                return
-        if events[0].revision > last + 1:
+        if not self._delivery.add(events, may_send=not self._reviews.pending):
             self.resync()
-            return
-        self._received = events[-1].revision
-        if self._delivery is not None:
-            self._enqueue(events, self._delivery)
-        elif self.watchers.live and len(events) > self._options.step_events:
-            self._delivery = self._deliver_in_steps(events)
-            self._wake()
-        else:
-            self._deliver_at_once(events)
-
-    def _enqueue(self, events: Sequence[Event], delivery: Steps[None]) -> None:
-        """Keep events behind those that still wait, to preserve their order."""
-        self._queued += events
-        # Writes can outpace the steps. Holding up the loop then bounds the memory.
-        if len(self._queued) > self._options.queued_events_max:
-            finish(delivery)
-
-    def _deliver_at_once(self, events: Sequence[Event]) -> None:
-        self._head = self._received
-        live = self.watchers.live
-        if live and (hits := live.match(events)):
-            self._deliver(hits, Batch(events, self.store))
-        self._on_delivered()
-
-    def _deliver_in_steps(self, events: Sequence[Event]) -> Steps[None]:
-        """Deliver a large batch. Watchers that go live midway start after it."""
-        batch = Batch(events, self.store)
-        size = self._options.step_events
-        hits: dict[Selection, list[int]] = {}
-        for first in range(0, len(events), size):
-            part = self.watchers.live.match(events[first : first + size], first)
-            for selection, positions in part.items():
-                hits.setdefault(selection, []).extend(positions)
-            yield
-        for selection, positions in hits.items():
-            yield from batch.pre_encode(positions, selection.spec, size)
-        # Don't yield from here on: all live watchers share ``_head``.
-        self._head = events[-1].revision
-        self._deliver(hits, batch)
-        queued = self._queued
-        self._queued = []
-        self._delivery = None
-        self._on_delivered()
-        self.notify(queued)
 
     def _on_delivered(self) -> None:
-        self.watchers.start_future_watchers(self._head)
+        self._start_future_watchers()
         if self._progress:
             self._report_progress()
 
-    def _deliver(self, hits: dict[Selection, list[int]], batch: Batch) -> None:
-        room = self._options.live_responses_max
-        for selection, positions in hits.items():
-            pieces = self._pieces(batch, positions, selection.spec)
-            watchers = list(selection.watchers)
-            further_responses = (len(pieces) - 1) * len(watchers)
-            if further_responses > room:
-                # Sending them all would hold up the loop. The sweep does it in steps.
-                for watcher in watchers:
-                    self.watchers.move(watcher, pieces[0].first, self._head)
-                continue
-            room -= further_responses
-            for watcher in watchers:
-                # Sending to another watcher may have canceled this one.
-                if watcher.selection is not selection:
-                    continue
-                unsent = pieces
-                # It was created, or has caught up, while this batch was waiting.
-                if watcher.next_revision > pieces[0].first:
-                    unsent = [p for p in pieces if p.first >= watcher.next_revision]
-                self.watchers.push(watcher, unsent)
-
-    def _pieces(self, batch: Batch, positions: list[int], spec: Spec) -> list[Piece]:
-        """Return one piece per revision (invariant 2)."""
-        fragment_bytes = self._options.fragment_bytes
-        return batch.pieces(
-            positions, spec, merged_bytes_max=0, fragment_bytes=fragment_bytes
+    def _start_future_watchers(self) -> bool:
+        """Start some watchers whose first revision is next; return True if more are."""
+        # The batch that is being delivered would miss them.
+        if self._delivery.is_busy:
+            return False
+        head = self._delivery.head
+        has_more = self.watchers.start_future_watchers(
+            head, self._options.step_watchers
         )
+        if has_more:
+            self._wake()
+        return has_more
 
     # ----- watchers and streams
 
@@ -189,9 +120,7 @@ class WatchHub:
         head = self.store.revision
         # Without watchers, ``notify`` has not followed the store.
         if self.watchers.count == 0:
-            self._head = head
-            self._delivery = None
-            self._queued = []
+            self._delivery.reset()
         watcher.next_revision = start_revision or head + 1
         self.watchers.add(watcher, head)
         stream = watcher.stream
@@ -209,13 +138,32 @@ class WatchHub:
 
     def unblock(self, stream: WatchStream) -> None:
         """Resume a stream's watchers now that it is writable again."""
-        for watcher in list(stream.blocked):
-            self.watchers.move(watcher, watcher.next_revision, self.store.revision)
+        self._visits.start(
+            ("unblock", stream), len(stream.blocked), self._unblock(stream)
+        )
         if stream in self._progress:
             self._wake()
 
+    def _unblock(self, stream: WatchStream) -> Steps[None]:
+        while True:
+            for watcher in list(islice(stream.blocked, self._options.step_responses)):
+                self.watchers.move(watcher, watcher.next_revision, self.store.revision)
+            if not stream.blocked:
+                return
+            yield
+            # The sweep has filled the stream again, and would only block the others.
+            if stream.closed or not stream.writable():
+                return
+
+    def review(self, stream: WatchStream, check: Callable[[Watcher], None]) -> None:
+        """Let ``check`` see, and maybe cancel, a stream's watchers before any event."""
+        steps = visit_each(stream.watchers, check, self._options.step_watchers)
+        self._reviews.start(stream, len(stream.watchers), steps)
+
     def forget(self, stream: WatchStream) -> None:
-        """Remove a closed stream."""
+        """Remove a closed stream and its watchers."""
+        steps = visit_each(stream.watchers, self.drop, self._options.step_watchers)
+        self._visits.start(("close", stream), len(stream.watchers), steps)
         self._progress.pop(stream, None)
         self._notify_streams.discard(stream)
         due = self._notify_due
@@ -229,12 +177,7 @@ class WatchHub:
     def resync(self) -> None:
         """Catch live watchers up from history after a snapshot or other gap."""
         self.sweep.abandon()
-        self._delivery = None
-        self._queued = []
-        for watcher in self.watchers.live.watchers():
-            self.watchers.move(watcher, self._head + 1, self.store.revision)
-        self._head = self.store.revision
-        self.watchers.start_future_watchers(self._head)
+        self._delivery.skip_to_history()
         if self._progress:
             self._wake()
 
@@ -243,12 +186,16 @@ class WatchHub:
 
         With ``offload``, the flushed history is read on another thread.
         """
-        if self._delivery is not None:
-            advance(self._delivery)
+        self._reviews.step()
+        if self._reviews.pending:
+            return True
+        self._visits.step()
+        self._delivery.step()
+        can_start = self._start_future_watchers()
         can_sweep = self.sweep.step(offload)
         if self._progress:
             self._report_progress()
-        return can_sweep or self._delivery is not None
+        return can_sweep or can_start or self.delivering or bool(self._visits.pending)
 
     def _wake(self) -> None:
         self.work_added.notify()
@@ -264,7 +211,7 @@ class WatchHub:
     def _report_progress(self) -> None:
         """Send progress to waiting streams that are writable and caught up."""
         # A client resumes after the reported revision, and would miss waiting events.
-        if self._head != self.store.revision and self.watchers.count:
+        if self._delivery.head != self.store.revision and self.watchers.count:
             return
         for stream in list(self._progress):
             if not stream.watchers:
@@ -285,19 +232,22 @@ class WatchHub:
         while due and due[0][0] <= now:
             _, _, stream = heapq.heappop(due)
             if stream in self._notify_streams:
-                self._notify(stream)
-                self._schedule_notify(stream)
+                steps = self._notify_all(stream)
+                self._visits.start(("notify", stream), len(stream.watchers), steps)
 
-    def _notify(self, stream: WatchStream) -> None:
-        head = self._head
-        is_current = head == self.store.revision
-        for watcher in list(stream.watchers.values()):
-            if not watcher.spec.notify:
-                continue
-            synced = watcher.state is WatcherState.LIVE and is_current
-            if watcher.idle and synced and stream.writable():
-                stream.send_progress(watcher.watch_id, head)
-            watcher.idle = True
+    def _notify_all(self, stream: WatchStream) -> Steps[None]:
+        size = self._options.step_watchers
+        yield from visit_each(stream.watchers, self._notify, size)
+        self._schedule_notify(stream)
+
+    def _notify(self, watcher: Watcher) -> None:
+        if not watcher.spec.notify:
+            return
+        head = self._delivery.head
+        synced = watcher.state is WatcherState.LIVE and head == self.store.revision
+        if watcher.idle and synced and watcher.writable():
+            watcher.stream.send_progress(watcher.watch_id, head)
+        watcher.idle = True
 
     def _schedule_notify(self, stream: WatchStream) -> None:
         self._notify_sequence += 1

@@ -93,12 +93,15 @@ class IntervalIndex(Generic[Item]):
             del self._nodes[low, high]
             self._root = _remove(self._root, low, high)
 
-    def find(self, key: bytes) -> list[Item]:
-        """Return the items whose range contains the key, in no particular order."""
+    def find(self, key: bytes, enough: int = 1 << 30) -> list[Item]:
+        """Return the items whose range contains the key, in no particular order.
+
+        The search may end once it has found more than ``enough``.
+        """
         matches: list[Item] = []
         lows = self._open_lows
         if lows:
-            for low in lows[: bisect_right(lows, key)]:
+            for low in lows[: min(bisect_right(lows, key), enough + 1)]:
                 matches += self._open_items[low]
         node = self._root
         stack: list[_Node[Item]] = []
@@ -111,6 +114,8 @@ class IntervalIndex(Generic[Item]):
             if node.low <= key:
                 if key < node.high:
                     matches += node.items
+                    if len(matches) > enough:
+                        return matches
                 if node.right is not None:
                     stack.append(node.right)
             node = node.left

@@ -21,6 +21,12 @@ class WatchOptions(msgspec.Struct, frozen=True, kw_only=True):
     that a burst of writes changes nothing for it. etcd buffers 128 for a stream."""
     live_responses_max: int = 10_000
     """Responses that one batch sends at once, besides the first of each watcher."""
+    at_once_watchers_max: int = 16_384
+    """A loop over more watchers runs in steps."""
+    step_watchers: int = 2048
+    """Watchers per step of such a loop."""
+    step_matches: int = 16_384
+    """Matches between events and ranges that one step looks up."""
     chunk_revisions: int = 10_000
     """Revisions of history read at a time."""
     chunk_bytes: int = 512 << 10

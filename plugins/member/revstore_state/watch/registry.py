@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Callable, Sequence
+from itertools import islice
 from random import Random
 
 from revstore_state.watch.encode import FRAGMENT, Piece
@@ -70,12 +71,22 @@ class Registry:
         watcher.state = WatcherState.BLOCKED
         self.blocked_count += 1
 
-    def start_future_watchers(self, head: int) -> None:
-        """Start the watchers whose first revision is at most the one after ``head``."""
-        starts = self._future_starts
-        while starts and starts[0] <= head + 1:
-            for watcher in self._future.pop(heapq.heappop(starts), ()):
-                self._resume(watcher, head)
+    def start_future_watchers(self, head: int, count_max: int) -> bool:
+        """Start watchers whose first revision is at most the one after ``head``.
+
+        Return True if ``count_max`` has been reached, so that more may be due.
+        """
+        while self._future_starts and self._future_starts[0] <= head + 1:
+            group = self._future.get(self._future_starts[0])
+            if group is None:
+                heapq.heappop(self._future_starts)
+                continue
+            for watcher in list(islice(group, count_max)):
+                self.move(watcher, watcher.next_revision, head)
+                count_max -= 1
+            if not count_max:
+                return True
+        return False
 
     def mark_current(self, watcher: Watcher) -> None:
         """Note that a watcher keeps up, so that it gets one response per revision."""
@@ -86,7 +97,8 @@ class Registry:
         prefix = watcher.prefix
         state = watcher.state
         for first, last, body, fragments in pieces:
-            if not watcher.writable():
+            # A closed stream with many watchers loses them only in steps.
+            if watcher.stream.closed or not watcher.writable():
                 self.block(watcher, first)
                 return False
             watcher.idle = False

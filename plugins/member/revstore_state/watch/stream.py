@@ -6,6 +6,7 @@ throttle requests. Events and progress notifications wait until the sink is writ
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
@@ -59,6 +60,13 @@ class WatchStream:
     unsynced: int = 0
     """Number of watchers that are not LIVE."""
     _next_id: int = 0
+    _send: Callable[[int, bytes], None] = field(init=False)
+    _writable: Callable[[], bool] = field(init=False)
+
+    def __post_init__(self) -> None:
+        # Bound once, so that a watcher is one object for the garbage collector.
+        self._send = self._sink.send
+        self._writable = self._sink.writable
 
     def create(self, request: rpc_pb2.WatchCreateRequest) -> int | None:
         """Start a watcher. Return its ID, or None if it was rejected or canceled."""
@@ -83,9 +91,8 @@ class WatchStream:
             self.reject(DUPLICATE_ID)
             return None
         self.compacted.discard(watch_id)
-        sink = self._sink
         prefix = id_field(watch_id)
-        watcher = Watcher(watch_id, self, spec, prefix, sink.send, sink.writable)
+        watcher = Watcher(watch_id, self, spec, prefix, self._send, self._writable)
         self._sink.send(hub.store.revision, watcher.prefix + CREATED)
         if 0 < start < hub.store.compact_revision:
             self.send_compacted(watcher)
@@ -123,13 +130,15 @@ class WatchStream:
 
     def send_progress(self, watch_id: int, revision: int) -> None:
         """Report that all events up to ``revision`` have been sent."""
-        self._sink.send(revision, id_field(watch_id))
+        if not self.closed:
+            self._sink.send(revision, id_field(watch_id))
 
     def send_compacted(self, watcher: Watcher) -> None:
         """Cancel a watcher that needs compacted history."""
         self.compacted.add(watcher.watch_id)
         revision = encode.compact_revision_field(self._hub.store.compact_revision)
-        self._sink.send(0, watcher.prefix + CANCELED + revision)
+        if not self.closed:
+            self._sink.send(0, watcher.prefix + CANCELED + revision)
 
     def writable(self) -> bool:
         return self._sink.writable()
@@ -139,10 +148,8 @@ class WatchStream:
             self._hub.unblock(self)
 
     def close(self) -> None:
-        """Cancel all watchers without sending anything."""
+        """Cancel all watchers without a response; in steps, if there are many."""
         if self.closed:
             return
         self.closed = True
-        for watcher in list(self.watchers.values()):
-            self._hub.drop(watcher)
         self._hub.forget(self)

@@ -6,7 +6,9 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from enum import IntEnum
 from random import Random
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Protocol
+
+import msgspec
 
 from revstore.types import Event
 from revstore_state.mvcc.reads.key_ranges import KeyRange
@@ -33,8 +35,11 @@ class WatchSink(Protocol):
         """Return False if full. The sink must call ``on_writable`` once it drains."""
 
 
-class Spec(NamedTuple):
-    """What a watcher asked for. Equal specs get identical responses."""
+class Spec(msgspec.Struct, frozen=True, gc=False):
+    """What a watcher asked for. Equal specs get identical responses.
+
+    The garbage collector ignores it, since its pauses grow with the number of objects.
+    """
 
     key: bytes
     end: bytes | None
@@ -105,8 +110,8 @@ class Selections:
     def __bool__(self) -> bool:
         return bool(self._by_spec)
 
-    def watchers(self) -> list[Watcher]:
-        return [w for selection in self._by_spec.values() for w in selection.watchers]
+    def selections(self) -> list[Selection]:
+        return list(self._by_spec.values())
 
     def add(self, watcher: Watcher) -> None:
         spec = watcher.spec
@@ -137,12 +142,16 @@ class Selections:
             del self._by_key[spec.key]
 
     def match(
-        self, events: Sequence[Event], first: int = 0
-    ) -> dict[Selection, list[int]]:
-        """Return each selection's matching event positions, numbered from ``first``."""
+        self, events: Sequence[Event], range_matches_max: int, first: int = 0
+    ) -> dict[Selection, list[int]] | None:
+        """Return each selection's matching event positions, numbered from ``first``.
+
+        Return None if the events lie in more than ``range_matches_max`` ranges in all.
+        """
         hits: dict[Selection, list[int]] = {}
         by_key = self._by_key
         by_range = self._by_range if self._by_range else None
+        room = range_matches_max
         for position, event in enumerate(events, first):
             kind = DELETES if event.deleted else PUTS
             for selection in by_key.get(event.key, ()):
@@ -150,7 +159,11 @@ class Selections:
                     hits.setdefault(selection, []).append(position)
             if by_range is None:
                 continue
-            for selection in by_range.find(event.key):
+            found = by_range.find(event.key, room)
+            room -= len(found)
+            if room < 0:
+                return None
+            for selection in found:
                 if selection.spec.kinds & kind:
                     hits.setdefault(selection, []).append(position)
         return hits

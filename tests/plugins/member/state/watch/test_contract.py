@@ -195,6 +195,9 @@ class Scenario:
             step_responses=random.choice((1, 512)),
             near_revisions=random.choice((0, 3, 1000)),
             queued_events_max=4 if seed % 5 == 4 else 1000,
+            at_once_watchers_max=random.choice((0, 3, 1000)),
+            step_watchers=random.choice((1, 2, 1000)),
+            step_matches=random.choice((0, 4, 1000)),
         )
         if seed % 4 > 1:
             self.member.use_jobs()
@@ -306,6 +309,7 @@ class Scenario:
         for client in self.clients:
             client.finish()
             client.stream.close()
+        self.member.run()
         assert self.member.hub.watcher_count == 0
 
 
