@@ -17,8 +17,10 @@ from operator import attrgetter
 
 from revstore.proto.auth_pb2 import Permission
 
+LONG_MIN = 50
+"""In a list of this length or more, the new item just follows those with its key."""
+
 _SHORT_MAX = 12
-_LONG_MIN = 50
 _UINT64 = 1 << 64
 _get_key = attrgetter("key")
 
@@ -26,10 +28,11 @@ Part = list[Permission]
 
 
 def insert_sorted(permissions: Sequence[Permission], new: Permission) -> Part:
-    """Return ``permissions``, which are sorted by key, together with a new one."""
+    """Return ``permissions``, which are sorted by key, together with a new one.
+
+    The result must be shorter than ``LONG_MIN``.
+    """
     items = [*permissions, new]
-    if len(items) >= _LONG_MIN:
-        return sorted(items, key=_get_key)
     return _sort(items, None, len(items).bit_length())
 
 

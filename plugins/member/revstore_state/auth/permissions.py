@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 
 from revstore.proto.auth_pb2 import Permission
 from revstore_state.auth.empty_ranges import PermissionTree
-from revstore_state.auth.go_sort import insert_sorted
 
 ROOT = "root"
 """The name of both the superuser and its role."""
@@ -35,33 +34,6 @@ def is_grantable(permission: Permission) -> bool:
 def _has_keys(span: Range) -> bool:
     start, end = span
     return end is None or start < end
-
-
-def grant(permissions: Sequence[Permission], new: Permission) -> list[Permission]:
-    """Return a role's permissions after a grant.
-
-    As in etcd, only the first permission with the same key can be replaced. If that one
-    has another end, the role may get two permissions for a range, and both count.
-    """
-    first = next((i for i, old in enumerate(permissions) if old.key == new.key), None)
-    if first is None or permissions[first].range_end != new.range_end:
-        return insert_sorted(permissions, new)
-    return [*permissions[:first], new, *permissions[first + 1 :]]
-
-
-def grant_legacy(
-    permissions: Sequence[Permission], new: Permission
-) -> list[Permission]:
-    """Like ``grant``, but always replace the permissions for the same range."""
-    kept = revoke(permissions, new.key, new.range_end)
-    return sorted([*kept, new], key=lambda perm: (perm.key, perm.range_end))
-
-
-def revoke(
-    permissions: Sequence[Permission], key: bytes, range_end: bytes
-) -> list[Permission]:
-    """Return a role's permissions without those for exactly this range."""
-    return [p for p in permissions if (p.key, p.range_end) != (key, range_end)]
 
 
 class RangeSet:

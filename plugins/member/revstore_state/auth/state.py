@@ -6,6 +6,8 @@ writes nothing, so members stay identical.
 
 from __future__ import annotations
 
+from collections.abc import Set
+
 from revstore import errors
 from revstore.proto.auth_pb2 import Role, User
 from revstore_state.auth.permissions import ROOT, UserPermissions
@@ -46,6 +48,8 @@ class AuthState:
         self.users: dict[str, User] = {}
         self.roles: dict[str, Role] = {}
         self._permissions: dict[str, UserPermissions] = {}
+        self._holders: dict[str, set[str]] = {}
+        """The names of the users who have each role."""
         for key, value in store.system_scan(AUTH):
             if key == REVISION_KEY:
                 self.revision = int.from_bytes(value, "big")
@@ -54,8 +58,7 @@ class AuthState:
             elif key == ETCD_RULES_KEY:
                 self.is_legacy = False
             elif key.startswith(USER_PREFIX):
-                user = User.FromString(value)
-                self.users[user.name.decode()] = user
+                self._cache_user(User.FromString(value))
             elif key.startswith(ROLE_PREFIX):
                 role = Role.FromString(value)
                 self.roles[role.name.decode()] = role
@@ -83,28 +86,49 @@ class AuthState:
     def put_user(self, user: User) -> None:
         """Add or replace a user. Raises ApiError if it is too large."""
         row = _serialize(user)
-        name = user.name.decode()
-        self.users[name] = user
-        self._permissions.pop(name, None)
+        self._cache_user(user)
         self.store.system_put(AUTH, USER_PREFIX + user.name, row)
 
     def delete_user(self, name: str) -> None:
-        del self.users[name]
-        self._permissions.pop(name, None)
+        self._uncache_user(name)
         self.store.system_delete(AUTH, USER_PREFIX + name.encode())
+
+    def _cache_user(self, user: User) -> None:
+        name = user.name.decode()
+        if name in self.users:
+            self._uncache_user(name)
+        self.users[name] = user
+        for role in user.roles:
+            self._holders.setdefault(role, set()).add(name)
+
+    def _uncache_user(self, name: str) -> None:
+        self._permissions.pop(name, None)
+        for role in set(self.users.pop(name).roles):
+            self._holders[role].remove(name)
+            if not self._holders[role]:
+                del self._holders[role]
 
     def put_role(self, role: Role) -> None:
         """Add or replace a role. Raises ApiError if it is too large."""
         row = _serialize(role)
-        self.roles[role.name.decode()] = role
-        self._permissions.clear()
+        name = role.name.decode()
+        self.roles[name] = role
+        self._forget_permissions(name)
         self.store.system_put(AUTH, ROLE_PREFIX + role.name, row)
 
     def delete_role(self, name: str) -> None:
         """Delete a role; the caller must revoke it from its users."""
         del self.roles[name]
-        self._permissions.clear()
+        self._forget_permissions(name)
         self.store.system_delete(AUTH, ROLE_PREFIX + name.encode())
+
+    def holders(self, role: str) -> Set[str]:
+        """Return the names of the users who have a role."""
+        return self._holders.get(role, frozenset())
+
+    def _forget_permissions(self, role: str) -> None:
+        for name in self._permissions.keys() & self.holders(role):
+            del self._permissions[name]
 
     def permissions(self, username: str) -> UserPermissions | None:
         """Return a user's permissions, or None if there is no such user."""

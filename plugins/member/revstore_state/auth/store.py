@@ -21,7 +21,7 @@ from revstore.interfaces.ports import Clock
 from revstore.proto import raft_internal_pb2, rpc_pb2
 from revstore.proto.auth_pb2 import Permission, Role, User, UserAddOptions
 from revstore.types import ApplyResult
-from revstore_state.auth import passwords, permissions
+from revstore_state.auth import passwords, permissions, roles
 from revstore_state.auth.checks import AUTH_STATUS, AuthChecks
 from revstore_state.auth.info import AuthInfo
 from revstore_state.auth.permissions import OPEN_END, ROOT
@@ -175,10 +175,12 @@ class AuthStore(AuthChecks):
 
     def has_wider_permission(self, role: str, wanted: Permission) -> bool:
         """Return whether a role has other access to the same range. Raises: ApiError."""
-        return wanted.permType != Permission.READWRITE and any(
-            perm.permType != wanted.permType
-            for perm in self._role(role).keyPermission
-            if (perm.key, perm.range_end) == (wanted.key, wanted.range_end)
+        if wanted.permType == Permission.READWRITE:
+            return False
+        found = self._role(role)
+        positions = roles.find(found, wanted.key, wanted.range_end)
+        return any(
+            found.keyPermission[i].permType != wanted.permType for i in positions
         )
 
     def apply_enable(self, request: rpc_pb2.AuthEnableRequest) -> ApplyResult:
@@ -293,9 +295,9 @@ class AuthStore(AuthChecks):
             raise errors.INVALID_AUTH_MGMT.fresh()
         self._role(request.role)
         self._state.delete_role(request.role)
-        users = [self._state.users[name] for name in self.users]
-        holders = [user for user in users if request.role in user.roles]
-        for user in holders:
+        holders = sorted(self._state.holders(request.role))
+        for name in holders:
+            user = self._state.users[name]
             self._set_roles(user, [r for r in user.roles if r != request.role])
         self._state.bump()
         if holders:  # Checking every watcher again can take seconds.
@@ -322,24 +324,28 @@ class AuthStore(AuthChecks):
         if self.is_legacy and new.permType not in Permission.Type.values():
             raise errors.INVALID_AUTH_MGMT.fresh()
         role = self._role(request.name)
-        grant = permissions.grant_legacy if self.is_legacy else permissions.grant
-        perms = grant(role.keyPermission, new)
-        self._state.put_role(Role(name=role.name, keyPermission=perms))
+        grant = roles.grant_legacy if self.is_legacy else roles.grant
+        self._state.put_role(grant(role, new))
         self._state.bump()
-        self._notify_observers()  # The permission may have replaced a wider one.
+        # The permission may have replaced a wider one.
+        if roles.find(role, new.key, new.range_end):
+            self._notify_holders(request.name)
         return DONE
 
     def apply_role_revoke_permission(
         self, request: rpc_pb2.AuthRoleRevokePermissionRequest
     ) -> ApplyResult:
         role = self._role(request.role)
-        kept = permissions.revoke(role.keyPermission, request.key, request.range_end)
-        if len(kept) == len(role.keyPermission):
+        if not roles.find(role, request.key, request.range_end):
             raise errors.PERMISSION_NOT_GRANTED.fresh()
-        self._state.put_role(Role(name=role.name, keyPermission=kept))
+        self._state.put_role(roles.revoke(role, request.key, request.range_end))
         self._state.bump()
-        self._notify_observers()
+        self._notify_holders(request.role)
         return DONE
+
+    def _notify_holders(self, role: str) -> None:
+        if self._state.holders(role):
+            self._notify_observers()
 
     def _notify_observers(self) -> None:
         for observer in list(self.observers.values()):
@@ -370,9 +376,9 @@ class AuthStore(AuthChecks):
             raise errors.ROLE_NOT_FOUND.fresh()
         return role
 
-    def _set_roles(self, user: User, roles: list[str]) -> None:
+    def _set_roles(self, user: User, names: list[str]) -> None:
         user = copy(user)
-        user.roles[:] = sorted(roles)
+        user.roles[:] = sorted(names)
         self._state.put_user(user)
 
 
