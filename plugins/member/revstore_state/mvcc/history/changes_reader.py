@@ -7,6 +7,8 @@ Invariants:
    to complete a revision.
 3. A job has a read view of its own and never uses the layers, so the store may change
    meanwhile. The caller protects the rows with a pin.
+4. A read for a few single keys skips the revisions in which none of them changed, so its
+   cost depends on their history and not on the store's.
 """
 
 from __future__ import annotations
@@ -23,6 +25,7 @@ from revstore.types import Event
 from revstore_state.mvcc.bulk.batches import BATCH_BYTES, BATCH_ROWS, JOB_S, RowBatch
 from revstore_state.mvcc.checks.checked_view import CheckedView, damaged
 from revstore_state.mvcc.checks.findings import Finding
+from revstore_state.mvcc.history.history import next_change
 from revstore_state.mvcc.history.log_pages import (
     EVERYTHING,
     JoinHints,
@@ -44,6 +47,8 @@ _STEP_ROWS = 128
 _STEP_BYTES = 256 << 10
 _UNFLUSHED_STEP_ROWS = 512
 _JOB_PAGE_ROWS_MAX = 1024
+_SKIP_KEYS_MAX = 8
+"""Searching for the next change of this many keys costs about as much as a page."""
 
 
 def log_batches(
@@ -93,7 +98,7 @@ def read_events(
     """Incrementally read events starting at ``first``, never splitting a revision."""
     first = max(first, FIRST_CHANGE)
     upto = min(head, first + max(limit_revisions, 1) - 1)
-    read = _EventRead(first, upto, limit_bytes, selection, hints)
+    read = _EventRead(first, upto, head, limit_bytes, selection, hints)
     while read.needs(upto):
         if not read.needs(layers.base):
             read.add_unflushed(layers)
@@ -111,12 +116,13 @@ def read_events(
 
 
 class _EventRead:
-    """Collects events through revision ``upto``, which a limit may lower."""
+    """Collects events through revision ``upto``, which a limit lowers and a skip raises."""
 
     def __init__(
         self,
         first: int,
         upto: int,
+        head: int,
         limit_bytes: int,
         selection: Selection,
         hints: JoinHints | None,
@@ -124,6 +130,9 @@ class _EventRead:
         self.events: list[Event] = []
         self.position: Position = (first, 0)
         self.upto = upto
+        self._first = first
+        self._head = head
+        self._few_keys = selection.keys.few_keys(_SKIP_KEYS_MAX)
         self._bytes_left = limit_bytes
         self._selection = selection
         self._reader = LogReader(selection, hints)
@@ -146,6 +155,21 @@ class _EventRead:
             view, self.position, min(self.upto, base), rows, _STEP_BYTES
         )
         self._add(page.events())
+        # Keys that change on every page are cheaper to read than to search for.
+        if self._few_keys and not page.rows:
+            self._skip(view, base, self._few_keys)
+
+    def _skip(self, view: CheckedView, base: int, keys: list[bytes]) -> None:
+        """Move on to the next revision that changed one of the keys."""
+        revision = self.position[0]
+        # The revision before the first may be compacted, and so cannot be searched.
+        if revision == self._first:
+            return
+        changes = (next_change(view, key, revision - 1) for key in keys)
+        target = min(base + 1, self._head + 1, *filter(None, changes))
+        if target > revision:
+            self.position = (target, 0)
+            self.upto = max(self.upto, target - 1)
 
     def add_pages(self, view: CheckedView, base: int, clock: Clock) -> None:
         """Add pages for about ``JOB_S``. A read that takes longer ends early."""

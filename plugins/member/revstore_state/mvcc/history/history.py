@@ -58,6 +58,19 @@ def get_at(snapshot: Snapshot, key: bytes, revision: int) -> bytes | None:
     return _search(snapshot, [(key, revision, mod)])[0][0]
 
 
+def next_change(snapshot: Snapshot, key: bytes, revision: int) -> int:
+    """Return the revision of a key's first change after ``revision``, or 0.
+
+    Raises:
+        StorageError: the backend failed.
+    """
+    row = snapshot.get(CURRENT, key)
+    mod = 0 if row is None else decode_mod_revision(row, key)
+    if row is not None and mod <= revision:
+        return 0
+    return _search(snapshot, [(key, revision, mod)])[0][2]
+
+
 def _search(snapshot: Snapshot, searches: Sequence[Search]) -> list[Version]:
     """Find historical rows, moving all searches back one step per pass.
 

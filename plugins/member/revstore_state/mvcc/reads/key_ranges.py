@@ -27,6 +27,13 @@ class KeyRanges:
     def has_all_keys(self) -> bool:
         return self._bounds == [b""]
 
+    def few_keys(self, count_max: int) -> list[bytes] | None:
+        """Return the keys if there are at most ``count_max``, each in its own range."""
+        if len(self._bounds) > 2 * count_max:
+            return None
+        keys = self._bounds[::2]
+        return keys if self._bounds[1::2] == [key + b"\0" for key in keys] else None
+
     def __contains__(self, key: bytes) -> bool:
         """Return whether an odd number of bounds are at or below the key.
 
