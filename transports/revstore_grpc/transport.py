@@ -1,6 +1,8 @@
-"""Entry points for the "grpc" transport. Client and peer code is imported lazily."""
+"""Entry points for the "grpc" transport. Each imports only its own side."""
 
 from __future__ import annotations
+
+from typing import TYPE_CHECKING
 
 from revstore.interfaces.channel import Channel, ChannelOptions
 from revstore.interfaces.peers import (
@@ -12,8 +14,10 @@ from revstore.interfaces.peers import (
 )
 from revstore.interfaces.transport import ServeOptions, ServiceTable
 from revstore_grpc.plugin import CAPABILITIES
-from revstore_grpc.server import GrpcServer, connection_limits
 from revstore_net.addresses import parse_listen_url
+
+if TYPE_CHECKING:
+    from revstore_grpc.server import GrpcServer
 
 
 class GrpcTransport(PeerTransport):
@@ -24,6 +28,8 @@ class GrpcTransport(PeerTransport):
     async def serve_clients(
         self, table: ServiceTable, options: ServeOptions
     ) -> GrpcServer:
+        from revstore_grpc.server import GrpcServer, connection_limits
+
         limits = connection_limits(options)
         server = GrpcServer(table, limits, options.http, options.traffic)
         server.http1_only = options.http1_only

@@ -11,6 +11,7 @@ from abc import abstractmethod
 from collections import deque
 from collections.abc import Sequence
 from math import inf
+from ssl import SSLContext
 from typing import Generic, TypeVar
 
 from revstore.errors import ApiError, Code
@@ -23,7 +24,6 @@ from revstore.interfaces.channel import (
 )
 from revstore_net.addresses import Address
 from revstore_net.link import BaseLink, wake
-from revstore_net.tls import client_context
 
 CHANNEL_CLOSED = "the channel was closed"
 
@@ -54,7 +54,11 @@ class LinkChannel(Channel, Generic[ChannelLinkT]):
         self._address = address
         self._options = options or ChannelOptions()
         self._tls = self._options.tls or ChannelTls()
-        self._context = client_context(self._tls, alpn) if address.tls else None
+        self._context: SSLContext | None = None
+        if address.tls:
+            from revstore_net.tls import client_context
+
+            self._context = client_context(self._tls, alpn)
         self._link: ChannelLinkT | None = None
         self._links: set[ChannelLinkT] = set()
         """All open connections, including old ones that still have calls in flight."""

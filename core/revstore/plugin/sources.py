@@ -39,8 +39,9 @@ SERVER_COMMANDS: dict[str, str] = {
     "scale-down": "revstore_membership.plugin",
     "check": "revstore_offline.plugin",
     "config": "revstore_serve.plugin",
+    "ctl": "revstore_ctl.plugin",
 }
-"""Like ``BUILTIN``, for the commands that run or maintain a server."""
+"""Like ``BUILTIN``, for the commands that run, maintain or call a server."""
 
 FEATURES: dict[str, str] = {
     "membership": "revstore_membership.plugin",

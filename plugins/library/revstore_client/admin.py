@@ -15,7 +15,7 @@ from revstore.common.alarm_names import alarm_type
 from revstore.common.paths import AnyPath
 from revstore.errors import ApiError, Code, CorruptionError, Unavailable, UsageError
 from revstore.proto import auth_pb2, health_pb2, rpc_pb2
-from revstore_backup.file import new_snapshot
+from revstore_backup.new_file import new_snapshot
 from revstore_client.caller import Caller, CallOptions
 from revstore_client.values import (
     Alarm,

@@ -6,17 +6,13 @@ Release 0.1 wrote a ``dump`` instead of the database.
 from __future__ import annotations
 
 import hashlib
-import os
-import tempfile
 from collections.abc import Callable
 from pathlib import Path
 
 from revstore.common.file_kinds import BACKUP_KIND, UNKNOWN_KIND, file_kind, wrong_kind
-from revstore.common.paths import AnyPath, absolute_path
 from revstore.errors import CorruptionError, StorageError
 from revstore_backup.bolt.reader import BoltFile
 from revstore_backup.dump import DumpFile, is_dump
-from revstore_replica.storage.snapshot_inbox import FileSpool
 
 DIGEST_BYTES = 32
 BLOCK_BYTES = 512
@@ -97,20 +93,3 @@ def _check_digest(path: Path, size: int, progress: Progress) -> None:
             f"{path} is corrupt: its SHA-256 is {digest.hexdigest()}, expected "
             f"{expected.hex()}; copy it again, or use another backup"
         )
-
-
-def new_snapshot(path: AnyPath) -> FileSpool:
-    """Create a temporary file that atomically replaces ``path`` on ``commit``.
-
-    Only the owner can read it, because it contains password hashes.
-
-    Raises:
-        StorageError: the file cannot be created.
-    """
-    path = absolute_path(path)
-    try:
-        handle, partial = tempfile.mkstemp(".part", f"{path.name}.", path.parent)
-        os.close(handle)
-    except OSError as exc:
-        raise StorageError(f"the snapshot {path} cannot be written: {exc}") from exc
-    return FileSpool(Path(partial), path)

@@ -18,7 +18,8 @@ from collections.abc import Generator, Iterable, Iterator
 from revstore.common.paths import AnyPath
 from revstore.interfaces.backend import Snapshot
 from revstore_backup.bolt.writer import BucketRows, DatabaseWriter
-from revstore_backup.file import DIGEST_BYTES, new_snapshot
+from revstore_backup.file import DIGEST_BYTES
+from revstore_backup.new_file import new_snapshot
 from revstore_backup.schema import KEY, system_buckets
 from revstore_state.mvcc.bulk.export_import import StoreView
 from revstore_state.mvcc.checks.checked_view import CheckedView, checked_view

@@ -172,7 +172,7 @@ def _as_flags(security: Mapping[str, Any]) -> dict[str, Any]:
 
 def _open(kind: str, url: str, context: Presenter) -> Any:
     transport = TRANSPORTS["tcp" if kind == "tcp" else "grpc"]()
-    with patch("revstore_net.channels.client_context", lambda *_: context):
+    with patch("revstore_net.tls.client_context", lambda *_: context):
         return transport.open_channel(url, ChannelOptions(connect_timeout_s=READY_S))
 
 

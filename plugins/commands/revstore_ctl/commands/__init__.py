@@ -5,6 +5,8 @@ This module imports nothing heavier than click, to keep --help fast.
 
 from __future__ import annotations
 
+import atexit
+import gc
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
@@ -143,3 +145,5 @@ def ctl() -> None:
     also be set in the environment, e.g. REVSTORECTL_ENDPOINTS or ETCDCTL_ENDPOINTS.
     After the command, --data-dir names a store that programs share.
     """
+    # Each command closes its files, so the collection at exit would only take time.
+    atexit.register(gc.freeze)
