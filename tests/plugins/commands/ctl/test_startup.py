@@ -18,6 +18,7 @@ UNUSED = (
 
 @pytest.mark.slow
 def test_a_call_loads_neither_a_member_nor_a_server(tmp_path):
+    """A put without TLS needs the client alone."""
     with start_server("memory", tmp_path / "data") as server:
         code = (
             "import sys\n"

@@ -34,6 +34,7 @@ def grant_by_scan(granted, new):
 
 @pytest.mark.parametrize("seed", range(3))
 def test_a_search_changes_a_role_as_a_scan_would(seed):
+    """The order of equal keys is the same too, in short and in long roles."""
     random = Random(seed)
     role, expected, longest = Role(name=b"r"), [], 0
     for _ in range(300):
@@ -66,6 +67,7 @@ def access(state, names):
 
 @pytest.mark.parametrize("seed", range(3))
 def test_cached_access_follows_every_change(member, seed):
+    """The cache always equals one that is loaded anew."""
     random, names = Random(seed), "abc"
     for _ in range(300):
         user, role = random.choice(names), random.choice(names)
@@ -130,4 +132,5 @@ def lines_of_changes(size):
 
 
 def test_the_work_of_a_change_does_not_grow():
+    """A deletion, a grant and a revocation run the same lines among more roles."""
     assert lines_of_changes(200) == lines_of_changes(60)

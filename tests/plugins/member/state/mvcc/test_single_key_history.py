@@ -46,6 +46,7 @@ def change_at_random(store, random):
 
 @pytest.mark.parametrize("seed", range(4))
 def test_skipping_loses_no_event(seed, monkeypatch):
+    """The events equal those of a read of all keys, from any revision on."""
     monkeypatch.setattr(changes_reader._EventRead.add_page, "__defaults__", (1,))
     random = Random(seed)
     store = memory_store()
@@ -70,6 +71,7 @@ def test_skipping_loses_no_event(seed, monkeypatch):
 
 
 def test_the_pages_read_do_not_depend_on_other_keys(monkeypatch):
+    """Four times as many other changes need no further page."""
     pages = []
     read = LogReader.read
     monkeypatch.setattr(LogReader, "read", lambda *a: pages.append(a) or read(*a))
