@@ -72,8 +72,9 @@ class Log:
         self._write(logging.ERROR, message, fields, exc_info=True)
 
     def fatal(self, message: str, **fields: Any) -> None:
-        """Log a fatal error. Unlike in zap, this does not exit the process."""
-        self._write(logging.CRITICAL, message, fields)
+        """Like ``error``, for a fatal one. Unlike in zap, this does not exit."""
+        exc_info = fields.pop("exc_info", None)
+        self._write(logging.CRITICAL, message, fields, exc_info)
 
     def _write(
         self,

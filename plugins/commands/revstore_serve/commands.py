@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import textwrap
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from itertools import groupby
 from pathlib import Path
 from typing import Any
@@ -17,6 +17,7 @@ from revstore.plugin.listeners import flags_help, listener_plugins
 from revstore.plugin.manager import PluginManager
 from revstore.plugin.option_spellings import field_name
 from revstore.redaction import REDACTED, redact
+from revstore_serve.server_log import log_problems, server_log
 from revstore_server import features
 from revstore_server.config import unsupported
 from revstore_server.config.command import RAW_ARGUMENTS, ServerFlagsCommand
@@ -71,30 +72,40 @@ def serve(arguments: tuple[str, ...]) -> int:
 
         print_version()
     else:
-        return _run_server(load_config(flags, reads_directory=True))
+        return _run_server(flags)
     return output.OK
 
 
 def _check_servable(loaded: LoadedConfig, manager: PluginManager) -> None:
     """Raise ConfigProblems unless a server may start with this configuration."""
     if problems := loaded.unsafe + plugin_problems(loaded, manager):
-        raise ConfigProblems(problems)
+        raise ConfigProblems(problems, loaded.config.flags())
 
 
-def _run_server(loaded: LoadedConfig) -> int:
+def _load_servable(
+    flags: Mapping[str, str | list[str]], manager: PluginManager
+) -> LoadedConfig:
+    try:
+        loaded = load_config(flags, reads_directory=True)
+        _check_servable(loaded, manager)
+    except ConfigProblems as problems:
+        log_problems(problems)
+        raise
+    return loaded
+
+
+def _run_server(given: Mapping[str, str | list[str]]) -> int:
+    manager = PluginManager()
+    loaded = _load_servable(given, manager)
+
     from revstore_server.member_settings import member_settings
     from revstore_server.server import run
+    from revstore_server.signals import print_stacks_on_quit
 
-    manager = PluginManager()
-    _check_servable(loaded, manager)
-    config, rotation = loaded.config, None
+    config = loaded.config
     if not config.force_new_cluster:  # That must not be repeated unasked.
         native_faults.restart_after_faults()
-    if config.enable_log_rotation:
-        from revstore.common.log_rotation import parse_rotation
-
-        rotation = parse_rotation(config.log_rotation_config_json)
-    with logs.setup(config.log_level, config.log_format, config.log_outputs, rotation):
+    with print_stacks_on_quit(), server_log(config.flags()):
         for warning in loaded.warnings + plugin_warnings(loaded, manager):
             logs.get(__name__).warn("configuration", warning=warning)
         config = features.installed().complete_config(config)

@@ -10,8 +10,6 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import os
-import socket
 import sys
 from collections.abc import Callable, Coroutine, Mapping
 from contextlib import suppress
@@ -38,6 +36,7 @@ from revstore_server.member_settings import member_settings
 from revstore_server.repair import Repairs
 from revstore_server.security_warnings import security_warnings
 from revstore_server.signals import handle_signals
+from revstore_server.supervisor import feed_watchdog, notify_ready
 from revstore_server.tls_settings import peer_tls
 
 if TYPE_CHECKING:
@@ -125,7 +124,7 @@ async def serve(loaded: LoadedConfig, restore: Restore | None = None) -> int:
     stop = asyncio.Event()
     on_signal = partial(asyncio.get_running_loop().call_soon_threadsafe, stop.set)
     timeout_s = SHUTDOWN_S + SHUTDOWN_TIMEOUTS * loaded.config.election_timeout / 1000
-    with handle_signals(on_signal, timeout_s) as extend_deadline:
+    with handle_signals(on_signal, timeout_s) as extend_deadline, feed_watchdog():
         return await _serve_until(loaded, stop, extend_deadline, restore)
 
 
@@ -249,19 +248,4 @@ def _log_ready(node: AsyncNode, urls: list[str], flags: Mapping[str, Any]) -> No
             f"try:  ETCDCTL_API=3 etcdctl --endpoints {endpoint} put hello world\n\n"
         )
         sys.stdout.flush()
-    _notify_supervisor("READY=1")
-
-
-def _notify_supervisor(state: str) -> None:
-    """Notify systemd (sd_notify protocol), if NOTIFY_SOCKET is set."""
-    address = os.environ.get("NOTIFY_SOCKET")
-    if not address:
-        return
-    if address.startswith("@"):
-        address = "\0" + address[1:]
-    try:
-        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notifier:
-            notifier.setblocking(False)
-            notifier.sendto(state.encode(), address)
-    except OSError as exc:
-        LOG.warn("failed to notify the supervisor", error=str(exc))
+    notify_ready()

@@ -1,4 +1,4 @@
-"""Turns SIGTERM and SIGINT into a shutdown that has a deadline.
+"""Turns SIGTERM and SIGINT into a shutdown that has a deadline; SIGQUIT prints stacks.
 
 Python runs signal handlers on the main thread, which may be stuck in a file call. A
 thread of its own therefore reads the signals from the interpreter's wakeup socket.
@@ -22,6 +22,7 @@ from revstore.common import logs
 LOG = logs.get(__name__)
 
 SIGNALS = (signal.SIGTERM, signal.SIGINT)
+STDERR = 2
 BACKSTOP_S = 2.0
 """How long after the deadline the process exits even if it cannot run Python code."""
 EXTRA_MAX_S = 86_400.0
@@ -62,6 +63,22 @@ def handle_signals(
             undo.callback(signal.signal, signum, previous or signal.SIG_DFL)
             signal.siginterrupt(signum, False)
         yield extend_deadline
+
+
+@contextmanager
+def print_stacks_on_quit() -> Iterator[None]:
+    """Let SIGQUIT print every thread's stack to stderr, and then end the process.
+
+    The handler needs neither the loop nor the GIL. Must be used on the main thread.
+    """
+    # A shell starts a background job with the signal ignored.
+    previous = signal.signal(signal.SIGQUIT, signal.SIG_DFL)
+    faulthandler.register(signal.SIGQUIT, STDERR, all_threads=True, chain=True)
+    try:
+        yield
+    finally:
+        faulthandler.unregister(signal.SIGQUIT)
+        signal.signal(signal.SIGQUIT, previous or signal.SIG_DFL)
 
 
 def _watch(

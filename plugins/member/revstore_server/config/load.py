@@ -47,8 +47,12 @@ RESERVED_VARIABLES = frozenset(
 class ConfigProblems(ConfigError):  # noqa: N818 - aggregates several errors
     """The configuration is invalid; ``problems`` lists all errors."""
 
-    def __init__(self, problems: Iterable[str]) -> None:
+    def __init__(
+        self, problems: Iterable[str], flags: Mapping[str, Any] | None = None
+    ) -> None:
         self.problems = tuple(problems)
+        self.flags = flags
+        """The values by flag name, if all sources were read. Invalid ones are left out."""
         super().__init__("\n".join(self.problems))
 
 
@@ -130,7 +134,7 @@ def load_config(
     options = config.resolve_options()
     ignored.report(config)
     if config.problems:
-        raise ConfigProblems(config.problems)
+        raise ConfigProblems(config.problems, config.values)
     return LoadedConfig(
         ServerConfig.from_flags(config.values),
         config.origins,
