@@ -6,7 +6,6 @@ compressed on a thread of their own, so that lines are not held up meanwhile.
 
 from __future__ import annotations
 
-import os
 import stat
 import threading
 from contextlib import suppress
@@ -17,6 +16,7 @@ from typing import Annotated, Any
 import msgspec
 
 from revstore.common.log_sink import FileOutput
+from revstore.common.platform import sync_file
 from revstore.errors import ConfigError
 
 SIZE_DEFAULT_MIB = 100
@@ -155,5 +155,5 @@ def _compress(path: Path) -> None:
         with gzip.open(target, "wb", compresslevel=6) as compressor:
             shutil.copyfileobj(source, compressor)
         target.flush()
-        os.fsync(target.fileno())
+        sync_file(target.fileno())
     path.unlink()
