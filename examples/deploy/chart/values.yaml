@@ -129,5 +129,8 @@ tolerations: []
 # Objects for the Prometheus Operator.
 monitoring:
   podMonitor: false
+  # The rules of docs/prometheus-alerts.yaml. They cover every release that is scraped.
   alerts: false
+  # Where your team can read docs/alerts.md, to which each alert links.
+  runbookUrl: ""
   labels: {}

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import shutil
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 
 from revstore.common import kernels, logs
 from revstore.common.alarm_names import alarm_name
@@ -32,6 +34,7 @@ def collect(node: AsyncNode, table: Services) -> Iterator[Family]:
     yield from _compactions(replica)
     yield from _leases(replica)
     yield from _disk(replica)
+    yield from _free_space(replica)
     yield from _identity(replica)
     yield from _damage(replica)
     yield from _listeners(replica)
@@ -148,6 +151,10 @@ def _disk(replica: Replica) -> Iterator[Family]:
     store, wal = replica.store, replica.wal
     quota, in_use = replica.quota_bytes, store.size_in_use_bytes
     yield gauge("etcd_server_quota_backend_bytes", "Backend quota.", quota)
+    used = replica.space.used_bytes()
+    yield gauge(
+        "revstore_quota_used_bytes", "Size that counts against the quota.", used
+    )
     yield gauge("etcd_mvcc_db_total_size_in_bytes", "Backend size.", store.size_bytes)
     yield gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Live data size.", in_use)
     yield gauge(
@@ -176,6 +183,19 @@ def _disk(replica: Replica) -> Iterator[Family]:
         replica.space.is_defragmenting,
     )
     yield gauge("revstore_backend_engine", "Storage engine statistics.", statistics)
+
+
+def _free_space(replica: Replica) -> Iterator[Family]:
+    settings = replica.settings
+    free, sizes = [], []
+    for name, path in {"data": settings.data_dir, "wal": settings.wal_dir}.items():
+        if path is not None:
+            with suppress(OSError):  # The other metrics matter most when a disk fails.
+                usage = shutil.disk_usage(path)
+                free.append(({"directory": name}, usage.free))
+                sizes.append(({"directory": name}, usage.total))
+    yield gauge("revstore_disk_free_bytes", "Free space for a directory.", free)
+    yield gauge("revstore_disk_size_bytes", "Size of a directory's file system.", sizes)
 
 
 def _damage(replica: Replica) -> Iterator[Family]:

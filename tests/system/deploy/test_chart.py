@@ -209,6 +209,14 @@ def test_chart_follows_the_release():
     assert rules == yaml.safe_load(alerts)
 
 
+def test_alerts_link_to_the_runbook():
+    """Each link gets the address at which the team reads the manual."""
+    url = "https://wiki.example/alerts.html"
+    values = {"monitoring": {"alerts": True, "runbookUrl": url}}
+    for rule in spec_of("PrometheusRule", values)["groups"][0]["rules"]:
+        assert rule["annotations"]["runbook_url"] == f"{url}#{rule['alert'].lower()}"
+
+
 def define_kind(api, kind, group):
     """Stand in for an operator's definition, without its schema."""
     plural = f"{kind.lower()}s"

@@ -18,5 +18,6 @@ metadata:
   name: {{ include "revstore.name" . }}
   labels: {{ toJson .Values.monitoring.labels }}
 spec:
-  {{- .Files.Get "files/alerts.yaml" | nindent 2 }}
+  {{- $runbook := .Values.monitoring.runbookUrl | default "docs/alerts.md" }}
+  {{- .Files.Get "files/alerts.yaml" | replace "docs/alerts.md#" (print $runbook "#") | nindent 2 }}
 {{- end }}

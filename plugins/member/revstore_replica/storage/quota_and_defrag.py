@@ -70,11 +70,14 @@ class Space:
         """Let writes that fit within the quota pass a further check."""
         self._limits.append(limit)
 
+    def used_bytes(self) -> int:
+        """Return the size that counts against the quota."""
+        return self.flushed_bytes + self._replica.store.unflushed_bytes()
+
     def has_space(self, size: int) -> bool:
         """Return whether ``size`` more bytes fit within the quota and the limits."""
         quota = self._replica.settings.quota_bytes
-        needed = self.flushed_bytes + self._replica.store.unflushed_bytes() + size
-        if quota > 0 and needed > quota:
+        if quota > 0 and self.used_bytes() + size > quota:
             self._refusal = errors.NO_SPACE
             return False
         for limit in self._limits:

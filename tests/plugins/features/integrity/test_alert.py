@@ -22,7 +22,9 @@ def test_alert(tmp_path):
     name = 'revstore_member_diverged{job="etcd",instance="%s",member="3c",name="c"}'
     series = [{"series": name % host, "values": "0 1 0 1 0x20"} for host in "ab"]
     labels = {"job": "etcd", "member": "3c", "name": "c", "severity": "critical"}
-    alert = {"exp_labels": labels, "exp_annotations": {"summary": SUMMARY}}
+    runbook = "docs/alerts.md#revstorememberdiverged"
+    annotations = {"summary": SUMMARY, "runbook_url": runbook}
+    alert = {"exp_labels": labels, "exp_annotations": annotations}
     checks = [
         {"alertname": "RevstoreMemberDiverged", "eval_time": at, "exp_alerts": alerts}
         for at, alerts in {"0m": [], "1m": [alert], "2m": [alert], "6m": []}.items()
