@@ -49,6 +49,7 @@ FEATURES: dict[str, str] = {
     "activity": "revstore_activity.plugin",
     "gateway": "revstore_gateway.plugin",
     "metrics": "revstore_metrics.plugin",
+    "security": "revstore_security.plugin",
 }
 """Like ``BUILTIN``, for the plugins on the member's hooks, which are called in this order.
 

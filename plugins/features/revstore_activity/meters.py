@@ -79,6 +79,7 @@ class Meter:
     _on_sample: Callable[[Finished, float], None]
     """Gets a call and the number of calls that it stands for."""
     _random: Callable[[], float]
+    on_failure: Callable[[str, Call, ApiError], None]
     durations: Durations = field(init=False)
     started: int = 0
     """Number of calls since the member started."""
@@ -352,6 +353,7 @@ class TimedCall(msgspec.Struct, Call, eq=False, metaclass=_ProxyMeta):
             meter.record(self._call, self._request, message, seconds)
 
     def fail(self, error: ApiError) -> None:
+        self._meter.on_failure(self._meter.path, self._call, error)
         self._call.fail(error)
         self._record_failure(error.message)
 
@@ -453,6 +455,7 @@ class TimedStream(Stream, StreamHandler):
         self._record("")
 
     def fail(self, error: ApiError) -> None:
+        self._meter.on_failure(self._meter.path, self._stream, error)
         self._stream.fail(error)
         self._record(error.message)
 

@@ -73,7 +73,10 @@ class Activity(Component):
         """Give a method its meter. Viewers do not see their own polls."""
         path = method.path
         now, auth = self._replica.clock.now, self._replica.auth
-        meter = Meter(path, now, auth, self.slow_log, self._on_sample, self._random)
+        on_failure = self._replica.events.call_failed.notify
+        meter = Meter(
+            path, now, auth, self.slow_log, self._on_sample, self._random, on_failure
+        )
         if path != POLL_PATH:
             self.meters[path] = meter
         return meter.wrap(method)

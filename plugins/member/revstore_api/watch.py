@@ -103,6 +103,7 @@ class WatchHandler(StreamHandler):
             info = self._access.identify()
             self._replica.auth.check_range(info, key, request.range_end)
         except ApiError as exc:
+            self._replica.events.call_failed.notify(WATCH, self._stream, exc)
             self._watch.reject(status_text(exc))
             return
         self._watch.create(request)

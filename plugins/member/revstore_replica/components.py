@@ -14,7 +14,7 @@ from revstore_state.observers import Observers
 if TYPE_CHECKING:
     from revstore.errors import ApiError
     from revstore.interfaces.consensus import Message
-    from revstore.interfaces.transport import ClientServer, Method
+    from revstore.interfaces.transport import Call, ClientServer, Method
     from revstore.proto.rpc_pb2 import AlarmRequest
     from revstore.types import ApplyResult
     from revstore_replica.peers.standing import Standing
@@ -127,6 +127,11 @@ class Events:
         """``ReplicaView.outvoted`` has changed."""
         self.write_refused: Observers[[]] = Observers()
         """A write was refused for lack of space, and has raised no alarm."""
+        self.call_failed: Observers[[str, Call, ApiError]] = Observers()
+        """A client's call to this path fails, or a watch on it is refused.
+
+        The activity feature reports the calls, since its proxies see them anyway.
+        """
         self.removal_completed: Observers[[]] = Observers()
         """This member is about to stop, because the others no longer need it."""
         self.interceptors_changed: Observers[[]] = Observers()

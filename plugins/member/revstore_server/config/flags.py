@@ -393,14 +393,15 @@ class ServerConfig:
         "json", "Log format.", choices=("json", "console"), aliases={"": "json"}
     )
     log_outputs: tuple[str, ...] = LOGS(
-        ("default",), "Log outputs: stderr, stdout or files; default means stderr."
+        ("default",),
+        "Log outputs: stderr, stdout, systemd/journal or files; default means stderr.",
     )
     enable_log_rotation: bool = LOGS(
         False, "Enable rotation of the log file in log-outputs."
     )
     log_rotation_config_json: str = LOGS(
         '{"maxsize":100,"maxage":0,"maxbackups":0,"localtime":false,"compress":false}',
-        "Log rotation: maxsize (in MB) and maxbackups (files to keep).",
+        "Log rotation: maxsize (MiB), maxage (days), maxbackups, localtime, compress.",
     )
     warning_apply_duration: float = LOGS(
         0.1, "Warn if applying a request takes longer than this.", low=0

@@ -3,9 +3,9 @@
 import pytest
 
 from revstore_activity import meters
-from tests.plugins.features.activity.member import ObservedMember
 from tests.support.cli import cli
 from tests.support.members.fixtures import cluster, make_cluster
+from tests.support.members.observed import ObservedMember
 
 __all__ = ["cli", "cluster", "make_cluster"]
 

@@ -12,7 +12,7 @@ from revstore_activity.finished import request_type
 from revstore_replica.serving import slow_requests
 from revstore_replica.serving.request_text import request_text
 from revstore_replica.storage import applier
-from tests.plugins.features.activity.member import ADDRESS
+from tests.support.members.observed import ADDRESS
 
 SECRET = b"hunter2"
 PUT = pb.PutRequest(key=b"/a/1", value=SECRET)

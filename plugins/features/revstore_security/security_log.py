@@ -1,0 +1,188 @@
+"""Logs the security events among the calls that this member serves.
+
+Invariants:
+
+1. No line has a password, a hash or a token. A name that belongs to no user may be a
+   password in the wrong field, so it is left out too.
+2. Every change that succeeds gets its own line, before the client gets its response.
+3. Failures take a bounded number of lines (``repeats``).
+4. Only logins and changes pass a proxy. Other calls cost nothing unless they fail.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Any
+
+import msgspec
+
+from revstore import errors
+from revstore.common import logs
+from revstore.errors import ApiError, Code
+from revstore.interfaces.transport import (
+    HTTP_CLIENT_NAME,
+    Call,
+    Method,
+    OnRoom,
+    UnaryFunction,
+)
+from revstore_api.auth import SERVICE
+from revstore_api.messages import message_types
+from revstore_replica.components import Component
+from revstore_replica.serving.request_text import show_name
+from revstore_replica.shared_state import ReplicaView
+from revstore_security.changes import CHANGES, role_fields
+from revstore_security.repeats import RepeatedWarnings
+from revstore_state.auth.store import CERTIFICATE_NAME, AuthStore
+from revstore_state.requests import parse
+
+LOG = logs.get(__name__)
+
+LOGIN = "Authenticate"
+UNKNOWN_USER = "(unknown)"
+_OBSERVED = frozenset(SERVICE + name for name in (LOGIN, *CHANGES))
+_REFUSALS = (errors.PERMISSION_DENIED, errors.INVALID_AUTH_TOKEN, errors.USER_EMPTY)
+_IN_DOUBT = (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELLED, Code.INTERNAL)
+"""After these, a change may be in the cluster's log all the same."""
+
+
+class SecurityLog(Component):
+    """Observes logins, changes to users and roles, and calls that are refused."""
+
+    def __init__(self, replica: ReplicaView) -> None:
+        self._auth = replica.auth
+        self._refused = RepeatedWarnings()
+        self._in_doubt = RepeatedWarnings()
+        """Separate, so that a flood of refusals cannot hide what may be a change."""
+        replica.events.call_failed.add(self._on_call_failed)
+
+    def wrap(self, method: Method) -> Method:
+        if method.path not in _OBSERVED or method.unary is None:
+            return method
+        observed = partial(self._serve, _method_name(method.path), method.unary)
+        return msgspec.structs.replace(method, unary=observed)
+
+    def tick(self, now: float) -> None:
+        self._refused.tick(now)
+        self._in_doubt.tick(now)
+
+    async def run(self) -> None:
+        """Log the last counts when the member closes."""
+        try:
+            await asyncio.Event().wait()
+        finally:
+            self._refused.end_window()
+            self._in_doubt.end_window()
+
+    def _serve(self, name: str, serve: UnaryFunction, call: Call, data: bytes) -> None:
+        def report(user: str, error: ApiError | None) -> None:
+            try:
+                request = parse(message_types(SERVICE + name)[0].FromString, data)
+            except ApiError:
+                return  # The service has rejected it for the same reason.
+            if name == LOGIN:
+                self._log_login(call, request.name, error)
+            else:
+                self._log_change(call, user, name, request, error)
+
+        serve(_ObservedCall(call, self._auth, report), data)
+
+    def _log_login(self, call: Call, name: str, error: ApiError | None) -> None:
+        if error is None or error == errors.AUTH_NOT_ENABLED or error.code in _IN_DOUBT:
+            return
+        fields = _caller(call, self._if_known(name))
+        fields["error"] = show_name(error.message)
+        self._refused.add("failed login", _remote(call), fields)
+
+    def _log_change(
+        self, call: Call, user: str, method: str, request: Any, error: ApiError | None
+    ) -> None:
+        change, fields = CHANGES[method], _caller(call, user)
+        is_refused = error is not None and error.code not in _IN_DOUBT
+        if change.user_field:
+            name = getattr(request, change.user_field)
+            # Such a user has just been deleted, or may be about to exist.
+            is_user = error is None or (method == "UserAdd" and not is_refused)
+            fields["user-name"] = show_name(name if is_user else self._if_known(name))
+        fields |= role_fields(method, request)
+        if error is None:
+            write = LOG.warn if method == "AuthDisable" else LOG.info
+            write(change.message, remote=_remote(call), **fields)
+            return
+        fields |= {"method": method, "error": show_name(error.message)}
+        if is_refused:
+            self._refused.add("refused a change of access", _remote(call), fields)
+        else:
+            message = "a change of access has an unknown outcome"
+            self._in_doubt.add(message, _remote(call), fields)
+
+    def _on_call_failed(self, path: str, call: Call, error: ApiError) -> None:
+        if error not in _REFUSALS or path in _OBSERVED:
+            return
+        is_invalid = error == errors.INVALID_AUTH_TOKEN
+        user = "" if is_invalid else self._auth.peek_user(call.metadata())
+        fields = _caller(call, user)
+        fields |= {"method": _method_name(path), "error": error.message}
+        self._refused.add("refused a call", _remote(call), fields)
+
+    def _if_known(self, name: str) -> str:
+        return name if name in self._auth.state.users else UNKNOWN_USER
+
+
+class _ObservedCall(Call):
+    """Reports a call's user and outcome."""
+
+    __slots__ = ("_auth", "_call", "_report", "_user")
+
+    def __init__(
+        self,
+        call: Call,
+        auth: AuthStore,
+        report: Callable[[str, ApiError | None], None],
+    ) -> None:
+        self._call = call
+        self._auth = auth
+        self._report = report
+        self._user = ""
+
+    def metadata(self) -> Mapping[str, str]:
+        metadata = self._call.metadata()
+        # Look when the service does. Earlier, this member may not know the token yet;
+        # later, the change itself may have revoked it.
+        self._user = self._user or self._auth.peek_user(metadata)
+        return metadata
+
+    def peer(self) -> str:
+        return self._call.peer()
+
+    def reply(self, message: bytes) -> None:
+        self._report(self._user, None)
+        self._call.reply(message)
+
+    def fail(self, error: ApiError) -> None:
+        self._report(self._user, error)
+        self._call.fail(error)
+
+    def cancelled(self) -> bool:
+        return self._call.cancelled()
+
+    def claim_room(self, size: int, on_room: OnRoom) -> bool:
+        return self._call.claim_room(size, on_room)
+
+
+def _caller(call: Call, user: str) -> dict[str, str]:
+    fields = {"user": show_name(user)}
+    metadata = call.metadata()
+    if common_name := metadata.get(CERTIFICATE_NAME) or metadata.get(HTTP_CLIENT_NAME):
+        fields["certificate"] = show_name(common_name)
+    return fields
+
+
+def _remote(call: Call) -> str:
+    return show_name(call.peer())
+
+
+def _method_name(path: str) -> str:
+    return path.rpartition("/")[2]

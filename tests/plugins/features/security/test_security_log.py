@@ -1,0 +1,242 @@
+"""The security log of a member on a virtual clock, and of a real server."""
+
+from __future__ import annotations
+
+import json
+import re
+from contextlib import closing
+from http.client import HTTPConnection
+
+import pytest
+
+import revstore
+from revstore import errors
+from revstore.errors import ApiError
+from revstore.proto import rpc_pb2
+from revstore_api.messages import message_types
+from revstore_api.service import build_table
+from revstore_security import repeats
+from revstore_security.changes import CHANGES
+from revstore_security.security_log import SecurityLog
+from tests.support.members.observed import ADDRESS, ObservedMember
+from tests.support.server import ANY_PORT, start_server
+
+SECRET = "s3cret"
+KEYS = {"key": b"/a", "range_end": b"/b"}
+RANGE = {"role-name": "r", "key": "/a", "range-end": "/b"}
+ROLE = {"user-name": "u", "role-name": "r"}
+STEPS = {
+    "UserAdd": ({"name": "u", "password": SECRET}, {"user-name": "u"}),
+    "UserChangePassword": ({"name": "u", "password": SECRET}, {"user-name": "u"}),
+    "RoleAdd": ({"name": "r"}, {"role-name": "r"}),
+    "RoleGrantPermission": (
+        {"name": "r", "perm": {"permType": "WRITE", **KEYS}},
+        {"permission-name": "WRITE", **RANGE},
+    ),
+    "UserGrantRole": ({"user": "u", "role": "r"}, ROLE),
+    "UserRevokeRole": ({"name": "u", "role": "r"}, ROLE),
+    "RoleRevokePermission": ({"role": "r", **KEYS}, RANGE),
+    "RoleDelete": ({"role": "r"}, {"role-name": "r"}),
+    "UserDelete": ({"name": "u"}, {"user-name": "u"}),
+    "AuthEnable": ({}, {}),
+    "AuthDisable": ({}, {}),
+}
+
+
+class SecuredMember(ObservedMember):
+    """Has authentication enabled, with the users root and guest."""
+
+    def secure(self):
+        self.start()
+        self.log = SecurityLog(self.replica)
+        self.replica.attach(self.log)
+        self.table = build_table(self.replica)
+        for name in ("root", "guest"):
+            self.auth("UserAdd", name=name, password=SECRET)
+        self.auth("UserGrantRole", user="root", role="root")
+        self.auth("AuthEnable")
+        self.root, self.guest = self.login("root"), self.login("guest")
+
+    def auth(self, method, token=None, address=ADDRESS, **fields):
+        request = message_types(f"/etcdserverpb.Auth/{method}")[0](**fields)
+        return self.call(f"Auth/{method}", request, token=token, address=address)
+
+    def login(self, name):
+        response = self.auth("Authenticate", name=name, password=SECRET)
+        return rpc_pb2.AuthenticateResponse.FromString(response).token
+
+    def end_window(self):
+        self.log.tick(0)
+        self.log.tick(repeats.WINDOW_S)
+
+
+@pytest.fixture
+def member(tmp_path):
+    with closing(SecuredMember(tmp_path)) as member:
+        member.secure()
+        yield member
+
+
+@pytest.fixture
+def lines(member, caplog):
+    """Return a function that takes the new lines. None may have a secret."""
+    caplog.set_level("INFO")
+
+    def take():
+        records = [r for r in caplog.records if r.name == "revstore.security"]
+        taken = [{"msg": record.getMessage(), **record.fields} for record in records]
+        caplog.clear()
+        for secret in (SECRET, member.root, member.guest):
+            assert secret not in f"{taken}"
+        return taken
+
+    return take
+
+
+def test_every_change_is_logged(member, lines):
+    """Each has its caller and its subject, whether it is refused or succeeds."""
+    methods = re.findall(r"\.Auth/(\w+)", " ".join(member.table))
+    reads = ("Get", "List", "Status", "Authenticate")
+    assert set(STEPS) == {name for name in methods if not name.endswith(reads)}
+    for method, (request, subject) in STEPS.items():
+        member.auth(method, member.guest, **request)
+        member.auth(method, member.root, **request)
+        refused, changed = lines()
+        assert (refused["user"], refused["method"]) == ("guest", method)
+        assert refused["error"] == errors.PERMISSION_DENIED.message
+        caller = {"user": "root", "remote": ADDRESS}
+        assert changed == {"msg": CHANGES[method].message, **caller, **subject}
+
+
+@pytest.mark.parametrize(
+    ("name", "shown"), [("guest", "guest"), (SECRET, "(unknown)"), ("", "(unknown)")]
+)
+def test_failed_login(member, lines, name, shown):
+    """A name is shown only if it is a user's."""
+    member.auth("Authenticate", name=name, password=f"{SECRET}?")
+    caller = {"user": shown, "remote": ADDRESS}
+    error = errors.AUTH_FAILED.message
+    assert lines() == [{"msg": "failed login", **caller, "error": error}]
+
+
+@pytest.mark.parametrize("method", ["UserAdd", "UserChangePassword", "UserDelete"])
+def test_password_in_place_of_a_name(member, lines, method):
+    """A refused change does not show a name that belongs to no user."""
+    member.auth(method, member.root, name=f"guest:{SECRET}")
+    assert [line["user-name"] for line in lines()] == ["(unknown)"]
+
+
+def test_names_are_printable_and_short(member, lines):
+    """Neither a terminal nor a log collector can be given orders."""
+    name = "a\n\x1b[2J\u202e" + "b" * 10_000
+    member.auth("RoleAdd", member.root, name=name)
+    member.auth("UserAdd", member.root, name=name, password=SECRET)
+    member.auth("Authenticate", name=name)
+    texts = [text for line in lines() for text in line.values()]
+    assert sum(text.endswith("bbb...") for text in texts) == 3
+    assert all(text.isprintable() and len(text) < 1000 for text in texts)
+
+
+def test_malformed_request(member, lines):
+    """It fails as it does without the log."""
+    error = member.call("Auth/UserAdd", b"\xff", token=member.root)
+    assert (error.code, lines()) == (errors.Code.INVALID_ARGUMENT, [])
+
+
+def test_refused_calls(member, lines):
+    """A missing permission, a bad token and a missing one are logged; success is not."""
+    put = rpc_pb2.PutRequest(key=b"k")
+    for token in (member.root, member.guest, SECRET, None):
+        member.call("KV/Put", put, token=token)
+    member.auth("UserList", member.guest)
+    member.call("KV/Put", rpc_pb2.PutRequest(), token=member.root)
+    assert [(line["user"], line["method"], line["error"]) for line in lines()] == [
+        ("guest", "Put", errors.PERMISSION_DENIED.message),
+        ("", "Put", errors.INVALID_AUTH_TOKEN.message),
+        ("", "Put", errors.USER_EMPTY.message),
+        ("guest", "UserList", errors.PERMISSION_DENIED.message),
+    ]
+
+
+def test_refused_streams(member, lines):
+    """A watch and a snapshot are refused like other calls."""
+    watch = rpc_pb2.WatchRequest(create_request={"key": b"k"})
+    member.stream("Watch/Watch", watch)
+    member.stream("Maintenance/Snapshot", rpc_pb2.SnapshotRequest())
+    member.settle()
+    assert [line["method"] for line in lines()] == ["Watch", "Snapshot"]
+
+
+def test_change_of_a_client_that_has_left(member, lines):
+    """Hanging up hides nothing."""
+    request = rpc_pb2.AuthRoleAddRequest(name="r")
+    member.begin("Auth/RoleAdd", request, token=member.root).cancel()
+    member.settle()
+    assert [line["msg"] for line in lines()] == ["created a role"]
+
+
+def test_flood_is_counted_and_hides_nothing(member, lines):
+    """One host's refusals are bounded; other hosts and changes keep their lines."""
+    for number in range(200):
+        address = f"10.0.0.9:{number}"
+        member.call("KV/Range", rpc_pb2.RangeRequest(key=b"k"), address=address)
+        member.auth("RoleAdd", "forged", address, name=f"{number}")
+    member.auth("Authenticate", name="guest")
+    member.auth("RoleAdd", member.root, address, name="r")
+    *flood, login, change = lines()
+    assert (login["msg"], change["msg"]) == ("failed login", "created a role")
+    assert len(flood) <= repeats.KINDS_PER_HOST_MAX * repeats.LINES_PER_KIND
+    member.end_window()
+    repeated, dropped = lines()
+    assert (repeated["remote"], repeated["method"]) == ("10.0.0.9", "Range")
+    assert len(flood) + repeated["repeated"] + dropped["dropped"] == 400
+    member.auth("RoleAdd", "forged", address, name="next")
+    member.end_window()
+    assert [line["role-name"] for line in lines()] == ["next"]
+
+
+def test_many_hosts_cannot_hide_a_change_in_doubt(member, lines, monkeypatch):
+    """A change that has timed out is logged when refusals have used up their lines."""
+    monkeypatch.setattr(repeats, "KINDS_MAX", 5)
+    for number in range(20):
+        member.auth("AuthDisable", "forged", f"10.0.1.{number}:1")
+    assert len(lines()) == 5
+    member.replica.propose = lambda tag, data, request, done, info: done(errors.TIMEOUT)
+    member.auth("UserAdd", member.root, name="u", password=SECRET)
+    (line,) = lines()
+    assert line["msg"] == "a change of access has an unknown outcome"
+    assert (line["user"], line["user-name"]) == ("root", "u")
+
+
+def log_in_over_http(url):
+    with closing(HTTPConnection(url.removeprefix("http://"), timeout=60)) as connection:
+        body = json.dumps({"name": "root", "password": f"{SECRET}?"})
+        connection.request("POST", "/v3/auth/authenticate", body)
+        assert connection.getresponse().status == 400
+
+
+@pytest.mark.slow
+def test_every_way_in(tmp_path):
+    """A server logs by default over gRPC, tcp and the gateway, and counts at its end."""
+    urls = f"{ANY_PORT},tcp://127.0.0.1:0"
+    flags = {"listen_client_urls": urls, "bcrypt_cost": 4}
+    with start_server("memory", tmp_path / "data", **flags) as server:
+        with revstore.connect(server.url) as client:
+            client.auth.add_user("root", SECRET)
+            client.auth.grant_role("root", "root")
+            client.auth.enable()
+        for url in server.ready["addresses"]:
+            with (
+                pytest.raises(ApiError),
+                revstore.connect(url, user="root", password=f"{SECRET}?") as client,
+            ):
+                client.get("k")
+        for _ in range(3):
+            log_in_over_http(server.url)
+        assert server.stop() == 0
+    assert SECRET not in server.log_text
+    logged = map(json.loads, server.log_text.splitlines())
+    failures = [line for line in logged if line["msg"] == "failed login"]
+    assert [line.get("repeated") for line in failures] == [None, None, None, 2]
+    assert {line["user"] for line in failures} == {"root"}
+    assert all(re.fullmatch(r"127\.0\.0\.1:\d+", f["remote"]) for f in failures[:3])
