@@ -427,6 +427,9 @@ class SimulatedFiles:
             if len(node.live) < size:
                 node.resize(size)
 
+    def suits_zeros(self, directory: Path) -> bool:
+        return True
+
     def truncate(self, handle: int, size: int) -> None:
         self._begin("truncate", self._lookup(handle).path, 0, size)
         with self._mutex:

@@ -7,6 +7,9 @@ there is no way to know which data is durable.
 from __future__ import annotations
 
 import os
+import shutil
+from contextlib import suppress
+from functools import lru_cache
 from pathlib import Path
 from typing import Protocol, runtime_checkable
 
@@ -17,6 +20,14 @@ from revstore.interfaces.plugin_tools import (
     sync_directory,
     sync_file,
 )
+
+MOUNTS = Path("/proc/self/mountinfo")
+IN_PLACE_FILE_SYSTEMS = (b"ext4", b"xfs")
+"""Zeros help only where blocks are overwritten in place. With copy-on-write, they would
+use up the space that was reserved for the records."""
+SPARE_BYTES_MIN = 64 << 20
+"""Zeros take space if the file system could not preallocate it, so leave enough for the
+next segment and a flush."""
 
 
 class Lock(Protocol):
@@ -50,6 +61,9 @@ class Files(Protocol):
 
     def fallocate(self, handle: int, size: int) -> None:
         """Zero-extend the file to at least ``size``, reserving space if possible."""
+
+    def suits_zeros(self, directory: Path) -> bool:
+        """Return True if zeros make later syncs faster here, and space is plentiful."""
 
     def truncate(self, handle: int, size: int) -> None:
         """Truncate or extend the file to ``size``."""
@@ -126,6 +140,14 @@ class OsFiles:
     def fallocate(self, handle: int, size: int) -> None:
         reserve(handle, size)
 
+    def suits_zeros(self, directory: Path) -> bool:
+        with suppress(OSError):
+            return (
+                _file_system_type(directory.stat().st_dev) in IN_PLACE_FILE_SYSTEMS
+                and shutil.disk_usage(directory).free >= SPARE_BYTES_MIN
+            )
+        return False
+
     def truncate(self, handle: int, size: int) -> None:
         os.ftruncate(handle, size)
 
@@ -150,3 +172,17 @@ class UnsyncedFiles(OsFiles):
 
     def fsync_dir(self, directory: Path) -> None:
         """Do nothing."""
+
+    def suits_zeros(self, directory: Path) -> bool:
+        return False
+
+
+@lru_cache(maxsize=16)
+def _file_system_type(device: int) -> bytes | None:
+    """Return the type of a mounted device. Raises: OSError, except on Linux."""
+    number = b"%d:%d" % (os.major(device), os.minor(device))
+    for line in MOUNTS.read_bytes().splitlines():
+        mount, _, file_system = line.partition(b" - ")
+        if mount.split(b" ")[2] == number:
+            return file_system.partition(b" ")[0]
+    return None

@@ -14,6 +14,8 @@ Invariants:
    lose in a crash, because consensus recovers the commit index.
 4. After the first failure, the log is poisoned: pending callbacks receive the error,
    and nothing more is written.
+5. Zeros are written ahead only right after the queue was drained, under the same hold
+   of ``_drain_lock``, so no batch is on its way to the file.
 """
 
 from __future__ import annotations
@@ -128,7 +130,7 @@ class SegmentWal(Wal):
         end = scanner.run(self._segments)
         self._recovery = scanner.recovery(end)
         self._writer = SegmentWriter(
-            files, self._syncer, directory, self._segments[-1], end, size
+            files, self._syncer, directory, self._segments[-1], end, self._options
         )
         try:
             self._writer.make_durable(scanner.synced)
@@ -196,9 +198,9 @@ class SegmentWal(Wal):
                 self._drain()
             finally:
                 self._drain_lock.release()
-            if not self._writer.needs_next_segment():
+            if not (self._writer.needs_zeros() or self._writer.needs_next_segment()):
                 return
-        # The writer thread is either busy or needs to prepare a segment. It checks the
+        # The writer thread is either busy or has work to do in advance. It checks the
         # queue before it sleeps.
         self._syncer.wake()
 
@@ -279,6 +281,7 @@ class SegmentWal(Wal):
                 closing = self._closing
                 had_items = self._drain()
                 if not closing:
+                    self._maybe_write_zeros()
                     self._writer.maybe_prepare()
             if had_items:
                 continue
@@ -310,6 +313,14 @@ class SegmentWal(Wal):
         self._busy = False
         return True
 
+    def _maybe_write_zeros(self) -> None:
+        """Write a piece of zeros if one is due; see invariant 5. Never raises."""
+        if self._poison is None and self._writer.needs_zeros():
+            try:
+                self._writer.write_zeros()
+            except Exception as error:
+                self._fail(error, [])
+
     def _fail(self, error: Exception, items: list[Item]) -> None:
         """Poison the log, and pass the error to all pending callbacks."""
         with self._lock:
@@ -328,6 +339,7 @@ class SegmentWal(Wal):
         if self._thread is None:
             with self._drain_lock:
                 self._drain()
+                self._maybe_write_zeros()
         else:
             with self._lock:
                 # The last write may have failed since the check above.

@@ -38,6 +38,7 @@ def revstore_register_wal(register: Callable[[WalPlugin], None]) -> None:
                 "segment_bytes": 8192,
                 "tail_bytes_max": 2048,
                 "sample_bytes": 1024,
+                "zero_bytes": 2048,
             },
         )
     )

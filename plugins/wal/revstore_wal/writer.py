@@ -1,18 +1,20 @@
 """Writes batches to the newest segment, and switches to the next one.
 
 I/O errors propagate as ``OSError`` and are never retried; the writer must not be used
-after one.
+after one. The exception is a full disk during work in advance, which the log can do
+without.
 """
 
 from __future__ import annotations
 
+import errno
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
 import msgspec
 
-from revstore.errors import StorageError
+from revstore.errors import InvariantViolation, StorageError
 from revstore.interfaces.plugin_tools import (
     DISK_BOUNDS_S,
     WITNESS_NAME,
@@ -25,8 +27,10 @@ from revstore_wal.creation import create_segment, preallocate_segment
 from revstore_wal.encode import OFFSET_MAX, EncodedRecords, encode_batch_header
 from revstore_wal.files import Files, NamedFiles
 from revstore_wal.index import LogIndex, Sample
+from revstore_wal.options import SegmentOptions
 from revstore_wal.segments import PREPARED_NAME, Segment
 from revstore_wal.syncer import Syncer
+from revstore_wal.zeros import ZeroPlanner
 
 REPAIR_CHUNK_BYTES = 1 << 20
 EARLY_BYTES_MAX = 1 << 20
@@ -156,7 +160,7 @@ class SegmentWriter:
         directory: Path,
         segment: Segment,
         offset: int,
-        segment_bytes: int,
+        options: SegmentOptions,
     ) -> None:
         self.segment = segment
         self.offset = offset
@@ -169,7 +173,10 @@ class SegmentWriter:
         self._files = files
         self._syncer = syncer
         self._directory = directory
-        self._segment_bytes = segment_bytes
+        self._segment_bytes = segment_bytes = options.segment_bytes
+        self._zeros = ZeroPlanner(
+            options.zero_bytes, segment_bytes, native.perf_counter
+        )
         self._prepared_handle: int | None = None
         self._prepare_threshold = segment_bytes // 2
         self._witness_handle: int | None = None
@@ -253,8 +260,10 @@ class SegmentWriter:
     def finish(self) -> None:
         """Wait until the posted batch is durable."""
         sync_s = self._syncer.finish()
+        duration_s = native.perf_counter() - self._posted_at
         self.syncs.observe(sync_s)
-        self.writes.observe(native.perf_counter() - self._posted_at - sync_s)
+        self.writes.observe(duration_s - sync_s)
+        self._zeros.count_batch(self.offset - self.synced, duration_s)
         self.synced = self.offset
         self._witness_is_synced = False
 
@@ -267,11 +276,36 @@ class SegmentWriter:
 
     def sync(self) -> None:
         """Sync any records that are not durable yet, and the witness."""
+        self._sync_records()
+        if not self._witness_is_synced:
+            self._sync_witness()
+
+    def _sync_records(self) -> None:
         if self.synced != self.offset:
             self._files.fdatasync(self._handle)
             self.synced = self.offset
-        if not self._witness_is_synced:
-            self._sync_witness()
+
+    def needs_zeros(self) -> bool:
+        return self._zeros.is_due(self.offset)
+
+    def write_zeros(self) -> None:
+        """Write and sync the next piece of zeros. No batch may be posted."""
+        files = self._files
+        if not files.suits_zeros(self._directory):
+            self._zeros.skip_segment()
+            return
+        # A failed sync drops all unsynced data, so the zeros must be alone in theirs.
+        self._sync_records()
+        piece = self._zeros.take_piece(self.offset)
+        if piece.start < self.offset:
+            raise InvariantViolation(f"zeros at {piece.start} would overwrite a record")
+        try:
+            files.pwrite(self._handle, bytes(len(piece)), piece.start)
+            files.fdatasync(self._handle)
+        except OSError as error:
+            if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+                raise
+            self._zeros.skip_segment()
 
     def cut(self, segment: Segment, preamble: bytes) -> None:
         """Switch to a new segment that starts with ``preamble``."""
@@ -286,6 +320,7 @@ class SegmentWriter:
         self._files.close(previous_handle)
         self._files.fsync_dir(self._directory)
         self._prepare_threshold = size // 2
+        self._zeros.start_segment()
         self.segment = segment
         self.offset = self.synced = len(preamble)
         self._sync_witness()

@@ -96,7 +96,7 @@ def test_etcd_reads_our_log(etcd_wal: Path, tmp_path: Path, segment_bytes: int) 
     """etcd can read and extend our log, with batch headers and multiple segments."""
     recovery, entries = read_copy(etcd_wal, tmp_path / "wal")
     target = tmp_path / "data" / "member" / "wal"
-    options = SegmentOptions(segment_bytes=segment_bytes)
+    options = SegmentOptions(segment_bytes=segment_bytes, zero_bytes=1024)
     wal = SegmentWal(target, recovery.metadata, False, options)
     for entry in entries:
         state = recovery.hard_state if entry is entries[-1] else None

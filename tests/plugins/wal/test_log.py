@@ -343,7 +343,12 @@ def test_file_permissions(tmp_path: Path) -> None:
 
 def test_invalid_options_are_rejected(files: SimulatedFiles) -> None:
     """The error names the option and its valid range."""
-    invalid = {"segment_bytes": 100, "tail_bytes_max": -1, "sample_bytes": 0}
+    invalid = {
+        "segment_bytes": 100,
+        "tail_bytes_max": -1,
+        "sample_bytes": 0,
+        "zero_bytes": -1,
+    }
     for name, value in invalid.items():
         with pytest.raises(ConfigError, match=f"{name} must be between"):
             open_wal(files, replace(SMALL, **{name: value}))

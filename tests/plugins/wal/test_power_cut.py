@@ -12,7 +12,9 @@ from revstore_wal.files import Files
 from revstore_wal.log import SegmentWal
 from revstore_wal.options import SegmentOptions
 
-SMALL = SegmentOptions(segment_bytes=6000, tail_bytes_max=1500, sample_bytes=700)
+SMALL = SegmentOptions(
+    segment_bytes=6000, tail_bytes_max=1500, sample_bytes=700, zero_bytes=2048
+)
 
 
 def make_segment(directory: Path, metadata: bytes, threaded: bool, files: Files) -> Wal:

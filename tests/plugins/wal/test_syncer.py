@@ -11,17 +11,24 @@ import pytest
 
 from revstore.errors import PoisonedError, StorageError
 from revstore.types import Entry, HardState, SnapshotMeta
+from revstore_wal.files import OsFiles
 from revstore_wal.log import SegmentWal
 from revstore_wal.options import SegmentOptions
 
 TIMEOUT_S = 20.0
-OPTIONS = SegmentOptions(segment_bytes=6000, tail_bytes_max=0, sample_bytes=500)
+OPTIONS = SegmentOptions(
+    segment_bytes=6000, tail_bytes_max=0, sample_bytes=500, zero_bytes=1024
+)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
-def test_any_mix_of_appends_is_durable_in_order(tmp_path, seed):
-    """Early batches, batches on the caller's thread, cuts and markers keep their order."""
+def test_any_mix_of_appends_is_durable_in_order(tmp_path, monkeypatch, seed):
+    """Early batches, batches on the caller's thread, cuts and markers keep their order.
+
+    The zeros between them overwrite nothing.
+    """
+    monkeypatch.setattr(OsFiles, "suits_zeros", lambda *_: True)
     rng, expected, done = Random(seed), [], SimpleQueue()
     wal = SegmentWal(tmp_path, b"meta", True, OPTIONS)
     reported = []

@@ -31,6 +31,7 @@ from revstore_lmdb import free_pages
 from revstore_replica.replica import Replica
 from revstore_rocksdb import deleted_runs, ingest, journal
 from revstore_state.requests import Tag
+from revstore_wal import files
 from tests.system.crash.frames import (
     Begin,
     Closed,
@@ -113,6 +114,8 @@ class Countdown:
 
 def run_plan(plan: Plan, pipe: FrameWriter) -> None:
     """Run the plan until it completes or the process is killed."""
+    # Write zeros ahead in the log on any file system.
+    files.OsFiles.suits_zeros = lambda *_: True  # type: ignore[method-assign]
     if plan.ingests:
         ingest.ROWS_MIN, deleted_runs.RUN_ROWS_MIN = 12, 2
     if plan.skips_log:

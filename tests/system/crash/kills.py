@@ -159,7 +159,10 @@ class KillLoop:
             watch=random.random() < 0.4,
             ops=OPS,
             settings=settings,
-            wal_options={"segment_bytes": random.choice((4096, 30_000, 200_000))},
+            wal_options={
+                "segment_bytes": random.choice((4096, 30_000, 200_000)),
+                "zero_bytes": 4096,
+            },
         )
         return msgspec.structs.replace(plan, **overrides)
 

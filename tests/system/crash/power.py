@@ -105,6 +105,7 @@ class PowerRun:
             segment_bytes=self._random.choice(SEGMENT_BYTES),
             tail_bytes_max=1500,
             sample_bytes=700,
+            zero_bytes=2000,
         )
         self._plugins = Plugins(kind)
         machine = Machine(kind, workdir, options)

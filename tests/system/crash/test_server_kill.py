@@ -110,7 +110,9 @@ def test_killed_server_keeps_acknowledged_writes(tmp_path: Path, backend: str) -
     counts = [0] * WRITERS
     hashes: dict[int, int] = {}
     with start_server(
-        backend, tmp_path / "data", settings=["segment.segment_bytes=40000"]
+        backend,
+        tmp_path / "data",
+        settings=["segment.segment_bytes=40000", "segment.zero_bytes=4096"],
     ) as server:
         for _ in range(KILLS):
             acknowledged, new_hashes = kill_under_load(

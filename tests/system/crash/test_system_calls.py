@@ -4,11 +4,11 @@ A child writes to an embedded store under strace. Its calls are replayed on a si
 disk, where a power cut may keep or drop each unsynced sector and directory entry. The
 resulting directory is then opened.
 
-Covered: the data directory and its manifest, the WAL, LMDB's file (meta pages and torn
-commits), RocksDB's log, tables and manifests, purging, compaction and closing. As on a
-journaling file system, directory entries persist in order and a torn append leaves a
-prefix of the data. RocksDB relies on that for its manifest; our WAL does not
-(``test_power_cut`` tears it sector by sector).
+Covered: the data directory and its manifest, the WAL and its zeros, LMDB's file (meta
+pages and torn commits), RocksDB's log, tables and manifests, purging, compaction and
+closing. As on a journaling file system, directory entries persist in order and a torn
+append leaves a prefix of the data. RocksDB relies on that for its manifest; our WAL
+does not (``test_power_cut`` tears it sector by sector).
 
 Not covered: mmap writes (only LMDB's lock file, which holds no data), and disks that
 lie about syncs.
@@ -55,7 +55,7 @@ SETTINGS: dict[str, Any] = {
     "compaction_sleep_s": 0.0,
     "compaction_batch_limit": 10,
 }
-WAL_OPTIONS = {"segment_bytes": 20_000}
+WAL_OPTIONS = {"segment_bytes": 20_000, "zero_bytes": 4096}
 BACKEND_OPTIONS: dict[str, dict[str, Any]] = {
     "lmdb": {},
     "rocksdb": {"write_buffer_bytes": 64 * 1024},
@@ -92,6 +92,12 @@ class Recording:
         for call in parse_trace(self.trace):
             replay.apply(call)
         self.states = _states(list(split_frames(bytes(replay.output))))
+
+    def has_zeros_in_log(self) -> bool:
+        """Return whether a whole piece of zeros was written ahead of the records."""
+        piece = [bytes(WAL_OPTIONS["zero_bytes"])]
+        writes = (call for call in parse_trace(self.trace) if call.name == "pwrite64")
+        return any(call.strings() == piece for call in writes)
 
     def check_cut(self, replay: Replay, random: Random, workdir: Path) -> None:
         """Cut the power now, and check that the store recovers a prefix."""
@@ -163,6 +169,7 @@ def test_nothing_acknowledged_is_lost(
     recording = Recording(tmpfs_path / "root", backend, seed=3, path=path)
     has_ingested = any(call.name == "link" for call in parse_trace(recording.trace))
     assert has_ingested == (path == "ingests")
+    assert recording.has_zeros_in_log()
     random = Random(3)
     replay = Replay(recording.root)
     points = 0
