@@ -34,7 +34,7 @@ from revstore_bench.volumes import open_volumes
 from revstore_bench.workload import find_workload, find_workloads, to_toml
 
 SUITES = """activity against_release archive budget console disk_usage growth large
-postgres sharing targets transports vs_etcd"""
+postgres sharing slow_volume targets transports vs_etcd"""
 FOR_USERS = ("compare", "advise", "sweep", "workloads", "report", "calibrate")
 CALIBRATION_SLOWDOWN = 0.1
 MEASURED_FIRST = ("ycsb-a", "ycsb-c", "kubernetes", "bulk-load", "range-100")

@@ -69,6 +69,7 @@ class FixedRateBenchmark(LoadsBenchmark):
         members = "one member" if level == SERVER else "three members"
         title = f"{members}: {rate} updates/s of {objects:,} objects"
         super().__init__(Comparison(name, title, level, f"p99_us during {QUIET}"))
+        self.writes_min = WRITES_MIN
         self._chores = all_chores(objects)
         self.loads = self._chores if level == SERVER else [QUIET]
         self._objects = objects
@@ -90,7 +91,7 @@ class FixedRateBenchmark(LoadsBenchmark):
             traffic = _Traffic(stack, ports, self._objects, self._rate)
             task = ports[0], self._chores[load]
             # A second compaction would have nothing to remove.
-            writes_min = 0 if load == COMPACTION else WRITES_MIN
+            writes_min = 0 if load == COMPACTION else self.writes_min
             while not durations or len(traffic.write_us) < writes_min:
                 chore = thread.submit(child.run, _time_chore, task)
                 traffic.offer_until(chore.done)

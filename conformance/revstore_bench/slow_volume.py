@@ -1,0 +1,91 @@
+"""Measures write latency where a write to the disk takes time, as in a cloud."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+from pathlib import Path
+
+import click
+from msgspec.structs import replace
+
+from revstore_bench.delayed_volume import delayed_volume
+from revstore_bench.fixed_rate import QUIET, FixedRateBenchmark
+from revstore_bench.measure import Sample
+from revstore_bench.runner import Entry
+from revstore_bench.subjects import CLUSTER, ETCD, SERVER, Subject
+from revstore_bench.suites import suite_command
+from revstore_bench.tables import Target
+
+SMALL_WRITES = 100
+TARGETS = tuple(
+    Target(name, f"{metric} during {QUIET}", at_most=ratio)
+    for name, ratio in {"ext4": 0.6, "xfs": 0.8, "three-ext4": 0.7}.items()
+    for metric in ("p50_us", "p99_us")
+)
+
+
+def suite(flags: tuple[str, ...], small: bool, delay_ms: float) -> list[Entry]:
+    """Compare write latency with the etcd on PATH, on volumes with a delay per write.
+
+    It needs Linux and root.
+    """
+    benchmarks = [
+        SlowVolumeBenchmark("ext4", "ext4", delay_ms, 5000, 100, SERVER),
+        SlowVolumeBenchmark("xfs", "xfs", delay_ms, 5000, 100, SERVER),
+        SlowVolumeBenchmark("three-ext4", "ext4", delay_ms, 2000, 50, CLUSTER),
+    ]
+    for benchmark in benchmarks if small else ():
+        benchmark.writes_min = SMALL_WRITES
+    subjects = [Subject("revstore", "lmdb", extra_flags=flags), Subject(ETCD, ETCD)]
+    return [(benchmark, subjects) for benchmark in benchmarks]
+
+
+class SlowVolumeBenchmark(FixedRateBenchmark):
+    """Offers a fixed rate without chores. Each subject has a volume of its own."""
+
+    def __init__(
+        self,
+        name: str,
+        file_system: str,
+        delay_ms: float,
+        objects: int,
+        rate: int,
+        level: str,
+    ) -> None:
+        super().__init__(name, objects, rate, level)
+        self.comparison = replace(
+            self.comparison,
+            title=f"{file_system}, {delay_ms:g} ms per write, {self.comparison.title}",
+            decided_by=f"p50_us during {QUIET}",
+        )
+        self.loads = [QUIET]
+        self._file_system = file_system
+        self._delay_s = delay_ms / 1000
+        self._volumes: dict[str, ExitStack] = {}
+
+    def set_up(self, subject: Subject, directory: Path) -> None:
+        directory = directory.resolve()
+        directory.mkdir(parents=True)
+        volume = self._volumes[subject.name] = ExitStack()
+        volume.enter_context(
+            delayed_volume(directory, self._file_system, self._delay_s)
+        )
+        super().set_up(subject, directory)
+
+    def tear_down(self, subject: Subject) -> Sample:
+        with self._volumes.pop(subject.name, ExitStack()):
+            return super().tear_down(subject)
+
+
+command = suite_command(
+    "slow-volume",
+    suite,
+    click.option(
+        "--delay-ms",
+        type=click.FloatRange(min=0, max=20),
+        default=0.7,
+        help="The time that each write to the volume takes.",
+    ),
+    targets=TARGETS,
+    duration=6.0,
+)
