@@ -39,7 +39,7 @@ from revstore_replica.replica import Replica
 from revstore_state.apply import wire
 from revstore_state.auth import passwords
 from revstore_state.auth.checks import AUTH_STATUS
-from revstore_state.auth.hash_queue import HashQueue, RunHash, hashing_error
+from revstore_state.auth.hash_queue import HashJob, HashQueue, RunHash, Source
 from revstore_state.auth.info import AuthInfo
 from revstore_state.auth.store import AUTH_APPLY, PasswordCheck
 from revstore_state.auth.tokens import get_token, looks_simple
@@ -167,6 +167,8 @@ def _set_password(
     elif needs_hash and passwords.is_empty(password):
         raise PASSWORD_EMPTY.fresh()
 
+    source = Source(_host(context.call))
+
     def proceed(info: AuthInfo | None) -> None:
         def on_hashed(hashed: bytes) -> None:
             request.hashedPassword = passwords.to_wire(hashed)
@@ -179,16 +181,12 @@ def _set_password(
 
         if needs_hash:
             cost = context.replica.auth.bcrypt_cost
-            _hash(
-                hashes,
-                context.call,
-                lambda: passwords.hash_password(password, cost),
-                on_hashed,
-            )
+            work = partial(passwords.hash_password, password, cost)
+            _hash(hashes, context, source, work, on_hashed)
         elif request.hashedPassword:
             hashed = passwords.require_hash(request.hashedPassword)
             probe = partial(passwords.is_hash_of_empty, hashed)
-            _hash(hashes, context.call, probe, partial(on_probed, hashed))
+            _hash(hashes, context, source, probe, partial(on_probed, hashed))
         else:
             context.propose(tag, request, info)
 
@@ -205,6 +203,7 @@ def _authenticate(
 ) -> None:
     replica, call = context.replica, context.call
     name, password = request.name, request.password
+    source = Source(_host(call), name, passwords.group_of(name, password))
     attempts = 0
 
     def attempt(verified_hash: bytes | None = None) -> None:
@@ -228,12 +227,8 @@ def _authenticate(
         if hashed is None:
             # Hash anyway, so that timing does not reveal which users exist.
             hashed = passwords.decoy_hash(replica.auth.bcrypt_cost)
-        _hash(
-            hashes,
-            call,
-            lambda: passwords.verify_password(password, hashed),
-            on_verified,
-        )
+        work = partial(passwords.verify_password, password, hashed)
+        _hash(hashes, context, source, work, on_verified)
 
     def propose(check: PasswordCheck) -> None:
         def done(result: ApplyResult | ApiError) -> None:
@@ -253,11 +248,22 @@ def _authenticate(
     replica.read(context.then(attempt))
 
 
+def _host(call: Call) -> str:
+    """Return the client's address without the port, which changes with each retry."""
+    return call.peer().rsplit(":", 1)[0]
+
+
 def _hash(
-    hashes: HashQueue, call: Call, work: Callable[[], Any], step: Callable[[Any], None]
+    hashes: HashQueue,
+    context: RequestContext,
+    source: Source,
+    work: Callable[[], Any],
+    step: Callable[[Any], None],
 ) -> None:
+    call = context.call
+
     def done(result: Any) -> None:
         if not call.cancelled():
-            on_success(call, step)(hashing_error(result) or result)
+            on_success(call, step)(result)
 
-    hashes.submit(lambda: None if call.cancelled() else work(), done)
+    hashes.submit(HashJob(source, len(context.payload), work, done, call.cancelled))

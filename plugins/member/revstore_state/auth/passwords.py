@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import base64
 import re
-from hashlib import sha256
+import secrets
+from hashlib import blake2b, sha256
 
 import bcrypt
 
@@ -24,6 +25,7 @@ PROBED_COST_MAX = 14
 PASSWORD_BYTES_MAX = 72
 """bcrypt ignores anything beyond this, so longer new passwords are rejected."""
 
+_GROUP_KEY = secrets.token_bytes(16)
 _HASH = re.compile(rb"\$2[abxy]\$(\d\d)\$[./A-Za-z0-9]{53}")
 _BASE64 = re.compile(r"[A-Za-z0-9+/]*={0,2}")
 
@@ -51,6 +53,16 @@ def verify_password(password: str, hashed: bytes) -> bool:
     """Check a password against a hash. An invalid hash matches nothing."""
     truncated = password.encode()[:PASSWORD_BYTES_MAX]
     return is_hash(hashed) and bcrypt.checkpw(truncated, hashed)
+
+
+def group_of(user: str, password: str) -> int:
+    """Return one of 256 groups, so that logins with different passwords take turns.
+
+    A client can tell from its wait whether it shares a group with others. So the groups
+    are secret, and too few to confirm a guess at what those others have sent.
+    """
+    text = user.encode() + b"\0" + password.encode()[:PASSWORD_BYTES_MAX]
+    return blake2b(text, key=_GROUP_KEY, digest_size=1).digest()[0]
 
 
 def is_hash(hashed: bytes) -> bool:

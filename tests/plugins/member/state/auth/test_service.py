@@ -11,8 +11,8 @@ from revstore import errors
 from revstore.proto import rpc_pb2
 from revstore_api import auth as auth_api
 from revstore_api.inprocess import DirectCall
-from revstore_state.auth import passwords
-from revstore_state.auth.hash_queue import HASHES_WAITING_MAX
+from revstore_state.auth import hash_queue, passwords
+from revstore_state.auth.hash_queue import JOB_OVERHEAD_BYTES
 from revstore_state.auth.passwords import hash_password, to_wire
 from revstore_state.requests import Tag
 from tests.plugins.member.state.auth.support import apply, change_password
@@ -185,16 +185,32 @@ def test_login_gives_up_after_max_attempts(member: FakeMember, with_user: None) 
     assert len(member.auth.roles) == auth_api.LOGIN_ATTEMPTS_MAX - 1
 
 
-def test_hashing_is_serial_and_bounded(member: FakeMember, with_user: None) -> None:
-    """Hashes run one at a time, and logins are rejected once the queue is full."""
-    calls = [start_login(member, "u", "wrong") for _ in range(HASHES_WAITING_MAX + 2)]
+def test_hashing_is_serial_and_bounded(
+    member: FakeMember, with_user: None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Hashes run one at a time, a full queue rejects, and canceled calls cost nothing."""
+    monkeypatch.setattr(hash_queue, "WAITING_BYTES_MAX", 4 * JOB_OVERHEAD_BYTES)
+    calls = [start_login(member, "u", "wrong") for _ in range(5)]
     assert len(member.waiting) == 1
-    assert calls[-1].outcome == errors.TOO_MANY_REQUESTS
-    for call in calls[1:]:
+    assert calls[1].outcome == errors.TOO_MANY_REQUESTS
+    for call in calls[2:]:
         call.cancel()
-    assert member.run() == HASHES_WAITING_MAX + 1
+    assert member.run() == 1
     assert calls[0].outcome == errors.AUTH_FAILED
     assert member.log_in("u", SECRET)
+
+
+def test_login_passes_a_crowd_with_an_old_password(
+    member: FakeMember, with_user: None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The right password gets its own turn, even for the same user and host."""
+    monkeypatch.setattr(passwords, "_GROUP_KEY", b"fixed")
+    for _ in range(200):
+        start_login(member, "u", "outdated")
+    call = start_login(member, "u", SECRET)
+    for _ in range(4):
+        member.turn()
+    assert isinstance(call.outcome, bytes)
 
 
 def test_unauthorized_calls_skip_hashing(member: FakeMember, with_user: None) -> None:
