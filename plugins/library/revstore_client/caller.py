@@ -12,6 +12,7 @@ import msgspec
 from google.protobuf.message import Message
 
 from revstore import errors
+from revstore.common.call_metadata import FAIL_FAST
 from revstore.errors import ApiError, Unavailable
 from revstore.interfaces.channel import ChannelStream, NotSent
 from revstore.proto import rpc_pb2
@@ -29,7 +30,7 @@ class CallOptions(msgspec.Struct, frozen=True):
     timeout_s: float | None = 10.0
     """Timeout for a call, including retries; None disables it."""
     require_leader: bool = False
-    """If true, a leaderless member rejects the call instead of waiting for a leader."""
+    """If true, a leaderless member rejects every call, and ends its streams."""
     serializable: bool = False
     """Read from one member without a quorum; the result may be stale."""
 
@@ -215,11 +216,13 @@ class Caller:
 
     async def _authenticate(self) -> str:
         message = self._credentials.SerializeToString()
+        metadata = {FAIL_FAST: "true"}
         attempts = 0
         while True:
             url = await self.pool.pick((), None)
             try:
-                body = await self.pool.channel(url).unary(AUTHENTICATE.path, message)
+                channel = self.pool.channel(url)
+                body = await channel.unary(AUTHENTICATE.path, message, metadata)
                 return AUTHENTICATE.response.FromString(body).token
             except ApiError as error:
                 if error == errors.AUTH_NOT_ENABLED:
@@ -234,7 +237,8 @@ class Caller:
 
 def _build_metadata(token: str) -> dict[bool, Mapping[str, str]]:
     """Return the call metadata for each value of ``require_leader``."""
-    metadata = {"client-api-version": ETCD_API_VERSION}
+    # A call that waited on a member without a leader could not move to another.
+    metadata = {"client-api-version": ETCD_API_VERSION, FAIL_FAST: "true"}
     if token:
         metadata["token"] = token
     return {False: metadata, True: {**metadata, "hasleader": "true"}}

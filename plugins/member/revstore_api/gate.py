@@ -2,14 +2,14 @@
 
 ``_rejection`` applies them in the same order as etcd. In addition, a call whose token
 is newer than this member's state waits for a read barrier, so that a new token works
-on every member right away.
+on every member right away. A call that needs a leader waits for one (``leader_wait``).
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
-from functools import cache
+from collections.abc import Callable, Mapping, Sequence
+from functools import cache, partial
 
 import msgspec
 from google.protobuf.message import DecodeError
@@ -29,8 +29,10 @@ from revstore.interfaces.transport import (
 )
 from revstore.proto import rpc_pb2
 from revstore_api.interception import Target
+from revstore_api.leader_wait import NEEDS_LEADER, LeaderWait, needs_leader
 from revstore_replica.replica import Replica
 from revstore_state.auth.tokens import token_index
+from revstore_state.requests import OnFinished
 
 STATUS = "/etcdserverpb.Maintenance/Status"
 RANGE = "/etcdserverpb.KV/Range"
@@ -125,7 +127,7 @@ class LeaderStream(Stream, StreamHandler):
 
 
 class DeferredHandler(StreamHandler):
-    """Buffers a stream's input until this member has applied the client's login."""
+    """Buffers a stream's input until there is a leader, or its login is applied."""
 
     def __init__(self, stream: Stream, open_stream: StreamFunction) -> None:
         self._stream = stream
@@ -137,7 +139,7 @@ class DeferredHandler(StreamHandler):
         self._closed = False
 
     def resume(self, error: ApiError | None) -> None:
-        """Open the stream and replay its input, unless the read barrier failed."""
+        """Open the stream and replay its input, unless the wait has failed."""
         if self._closed:
             return
         messages, self._messages = self._messages, []
@@ -178,10 +180,38 @@ class DeferredHandler(StreamHandler):
             self._handler.on_writable()
 
 
+class RequestFirstHandler(DeferredHandler):
+    """Lets a stream's first request decide when the stream is opened."""
+
+    def __init__(
+        self,
+        stream: Stream,
+        open_stream: StreamFunction,
+        on_request: Callable[[bytes, OnFinished], None],
+    ) -> None:
+        super().__init__(stream, open_stream)
+        self._on_request: Callable[[bytes, OnFinished], None] | None = on_request
+
+    def on_message(self, message: bytes) -> None:
+        super().on_message(message)
+        self._decide(message)
+
+    def on_half_close(self) -> None:
+        super().on_half_close()
+        self._decide(b"")
+
+    def _decide(self, message: bytes) -> None:
+        on_request = self._on_request
+        self._on_request = None
+        if on_request is not None:
+            on_request(message, self.resume)
+
+
 def guard(
     target: Target,
     replica: Replica,
     registry: set[LeaderStream],
+    wait: LeaderWait,
     *,
     serves_learners: bool = False,
 ) -> Method:
@@ -190,9 +220,9 @@ def guard(
     path, unary, stream, batch = method.path, None, None, None
     serves_learners = serves_learners or path in (STATUS, SNAPSHOT)
     if method.unary is not None:
-        unary = _guard_unary(path, target, replica, serves_learners)
+        unary = _guard_unary(path, target, replica, wait, serves_learners)
     if method.stream is not None:
-        stream = _guard_stream(path, target, replica, registry, serves_learners)
+        stream = _guard_stream(path, target, replica, registry, wait, serves_learners)
     if method.batch is not None:
         batch = _guard_batch(target, replica)
     return msgspec.structs.replace(method, unary=unary, stream=stream, batch=batch)
@@ -219,7 +249,7 @@ def _guard_batch(target: Target, replica: Replica) -> BatchFunction:
 
 
 def _guard_unary(
-    path: str, target: Target, replica: Replica, serves_learners: bool
+    path: str, target: Target, replica: Replica, wait: LeaderWait, serves_learners: bool
 ) -> UnaryFunction:
     def guarded(call: Call, message: bytes) -> None:
         metadata = call.metadata()
@@ -233,18 +263,25 @@ def _guard_unary(
         )
         if rejection is not None:
             call.fail(rejection)
+        elif wait.applies(metadata) and _needs_leader(replica, call, path, message):
+            wait.hold(call, message, partial(resume, guarded, call, message))
         elif not _token_is_ahead(replica, metadata):
             target.unary(call, message)
         else:
-            replica.read(lambda error: resume(call, message, error))
+            replica.read(partial(resume, serve, call, message))
 
-    def resume(call: Call, message: bytes, error: ApiError | None) -> None:
+    def serve(call: Call, message: bytes) -> None:
+        target.unary(call, message)
+
+    def resume(
+        proceed: UnaryFunction, call: Call, message: bytes, error: ApiError | None
+    ) -> None:
         if call.cancelled():
             return
         if error is not None:
             call.fail(error)
         else:
-            target.unary(call, message)
+            proceed(call, message)
 
     return guarded
 
@@ -254,9 +291,10 @@ def _guard_stream(
     target: Target,
     replica: Replica,
     registry: set[LeaderStream],
+    wait: LeaderWait,
     serves_learners: bool,
 ) -> StreamFunction:
-    def guarded(stream: Stream) -> StreamHandler:
+    def guarded(stream: Stream, may_wait: bool = True) -> StreamHandler:
         metadata = stream.metadata()
         if "hasleader" not in metadata and _is_routine(replica, metadata):
             return target.stream(stream)
@@ -265,11 +303,22 @@ def _guard_stream(
         if rejection is not None:
             stream.fail(rejection)
             return StreamHandler()
-        if _token_is_ahead(replica, metadata):
+        is_ahead = _token_is_ahead(replica, metadata)
+        may_need_leader = is_ahead or path.startswith(NEEDS_LEADER)
+        if may_wait and may_need_leader and wait.applies(metadata):
+            proceed = partial(guarded, may_wait=False)
+            return RequestFirstHandler(stream, proceed, partial(on_request, stream))
+        if is_ahead:
             handler = DeferredHandler(stream, open_now)
             replica.read(handler.resume)
             return handler
         return open_now(stream)
+
+    def on_request(stream: Stream, message: bytes, resume: OnFinished) -> None:
+        if _needs_leader(replica, stream, path, message):
+            wait.hold(stream, message, resume)
+        else:
+            resume(None)
 
     def open_now(stream: Stream) -> StreamHandler:
         if stream.metadata().get("hasleader") != "true":
@@ -285,6 +334,10 @@ def _guard_stream(
         return proxy
 
     return guarded
+
+
+def _needs_leader(replica: Replica, call: Call, path: str, message: bytes) -> bool:
+    return _token_is_ahead(replica, call.metadata()) or needs_leader(path, message)
 
 
 def _token_is_ahead(replica: Replica, metadata: Mapping[str, str]) -> bool:
@@ -332,8 +385,8 @@ def _rejection(
     # Transports decode invalid UTF-8 as surrogate escapes.
     if _SURROGATE.search(metadata.get("client-api-version", "")):
         return errors.INVALID_CLIENT_API_VERSION
-    needs_leader = metadata.get("hasleader") == "true"
-    if needs_leader and not replica.leader and not replica.is_changing_leader():
+    requires_leader = metadata.get("hasleader") == "true"
+    if requires_leader and not replica.leader and not replica.is_changing_leader():
         return errors.NO_LEADER
     if replica.stopped:
         return errors.STOPPED

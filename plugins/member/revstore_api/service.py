@@ -20,6 +20,7 @@ from revstore_api import (
 )
 from revstore_api.gate import LeaderStream, guard
 from revstore_api.interception import Target
+from revstore_api.leader_wait import LeaderWait
 from revstore_replica.replica import Replica
 from revstore_state.auth.hash_queue import RunHash
 
@@ -33,6 +34,7 @@ class Services(dict[str, Method]):
         super().__init__()
         self._replica = replica
         self.leader_streams = set[LeaderStream]()
+        self.leader_wait = LeaderWait(replica)
         self.range_durations = Durations()
         """The reading time of Range calls."""
         self._targets: list[Target] = []
@@ -45,7 +47,13 @@ class Services(dict[str, Method]):
                 raise PluginError(f"method {method.path!r} is registered twice")
             target = Target(method, replica.components)
             self._targets.append(target)
-            served = guard(target, replica, streams, serves_learners=serves_learners)
+            served = guard(
+                target,
+                replica,
+                streams,
+                self.leader_wait,
+                serves_learners=serves_learners,
+            )
             for component in replica.components:
                 served = component.wrap(served)
             self[method.path] = served

@@ -224,6 +224,7 @@ async def _serve(
         LOG.info("stopping")
         # First, so that a slow client cannot keep the cluster waiting for a new leader.
         await node.hand_over()
+        table.leader_wait.close()
         await asyncio.gather(*(server.drain(DRAIN_TIMEOUT_S) for server in servers))
 
 

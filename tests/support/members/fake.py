@@ -44,6 +44,7 @@ from revstore_state.auth.store import AuthStore
 from revstore_state.lease.lessor import Lessor
 from revstore_state.mvcc.store import Store
 from revstore_state.mvcc.tables import KEYSPACES
+from revstore_state.observers import Observers
 from revstore_state.requests import (
     GroupReplies,
     MemberChange,
@@ -106,6 +107,7 @@ class FakeMember(Closing):
         self.is_learner = False
         self.outvoted = ""
         self.events = Events()
+        self.leadership = SimpleNamespace(leader_found=Observers())
         self.components = Components()
         self.client_watches = {}
         self.role = Role.LEADER

@@ -8,6 +8,7 @@ from revstore import errors
 from revstore.errors import ApiError
 from revstore.interfaces.consensus import Role
 from revstore_replica.shared_state import ReplicaView
+from revstore_state.observers import Observers
 
 LEADER_LOST_TIMEOUTS = 3
 """Election timeouts without a leader before ``Events.leader_lost``."""
@@ -31,6 +32,8 @@ class Leadership:
         self._term = replica.term
         self.changes = 0
         """Number of leader changes."""
+        self.leader_found: Observers[[]] = Observers()
+        """Notified during a pump, so observers must only schedule their work."""
 
     def on_leader_changed(self) -> None:
         """Record that the leader has changed."""
@@ -41,6 +44,7 @@ class Leadership:
             self._elected_at = now
             if leader != self._leader:
                 self.changes += 1
+            self.leader_found.notify()
         if self._leader and replica.term > self._term:
             # The leader was not just lost: its successor is being elected.
             self._expect_new_leader()

@@ -177,6 +177,8 @@ async def test_call_metadata() -> None:
     assert plain["client-api-version"].startswith("3.")
     assert not {"hasleader", "token"} & plain.keys()
     assert strict["hasleader"] == "true"
+    assert plain["revstore-fail-fast"] == "true"
+    assert cluster[0].calls["Authenticate"][0]["revstore-fail-fast"] == "true"
 
 
 async def test_move_leader(cluster: FakeCluster, client: AsyncClient) -> None:

@@ -65,7 +65,7 @@ def test_clients_that_require_a_leader(member: FakeMember) -> None:
     assert isinstance(try_put(member, hasleader="true"), bytes)
     member.leader = 0
     assert try_put(member, hasleader="true") == errors.NO_LEADER
-    assert isinstance(try_put(member), bytes)
+    assert member.rpc("KV/Range", key=b"a", serializable=True).count == 1
     stream = open_stream(member.services, WATCH, {"hasleader": "true"})
     assert stream.error == errors.NO_LEADER
 

@@ -75,15 +75,16 @@ def test_rejects_unknown_token(cluster: VirtualCluster) -> None:
 
 
 def test_token_check_without_leader(cluster: VirtualCluster) -> None:
-    """Without a leader, the error is NO_LEADER, so clients keep their tokens."""
+    """Without a leader, the call times out, so clients keep their tokens."""
     cluster.partition("c")
     cluster.advance(5.0)
     metadata = FUTURE_TOKEN
     call = cluster["c"].call("KV/Range", LOCAL_READ, metadata)
     stream = cluster["c"].stream("Watch/Watch", metadata)
-    cluster.settle()
-    assert call.outcome == errors.NO_LEADER
-    assert stream.error == errors.NO_LEADER
+    stream.push(b"")
+    cluster.advance(cluster["c"].replica.settings.request_timeout_s + 0.3)
+    assert call.outcome == errors.TIMEOUT
+    assert stream.error == errors.TIMEOUT
 
 
 def test_stream_buffer_limit(
