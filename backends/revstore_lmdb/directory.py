@@ -15,7 +15,6 @@ from __future__ import annotations
 import errno
 import os
 import re
-import tempfile
 from pathlib import Path
 from typing import NamedTuple
 
@@ -123,7 +122,9 @@ def describe_failure(exc: Exception, directory: Path) -> str:
     if not isinstance(exc, lmdb.Error) or code not in (errno.EIO, SHORT_WRITE):
         return str(exc)
     try:
-        with tempfile.TemporaryFile(dir=directory) as probe:
+        from tempfile import TemporaryFile  # Slow to import, and rarely needed.
+
+        with TemporaryFile(dir=directory) as probe:
             probe.write(bytes(PROBE_BYTES))
             probe.flush()
     except OSError as probe_error:

@@ -12,6 +12,8 @@ from collections.abc import Callable, Iterator
 from importlib import import_module
 from typing import Any
 
+from revstore.common.loading import import_quickly
+
 NAMES: dict[str, dict[str, str]] = {
     "revstore": {
         "revstore": "aio client codecs errors recipes",
@@ -168,7 +170,7 @@ def lazy_names(
         if origin == module:  # The statement below would ask this function again.
             return import_module(f"{module}.{name}")
         # Like ``from origin import private``, this also finds a submodule.
-        value = getattr(__import__(origin, fromlist=[private]), private)
+        value = getattr(import_quickly(origin, private), private)
         setattr(sys.modules[module], name, value)
         return value
 

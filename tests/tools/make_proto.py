@@ -8,14 +8,29 @@ pool defined in ``_pool.py``, which explains why.
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
 
 from tests.support.repository import REPOSITORY
 
-DEFAULT_POOL = "_descriptor_pool.Default()"
-POOL_IMPORT = "from google.protobuf import descriptor_pool as _descriptor_pool\n"
-PRIVATE_POOL_IMPORT = "from revstore.proto._pool import POOL as _POOL\n"
+REPLACEMENTS = {
+    r"from google.protobuf import descriptor_pool as .*": (
+        "from revstore.proto._pool import POOL as _POOL"
+    ),
+    r"_descriptor_pool.Default\(\)": "_POOL",
+    r"from google.protobuf.internal import builder as .*": (
+        "from revstore.proto._pool import define_names as _define_names"
+    ),
+    r"_builder.BuildTopDescriptorsAndMessages": "_define_names",
+    r".*(_symbol_database|_builder.BuildMessageAndEnumDescriptors).*\n": "",
+}
+
+
+def use_private_pool(text: str) -> str:
+    for pattern, replacement in REPLACEMENTS.items():
+        text = re.sub(pattern, replacement, text)
+    return text
 
 
 def main() -> None:
@@ -28,11 +43,7 @@ def main() -> None:
     subprocess.run(command, check=True)
     for proto in protos:
         module = proto.with_name(f"{proto.stem}_pb2.py")
-        text = module.read_text()
-        text = text.replace(POOL_IMPORT, PRIVATE_POOL_IMPORT).replace(
-            DEFAULT_POOL, "_POOL"
-        )
-        module.write_text(text)
+        module.write_text(use_private_pool(module.read_text()))
 
 
 if __name__ == "__main__":

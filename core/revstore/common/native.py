@@ -24,8 +24,8 @@ if TYPE_CHECKING:
     from revstore.common.greenlets import GreenWaiter
 
 __all__ = [
-    "Event", "Lock", "RLock", "SimpleQueue", "Thread", "get_ident", "is_green",
-    "monotonic", "perf_counter", "sleep", "time",
+    "Empty", "Event", "Lock", "RLock", "SimpleQueue", "Thread", "get_ident",
+    "is_green", "monotonic", "perf_counter", "sleep", "time",
 ]  # fmt: skip
 
 T = TypeVar("T")

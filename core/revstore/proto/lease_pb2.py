@@ -7,8 +7,7 @@
 from google.protobuf import descriptor as _descriptor
 from revstore.proto._pool import POOL as _POOL
 from google.protobuf import runtime_version as _runtime_version
-from google.protobuf import symbol_database as _symbol_database
-from google.protobuf.internal import builder as _builder
+from revstore.proto._pool import define_names as _define_names
 _runtime_version.ValidateProtobufRuntimeVersion(
     _runtime_version.Domain.PUBLIC,
     6,
@@ -19,7 +18,6 @@ _runtime_version.ValidateProtobufRuntimeVersion(
 )
 # @@protoc_insertion_point(imports)
 
-_sym_db = _symbol_database.Default()
 
 
 from revstore.proto import rpc_pb2 as revstore_dot_proto_dot_rpc__pb2
@@ -28,8 +26,7 @@ from revstore.proto import rpc_pb2 as revstore_dot_proto_dot_rpc__pb2
 DESCRIPTOR = _POOL.AddSerializedFile(b'\n\x1arevstore/proto/lease.proto\x12\x07leasepb\x1a\x18revstore/proto/rpc.proto\"6\n\x05Lease\x12\n\n\x02ID\x18\x01 \x01(\x03\x12\x0b\n\x03TTL\x18\x02 \x01(\x03\x12\x14\n\x0cRemainingTTL\x18\x03 \x01(\x03\"\\\n\x14LeaseInternalRequest\x12\x44\n\x16LeaseTimeToLiveRequest\x18\x01 \x01(\x0b\x32$.etcdserverpb.LeaseTimeToLiveRequest\"_\n\x15LeaseInternalResponse\x12\x46\n\x17LeaseTimeToLiveResponse\x18\x01 \x01(\x0b\x32%.etcdserverpb.LeaseTimeToLiveResponseb\x06proto3')
 
 _globals = globals()
-_builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
-_builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'revstore.proto.lease_pb2', _globals)
+_define_names(DESCRIPTOR, 'revstore.proto.lease_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_LEASE']._serialized_start=65

@@ -7,8 +7,7 @@
 from google.protobuf import descriptor as _descriptor
 from revstore.proto._pool import POOL as _POOL
 from google.protobuf import runtime_version as _runtime_version
-from google.protobuf import symbol_database as _symbol_database
-from google.protobuf.internal import builder as _builder
+from revstore.proto._pool import define_names as _define_names
 _runtime_version.ValidateProtobufRuntimeVersion(
     _runtime_version.Domain.PUBLIC,
     6,
@@ -19,7 +18,6 @@ _runtime_version.ValidateProtobufRuntimeVersion(
 )
 # @@protoc_insertion_point(imports)
 
-_sym_db = _symbol_database.Default()
 
 
 
@@ -27,8 +25,7 @@ _sym_db = _symbol_database.Default()
 DESCRIPTOR = _POOL.AddSerializedFile(b'\n\x1frevstore/proto/membership.proto\x12\x0cmembershippb\"7\n\x0eRaftAttributes\x12\x11\n\tpeer_urls\x18\x01 \x03(\t\x12\x12\n\nis_learner\x18\x02 \x01(\x08\"?\n\nAttributes\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x13\n\x0b\x63lient_urls\x18\x02 \x03(\t\x12\x0e\n\x06log_id\x18\x64 \x01(\x04\"\x80\x01\n\x06Member\x12\n\n\x02ID\x18\x01 \x01(\x04\x12\x35\n\x0fraft_attributes\x18\x02 \x01(\x0b\x32\x1c.membershippb.RaftAttributes\x12\x33\n\x11member_attributes\x18\x03 \x01(\x0b\x32\x18.membershippb.Attributes\"\'\n\x18\x43lusterVersionSetRequest\x12\x0b\n\x03ver\x18\x01 \x01(\t\"\xf5\x01\n\x1b\x43lusterMemberAttrSetRequest\x12\x11\n\tmember_ID\x18\x01 \x01(\x04\x12\x33\n\x11member_attributes\x18\x02 \x01(\x0b\x32\x18.membershippb.Attributes\x12>\n\x05rules\x18\x64 \x01(\x0e\x32/.membershippb.ClusterMemberAttrSetRequest.Rules\"N\n\x05Rules\x12\n\n\x06LEGACY\x10\x00\x12\r\n\tUNCHANGED\x10\x01\x12\x08\n\x04\x45TCD\x10\x02\x12\x0f\n\x0b\x45TCD_IF_NEW\x10\x03\x12\x0f\n\x0b\x45TCD_SORTED\x10\x04\"7\n\x17\x44owngradeInfoSetRequest\x12\x0f\n\x07\x65nabled\x18\x01 \x01(\x08\x12\x0b\n\x03ver\x18\x02 \x01(\tb\x06proto3')
 
 _globals = globals()
-_builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
-_builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'revstore.proto.membership_pb2', _globals)
+_define_names(DESCRIPTOR, 'revstore.proto.membership_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_RAFTATTRIBUTES']._serialized_start=49

@@ -5,10 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from typing import Any
 
-from google.protobuf.descriptor_pb2 import FileDescriptorProto
-from google.protobuf.message_factory import GetMessageClass
-
-from revstore.proto._pool import POOL
+from revstore.proto._pool import POOL, message_class
 
 
 def make_opaque(descriptors: Sequence[Any], unparsed: Collection[str]) -> Any:
@@ -17,6 +14,9 @@ def make_opaque(descriptors: Sequence[Any], unparsed: Collection[str]) -> Any:
     References among ``descriptors`` point to the rewritten types. References to other
     message types are unchanged.
     """
+    # Slow to import, and a store that was closed in order replays no entry.
+    from google.protobuf.descriptor_pb2 import FileDescriptorProto
+
     # Use proto2, which distinguishes an empty field from a missing one.
     file = FileDescriptorProto(
         name=f"revstore/opaque/{descriptors[0].name}.proto",
@@ -38,4 +38,4 @@ def make_opaque(descriptors: Sequence[Any], unparsed: Collection[str]) -> Any:
                 field.type_name = renamed[field.type_name]
     POOL.AddSerializedFile(file.SerializeToString())
     name = f"revstore.opaque.{descriptors[0].name}"
-    return GetMessageClass(POOL.FindMessageTypeByName(name))
+    return message_class(POOL.FindMessageTypeByName(name))

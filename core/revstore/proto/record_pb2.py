@@ -7,8 +7,7 @@
 from google.protobuf import descriptor as _descriptor
 from revstore.proto._pool import POOL as _POOL
 from google.protobuf import runtime_version as _runtime_version
-from google.protobuf import symbol_database as _symbol_database
-from google.protobuf.internal import builder as _builder
+from revstore.proto._pool import define_names as _define_names
 _runtime_version.ValidateProtobufRuntimeVersion(
     _runtime_version.Domain.PUBLIC,
     6,
@@ -19,7 +18,6 @@ _runtime_version.ValidateProtobufRuntimeVersion(
 )
 # @@protoc_insertion_point(imports)
 
-_sym_db = _symbol_database.Default()
 
 
 from revstore.proto import raft_pb2 as revstore_dot_proto_dot_raft__pb2
@@ -28,8 +26,7 @@ from revstore.proto import raft_pb2 as revstore_dot_proto_dot_raft__pb2
 DESCRIPTOR = _POOL.AddSerializedFile(b'\n\x1brevstore/proto/record.proto\x12\x05walpb\x1a\x19revstore/proto/raft.proto\"1\n\x06Record\x12\x0c\n\x04type\x18\x01 \x01(\x03\x12\x0b\n\x03\x63rc\x18\x02 \x01(\r\x12\x0c\n\x04\x64\x61ta\x18\x03 \x01(\x0c\"N\n\x08Snapshot\x12\r\n\x05index\x18\x01 \x01(\x04\x12\x0c\n\x04term\x18\x02 \x01(\x04\x12%\n\nconf_state\x18\x03 \x01(\x0b\x32\x11.raftpb.ConfState')
 
 _globals = globals()
-_builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
-_builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'revstore.proto.record_pb2', _globals)
+_define_names(DESCRIPTOR, 'revstore.proto.record_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_RECORD']._serialized_start=65

@@ -7,8 +7,6 @@ from functools import lru_cache
 _LAST_BYTES = [bytes([number]) for number in range(128)]
 _FIRST_BYTES = [bytes([0x80 | low]) for low in range(128)]
 _SMALL = _LAST_BYTES + [low + high for high in _LAST_BYTES[1:] for low in _FIRST_BYTES]
-_PAIRS = [low + high for high in _FIRST_BYTES for low in _FIRST_BYTES]
-"""The first two bytes of a varint of three or more bytes, by its low 14 bits."""
 
 
 def varint(number: int) -> bytes:
@@ -17,8 +15,10 @@ def varint(number: int) -> bytes:
         return _SMALL[number]
     if number < 0:
         number += 1 << 64
-    high = number >> 14
-    return _PAIRS[number & 0x3FFF] + (_SMALL[high] if high < 16384 else varint(high))
+    high = number >> 7
+    return _FIRST_BYTES[number & 0x7F] + (
+        _SMALL[high] if high < 16384 else varint(high)
+    )
 
 
 def varints(start: int, count: int) -> list[bytes]:

@@ -57,8 +57,8 @@ class JobFactory:
         payload = call.request.SerializeToString()
 
         def begin(replica: Replica, promise: Promise) -> None:
-            if not self._handlers:
-                self._handlers.update(unary_handlers(replica))
+            if method.path not in self._handlers:
+                self._handlers.update(unary_handlers(replica, method.path))
             self._handlers[method.path](LocalCall(promise), payload)
 
         return Job(begin, lambda message: decode(method.response.FromString(message)))

@@ -5,11 +5,11 @@ A server uses the same handlers, so the results are identical.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping, Sequence
 
 from revstore.errors import ApiError
-from revstore.interfaces.transport import Call, UnaryFunction
-from revstore_api import kv, lease, maintenance
+from revstore.interfaces.transport import Call, Method, UnaryFunction
+from revstore_api import kv
 from revstore_embedded.promises import Promise
 from revstore_replica.replica import Replica
 from revstore_state.auth.store import CERTIFICATE_NAME
@@ -42,8 +42,16 @@ class LocalCall(Call):
         return False
 
 
-def unary_handlers(replica: Replica) -> Mapping[str, UnaryFunction]:
-    """Return the unary method handlers, keyed by path."""
-    services = (kv, lease, maintenance)
-    methods = [method for service in services for method in service.methods(replica)]
+def unary_handlers(replica: Replica, path: str) -> Mapping[str, UnaryFunction]:
+    """Return the unary handlers of the service that a method belongs to, by path."""
+    methods = _load_service(path)(replica)
     return {method.path: method.unary for method in methods if method.unary is not None}
+
+
+def _load_service(path: str) -> Callable[[Replica], Sequence[Method]]:
+    """Most programs use only keys, and so load no other service."""
+    if path.startswith("/etcdserverpb.KV/"):
+        return kv.methods
+    from revstore_api import lease, maintenance
+
+    return lambda replica: [*lease.methods(replica), *maintenance.methods(replica)]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import tempfile
 from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -61,7 +60,9 @@ def make_shell(
     temporary = path == MEMORY
     settings = _checked_settings(path, options)
     if temporary:
-        directory = tempfile.mkdtemp(prefix="revstore-")
+        from tempfile import mkdtemp  # Slow to import.
+
+        directory = mkdtemp(prefix="revstore-")
         settings = msgspec.structs.replace(settings, data_dir=Path(directory))
     shell = EmbeddedShell(settings, plugins, caller_location(), deadline)
     shell.temporary = temporary

@@ -26,7 +26,6 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from math import inf
-from queue import Empty
 from random import SystemRandom
 from typing import Any, TypeVar
 from weakref import ref
@@ -35,6 +34,7 @@ from revstore.common import logs, native
 from revstore.common.clock import MonotonicClock
 from revstore.common.fork import guard_forks, make_immortal, notice_fork
 from revstore.common.native import (
+    Empty,
     SimpleQueue,
     Thread,
     get_ident,

@@ -8,8 +8,9 @@ call returns it, or raises the CodecError that stands for it.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import Generic, NamedTuple
+
+import msgspec
 
 from revstore.errors import CodecError, RevstoreError
 from revstore_library.conversion import Converter
@@ -32,8 +33,7 @@ class _Offset(NamedTuple):
     """The last event was reported only for its ``prev``, and follows without that."""
 
 
-@dataclass(slots=True)
-class _Fetch:
+class _Fetch(msgspec.Struct):
     items: Sequence[WatchItem]
     received: int
     """Number of items in this fetch and all earlier ones."""

@@ -16,13 +16,12 @@ from typing import Any, TypeVar
 import msgspec
 from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message import Message
-from google.protobuf.message_factory import GetMessageClass
 
 from revstore import errors
 from revstore.common.steps import Steps
 from revstore.errors import ApiError, StorageError
 from revstore.interfaces.transport import Call, Method, MethodKind, StreamHandler
-from revstore.proto._pool import POOL
+from revstore.proto._pool import POOL, message_class
 from revstore.types import ApplyResult
 from revstore_replica.replica import Replica
 from revstore_state.apply import wire
@@ -131,7 +130,7 @@ def find_method(path: str) -> MethodDescriptor:
 def message_types(path: str) -> tuple[type[Message], type[Message]]:
     """Return a method's request and response classes."""
     method = find_method(path)
-    return GetMessageClass(method.input_type), GetMessageClass(method.output_type)
+    return message_class(method.input_type), message_class(method.output_type)
 
 
 def on_success(call: Call, step: Callable[[Any], None]) -> Callable[[Any], None]:

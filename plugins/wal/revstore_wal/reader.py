@@ -6,9 +6,10 @@ decodes each record only once. Callers must hold the log's read lock.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
+
+import msgspec
 
 from revstore.types import Entry
 from revstore_wal.decode import (
@@ -33,8 +34,7 @@ class _Cursor(NamedTuple):
     position: Sample
 
 
-@dataclass
-class _Window:
+class _Window(msgspec.Struct):
     """A sliding read buffer over one file."""
 
     _files: Files
@@ -75,8 +75,7 @@ class _Window:
         return bool(chunk)
 
 
-@dataclass
-class Reader:
+class Reader(msgspec.Struct):
     """Reads entries from segments, keeping one file open at a time."""
 
     _files: Files

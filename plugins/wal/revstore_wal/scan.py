@@ -19,8 +19,9 @@ Invariants:
 from __future__ import annotations
 
 from contextlib import suppress
-from dataclasses import dataclass, field
 from pathlib import Path
+
+import msgspec
 
 from revstore.errors import CorruptionError
 from revstore.interfaces.wal import WalRecovery
@@ -48,8 +49,7 @@ _ZERO_BLOCK_BYTES = 1 << 16
 _HEADER_START = b"\x08\x04\x10"
 
 
-@dataclass
-class Scanner:
+class Scanner(msgspec.Struct):
     """Reads a log's segments in order and fills a ``LogIndex``."""
 
     _files: Files
@@ -58,13 +58,13 @@ class Scanner:
     _options: SegmentOptions
     _witness: Witness | None
     metadata: bytes | None = None
-    hard_state: HardState = field(default_factory=HardState)
+    hard_state: HardState = msgspec.field(default_factory=HardState)
     crc: int | None = None
     synced: int = 0
     """Durable length of the current file. Later data may only be in the page cache."""
     content_end: int = 0
     """Offset after the current file's last non-zero byte."""
-    _segment: Segment = field(init=False)
+    _segment: Segment = Segment(0, 0)
     _sampled_at: int | None = None
     _data: bytes = b""
     _batch_end: int | None = None

@@ -16,7 +16,6 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from functools import partial
 
 import msgspec
@@ -69,8 +68,7 @@ def encode_responses(responses: Sequence[bytes | ApiError]) -> bytes:
     )
 
 
-@dataclass(slots=True, eq=False)
-class _Request:
+class _Request(msgspec.Struct, eq=False):
     name: str
     body: bytes
     deadline: float

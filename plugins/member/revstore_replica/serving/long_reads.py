@@ -18,9 +18,10 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, TypeVar
+
+import msgspec
 
 from revstore import errors
 from revstore.common import logs
@@ -40,8 +41,7 @@ STARTED_MAX = 64
 T = TypeVar("T")
 
 
-@dataclass(slots=True)
-class _Read:
+class _Read(msgspec.Struct):
     steps: Steps[Any]
     done: Callable[[Any], None]
     is_cancelled: Callable[[], bool]
@@ -51,12 +51,11 @@ class _Read:
     """The time used in the current turn."""
 
 
-@dataclass(slots=True, eq=False)
-class _Level:
+class _Level(msgspec.Struct, eq=False):
     turn_s: float
     passed_max: int = 0
     """For an early level, the limit on the reads in later ones."""
-    reads: deque[_Read] = field(default_factory=deque)
+    reads: deque[_Read] = msgspec.field(default_factory=deque)
     """The first read has the turn."""
     served_s: float = 0.0
     """The level's virtual time, as in fair queuing: the lowest runs next."""

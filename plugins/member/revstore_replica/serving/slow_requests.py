@@ -6,10 +6,10 @@ it ends. The activity feature logs each slow call when it ends, with its client.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
 from math import inf
 from typing import Any
 
+import msgspec
 from google.protobuf.message import DecodeError
 
 from revstore.common import logs
@@ -30,11 +30,10 @@ LATE_HEARTBEATS = 2
 """A heartbeat is late if it follows the previous one after this many intervals."""
 
 
-@dataclass
-class _ApplyLines:
+class _ApplyLines(msgspec.Struct):
     """The rate limit for slow applies. Like the log, it belongs to the process."""
 
-    budget: logs.LineBudget = field(default_factory=logs.LineBudget)
+    budget: logs.LineBudget = msgspec.field(default_factory=logs.LineBudget)
     dropped: int = 0
 
 
@@ -85,8 +84,7 @@ def _describe(proposal: Proposal | ProposalGroup) -> dict[str, Any]:
     }
 
 
-@dataclass
-class SlowRequestLogger:
+class SlowRequestLogger(msgspec.Struct):
     """Logs requests that have been pending for too long, and counts other delays."""
 
     _replica: ReplicaView

@@ -24,7 +24,6 @@ from typing import Any, NamedTuple, Protocol
 
 from revstore.common import logs
 from revstore.common.damage import damaged
-from revstore.common.urls import same_urls
 from revstore.errors import ConfigError, CorruptionError, OutdatedError, StorageError
 from revstore.interfaces.backend import Backend
 from revstore.interfaces.consensus import (
@@ -515,6 +514,10 @@ def initial_members(settings: MemberSettings) -> list[membership_pb2.Member]:
             f"--initial-cluster does not contain this member {settings.name!r}; it "
             f"lists {', '.join(sorted(cluster))}"
         )
+    if local_urls == settings.peer_urls:
+        return _listed_members(settings)
+    from revstore.common.urls import same_urls  # An embedded store needs no resolver.
+
     if not same_urls(local_urls, settings.peer_urls):
         raise ConfigError(
             f"--initial-cluster has {settings.name}={','.join(local_urls)} but "

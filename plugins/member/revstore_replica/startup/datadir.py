@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import json
 import os
-import secrets
 import shutil
 from contextlib import suppress
 from pathlib import Path
@@ -184,7 +183,7 @@ class DataDir:
         with suppress(PermissionError):
             # A killed process may have created the directory without syncing it.
             sync_directory(self.path.parent)
-        directory_id = secrets.token_hex(8)
+        directory_id = os.urandom(8).hex()
         self._unfinished = True
         manifest = {
             "format": DIRECTORY_FORMAT,

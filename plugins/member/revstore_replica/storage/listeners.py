@@ -7,10 +7,9 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Sequence
-from queue import Empty
 
 from revstore.common import logs, native
-from revstore.common.native import SimpleQueue, get_within
+from revstore.common.native import Empty, SimpleQueue, get_within
 from revstore.interfaces.listener import CommittedBatch, Listener, LogPosition
 from revstore.types import Entry
 from revstore_replica.shared_state import ReplicaView

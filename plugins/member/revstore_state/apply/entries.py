@@ -12,6 +12,7 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from functools import cache
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -43,16 +44,21 @@ FIELD_TAGS: dict[int, bytes] = {
 """Wire tag of each request field, by field number."""
 
 
-_Entry = make_opaque(
-    [InternalRaftRequest.DESCRIPTOR],
-    {
+@cache
+def _entry_class() -> Any:
+    """Return a class for an InternalRaftRequest whose request field is bytes."""
+    unparsed = {
         field.name
         for field in InternalRaftRequest.DESCRIPTOR.fields
         if field.message_type is not None and field.name != "header"
-    },
-)
-"""An InternalRaftRequest whose request field is bytes."""
-_NAMES = [(n, _Entry.DESCRIPTOR.fields_by_number[n].name) for n in sorted(FIELD_TAGS)]
+    }
+    return make_opaque([InternalRaftRequest.DESCRIPTOR], unparsed)
+
+
+_NAMES = [
+    (n, InternalRaftRequest.DESCRIPTOR.fields_by_number[n].name)
+    for n in sorted(FIELD_TAGS)
+]
 
 
 class DecodedEntry(msgspec.Struct, gc=False):
@@ -126,7 +132,7 @@ def decode(data: bytes) -> DecodedEntry:
         if not isinstance(fields, str):
             return DecodedEntry(*fields)
         _KERNEL.decline(fields)
-    message = _Entry.FromString(data)
+    message = _entry_class().FromString(data)
     header = message.header
     tag = 0
     request = b""

@@ -12,15 +12,15 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from functools import partial
-from typing import TYPE_CHECKING, Any, cast
+from functools import cache, partial
+from typing import TYPE_CHECKING, Any
 
 from google.protobuf.message import DecodeError
-from google.protobuf.message_factory import GetMessageClass
 
 from revstore import errors
 from revstore.common.kernels import Kernel
 from revstore.proto import rpc_pb2, tags
+from revstore.proto._pool import message_class
 from revstore.proto.opaque import make_opaque
 from revstore.proto.raft_internal_pb2 import InternalRaftRequest
 from revstore.proto.varint import varint
@@ -132,7 +132,7 @@ def _fill(request: rpc_pb2.TxnRequest, data: bytes, levels: int) -> None:
     """Parse one level, then recurse into the nested transactions."""
     if levels < 0:
         raise errors.TOO_MANY_OPS.fresh()
-    flat = _FlatTxn.FromString(data)
+    flat = _flat_txn_class().FromString(data)
     flat.DiscardUnknownFields()
     request.compare.MergeFrom(flat.compare)
     for branch in ("success", "failure"):
@@ -146,10 +146,11 @@ def _fill(request: rpc_pb2.TxnRequest, data: bytes, levels: int) -> None:
                 getattr(op, kind).CopyFrom(getattr(flat_op, kind))
 
 
-_FlatTxn = make_opaque(
-    [rpc_pb2.TxnRequest.DESCRIPTOR, rpc_pb2.RequestOp.DESCRIPTOR], {"request_txn"}
-)
-"""A TxnRequest whose nested transactions are bytes."""
+@cache
+def _flat_txn_class() -> Any:
+    """Return a class for a TxnRequest whose nested transactions are bytes."""
+    descriptors = [rpc_pb2.TxnRequest.DESCRIPTOR, rpc_pb2.RequestOp.DESCRIPTOR]
+    return make_opaque(descriptors, {"request_txn"})
 
 
 def request_name(tag: int) -> str:
@@ -161,7 +162,7 @@ def request_name(tag: int) -> str:
 
 
 _KINDS: dict[int, Any] = {
-    field.number: GetMessageClass(cast(Any, field.message_type))
+    field.number: message_class(field.message_type)
     for field in InternalRaftRequest.DESCRIPTOR.fields
     if field.message_type is not None and field.name not in ("header", "v2")
 }

@@ -10,7 +10,8 @@ answer depends on the tree's shape. This module therefore builds a tree of that 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass, field
+
+import msgspec
 
 Bound = tuple[bool, bytes]
 """A key in etcd's order for intervals, where the empty key is the greatest."""
@@ -18,12 +19,11 @@ Bound = tuple[bool, bytes]
 _LEFT, _RIGHT = 0, 1
 
 
-@dataclass(slots=True)
-class _Node:
+class _Node(msgspec.Struct):
     start: Bound
     end: Bound
     is_red: bool = True
-    children: list[_Node | None] = field(default_factory=lambda: [None, None])
+    children: list[_Node | None] = msgspec.field(default_factory=lambda: [None, None])
 
 
 class PermissionTree:

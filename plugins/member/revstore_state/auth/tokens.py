@@ -11,8 +11,9 @@ import string
 from abc import ABC, abstractmethod
 from collections import OrderedDict
 from collections.abc import Mapping
-from dataclasses import dataclass
 from random import Random
+
+import msgspec
 
 from revstore.errors import ConfigError
 from revstore.interfaces.ports import Clock
@@ -55,8 +56,7 @@ class TokenProvider(ABC):
         """Invalidate all tokens."""
 
 
-@dataclass(slots=True)
-class _Token:
+class _Token(msgspec.Struct):
     username: str
     deadline: float
 

@@ -17,12 +17,13 @@ from __future__ import annotations
 import heapq
 import math
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import dataclass
 from math import inf
 from operator import attrgetter
 from random import Random
 from struct import Struct
 from zlib import crc32
+
+import msgspec
 
 from revstore.common.steps import Steps
 from revstore.interfaces.ports import Clock
@@ -68,8 +69,7 @@ def _checksum(lease_id: int, ttl: int) -> int:
     return crc32(_pack_lease(lease_id, ttl if ttl > MIN_TTL_MAX_S else 0))
 
 
-@dataclass(slots=True, eq=False)
-class Lease:
+class Lease(msgspec.Struct, eq=False):
     """A lease's in-memory state.
 
     On the primary, a lease that is not ``revoking`` has a queue entry, which is due
@@ -91,8 +91,7 @@ class Lease:
         return self.remaining or self.ttl
 
 
-@dataclass(slots=True)
-class LeaseCounts:
+class LeaseCounts(msgspec.Struct):
     """Events since the member started. Only the primary sees renewals and expiry."""
 
     granted: int = 0
