@@ -23,6 +23,7 @@ SIZE_DEFAULT_MIB = 100
 MIB = 1024 * 1024
 DAY_S = 86_400
 _STAMP_FORMAT = "%Y-%m-%dT%H-%M-%S.%f"
+_MILLISECOND = timedelta(milliseconds=1)
 
 _Count = Annotated[int, msgspec.Meta(ge=0)]
 
@@ -69,6 +70,7 @@ class RotatingFile:
         self._path = Path(path).absolute()
         self._rotation = rotation
         self._bytes_max = (rotation.maxsize or SIZE_DEFAULT_MIB) * MIB
+        self._last_named = datetime.min
         self._cleaning = threading.Lock()
         self._path.parent.mkdir(parents=True, exist_ok=True)
         self._file = FileOutput(f"{self._path}", mode=0o600)
@@ -118,9 +120,11 @@ class RotatingFile:
         return now.replace(tzinfo=None)
 
     def _unused_name(self) -> Path:
-        time = self._now()
+        # Names must rise even within a millisecond, because the lowest are deleted.
+        time = max(self._now(), self._last_named + _MILLISECOND)
         while (path := self._name_at(time)).exists() or _compressed(path).exists():
-            time += timedelta(milliseconds=1)
+            time += _MILLISECOND
+        self._last_named = time
         return path
 
     def _name_at(self, time: datetime) -> Path:

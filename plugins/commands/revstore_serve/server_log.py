@@ -24,8 +24,10 @@ def server_log(flags: Mapping[str, Any]) -> Iterator[None]:
         try:
             yield
         except Exception as exc:
-            is_bug = not isinstance(exc, RevstoreError | OSError)
-            LOG.fatal("revstore failed", error=f"{exc}", exc_info=is_bug)
+            is_expected = isinstance(exc, RevstoreError | OSError)
+            reason = f"{exc}" if is_expected else f"{exc!r}"
+            is_debugging = LOG.enabled(logs.LEVELS["debug"])
+            LOG.fatal("revstore failed", error=reason, exc_info=is_debugging)
             raise
 
 

@@ -79,7 +79,7 @@ class SecurityLog(Component):
     def _serve(self, name: str, serve: UnaryFunction, call: Call, data: bytes) -> None:
         def report(user: str, error: ApiError | None) -> None:
             try:
-                request = parse(message_types(SERVICE + name)[0].FromString, data)
+                request: Any = parse(message_types(SERVICE + name)[0].FromString, data)
             except ApiError:
                 return  # The service has rejected it for the same reason.
             if name == LOGIN:

@@ -253,7 +253,9 @@ def test_tracebacks(cli: Cli, server: Mock, monkeypatch: pytest.MonkeyPatch) -> 
     server.side_effect = KeyboardInterrupt()
     assert cli.error("serve") == "error: interrupted\n"
     server.side_effect = StorageError("disk failed")
-    assert cli.error("serve") == "error: disk failed\n"
+    logged, printed = cli.error("serve").splitlines()
+    assert json.loads(logged)["error"] == "disk failed"
+    assert printed == "error: disk failed"
     for line, debug in (("serve --debug", ""), ("--debug serve", ""), ("serve", "1")):
         monkeypatch.setenv("REVSTORE_DEBUG", debug)
         code, _, err = cli.run(line)

@@ -65,6 +65,17 @@ def test_maxbackups_keeps_the_newest(tmp_path):
     assert all((tmp_path / name).exists() for name in others)
 
 
+def test_names_rise_while_the_clock_stands_still(tmp_path, monkeypatch):
+    """The name of a deleted file is not used again, for what would then seem oldest."""
+    monkeypatch.setattr(RotatingFile, "_now", lambda _: datetime(2027, 1, 1))
+    rotation = Rotation(maxsize=1, maxbackups=1)
+    with closing(RotatingFile(f"{tmp_path}/a", rotation)) as file:
+        for line in LINES:
+            file.write(line)
+            file.clean()
+    assert [path.read_bytes() for path in tmp_path.glob("a-*")] == [LINES[6] + LINES[7]]
+
+
 def test_start_finishes_the_cleaning(tmp_path):
     """A start deletes expired files, and repeats a compression that was cut short."""
     expired, recent = tmp_path / rotated_name(3), tmp_path / rotated_name(1)

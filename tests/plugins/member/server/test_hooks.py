@@ -126,7 +126,13 @@ async def test_components_have_the_order_of_their_features(tmp_path):
     node = await open_node(tmp_path, "a", make_urls("a"))
     await node.close()
     names = [type(component).__name__ for component in node.replica.components]
-    assert names == ["DigestCheck", "IdentityMonitor", "Activity", "ReleaseCheck"]
+    assert names == [
+        "DigestCheck",
+        "IdentityMonitor",
+        "Activity",
+        "SecurityLog",
+        "ReleaseCheck",
+    ]
 
 
 async def test_requests_call_no_hook(tmp_path):
