@@ -25,6 +25,7 @@ from revstore.plugin.schemes import has_tls
 from revstore.version import revstore_version
 from revstore_api.service import build_table
 from revstore_replica.peers.peering import PeerSettings
+from revstore_server import interpreter
 from revstore_server.asyncio_shell import AsyncNode, RemovedError
 from revstore_server.client_sockets import Listener, listen, make_listeners
 from revstore_server.config.builder import DEFAULT_ORIGIN
@@ -49,8 +50,6 @@ SHUTDOWN_S = 10.0
 SHUTDOWN_TIMEOUTS = 5
 """A shutdown may take ``SHUTDOWN_S`` plus this many election timeouts, and the time
 that the replica's listeners ask for."""
-SWITCH_INTERVAL_S = 0.0005
-GC_THRESHOLD = 50_000
 
 
 def peer_settings(
@@ -93,21 +92,6 @@ def run(loaded: LoadedConfig, restore: Restore | None = None) -> int:
         loop_factory = uvloop.new_event_loop
     with asyncio.Runner(loop_factory=loop_factory) as runner:
         return runner.run(serve(loaded, restore))
-
-
-def _tune_interpreter() -> None:
-    """Make Python collect garbage less often, and switch threads more often.
-
-    Requests do not create reference cycles. With the default threshold of 700 objects,
-    garbage collection accounts for 10% of the time spent on a put.
-
-    Every put goes through the WAL thread. While the loop is busy, that thread waits for
-    the GIL, by default up to 5 ms at a time. With 0.5 ms, 1000 concurrent puts are 10%
-    faster, and a put during a sort of 100,000 keys takes 24 ms instead of 65 ms.
-    """
-    gc.freeze()
-    gc.set_threshold(GC_THRESHOLD, 4, 50)
-    sys.setswitchinterval(SWITCH_INTERVAL_S)
 
 
 def explicit_settings(loaded: LoadedConfig) -> dict[str, object]:
@@ -215,9 +199,10 @@ async def _serve(
             (rpc_urls if listener.serves_rpc else http_urls).extend(server.addresses())
         if http_urls:
             LOG.info("serving plain HTTP", addresses=http_urls)
-        _tune_interpreter()
+        interpreter.tune()
         _log_ready(node, rpc_urls, setup.flags)
         while not stop.is_set() and not node.replica.stopped:
+            interpreter.pace_collections(node.replica.hub.watcher_count)
             with suppress(TimeoutError):
                 await asyncio.wait_for(stop.wait(), 0.2)
     finally:
