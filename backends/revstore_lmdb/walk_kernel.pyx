@@ -123,13 +123,16 @@ cdef class Tree:
         cdef Writer empty, writer
         cdef Outcome outcome
         cdef list runs = []
+        cdef Py_ssize_t index
         if not 0 < limit <= RUN_ROWS_MAX:
             return "limit"
         # One more place for the row before the range. ``_scratch`` owns the bytes.
         _scratch = blank((limit + 1) * PLACE_BYTES, &empty)
         self.begin(borrow(data, &view), limit == 1, False)
         try:
-            for start in starts:
+            for index, start in enumerate(starts):
+                if len(starts) > 1 and not index % FIND_KEYS_MAX:
+                    self.prefetch_paths(starts, index)
                 writer = empty
                 outcome = self.write_run(&writer, span_of(start), span_of(hi), limit)
                 if outcome == LONG_KEY:
@@ -141,6 +144,17 @@ cdef class Tree:
         finally:
             self.file = missing()
             PyBuffer_Release(&view)
+
+    cdef int prefetch_paths(self, list starts, Py_ssize_t first) except -1:
+        """Load the next keys' pages into the processor's cache together."""
+        cdef Span keys[FIND_KEYS_MAX]
+        cdef Span values[FIND_KEYS_MAX]
+        cdef Py_ssize_t count = min(len(starts) - first, FIND_KEYS_MAX)
+        cdef Py_ssize_t index
+        for index in range(count):
+            keys[index] = span_of(starts[first + index])
+        self.find(keys, count, values)  # ``write_run`` meets any obstacle again.
+        return 0
 
     def count(self, data, bytes lo not None, bytes hi):
         """Return the number of stored keys with lo <= key < hi, or a reason to decline.
