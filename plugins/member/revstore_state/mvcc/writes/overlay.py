@@ -23,8 +23,10 @@ from revstore.types import Event
 from revstore_state.mvcc.checks.key_sums import KeySums
 from revstore_state.mvcc.rows.records import RANGES
 
-_INSORT_RATIO = 200
-"""If fewer than 1 in 200 keys are new, inserting them is faster than sorting."""
+_SEARCH_COST = 16
+"""Finding a new key's place takes as long as sorting this many keys that are in order."""
+_MOVES_PER_COST = 512
+"""Inserting it takes as long as sorting one more for each this many keys in the list."""
 _EVENT_BYTES = 200
 """Estimated memory per change, excluding its rows."""
 _get_revision = attrgetter("revision")
@@ -308,7 +310,8 @@ def _update_sorted(keys: list[bytes], rows: dict[bytes, bytes | None]) -> list[b
     # New keys are often adjacent, for example after a range deletion.
     first = bisect_left(keys, new[0])
     last = bisect_left(keys, new[-1])
-    if len(new) * _INSORT_RATIO < last - first:
+    insert_cost = _SEARCH_COST + len(keys) // _MOVES_PER_COST
+    if len(new) * insert_cost < last - first:
         for key in new:
             insort(keys, key)
     else:
