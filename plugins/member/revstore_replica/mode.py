@@ -27,6 +27,8 @@ class Mode(msgspec.Struct, frozen=True, kw_only=True):
     ``TransportCapabilities.groups_calls``)."""
     polls_after_reads: bool = False
     """Keep the loop awake after a lone read (``BusyWait``). Needs a real clock."""
+    yields_to_flushes: bool = False
+    """Let a flush that is behind compute first (``FlushPriority``). Needs a real clock."""
     raises_space_alarm: bool = True
     """A write over the quota raises NOSPACE, instead of just being refused."""
 
@@ -59,4 +61,5 @@ def server_mode(
         loop_sync_max_s=LOOP_SYNC_MAX_S if groups_calls and may_block else 0.0,
         calls_arrive_singly=not groups_calls,
         polls_after_reads=groups_calls and may_poll,
+        yields_to_flushes=may_poll,
     )

@@ -134,6 +134,7 @@ class Replica(ReplicaView):
             self.membership,
             self.long_reads,
             self.watches,
+            self.flusher.priority,
         )
         self.stalls = Stalls(
             self, self.log_appender, self.flusher, self.applier, self.leadership

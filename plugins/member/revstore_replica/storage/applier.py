@@ -33,6 +33,7 @@ from revstore_replica.serving.pending import Proposal, ProposalGroup, Proposals
 from revstore_replica.serving.slow_requests import log_slow_apply
 from revstore_replica.serving.watch_budget import WatchBudget
 from revstore_replica.shared_state import ReplicaView
+from revstore_replica.storage.flush_priority import FlushPriority
 from revstore_state.apply.deferred_responses import Applied, DeferredResult
 from revstore_state.apply.dispatch import (
     NOTHING,
@@ -95,6 +96,7 @@ class Applier:
         membership: Membership,
         long_reads: LongReads,
         watches: WatchBudget,
+        flush_priority: FlushPriority,
     ) -> None:
         self._replica = replica
         self._machine = machine
@@ -105,6 +107,7 @@ class Applier:
         """Upcoming entries that were not proposed here, by index."""
         self._long_reads = long_reads
         self._watches = watches
+        self._flush_priority = flush_priority
         self.deferred: dict[Proposal, None] = {}
         """Applied proposals whose result is still being read."""
         self._incremental = replica.mode.uses_steps
@@ -156,10 +159,12 @@ class Applier:
             self._schedule_next_batch()
 
     def _batch_limit(self) -> int:
-        """Return how many entries to apply; lagging watchers may go first."""
+        """Return how many entries to apply; a flush or lagging watchers may go first."""
         entries = self.entries
         if not self._incremental or not entries:
             return BATCH_MAX
+        if self._flush_priority.must_wait():
+            return 0
         is_compaction = entries[0].data.startswith(_COMPACTION)
         return min(self._watches.admit(entries, is_compaction=is_compaction), BATCH_MAX)
 

@@ -18,6 +18,7 @@ from revstore.errors import ApiError, StorageError
 from revstore.types import ConfState, SnapshotMeta
 from revstore_replica.scheduler import Task
 from revstore_replica.shared_state import ReplicaView
+from revstore_replica.storage.flush_priority import FlushPriority
 from revstore_replica.storage.flush_sizes import FlushSizes, FlushTimes
 from revstore_replica.storage.log_appender import LogAppender
 from revstore_state.mvcc.writes.flush import FREE_INLINE_MAX, FlushJob
@@ -64,6 +65,7 @@ class Flusher:
         """The number of flushes so far."""
         self._flushed_puts = self._counted_puts = 0
         self.sizes = FlushSizes()
+        self.priority = FlushPriority(replica)
         self._started_at = 0.0
         self._overloaded_at = inf
         """When writes began to wait for the running flush."""
@@ -136,8 +138,8 @@ class Flusher:
         self._log_appender.take_longest_sync_s()
         self._job = job
         self._covered = len(self._waiting)
-        # While the store is overloaded, all writes wait for this flush.
-        run = partial(gil.run_with_urgency, job.run, self._store.overloaded)
+        self.priority.on_flush_started()
+        run = partial(gil.run_with_urgency, job.run, self.priority.is_urgent)
         replica.shell.run_in_thread(run, self._on_flushed)
 
     def _on_flushed(self, result: Exception | None) -> None:
