@@ -54,7 +54,6 @@ from revstore.interfaces.plugin_tools import (
     check_room_for_copy,
     get_logger,
     native,
-    run_detached,
 )
 from revstore_lmdb.batch_size import rows_per_batch
 from revstore_lmdb.defragment import MapGrewError, Rewrite
@@ -643,6 +642,8 @@ class LmdbBackend(Backend):
                 raise StorageError(f"the final sync failed: {exc}") from exc
             finally:
                 if not self._release_files(CLOSE_WAIT_S):
+                    from revstore.interfaces.plugin_tools import run_detached
+
                     run_detached(partial(self._release_files, inf), "lmdb-close")
 
     def _release_files(self, timeout_s: float) -> bool:

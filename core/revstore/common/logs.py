@@ -11,7 +11,6 @@ import logging
 import sys
 from collections.abc import Sequence
 from contextlib import ExitStack, closing
-from dataclasses import dataclass
 from datetime import UTC, datetime
 from math import inf
 from pathlib import Path
@@ -44,8 +43,7 @@ STDERR_NAMES = ("default", "stderr")
 _STREAMS = (*STDERR_NAMES, "stdout", JOURNAL)
 
 
-@dataclass(frozen=True, slots=True)
-class Log:
+class Log(msgspec.Struct, frozen=True):
     """A logger that accepts structured fields as keyword arguments."""
 
     _logger: logging.Logger

@@ -19,6 +19,7 @@ Invariants:
 from __future__ import annotations
 
 from contextlib import suppress
+from io import BytesIO
 from pathlib import Path
 
 import msgspec
@@ -122,11 +123,9 @@ class Scanner(msgspec.Struct):
         self.synced = 0
         handle = self._files.open(self._path())
         try:
-            size = self._files.size(handle)
-            self._data = data = self._files.read(handle, size, 0)
+            self._data, self.content_end = _read_sparsely(self._files, handle)
         finally:
             self._files.close(handle)
-        self.content_end = _find_content_end(data)
         offset = self._check_preamble()
         while offset < self.content_end:
             try:
@@ -359,14 +358,23 @@ def find_header(data: bytes, after: int, end: int) -> BatchHeader | None:
     return None
 
 
-def _find_content_end(data: bytes) -> int:
-    """Return the offset after the last non-zero byte."""
-    end = len(data)
+def _read_sparsely(files: Files, handle: int) -> tuple[bytes, int]:
+    """Return a file's bytes, and the offset after the last one that is not zero.
+
+    Most of a preallocated file is zeros. Their memory stays untouched, which saves a
+    page fault for each page.
+    """
+    size = files.size(handle)
+    data = BytesIO(bytes(size))
     zeros = bytes(_ZERO_BLOCK_BYTES)
-    while data.endswith(zeros, 0, end):
-        end -= len(zeros)
-    start = max(end - len(zeros), 0)  # Copy the last block, not the whole file.
-    return start + len(data[start:end].rstrip(b"\0"))
+    last_offset, last_block = 0, b""
+    for offset in range(0, size, len(zeros)):
+        block = files.read(handle, min(len(zeros), size - offset), offset)
+        if not zeros.startswith(block):
+            data.seek(offset)
+            data.write(block)
+            last_offset, last_block = offset, block
+    return data.getvalue(), last_offset + len(last_block.rstrip(b"\0"))
 
 
 def _sector_end(offset: int) -> int:

@@ -3,8 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from hashlib import sha1
 from struct import pack
+
+try:  # hashlib would load OpenSSL, which nothing else in an embedded store needs.
+    from _sha1 import sha1  # type: ignore[import-not-found]  # It has no stub.
+except ImportError:
+    from hashlib import sha1
 
 _REPLACEMENT_PREFIX = 0x7E_B1_D0
 _SERIAL_BITS = 40

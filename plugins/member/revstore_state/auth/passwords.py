@@ -8,9 +8,9 @@ hash. Never put passwords or hashes in log or error messages.
 from __future__ import annotations
 
 import base64
+import os
 import re
-import secrets
-from hashlib import blake2b, sha256
+from types import ModuleType
 
 import bcrypt
 
@@ -25,7 +25,7 @@ PROBED_COST_MAX = 14
 PASSWORD_BYTES_MAX = 72
 """bcrypt ignores anything beyond this, so longer new passwords are rejected."""
 
-_GROUP_KEY = secrets.token_bytes(16)
+_GROUP_KEY = os.urandom(16)
 _HASH = re.compile(rb"\$2[abxy]\$(\d\d)\$[./A-Za-z0-9]{53}")
 _BASE64 = re.compile(r"[A-Za-z0-9+/]*={0,2}")
 
@@ -62,7 +62,7 @@ def group_of(user: str, password: str) -> int:
     are secret, and too few to confirm a guess at what those others have sent.
     """
     text = user.encode() + b"\0" + password.encode()[:PASSWORD_BYTES_MAX]
-    return blake2b(text, key=_GROUP_KEY, digest_size=1).digest()[0]
+    return int(_hashlib().blake2b(text, key=_GROUP_KEY, digest_size=1).digest()[0])
 
 
 def is_hash(hashed: bytes) -> bool:
@@ -111,5 +111,12 @@ def _hash_logged_password(password: bytes, seed: str) -> bytes:
     if len(password) > PASSWORD_BYTES_MAX:
         raise errors.NO_PASSWORD_USER.fresh()
     # A salt has 22 characters, and the last one has only two free bits.
-    salt = sha256(seed.encode()).hexdigest()[:21] + "."
+    salt = _hashlib().sha256(seed.encode()).hexdigest()[:21] + "."
     return bcrypt.hashpw(password, f"$2a${COST_DEFAULT}${salt}".encode())
+
+
+def _hashlib() -> ModuleType:
+    """It loads OpenSSL, which a store without logins does not need."""
+    import hashlib
+
+    return hashlib

@@ -12,22 +12,22 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Hashable
-from dataclasses import dataclass, field
 from random import Random
 from typing import Generic, TypeVar
+
+import msgspec
 
 Item = TypeVar("Item", bound=Hashable)
 
 
-@dataclass(slots=True, eq=False)
-class _Node(Generic[Item]):
+class _Node(msgspec.Struct, Generic[Item], eq=False):
     low: bytes
     high: bytes
     top: bytes
     """The maximum ``high`` in this subtree."""
     priority: float
     """Never lower than a child's priority."""
-    items: dict[Item, None] = field(default_factory=dict)
+    items: dict[Item, None] = msgspec.field(default_factory=dict)
     left: _Node[Item] | None = None
     right: _Node[Item] | None = None
 

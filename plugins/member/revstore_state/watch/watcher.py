@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
 from enum import IntEnum
 from random import Random
 from typing import TYPE_CHECKING, Protocol
@@ -69,8 +68,7 @@ class WatcherState(IntEnum):
     """Waiting for the store to reach ``next_revision``."""
 
 
-@dataclass(slots=True, eq=False)
-class Watcher:
+class Watcher(msgspec.Struct, eq=False):
     """A single watch on a stream."""
 
     watch_id: int
@@ -91,12 +89,11 @@ class Watcher:
     """True if nothing has been sent during the current progress interval."""
 
 
-@dataclass(slots=True, eq=False, repr=False)
-class Selection:
+class Selection(msgspec.Struct, eq=False):
     """The live watchers that share a spec."""
 
     spec: Spec
-    watchers: dict[Watcher, None] = field(default_factory=dict)
+    watchers: dict[Watcher, None] = msgspec.field(default_factory=dict)
 
 
 class Selections:
