@@ -7,7 +7,6 @@ there is no way to know which data is durable.
 from __future__ import annotations
 
 import os
-import shutil
 from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
@@ -142,10 +141,9 @@ class OsFiles:
 
     def suits_zeros(self, directory: Path) -> bool:
         with suppress(OSError):
-            return (
-                _file_system_type(directory.stat().st_dev) in IN_PLACE_FILE_SYSTEMS
-                and shutil.disk_usage(directory).free >= SPARE_BYTES_MIN
-            )
+            if _file_system_type(directory.stat().st_dev) in IN_PLACE_FILE_SYSTEMS:
+                usage = os.statvfs(directory)
+                return usage.f_bavail * usage.f_frsize >= SPARE_BYTES_MIN
         return False
 
     def truncate(self, handle: int, size: int) -> None:

@@ -2,7 +2,6 @@
 
 import errno
 import os
-import shutil
 from contextlib import closing
 from queue import SimpleQueue
 from random import Random
@@ -211,8 +210,8 @@ def test_suitable_disks(tmp_path, monkeypatch, request, kind, free_mib, suits):
             f" - {kind} /dev/data rw\n"
         )
     monkeypatch.setattr(real_files, "MOUNTS", tmp_path / "mounts")
-    usage = SimpleNamespace(free=free_mib << 20)
-    monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
+    usage = SimpleNamespace(f_bavail=free_mib * 256, f_frsize=4096)
+    monkeypatch.setattr(os, "statvfs", lambda _: usage)
     real_files._file_system_type.cache_clear()
     request.addfinalizer(real_files._file_system_type.cache_clear)
     assert real_files.OsFiles().suits_zeros(tmp_path) == suits
