@@ -82,6 +82,9 @@ class FixedRateBenchmark(LoadsBenchmark):
     def run_load(self, subject: Subject, load: str, /) -> Sample:
         if load == QUIET:  # Each round starts with two versions of every object.
             self._write_all(subject)
+        return self._offer_load(subject, load)
+
+    def _offer_load(self, subject: Subject, load: str) -> Sample:
         ports = [member.port for member in self.clusters[subject.name].members]
         durations: list[float] = []
         with ExitStack() as stack:

@@ -71,6 +71,11 @@ class SlowVolumeBenchmark(FixedRateBenchmark):
             delayed_volume(directory, self._file_system, self._delay_s)
         )
         super().set_up(subject, directory)
+        self._write_all(subject)
+
+    def run_load(self, subject: Subject, load: str, /) -> Sample:
+        # Nothing compacts the second versions, so no round needs a burst of new ones.
+        return self._offer_load(subject, load)
 
     def tear_down(self, subject: Subject) -> Sample:
         with self._volumes.pop(subject.name, ExitStack()):
