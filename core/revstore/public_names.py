@@ -98,7 +98,8 @@ NAMES: dict[str, dict[str, str]] = {
         "revstore_library.values": "cancel_reason make_pair to_key",
     },
     "revstore.codecs": {
-        "revstore_library.codecs": "Codec Json MsgPack Pickle Text check_codec",
+        "revstore_library.codec_interface": "Codec check_codec",
+        "revstore_library.codecs": "Json MsgPack Pickle Text",
     },
     "revstore.interfaces.plugin_tools": {
         "revstore.common": "native open_file_limit",

@@ -8,7 +8,10 @@ weeks and years of fixed length, spaces, and units in words or capitals: ``7 Day
 from __future__ import annotations
 
 import re
-from fractions import Fraction
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from fractions import Fraction
 
 NANOSECONDS = 1_000_000_000
 """Number of nanoseconds per second."""
@@ -46,6 +49,13 @@ _LIMIT = 2**63
 """Go stores a duration in a signed 64-bit integer."""
 
 
+def exact_number(text: str) -> Fraction:
+    """Parse a decimal number without rounding. Raises: ValueError."""
+    from fractions import Fraction  # An embedded store only formats numbers.
+
+    return Fraction(text)
+
+
 def parse_duration(text: str) -> int:
     """Parse a duration into nanoseconds. Raises: ValueError."""
     written = text.strip()
@@ -61,7 +71,7 @@ def parse_duration(text: str) -> int:
         raise ValueError(f"{text!r} is ambiguous; write m for minutes, or d for days")
     if re.search(r"(?i)\by\w* m\b|\bm [wd]", " ".join(units)):  # Where months would be.
         raise ValueError(f"{text!r} is ambiguous; write min for minutes, or d for days")
-    total = sum(int(Fraction(n) * _UNITS[unit.lower()]) for n, unit in parts)
+    total = sum(int(exact_number(n) * _UNITS[unit.lower()]) for n, unit in parts)
     nanoseconds = -total if written.startswith("-") else total
     if not -_LIMIT <= nanoseconds < _LIMIT:
         raise ValueError(f"the duration {text!r} is too long")

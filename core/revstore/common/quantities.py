@@ -9,10 +9,10 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from contextlib import suppress
-from fractions import Fraction
 
 from revstore.common.durations import (
     NANOSECONDS,
+    exact_number,
     format_seconds,
     parse_duration,
     parse_seconds,
@@ -48,7 +48,7 @@ def parse_integer(text: str) -> int:
         raise ValueError(f"{text!r} is not an integer; write it without separators")
     if not re.fullmatch(rf"{_DECIMAL}([eE][+-]?\d{{1,3}})?", text):
         raise ValueError(f"{text!r} is not an integer")
-    value = Fraction(text.replace("_", ""))
+    value = exact_number(text.replace("_", ""))
     if value.denominator != 1:
         raise ValueError(f"{text!r} is not an integer")
     return _check_int64(int(value))
@@ -80,7 +80,7 @@ def parse_size(text: str) -> int:
             "(powers of 1000)"
         )
     power = "kmgtp".index(prefix.lower()) + 1 if prefix else 0
-    size = Fraction(number.replace("_", "")) * (1024 if binary else 1000) ** power
+    size = exact_number(number.replace("_", "")) * (1024 if binary else 1000) ** power
     if 0 < abs(size) < 1:
         raise ValueError(f"{text!r} is less than a byte")
     return _check_int64(int(size))

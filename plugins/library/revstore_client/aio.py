@@ -28,7 +28,7 @@ from revstore_client.endpoints import (
 from revstore_client.pool import OpenChannel
 from revstore_library.aio.store import AsyncBaseStore, AsyncStore, AsyncTypedStore
 from revstore_library.arguments import deadline_after
-from revstore_library.codecs import Codec, check_codec
+from revstore_library.codec_interface import Codec, check_codec
 from revstore_library.methods import Method, Response
 from revstore_library.values import T
 

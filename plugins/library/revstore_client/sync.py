@@ -25,7 +25,7 @@ from revstore_client.loopthread import LoopThread
 from revstore_client.process_thread import ProcessThread
 from revstore_library.aio.connection import AsyncFeed, AsyncRenewal
 from revstore_library.calls import Call
-from revstore_library.codecs import Codec, check_codec
+from revstore_library.codec_interface import Codec, check_codec
 from revstore_library.sync.connection import Connection, Feed, Renewal
 from revstore_library.sync.store import Store, TypedStore
 from revstore_library.watch_cursor import WatchItem

@@ -12,7 +12,7 @@ from revstore_embedded.aio import AsyncEmbeddedStore, AsyncMemberConnection
 from revstore_embedded.options import OpenOptions, OpenSettings
 from revstore_embedded.settings import make_shared_shell, make_shell
 from revstore_library.aio.store import AsyncBaseStore, AsyncStore, AsyncTypedStore
-from revstore_library.codecs import Codec, check_codec
+from revstore_library.codec_interface import Codec, check_codec
 
 if TYPE_CHECKING:
     from revstore_embedded.sharing.aio import AsyncSharedStore

@@ -11,7 +11,7 @@ from revstore.plugin.manager import PluginManager
 from revstore_embedded.options import OpenOptions, OpenSettings
 from revstore_embedded.settings import make_shared_shell, make_shell
 from revstore_embedded.sync import EmbeddedStore, MemberConnection
-from revstore_library.codecs import Codec, check_codec
+from revstore_library.codec_interface import Codec, check_codec
 from revstore_library.sync.store import BaseStore, Store, TypedStore
 
 if TYPE_CHECKING:

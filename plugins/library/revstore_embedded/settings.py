@@ -14,7 +14,6 @@ from revstore.common.closing import caller_location
 from revstore.common.paths import AnyPath, absolute_path
 from revstore.errors import UsageError
 from revstore.plugin.kinds import Kind
-from revstore.plugin.listeners import check_embedded, take_listener_flags
 from revstore.plugin.manager import PluginManager
 from revstore_embedded.defaults import DURABLE, TEMPORARY
 from revstore_embedded.store_thread import EmbeddedShell
@@ -105,7 +104,10 @@ def _checked_settings(
             "revstore.aio.connect, or prefix it with './' if it is a directory"
         )
     settings = make_settings(path, **options)
-    check_embedded(settings.listener_flags)
+    if settings.listener_flags:  # Most programs never need this module.
+        from revstore.plugin.listeners import check_embedded
+
+        check_embedded(settings.listener_flags)
     return settings
 
 
@@ -131,7 +133,7 @@ def make_settings(
         UsageError, ConfigError: a setting is unknown, or its value is invalid.
         FormatError: the directory was written by a newer version.
     """
-    flags = take_listener_flags(settings, TUNABLE)
+    flags = _take_listener_flags(settings)
     _check(settings)
     source = _configuration(profile, config)
     if path is None:
@@ -182,6 +184,14 @@ def make_settings(
     if "auto_compaction_mode" in settings and "auto_compaction_retention" not in fields:
         LOG.warn("auto_compaction_mode has no effect without auto_compaction_retention")
     return MemberSettings(**fields)
+
+
+def _take_listener_flags(settings: dict[str, Any]) -> dict[str, Any]:
+    if settings.keys() <= TUNABLE.keys():
+        return {}
+    from revstore.plugin.listeners import take_listener_flags
+
+    return take_listener_flags(settings, TUNABLE)
 
 
 def _configuration(profile: str | None, file: AnyPath | None) -> Configuration | None:

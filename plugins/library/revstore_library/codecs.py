@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar, overload
 
 import msgspec
 
@@ -12,7 +12,6 @@ from revstore_library.pydantic_values import PydanticJson, PydanticMsgPack, has_
 from revstore_library.round_trip import RoundTrip
 from revstore_library.value_types import infer_type, type_name
 
-T = TypeVar("T")
 if TYPE_CHECKING:
     from typing_extensions import TypeVar as TypeVarWithDefault
 
@@ -23,18 +22,6 @@ else:
 
 _TYPE_CHARACTERS_MAX = 200
 """A longer type is no help in an error message."""
-
-
-class Codec(Protocol[T]):
-    """Converts values to bytes and back."""
-
-    def encode(self, value: T, /) -> bytes:
-        """Encode a value. An exception becomes a CodecError, and nothing is written."""
-        ...
-
-    def decode(self, data: bytes, /) -> T:
-        """Decode a stored value. An exception becomes a CodecError."""
-        ...
 
 
 class Text:
@@ -155,12 +142,3 @@ class Pickle:
             "a class makes old values unreadable; use revstore.codecs.Json or "
             "MsgPack with a dataclass or a msgspec.Struct"
         )
-
-
-def check_codec(codec: object) -> None:
-    """Raise UsageError unless the object is a codec."""
-    if isinstance(codec, type):
-        raise UsageError(f"expected a codec instance, such as {codec.__name__}()")
-    for name in ("encode", "decode"):
-        if not callable(getattr(codec, name, None)):
-            raise UsageError(f"{codec!r} is not a codec: it has no {name}() method")

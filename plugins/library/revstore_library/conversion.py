@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from revstore.errors import CodecError
 from revstore.proto import kv_pb2
-from revstore_library.codecs import Codec, check_codec
+from revstore_library.codec_interface import Codec, check_codec
 from revstore_library.values import EventType, KeyValue, WatchEvent, make_pair, to_bytes
 
 T = TypeVar("T")

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import errno
 from contextlib import ExitStack, suppress
-from dataclasses import dataclass
 from pathlib import Path
 
 import msgspec
@@ -53,8 +52,7 @@ class Item(msgspec.Struct, eq=False):
     """The next segment and its preamble."""
 
 
-@dataclass(eq=False)
-class BatchWriter:
+class BatchWriter(msgspec.Struct, eq=False):
     """Writes queued items in order, one batch per segment. Not thread-safe."""
 
     _writer: SegmentWriter

@@ -24,7 +24,7 @@ from revstore_library.aio.lease import AsyncLease
 from revstore_library.aio.watch import AsyncWatcher
 from revstore_library.api_errors import typed_error
 from revstore_library.arguments import Span, make_explicit_span, make_span, to_number
-from revstore_library.codecs import Codec
+from revstore_library.codec_interface import Codec
 from revstore_library.conversion import BYTES, CodecConverter, Converter
 from revstore_library.rows import AsyncRows
 from revstore_library.txn import Compare, ExpiringPuts, Operation, Put

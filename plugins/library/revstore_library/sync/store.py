@@ -16,7 +16,7 @@ from revstore.proto import rpc_pb2
 from revstore_library import calls
 from revstore_library.api_errors import typed_error
 from revstore_library.arguments import Span, make_explicit_span, make_span, to_number
-from revstore_library.codecs import Codec
+from revstore_library.codec_interface import Codec
 from revstore_library.conversion import BYTES, CodecConverter, Converter
 from revstore_library.rows import Rows
 from revstore_library.sync.connection import Connection

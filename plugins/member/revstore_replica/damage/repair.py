@@ -28,7 +28,6 @@ from revstore.errors import (
     StorageError,
 )
 from revstore.interfaces.backend import Backend
-from revstore.interfaces.peers import PeerHandler
 from revstore.interfaces.ports import Clock
 from revstore.interfaces.wal import Wal
 from revstore_replica.peers.peer_status import KnownMember, PeerStatus, known_members
@@ -49,6 +48,7 @@ from revstore_state.mvcc.rows.meta_row import STATE_KEY, decode_state
 from revstore_state.mvcc.tables import CLUSTER, META
 
 if TYPE_CHECKING:
+    from revstore.interfaces.peers import PeerHandler
     from revstore_replica.damage.backend_copy import BackendCopy
 
 LOG = logs.get(__name__)

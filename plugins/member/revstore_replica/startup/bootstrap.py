@@ -45,7 +45,7 @@ from revstore_replica.damage.rebuild import (
 )
 from revstore_replica.damage.repair_files import RepairFiles
 from revstore_replica.external import cache
-from revstore_replica.mode import MANUAL, Mode
+from revstore_replica.mode import EMBEDDED, MANUAL, Mode
 from revstore_replica.peers.standing import Forcing, log_end
 from revstore_replica.replica import Replica
 from revstore_replica.serving.leases import outage_min_s
@@ -66,6 +66,7 @@ from revstore_replica.startup.forcings import (
     read_forcings,
     record_forcing,
 )
+from revstore_replica.startup.preload import load_deferred_modules
 from revstore_replica.storage.snapshot_inbox import Inbox
 from revstore_replica.storage.snapshots import finish_install
 from revstore_state import migrations
@@ -177,6 +178,8 @@ def open_member(
         PluginError: a plugin cannot be used.
         StorageError: the directory is locked, corrupt, outdated or unreadable.
     """
+    if mode is not EMBEDDED:
+        load_deferred_modules()
     directory = DataDir(
         settings.data_dir, settings.wal_dir, settings.backend.name, settings.wal.name
     )

@@ -17,6 +17,9 @@ Invariants:
 5. During a transfer and for a while afterwards, the log retains everything from the
    snapshot's last entry onward so that the receiver can catch up.
 6. An outvoted member neither spreads its data nor loses it (``set_outvoted``).
+
+An embedded store never transfers a snapshot, so the modules that decode and install
+one are imported where they are used.
 """
 
 from __future__ import annotations
@@ -41,7 +44,6 @@ from revstore.interfaces.backend import Backend
 from revstore.interfaces.backend import Snapshot as Reader
 from revstore.interfaces.consensus import Message, MessageType, Snapshot
 from revstore.interfaces.wal import Wal
-from revstore_replica.peers.codec import decode_message, encode_message
 from revstore_replica.shared_state import ReplicaView
 from revstore_replica.storage.snapshot_inbox import Inbox, Spool
 from revstore_state.mvcc.rows.meta_row import STATE_KEY, decode_state
@@ -53,8 +55,6 @@ from revstore_state.snapshot.format import (
     decode_header,
     encode_header,
 )
-from revstore_state.snapshot.install import Installation
-from revstore_state.snapshot.reader import SnapshotReader
 from revstore_state.snapshot.writer import describe, write_snapshot
 
 LOG = logs.get(__name__)
@@ -144,6 +144,8 @@ class IncomingSnapshot:
 
         Raises: StorageError, and the same errors as ``SnapshotReader``.
         """
+        from revstore_state.snapshot.reader import SnapshotReader
+
         self._verifier.finish()
         self.spool.finish()
         with self.spool.open() as file, closing(SnapshotReader(file)) as reader:
@@ -169,6 +171,8 @@ class SnapshotCodec:
 
     def offer(self, message: Message, header: SnapshotHeader) -> bytes:
         """Encode the offer that precedes the data."""
+        from revstore_replica.peers.codec import encode_message
+
         offer = Offer(encode_message(message), encode_header(header))
         return msgspec.msgpack.encode(offer)
 
@@ -178,6 +182,8 @@ class SnapshotCodec:
 
     def read_offer(self, offer: bytes) -> tuple[Message, SnapshotHeader]:
         """Decode an offer. Raises: RevstoreError."""
+        from revstore_replica.peers.codec import decode_message
+
         try:
             parsed = msgspec.msgpack.decode(offer, type=Offer)
         except msgspec.MsgspecError as exc:
@@ -201,6 +207,7 @@ def finish_install(backend: Backend, wal: Wal, inbox: Inbox) -> None:
         inbox.clear()
         return
     from revstore_state.migrations.copies import ConvertingRefill  # Few starts need it.
+    from revstore_state.snapshot.install import Installation
 
     try:
         installation = Installation(backend, file, ConvertingRefill)
@@ -443,6 +450,8 @@ class Snapshots:
         replica.shell.run_in_thread(partial(advance, steps), on_step)
 
     def _install_steps(self, snapshot: Snapshot, spool: Spool) -> Steps[None]:
+        from revstore_state.snapshot.install import Installation
+
         # Crash recovery relies on this order: inbox, log, backend (invariant 1).
         spool.commit()
         self._replica.wal.save_snapshot(snapshot.meta)

@@ -3,6 +3,9 @@
 Hashing takes about 60 ms at cost 10, so it must not run on the loop. The salt is
 random, so the member that receives a request hashes the password and replicates the
 hash. Never put passwords or hashes in log or error messages.
+
+bcrypt and hashlib load native libraries that a store without users does not need, so
+they are imported where they are used.
 """
 
 from __future__ import annotations
@@ -10,9 +13,6 @@ from __future__ import annotations
 import base64
 import os
 import re
-from types import ModuleType
-
-import bcrypt
 
 from revstore import errors
 
@@ -31,6 +31,8 @@ _BASE64 = re.compile(r"[A-Za-z0-9+/]*={0,2}")
 
 
 def hash_password(password: str, cost: int) -> bytes:
+    import bcrypt
+
     return bcrypt.hashpw(password.encode(), bcrypt.gensalt(cost, prefix=b"2a"))
 
 
@@ -51,6 +53,8 @@ def is_hash_of_empty(hashed: bytes) -> bool:
 
 def verify_password(password: str, hashed: bytes) -> bool:
     """Check a password against a hash. An invalid hash matches nothing."""
+    import bcrypt
+
     truncated = password.encode()[:PASSWORD_BYTES_MAX]
     return is_hash(hashed) and bcrypt.checkpw(truncated, hashed)
 
@@ -61,8 +65,10 @@ def group_of(user: str, password: str) -> int:
     A client can tell from its wait whether it shares a group with others. So the groups
     are secret, and too few to confirm a guess at what those others have sent.
     """
+    from hashlib import blake2b
+
     text = user.encode() + b"\0" + password.encode()[:PASSWORD_BYTES_MAX]
-    return int(_hashlib().blake2b(text, key=_GROUP_KEY, digest_size=1).digest()[0])
+    return blake2b(text, key=_GROUP_KEY, digest_size=1).digest()[0]
 
 
 def is_hash(hashed: bytes) -> bool:
@@ -108,15 +114,12 @@ def from_entry(password: str, text: str, seed: str) -> bytes:
 
 def _hash_logged_password(password: bytes, seed: str) -> bytes:
     """Hash a password from etcd 3.4's log, with the same salt on every member."""
+    from hashlib import sha256
+
+    import bcrypt
+
     if len(password) > PASSWORD_BYTES_MAX:
         raise errors.NO_PASSWORD_USER.fresh()
     # A salt has 22 characters, and the last one has only two free bits.
-    salt = _hashlib().sha256(seed.encode()).hexdigest()[:21] + "."
+    salt = sha256(seed.encode()).hexdigest()[:21] + "."
     return bcrypt.hashpw(password, f"$2a${COST_DEFAULT}${salt}".encode())
-
-
-def _hashlib() -> ModuleType:
-    """It loads OpenSSL, which a store without logins does not need."""
-    import hashlib
-
-    return hashlib

@@ -2,6 +2,7 @@
 
 import pytest
 
+from revstore_replica.startup.preload import DEFERRED
 from tests.support.programs import run_python
 
 SCRIPT = """
@@ -16,14 +17,13 @@ UNUSED = {
     "_hashlib",
     "asyncio",
     "concurrent.futures",
-    "google.protobuf.descriptor_pb2",
     "google.protobuf.descriptor_pool",
     "importlib.metadata",
     "revstore_api.maintenance",
     "revstore_client",
     "revstore_server",
     "socket",
-    "tempfile",
+    "revstore_library.codecs",
 }
 
 
@@ -33,6 +33,13 @@ def test_script_loads_few_modules(tmp_path):
     preloaded = run_python("-c", "import sys; print(*sys.modules)").split()
     run_python("-c", SCRIPT, cwd=tmp_path)
     loaded = set(run_python("-c", SCRIPT, cwd=tmp_path).split()) - set(preloaded)
-    assert not loaded & UNUSED
+    assert not loaded & {*UNUSED, *DEFERRED}
     own = sorted(name for name in loaded if name.startswith("revstore"))
     assert len(own) <= OWN_MODULES_MAX, own
+
+
+@pytest.mark.slow
+def test_member_that_serves_others_defers_nothing(tmp_path):
+    """A later import could fail, or load the files of another release."""
+    script = SCRIPT.replace('"data"', '"data", shared=True')
+    assert set(run_python("-c", script, cwd=tmp_path).split()) >= set(DEFERRED)
