@@ -13,7 +13,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Sequence
 
-from revstore.common.steps import Steps, advance, finish
+from revstore.common.steps import Steps, advance
 from revstore.types import Event
 from revstore_state.mvcc.store import Store
 from revstore_state.watch.chunk import Chunk
@@ -130,7 +130,9 @@ class Delivery:
                 return False
         self.head = self._received
         if hits:
-            finish(self._send(hits.items(), Batch(events, self._store)))
+            # ``finish`` would raise and catch an exception for every batch.
+            for _ in self._send(hits.items(), Batch(events, self._store)):
+                pass
         self._on_delivered()
         return True
 
@@ -197,11 +199,13 @@ class Delivery:
             if further_responses <= room:
                 room -= further_responses
                 serve = self._push
-            for start in range(0, len(watchers), size):
-                if start:
-                    yield
-                serve(selection, watchers[start : start + size], pieces)
             work += len(watchers)
+            if len(watchers) <= size:
+                serve(selection, watchers, pieces)
+                continue
+            for start in range(0, len(watchers), size):
+                serve(selection, watchers[start : start + size], pieces)
+                yield
 
     def _push(
         self, selection: Selection, watchers: list[Watcher], pieces: list[Piece]

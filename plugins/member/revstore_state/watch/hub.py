@@ -96,7 +96,8 @@ class WatchHub:
             self.resync()
 
     def _on_delivered(self) -> None:
-        self._start_future_watchers()
+        if self.watchers.future:
+            self._start_future_watchers()
         if self._progress:
             self._report_progress()
 

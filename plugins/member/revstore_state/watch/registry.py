@@ -30,7 +30,8 @@ class Registry:
         self.behind = CatchUpQueue()
         self.count = 0
         self.blocked_count = 0
-        self._future: dict[int, dict[Watcher, None]] = {}
+        self.future: dict[int, dict[Watcher, None]] = {}
+        """The watchers that wait for their first revision, by that revision."""
         self._future_starts: list[int] = []
         self._singles_max = singles_max
         self._on_behind = on_behind
@@ -77,7 +78,7 @@ class Registry:
         Return True if ``count_max`` has been reached, so that more may be due.
         """
         while self._future_starts and self._future_starts[0] <= head + 1:
-            group = self._future.get(self._future_starts[0])
+            group = self.future.get(self._future_starts[0])
             if group is None:
                 heapq.heappop(self._future_starts)
                 continue
@@ -127,10 +128,10 @@ class Registry:
 
     def _wait_for_start(self, watcher: Watcher) -> None:
         start = watcher.next_revision
-        if start not in self._future:
-            self._future[start] = {}
+        if start not in self.future:
+            self.future[start] = {}
             heapq.heappush(self._future_starts, start)
-        self._future[start][watcher] = None
+        self.future[start][watcher] = None
         watcher.state = WatcherState.FUTURE
         # Its first revision may arrive in the middle of a batch.
         self.mark_current(watcher)
@@ -148,11 +149,11 @@ class Registry:
             del watcher.stream.blocked[watcher]
             self.blocked_count -= 1
         elif state is WatcherState.FUTURE:
-            group = self._future[watcher.next_revision]
+            group = self.future[watcher.next_revision]
             del group[watcher]
             if not group:
-                del self._future[watcher.next_revision]
+                del self.future[watcher.next_revision]
                 # Rebuild the heap once stale entries dominate it.
-                if len(self._future_starts) > 2 * len(self._future) + 64:
-                    self._future_starts = sorted(self._future)
+                if len(self._future_starts) > 2 * len(self.future) + 64:
+                    self._future_starts = sorted(self.future)
         watcher.state = WatcherState.DETACHED
