@@ -205,4 +205,4 @@ def _check_rotation(config: ConfigBuilder) -> None:
         config.problems.append(f"{config.origins[name]}: {exc}")
     else:
         for key in unknown_settings(config[name]):
-            config.warn(name, f"the key {key!r} is unknown, and ignored")
+            config.warn(name, f"has the unknown key {key!r}, which is ignored")
