@@ -42,6 +42,13 @@ NAMES: dict[str, dict[str, str]] = {
             DEPTH_MAX GRACE_S INTERVAL_MAX_S POLL_PATH ROWS_MAX LaggingWatcher Load
             MemberAddress MemberReport Poll Row SlowRequest Tables client_label heaviest
         """,
+        "revstore_clients.reports": """
+            CONNECTIONS_MAX COUNTING_MAX_S DISCONNECT_PATH LIST_PATH ConnectionRow
+            ConnectionTable Disconnect ListConnections MemberConnections
+        """,
+        "revstore_clients.roles": """
+            LIMIT_MAX REQUESTS WATCHERS LimitRole effective_limits limit_roles
+        """,
     },
     "revstore.aio": {
         "revstore.common.closing": "AsyncOpening",

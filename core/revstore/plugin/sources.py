@@ -46,6 +46,8 @@ SERVER_COMMANDS: dict[str, str] = {
 FEATURES: dict[str, str] = {
     "membership": "revstore_membership.plugin",
     "integrity": "revstore_integrity.plugin",
+    "audit": "revstore_audit.plugin",
+    "clients": "revstore_clients.plugin",
     "activity": "revstore_activity.plugin",
     "gateway": "revstore_gateway.plugin",
     "metrics": "revstore_metrics.plugin",
@@ -54,6 +56,7 @@ FEATURES: dict[str, str] = {
 """Like ``BUILTIN``, for the plugins on the member's hooks, which are called in this order.
 
 Membership may rewrite the settings that the checks of integrity then judge.
+A later feature sees a call first, so the audit log is spared the calls over a limit.
 """
 REQUIRED_FEATURES = ("integrity",)
 """A server does not start without these."""

@@ -49,6 +49,8 @@ ROUTES = {
     "lease": Route(leases.read, leases.LeaseQuery),
     "usage": Route(insight.usage, insight.UsageQuery),
     "activity": Route(insight.activity, insight.ActivityQuery),
+    "clients": Route(insight.clients, Query),
+    "disconnect": Route(insight.disconnect, insight.DisconnectQuery, writes=True),
     "put": Route(editing.put, editing.PutQuery, writes=True),
     "delete": Route(editing.delete, editing.DeleteQuery, writes=True),
     "preview": Route(actions.preview, actions.PreviewQuery, writes=True),

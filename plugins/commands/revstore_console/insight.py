@@ -1,4 +1,4 @@
-"""Handlers for the Space and Load pages, which show ``ctl du`` and ``ctl top``."""
+"""Handlers for the Space and Load pages, which show ``ctl du``, ``top`` and ``clients``."""
 
 from __future__ import annotations
 
@@ -16,10 +16,13 @@ from revstore_console.names import make_reader
 from revstore_console.tracking import Tracker
 from revstore_console.wire import Json, Query, RejectedError
 from revstore_ctl.progress import Progress
+from revstore_ctl.queries import connections
 from revstore_ctl.queries.activity import ActivityUnsupported, watch_activity
 from revstore_ctl.queries.usage import measure_usage
 from revstore_ctl.queries.usage_tree import Node, Shape
 
+CONNECTIONS_SHOWN = 100
+CONNECTIONS_INTERVAL_S = 2.0
 TREEMAP_DEPTH = 3
 TREEMAP_CHILDREN = 24
 SINGLE_FOLDERS_MAX = 6
@@ -35,6 +38,11 @@ class ActivityQuery(Query, frozen=True):
     depth: Annotated[int, msgspec.Meta(ge=1, le=8)] = 2
 
 
+class DisconnectQuery(Query, frozen=True):
+    address: str
+    member: str
+
+
 async def usage(context: Context, query: UsageQuery) -> AsyncGenerator[Json]:
     """Yield the progress of a measurement, and then its result."""
     tracker = Tracker()
@@ -44,12 +52,31 @@ async def usage(context: Context, query: UsageQuery) -> AsyncGenerator[Json]:
             yield report
 
 
-async def activity(context: Context, query: ActivityQuery) -> AsyncGenerator[Json]:
+def activity(context: Context, query: ActivityQuery) -> AsyncGenerator[Json]:
     """Yield reports of the load; the members sample only while this runs."""
+    return _relay(watch_activity(context.client, depth=query.depth))
+
+
+def clients(context: Context, _: Query) -> AsyncGenerator[Json]:
+    """Yield lists of the heaviest connections."""
+    return _relay(
+        connections.watch_connections(
+            context.client, interval_s=CONNECTIONS_INTERVAL_S, limit=CONNECTIONS_SHOWN
+        )
+    )
+
+
+async def disconnect(context: Context, query: DisconnectQuery) -> Json:
     try:
-        async with aclosing(
-            watch_activity(context.client, depth=query.depth)
-        ) as reports:
+        await connections.disconnect(context.client, query.address, query.member)
+    except connections.NoSuchConnectionError as error:
+        raise RejectedError(409, "conflict", str(error)) from error
+    return {}
+
+
+async def _relay(reports: AsyncGenerator[msgspec.Struct]) -> AsyncGenerator[Json]:
+    try:
+        async with aclosing(reports):
             async for report in reports:
                 yield msgspec.to_builtins(report)
     except ActivityUnsupported as error:

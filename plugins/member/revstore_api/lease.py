@@ -92,7 +92,7 @@ def _revoke(context: RequestContext, request: rpc_pb2.LeaseRevokeRequest) -> Non
 
     def report(result: ApplyResult | ApiError) -> None:
         user = info.username if info else ""
-        finished.notify(Revocation(request.ID, result, False, user, call.peer()))
+        finished.notify(Revocation(request.ID, result, call, user))
         reply(result)
 
     done = report if finished else reply
@@ -177,19 +177,24 @@ class KeepAliveHandler(StreamHandler):
 
     def __init__(self, replica: Replica, stream: Stream) -> None:
         self._replica = replica
-        self._stream = stream
+        self.stream = stream
         self._waiting: deque[list[bytes]] = deque()
         self._unread = 0
         self._closing = False
         self._closed = False
         self.requests = 0
-        self.renewed: set[int] = set()
+        self._renewed: set[int] = set()
         """The leases that the client has renewed here, some of which may have ended."""
         self._renewed_max = RENEWED_IDS_MIN
 
     @property
     def is_closed(self) -> bool:
         return self._closed
+
+    def count_leases(self) -> int:
+        """Return the number of existing leases that were renewed on this stream."""
+        self._forget_ended()
+        return len(self._renewed)
 
     def on_message(self, message: bytes) -> None:
         if self._closed:
@@ -200,31 +205,34 @@ class KeepAliveHandler(StreamHandler):
                 raise outvoted_error(replica)
             request = parse(rpc_pb2.LeaseKeepAliveRequest.FromString, message)
             if replica.auth.enabled:
-                info = replica.authenticate(self._stream.metadata())
+                info = replica.authenticate(self.stream.metadata())
                 replica.auth.check_lease_revoke(info, request.ID)
         except ApiError as exc:
-            self._fail(exc)
+            self.end(exc)
             return
-        self._unread = 0 if self._stream.writable() else self._unread + 1
+        self._unread = 0 if self.stream.writable() else self._unread + 1
         limit = PENDING_RENEWALS_MAX
         if self._unread > limit or len(self._waiting) > limit:
-            self._fail(errors.TOO_MANY_REQUESTS)
+            self.end(errors.TOO_MANY_REQUESTS)
             return
         self.requests += 1
-        if request.ID not in self.renewed:
+        if request.ID not in self._renewed:
             self._remember(request.ID)
         if replica.is_leader and not self._waiting:
             renewed = replica.leases.renew_now(request.ID)
             if renewed is not None:
-                self._stream.send(replica.header() + renewed)
+                self.stream.send(replica.header() + renewed)
                 return
         self._renew_later(request.ID, message)
 
     def _remember(self, lease_id: int) -> None:
-        if len(self.renewed) >= self._renewed_max:
-            self.renewed = set(filter(self._replica.lessor.__contains__, self.renewed))
-            self._renewed_max = 2 * len(self.renewed) + RENEWED_IDS_MIN
-        self.renewed.add(lease_id)
+        if len(self._renewed) >= self._renewed_max:
+            self._forget_ended()
+        self._renewed.add(lease_id)
+
+    def _forget_ended(self) -> None:
+        self._renewed = set(filter(self._replica.lessor.__contains__, self._renewed))
+        self._renewed_max = 2 * len(self._renewed) + RENEWED_IDS_MIN
 
     def _renew_later(self, lease_id: int, message: bytes) -> None:
         replica = self._replica
@@ -235,7 +243,7 @@ class KeepAliveHandler(StreamHandler):
             if self._closed:
                 return
             if isinstance(response, ApiError):
-                self._fail(response)
+                self.end(response)
                 return
             slot.append(response)
             self._flush()
@@ -255,11 +263,11 @@ class KeepAliveHandler(StreamHandler):
         waiting = self._waiting
         while waiting and len(waiting[0]) == 2:
             header, body = waiting.popleft()
-            self._stream.send(header + body)
+            self.stream.send(header + body)
         if self._closing and not waiting and not self._closed:
             self._closed = True
-            self._stream.finish()
+            self.stream.finish()
 
-    def _fail(self, error: ApiError) -> None:
+    def end(self, error: ApiError) -> None:
         self.on_cancel()
-        self._stream.fail(error)
+        self.stream.fail(error)

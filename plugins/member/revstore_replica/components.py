@@ -104,9 +104,9 @@ class Revocation(NamedTuple):
     lease: int
     outcome: ApplyResult | ApiError
     """Its revision is 0 if the lease had no keys."""
-    is_expiry: bool
+    call: Call | None = None
+    """None if the lease has expired."""
     user: str = ""
-    address: str = ""
 
 
 class Events:

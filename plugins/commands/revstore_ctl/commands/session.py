@@ -63,6 +63,9 @@ HINTS = {
     errors.NOT_LEADER.message: (
         "include the leader's endpoint: see 'revstore ctl endpoint status --cluster'"
     ),
+    errors.TOO_MANY_REQUESTS.message: (
+        "the member is overloaded, or the user has a limit: see 'revstore ctl limit list'"
+    ),
     errors.AUTH_NOT_ENABLED.message: "authentication is disabled; omit --user",
 }
 """Hints, keyed by error message."""

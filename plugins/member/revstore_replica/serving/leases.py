@@ -131,7 +131,7 @@ class Leases:
 
     def _on_revoked(self, lease: int, result: ApplyResult | ApiError) -> None:
         if finished := self._replica.events.revocation_finished:
-            finished.notify(Revocation(lease, result, is_expiry=True))
+            finished.notify(Revocation(lease, result))
         if isinstance(result, ApiError) and result != errors.LEASE_NOT_FOUND:
             self._replica.lessor.revoke_failed(lease)
             LOG.warn("lease revoke failed", lease=lease, error=result.message)

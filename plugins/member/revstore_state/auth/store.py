@@ -18,6 +18,7 @@ from google.protobuf.message import Message
 from revstore import errors
 from revstore.common import logs
 from revstore.interfaces.ports import Clock
+from revstore.interfaces.transport import HTTP_CLIENT_NAME
 from revstore.proto import raft_internal_pb2, rpc_pb2
 from revstore.proto.auth_pb2 import Permission, Role, User, UserAddOptions
 from revstore.types import ApplyResult
@@ -41,6 +42,11 @@ GATEWAY_HEADER = "grpcgateway-accept"
 
 DONE = ApplyResult(0)
 """An empty response at the store's current revision."""
+
+
+def certificate_name(metadata: Mapping[str, str]) -> str:
+    """Return the common name of the caller's verified certificate, or ""."""
+    return metadata.get(CERTIFICATE_NAME) or metadata.get(HTTP_CLIENT_NAME, "")
 
 
 class PasswordCheck(NamedTuple):

@@ -271,6 +271,16 @@ def test_space_colors(page, store):
         assert len({page.run(script, kind)[0] for kind in kinds}) == 3
 
 
+CONNECTION_CELLS = """
+return [...document.querySelectorAll(arguments[0])].map(
+  (row) => [...row.cells].map((cell) => cell.textContent))
+"""
+PRESS_IN_ROW = """
+[...document.querySelectorAll(arguments[0])]
+  .find((row) => row.cells[1].textContent === arguments[1]).querySelector("button").click()
+"""
+
+
 def test_load(page, server, store):
     """The page names a key in a loop, a client that lists all, and a deaf watcher."""
     with deaf_watcher(server.url, b"/deaf"):
@@ -287,6 +297,27 @@ def test_load(page, server, store):
 
         wait_for(misbehave, "the culprits", poll_s=0.1)
         page.find("[aria-label='Lagging watchers']", "/deaf")
+
+
+def test_connections(page, server):
+    """The Load page lists a connection with its watchers, and can close it."""
+    with revstore.connect(server.url, timeout_s=60) as client:
+        watches = [client.watch(f"/w/{n}") for n in range(7)]
+        page.go("load")
+        selector = "[aria-label=Connections] tr:has([data-label=Watchers])"
+
+        def find_address():
+            rows = page.run(CONNECTION_CELLS, selector)
+            return next((row[1] for row in rows if row[4] == "7"), None)
+
+        address = wait_for(find_address, "the watchers", poll_s=0.1)
+        page.run(PRESS_IN_ROW, selector, address)
+        page.find("dialog", address)
+        page.click("dialog footer button", "Disconnect")
+        page.wait_gone("dialog")
+        assert f'"address":"{address}"' in server.run_log_text
+        for watch in watches:
+            watch.close()
 
 
 def test_errors(page, store):

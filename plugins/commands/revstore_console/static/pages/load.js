@@ -1,4 +1,4 @@
-// The Load page: `ctl top`.
+// The Load page: `ctl top` and `ctl clients`.
 
 import { stream } from "../api.js";
 import { fill, h, refresh } from "../dom.js";
@@ -8,6 +8,7 @@ import { latestOnly, repeat } from "../tasks.js";
 import { name, visible } from "../text.js";
 import { badge, button, card, choice, heading, meter, table, tiles } from "../widgets/parts.js";
 import { empty, failure, loading, notice } from "../widgets/states.js";
+import { connections } from "./connections.js";
 
 const GROUPS = { keys: "Keys", prefixes: "Prefixes", clients: "Clients", methods: "Methods" };
 const ORDERS = { share: "Largest share", calls: "Calls", bytes: "Bytes", seconds: "Time" };
@@ -18,10 +19,11 @@ const MEASURES = {
   seconds: (load) => load.seconds,
 };
 
-export function loadPage(root, { params, signal }) {
+export function loadPage(root, { params, session, signal }) {
   const summary = h("div", { class: "stack" }, loading("Sampling requests"));
   const [controls, rows, details] = [h("div", { class: "toolbar" }), h("div"), h("div", { class: "stack" })];
-  const content = h("div", { class: "stack", hidden: true }, card("Heaviest", "per second", controls, rows), details);
+  const clients = h("div");
+  const content = h("div", { class: "stack", hidden: true }, card("Heaviest", "per second", controls, rows), clients, details);
   const nextSignal = latestOnly(signal);
   let [report, isPaused, by, order, depth] = [null, false, "", "", ""];
   const pause = button("Pause", () => {
@@ -33,6 +35,8 @@ export function loadPage(root, { params, signal }) {
   function draw() {
     if (!report) return;
     content.hidden = pause.hidden = false;
+    // Only now: a server that cannot report its load cannot list its clients either.
+    if (!clients.firstChild) fill(clients, connections({ session, signal, isPaused: () => isPaused }));
     refresh(summary, missingMembers(report), overview(report), watchers(report.watchers));
     refresh(rows, heaviest(report, by, order));
     refresh(details, slowest(report.slowest));

@@ -1,0 +1,1 @@
+"""An optional log of who changed which key, when and from where."""

@@ -1,0 +1,1 @@
+"""Lists a member's connections for operators, and limits what one user may do."""

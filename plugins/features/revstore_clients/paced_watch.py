@@ -1,0 +1,127 @@
+"""Applies limits to the requests on a Watch stream.
+
+Clients match responses to requests by their order. So while a refusal is delayed, the
+stream's later requests wait behind it. Events are never delayed.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Sequence
+
+from google.protobuf.message import DecodeError
+
+from revstore import errors
+from revstore.interfaces.ports import Clock
+from revstore.proto.rpc_pb2 import WatchRequest
+from revstore_api.procedures import NESTED
+from revstore_api.watch import status_text
+from revstore_clients.account import Account
+from revstore_clients.registry import OpenWatch
+from revstore_clients.roles import REQUESTS, WATCHERS
+
+EXCESS_PER_TURN = 8
+REQUESTS_PER_TURN = 256
+PAUSE_BYTES = 64 * 1024
+"""While more than this waits, the client's connection is paused."""
+WAITING_BYTES_MAX = 8 * 1024 * 1024
+MESSAGE_OVERHEAD_BYTES = 32
+"""Added to the size of each waiting request, so that empty ones count too."""
+
+_REASON = status_text(errors.TOO_MANY_REQUESTS)
+
+
+class PacedWatch:
+    """Receives the requests of a stream whose client has, or once had, a limit."""
+
+    def __init__(
+        self,
+        watch: OpenWatch,
+        accounts: Callable[[], Sequence[Account]],
+        clock: Clock,
+        refused: dict[str, int],
+    ) -> None:
+        """``accounts`` returns the client's current ones; there must be one now."""
+        self._watch = watch
+        self._accounts = accounts
+        self._refusals = accounts()[0].refusals
+        self._clock = clock
+        self._refused = refused
+        self._waiting: deque[bytes] = deque()
+        self._waiting_bytes = 0
+        self._is_first = not watch.requests
+        """The first request has already counted, when the stream was opened."""
+        self._is_nested = NESTED in watch.stream.metadata()
+        """A lock's watcher counts, but its requests are part of the client's one call."""
+
+    def on_message(self, message: bytes) -> None:
+        if self._watch.is_closed:
+            return
+        if not self._waiting:
+            if not self._try(message, _parse(message)):
+                return
+            self._refusals.delay(self._take_turn)
+        self._waiting.append(message)
+        self._waiting_bytes += len(message) + MESSAGE_OVERHEAD_BYTES
+        if self._waiting_bytes > WAITING_BYTES_MAX:
+            self._watch.end(errors.TOO_MANY_REQUESTS)
+        elif self._waiting_bytes > PAUSE_BYTES:
+            self._refusals.pause(self._watch.stream.peer())
+
+    def _take_turn(self) -> None:
+        """Serve or refuse some of the waiting requests."""
+        watch, waiting = self._watch, self._waiting
+        excess = 0
+        for _ in range(REQUESTS_PER_TURN):
+            if not waiting or watch.is_closed or excess == EXCESS_PER_TURN:
+                break
+            if not watch.stream.writable():
+                break  # Otherwise refusals would pile up for a client that does not read.
+            message = waiting.popleft()
+            self._waiting_bytes -= len(message) + MESSAGE_OVERHEAD_BYTES
+            request = _parse(message)
+            if limit := self._try(message, request):
+                excess += 1
+                self._refuse(message, request, limit)
+        if waiting and not watch.is_closed:
+            self._refusals.delay(self._take_turn)
+
+    def _refuse(self, message: bytes, request: WatchRequest, limit: str) -> None:
+        if request.HasField("create_request"):
+            self._refused[limit] += 1
+            self._watch.handler.watch.reject(_REASON)
+        else:
+            self._serve(message)  # The protocol cannot refuse it, so it is only late.
+
+    def _try(self, message: bytes, request: WatchRequest) -> str:
+        """Serve a request and return "", or return the kind of limit that it exceeds."""
+        accounts, now = self._accounts(), self._clock.now()
+        is_create = request.HasField("create_request")
+        if is_create and not all(each.has_room_for_watcher(now) for each in accounts):
+            return WATCHERS
+        if not self._is_free(request):
+            if not all(each.has_token(now) for each in accounts):
+                return REQUESTS
+            for account in accounts:
+                account.spend(1)
+        self._serve(message)
+        return ""
+
+    def _is_free(self, request: WatchRequest) -> bool:
+        if request.HasField("cancel_request"):
+            return request.cancel_request.watch_id in self._watch.handler.watch.watchers
+        return self._is_first or self._is_nested
+
+    def _serve(self, message: bytes) -> None:
+        self._is_first = False
+        before = self._watch.watchers
+        self._watch.handler.on_message(message)
+        for account in self._accounts():
+            account.add_watchers(self._watch.watchers - before)
+
+
+def _parse(message: bytes) -> WatchRequest:
+    try:
+        return WatchRequest.FromString(message)
+    except DecodeError:
+        return WatchRequest()  # The service reports it.

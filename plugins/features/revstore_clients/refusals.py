@@ -1,0 +1,68 @@
+"""Delays refusals, because a client that gets one at once would retry at once.
+
+Invariants:
+
+1. The refusals of one name leave ``GAP_S`` apart, unless that would delay one for longer
+   than ``DELAY_MAX_S``. A client that waits for its responses is slowed to that pace.
+2. At most ``WAITING_MAX`` refusals of a name wait. Further ones leave at once, and the
+   connections that caused them are not read for ``PAUSE_S``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from random import Random
+
+from revstore_clients.registry import ClientRegistry
+from revstore_replica.shell_interface import Shell
+
+GAP_S = 0.01
+DELAY_MAX_S = 2.0
+"""Below the usual deadlines, so that clients see the refusal instead of a timeout."""
+WAITING_MAX = 2048
+PAUSE_S = 0.5
+
+
+class Refusals:
+    """The refusals of one name."""
+
+    def __init__(self, shell: Shell, registry: ClientRegistry) -> None:
+        self._shell = shell
+        self._registry = registry
+        self._random = Random(0)
+        self._waiting = 0
+        self._last_due = 0.0
+        self._paused: set[str] = set()
+
+    def refuse(self, address: str, send: Callable[[], None]) -> None:
+        """Call ``send``, later if possible."""
+        if self._waiting < WAITING_MAX:
+            self.delay(send)
+        else:
+            self.pause(address)
+            send()
+
+    def delay(self, work: Callable[[], None]) -> None:
+        """Run ``work`` at the name's next turn."""
+        now = self._shell.clock.now()
+        delay_s = max(self._last_due - now, 0) + GAP_S
+        if delay_s <= DELAY_MAX_S:
+            self._last_due = now + delay_s
+        else:
+            # With equal delays, the retries would hit the member all at once.
+            delay_s = self._random.uniform(DELAY_MAX_S / 2, DELAY_MAX_S)
+
+        def run() -> None:
+            self._waiting -= 1
+            work()
+
+        self._waiting += 1
+        self._shell.schedule(run, delay_s)
+
+    def pause(self, address: str) -> None:
+        """Stop reading from a client that does not wait for its responses."""
+        if address not in self._paused:
+            self._paused.add(address)
+            for connection in self._registry.find(address):
+                connection.pause(PAUSE_S)
+            self._shell.schedule(lambda: self._paused.discard(address), PAUSE_S)

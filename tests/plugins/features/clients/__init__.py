@@ -1,0 +1,1 @@
+"""Tests of the list of connections, and of the limits on clients."""
