@@ -129,6 +129,9 @@ async def test_components_have_the_order_of_their_features(tmp_path):
     assert names == [
         "DigestCheck",
         "IdentityMonitor",
+        "ClientRegistry",
+        "Limiter",
+        "Census",
         "Activity",
         "SecurityLog",
         "ReleaseCheck",

@@ -30,6 +30,7 @@ UNUSED = (
     *("email", "http.client", "importlib.metadata", "tomllib", "urllib.request"),
     *("difflib", "revstore_backup", "revstore_client", "revstore_embedded"),
     *("revstore_library", "revstore_offline", "revstore_server.external"),
+    *("revstore_audit.auditor", "revstore_clients.enforcer"),
     *(
         "revstore_net.tls",
         "revstore_net.x509",
