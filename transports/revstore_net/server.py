@@ -96,7 +96,7 @@ class LinkServer(ClientServer, Generic[LinkT]):
         return tuple(self._listener.urls)
 
     def client_connections(self) -> Sequence[ClientConnection]:
-        links = (*self.links, *self._silent)
+        links: list[BaseLink] = [*self.links, *self._silent]
         return [LinkConnection(link) for link in links if not link.closing]
 
     async def drain(self, grace_s: float) -> None:

@@ -6,12 +6,12 @@ from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from revstore_server.hookspecs import hookimpl
-from revstore_server.metric_families import Family, counter, gauge
 
 if TYPE_CHECKING:
     from revstore_replica.components import Component
     from revstore_replica.replica import Replica
     from revstore_server.asyncio_shell import AsyncNode
+    from revstore_server.metric_families import Family
 
 
 @hookimpl
@@ -29,6 +29,7 @@ def attach_member(replica: Replica) -> Sequence[Component]:
 @hookimpl
 def collect_metrics(node: AsyncNode) -> Iterator[Family]:
     from revstore_clients.limiter import Limiter
+    from revstore_server.metric_families import counter, gauge
 
     limiter = node.replica.components.find(Limiter)
     refused = [({"limit": kind}, count) for kind, count in limiter.refused.items()]

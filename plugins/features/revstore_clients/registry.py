@@ -80,6 +80,8 @@ class ClientRegistry(Component):
         self._servers.append(server)
 
     def intercept(self, method: Method) -> Method:
+        if method.stream is None:
+            return method
         if method.path == WATCH:
             return replace(method, stream=partial(self._open_watch, method.stream))
         if method.path == KEEP_ALIVE:

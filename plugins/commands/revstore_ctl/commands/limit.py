@@ -41,7 +41,7 @@ async def set_limit(
     A limit that is not given stays as it is. Needs the root role.
     """
     amounts = {REQUESTS: requests, WATCHERS: watchers}
-    wanted = [LimitRole(name, *pair) for pair in amounts.items() if pair[1] is not None]
+    wanted = [LimitRole(name, kind, n) for kind, n in amounts.items() if n is not None]
     if not name or not wanted:
         raise UsageError("give a name, and --requests, --watchers or both")
     auth = session.client.auth

@@ -26,7 +26,7 @@ from revstore.errors import ApiError, Code, RevstoreError, Unavailable
 from revstore.interfaces.plugin_tools import escape
 
 T = TypeVar("T")
-R = TypeVar("R", MemberReport, MemberConnections)
+R = TypeVar("R", bound=MemberReport | MemberConnections)
 
 
 class ActivityUnsupported(RevstoreError):  # noqa: N818 - like Unavailable
