@@ -62,8 +62,8 @@ class Responder(HttpReply):
         if self._link.client_name:
             headers[HTTP_CLIENT_NAME] = self._link.client_name
         token = headers.get("authorization", "")
-        is_token = 0 < len(token) <= TOKEN_CHARACTERS_MAX
-        self._link.last_metadata = {"authorization": token} if is_token else {}
+        if 0 < len(token) <= TOKEN_CHARACTERS_MAX:
+            self._link.last_metadata = {"authorization": token}
         self._is_awaiting = True
         give_up = handler.serve(method, target, headers, body, self, secure=secure)
         if self._is_awaiting:

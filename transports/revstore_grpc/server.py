@@ -302,7 +302,8 @@ class ServerLink(Link):
     def _serve(self, requests: list[Request], now: float) -> None:
         """Serve consecutive requests that have the same headers."""
         head = requests[0].head
-        self.last_metadata = head.metadata
+        if "token" in head.metadata or "authorization" in head.metadata:
+            self.last_metadata = head.metadata
         method: Method = head.route.target
         if method.unary is None:
             for request in requests:
@@ -465,7 +466,8 @@ class ServerLink(Link):
         message: bytes | None,
     ) -> None:
         head.route.counts.started += 1
-        self.last_metadata = head.metadata
+        if "token" in head.metadata or "authorization" in head.metadata:
+            self.last_metadata = head.metadata
         stream = GrpcStream(self, stream_id, head)
         if self.server.draining:
             stream.fail(STOPPED)

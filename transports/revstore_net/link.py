@@ -59,7 +59,7 @@ class BaseLink(asyncio.Protocol):
         self.peer_host = ""
         self.opened_at = self.loop.time()
         self.last_metadata: Mapping[str, str] = {}
-        """On a server, the credentials of the client's latest call."""
+        """On a server, that of the latest call with a token; health checks have none."""
         self.is_throttled = False
         """True while a server must not read; see ``on_throttle_changed``."""
         self._paused = False

@@ -285,7 +285,8 @@ class ServerLink(Link):
         metadata = read_metadata(head.metadata) if head.metadata else {}
         if self._client_name:
             metadata[CLIENT_NAME_KEY] = self._client_name
-        self.last_metadata = metadata
+        if "token" in metadata or "authorization" in metadata:
+            self.last_metadata = metadata
         if not flags & _BODY and method.kind is not MethodKind.BIDI_STREAM:
             return _NO_MESSAGE
         call: TcpCall

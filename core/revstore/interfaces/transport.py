@@ -436,7 +436,7 @@ class ClientConnection(ABC):
 
     @abstractmethod
     def metadata(self) -> Mapping[str, str]:
-        """Return at least the credentials of its latest call. Raises: nothing."""
+        """Return its latest token and its certificate's name, as metadata. Raises: nothing."""
 
     @abstractmethod
     def pause(self, seconds: float) -> None:

@@ -46,6 +46,8 @@ from revstore_state.watch.watcher import Watcher, WatcherState
 if TYPE_CHECKING:
     from revstore_activity.windows import Window
 
+OPERATOR_SERVICE = "/revstore.Clients/"
+"""Its calls are no load, and a listing waits for its interval by design."""
 VIEWERS_MAX = 16
 SLOWEST_MAX = 20
 RECENT_S = 60.0
@@ -72,6 +74,8 @@ class Activity(Component):
     def wrap(self, method: Method) -> Method:
         """Give a method its meter. Viewers do not see their own polls."""
         path = method.path
+        if path.startswith(OPERATOR_SERVICE):
+            return method
         now, auth = self._replica.clock.now, self._replica.auth
         on_failure = self._replica.events.call_failed.notify
         meter = Meter(

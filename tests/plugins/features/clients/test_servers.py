@@ -62,6 +62,14 @@ def test_incident(tmp_path, cli):
                 assert row["address"] in ctl.out(f"disconnect {row['address']}")
                 assert row["address"] not in [each["address"] for each in listed()]
                 watch.close()
+        with revstore.connect(
+            server.url, user="ann", password="p", timeout_s=60
+        ) as ann:
+            ann.get("k")
+            assert ann.maintenance.healthy(server.url)
+            assert len(listed()) == 1
+        ctl.out("clients --interval 400ms")
+        assert "/revstore.Clients/List" not in server.run_log_text
         assert "no connection" in ctl.error("disconnect 10.0.0.1:1")
 
         ctl.out("limit set ann --requests 5 --watchers 7")
