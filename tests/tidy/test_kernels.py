@@ -14,8 +14,8 @@ DEFINITION = re.compile(
     r'(?: +"""(?P<docstring>.*?)""")?',
     re.MULTILINE | re.DOTALL,
 )
-WITHOUT_TWIN = ("spans_kernel.", "history_kernel.Hints")
-"""A module for tests, and a cache that Python does without."""
+WITHOUT_TWIN = ("spans_kernel.", "history_kernel.Hints", "bell_kernel.")
+"""A module for tests, and a cache and a busy wait that Python does without."""
 
 
 def kernel_files():

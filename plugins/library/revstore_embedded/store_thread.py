@@ -38,7 +38,6 @@ from revstore.common.native import (
     SimpleQueue,
     Thread,
     get_ident,
-    get_within,
     start_new_thread,
 )
 from revstore.errors import (
@@ -57,6 +56,7 @@ from revstore.plugin.manager import PluginManager
 from revstore_embedded import disk_guard, open_stores
 from revstore_embedded.jobs import JobFunction
 from revstore_embedded.lock_free_reads import HeadReader
+from revstore_embedded.polling import JobPoller
 from revstore_embedded.promises import Promise
 from revstore_embedded.upkeep import Upkeep
 from revstore_replica.damage.repair_files import RepairFiles, check_in_place
@@ -113,6 +113,7 @@ class EmbeddedShell:
         self._jobs: SimpleQueue[tuple[Any, Promise | None]] = SimpleQueue()
         """(job, promise) pairs. A job without a promise is a plain function call. A
         promise without a job is resolved once the store has closed."""
+        self._poller = JobPoller(self.clock)
         self._worker_queue: SimpleQueue[Any] = SimpleQueue()
         """Tasks from ``run_in_thread``; None stops the worker."""
         self._worker_tasks = 0
@@ -155,6 +156,7 @@ class EmbeddedShell:
                 "garbage collector; make the call from another thread"
             )
         self._jobs.put((begin, promise))
+        self._poller.ring()
         if self._exited:
             self._reject_jobs()
 
@@ -404,7 +406,7 @@ class EmbeddedShell:
             self._notify_callers()
         jobs = self._jobs
         try:
-            self._run_job(replica, *get_within(jobs, wait_s))
+            self._run_job(replica, *self._poller.get(jobs, wait_s))
             jobs_left = JOBS_PER_ITERATION
             while jobs_left and not jobs.empty():
                 jobs_left -= 1

@@ -1,0 +1,37 @@
+"""Lets a thread poll for a signal without the GIL; see ``polling``."""
+
+cimport cython
+from posix.time cimport CLOCK_MONOTONIC, clock_gettime, timespec
+
+cdef extern from "sched.h" nogil:
+    int sched_yield()
+
+cdef double GIL_RELEASE_S = 2e-6
+"""A caller needs this long from ringing until it waits, and so releases the GIL."""
+
+
+@cython.final
+cdef class Bell:
+    """``poll`` returns soon after a ``ring`` that follows its start, or times out."""
+
+    cdef volatile bint has_rung
+
+    def ring(self):
+        self.has_rung = True
+
+    def poll(self, double timeout_s):
+        cdef double deadline = now() + timeout_s
+        self.has_rung = False
+        with nogil:
+            while not self.has_rung and now() < deadline:
+                sched_yield()  # The caller may be waiting for this very CPU.
+            # Asking for the GIL too early would put this thread to sleep after all.
+            deadline = now() + GIL_RELEASE_S
+            while now() < deadline:
+                pass
+
+
+cdef double now() noexcept nogil:
+    cdef timespec time
+    clock_gettime(CLOCK_MONOTONIC, &time)
+    return time.tv_sec + time.tv_nsec * 1e-9
