@@ -6,8 +6,8 @@ from posix.time cimport CLOCK_MONOTONIC, clock_gettime, timespec
 cdef extern from "sched.h" nogil:
     int sched_yield()
 
+# A caller needs this long from ringing until it waits, and so releases the GIL.
 cdef double GIL_RELEASE_S = 2e-6
-"""A caller needs this long from ringing until it waits, and so releases the GIL."""
 
 
 @cython.final
