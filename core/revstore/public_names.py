@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from importlib import import_module
 from typing import Any
 
-from revstore.common.loading import import_quickly
+from revstore.loading import import_quickly
 
 NAMES: dict[str, dict[str, str]] = {
     "revstore": {

@@ -6,7 +6,7 @@ import pickle
 
 import pytest
 
-from revstore.common.loading import MANY_OBJECTS, import_quickly
+from revstore.loading import MANY_OBJECTS, import_quickly
 from revstore.proto import rpc_pb2
 from tests.support.programs import run_python
 
@@ -35,7 +35,7 @@ for found in pkgutil.iter_modules(revstore.proto.__path__, "revstore.proto."):
 """
 FORK = """
 import gc, os
-from revstore.common.loading import import_quickly
+from revstore.loading import import_quickly
 
 open("forking.py", "w").write('''
 import gc, os
@@ -80,7 +80,7 @@ def test_only_the_program_freezes_objects(tmp_path, freeze):
         f"lists = [[] for _ in range({2 * MANY_OBJECTS})]"
     )
     program = (
-        "import gc; from revstore.common.loading import import_quickly\n"
+        "import gc; from revstore.loading import import_quickly\n"
         f"{freeze}\n"
         "before = gc.get_freeze_count()\n"
         "import_quickly('large', 'lists')\n"
