@@ -18,7 +18,7 @@ from math import inf
 from revstore.common import gil
 from revstore_replica.shared_state import ReplicaView
 
-BEHIND_SHARE = 0.25
+BEHIND_SHARE = 0.5
 """A flush is behind once the next one has reached this share of the configured size."""
 SILENCE_S = 3 * gil.TURN_S
 """A thread that computes pauses after every turn. After this long, it does not compute."""
