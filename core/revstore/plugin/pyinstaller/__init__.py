@@ -16,6 +16,7 @@ BASE_PACKAGES = (
     "revstore_state",
     "revstore_replica",
     "revstore_backup",
+    "revstore_embedded",
 )
 """No entry point names these, and they load kernels or other modules by name."""
 

@@ -44,8 +44,10 @@ def main() -> NoReturn:
     settings = MemberSettings(**request["settings"])
     files = SharedFiles(settings.data_dir)
     installation = request["installation"]
+    # A rotated log creates its directory, which must stay gone if it has been deleted.
+    output = f"{files.log}" if files.folder.is_dir() else os.devnull
     try:
-        log = logs.setup("warn", "console", [f"{files.log}"], ROTATION)
+        log = logs.setup("warn", "console", [output], ROTATION)
     except ConfigError:  # The disk may be full, and a compaction needs an owner.
         log = logs.setup("warn", "console", [os.devnull])
     with log:
