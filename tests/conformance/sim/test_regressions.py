@@ -252,18 +252,6 @@ def test_introduction_creates_a_link(sim: StableCluster) -> None:
     assert peers.send(UNKNOWN_MEMBER, Lane.CONTROL, PAYLOAD)
 
 
-@pytest.mark.slow
-def test_new_member_can_answer_the_first_message_that_reaches_it(
-    sim: StableCluster,
-) -> None:
-    """The leader's first introduction was lost, because the member was not running."""
-    node = sim.add_member(learner=True)
-    while not (node.peers and node.replica.leader):
-        sim.run_for(0.01)
-    sim.run_for(0.01)
-    assert node.peers.has_links
-
-
 @pytest.mark.parametrize(
     "payload",
     [

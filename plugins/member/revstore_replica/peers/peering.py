@@ -330,8 +330,6 @@ class Peering(PeerHandler, Links):
     def on_unreachable(self, member: int) -> None:
         """See ``PeerHandler``."""
         replica = self._replica
-        # The announcement may be among the lost messages, and a new member needs it.
-        self._introduce_at.pop(member, None)
         if not replica.stopped:
             replica.consensus.report_unreachable(member)
             replica.shell.request_pump()
