@@ -136,6 +136,16 @@ def test_lines_are_the_history(member, finish, seed):
     assert sorted(logged) == sorted(expected)
 
 
+def test_key_and_range_in_one_transaction(member, finish):
+    """A key that has its own deletion is not listed again for the range."""
+    member.batch("KV/Put", [rpc_pb2.PutRequest(key=key) for key in (b"a", b"b")])
+    deletions = [{"key": b"a"}, {"key": b"a", "range_end": b"z"}]
+    ops = [{"request_delete_range": each} for each in deletions]
+    member.ok("KV/Txn", rpc_pb2.TxnRequest(success=ops))
+    deleted = [(x["key"], x.get("cause")) for x in finish() if x["op"] == "delete"]
+    assert deleted == [("a", None), ("b", "delete-range")]
+
+
 def test_deepest_transaction(member, finish):
     """Nesting hides no write, and the line names the branches that ran."""
     txn = rpc_pb2.TxnRequest(compare=[{"key": b"k", "version": 5}])
