@@ -63,12 +63,14 @@ def hold_a_put(shell):
 
 
 def test_light_writes_do_not_wait(shell):
+    """Until the flush is behind, it takes long pauses and entries go first."""
     for _ in range(BEHIND_EVENTS):
         assert not pause(shell)
         assert put(shell)
 
 
 def test_writes_continue_once_the_flush_turns_to_the_disk(shell):
+    """The flush hurries while entries wait, and its silence ends their wait."""
     results = hold_a_put(shell)
     assert pause(shell)
     assert wait_s(shell, results, computes=False) <= SILENCE_S + POLL_S
@@ -76,6 +78,7 @@ def test_writes_continue_once_the_flush_turns_to_the_disk(shell):
 
 
 def test_each_flush_holds_writes_up_for_a_limited_time(shell):
+    """A flush may compute for seconds, for example after a large deletion."""
     for _ in range(2):
         waited_s = wait_s(shell, hold_a_put(shell), computes=True)
         assert waited_s == pytest.approx(WAIT_MAX_S, abs=2 * POLL_S)
@@ -86,6 +89,7 @@ def test_each_flush_holds_writes_up_for_a_limited_time(shell):
 
 
 def test_the_end_of_the_flush_ends_the_wait(shell):
+    """That holds even though its last pause is still recent."""
     results = hold_a_put(shell)
     shell.thread_work.popleft()()
     assert results
