@@ -112,6 +112,7 @@ class AsyncNode:
         self._external: ExternalSession | None = None
         self._tasks: list[asyncio.Task[None]] = []
         self._releases: ReleaseCheck | None = None
+        self._joining: JoinInfo | None = None
         self._is_chosen = False
         """True if the operator has forced this very start."""
 
@@ -140,6 +141,7 @@ class AsyncNode:
             self._external, joining = external, external.joining
         if joining is None:
             joining = await _join_or_check_start(settings, setup)
+        self._joining = joining
         if self._external is not None:
             is_forced = self._external.is_forced(settings)
             settings = replace(settings, force_new_cluster=is_forced)
@@ -174,6 +176,7 @@ class AsyncNode:
         if self._setup.peers is not None:
             self.peering = await self._join(self._setup.peers)
             repair.connect_to_contacts(self._files, replica, self.peering)
+            self._call_first(self.peering)
         for component in replica.components:
             self._run_until_closed(component.run())
         self._tick()
@@ -202,6 +205,15 @@ class AsyncNode:
         if self._external is not None:
             return await self._external.join(replica, peers, random)
         return await peering_class(peers.transport).join(replica, peers, random)
+
+    def _call_first(self, peering: Peering) -> None:
+        """Connect a new member to its peers, whom its own empty list does not name.
+
+        Otherwise it waits for the leader's next attempt, and then for its announcement.
+        """
+        if self._joining is not None:
+            for member, urls in self._joining.peers:
+                peering.on_introduced(member, urls)
 
     def _run_until_closed(self, work: Coroutine[None, None, None]) -> None:
         """Start a task, which ``close`` cancels. Its failure stops the member."""

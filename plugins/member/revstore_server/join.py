@@ -173,7 +173,10 @@ def _find_self(
         _check_never_started(member)
         problem = _mismatch(settings, response, addresses)
         if not problem:
-            return JoinInfo(member.ID, response.header.cluster_id)
+            others = [
+                (m.ID, list(m.peerURLs)) for m in response.members if m.ID != member.ID
+            ]
+            return JoinInfo(member.ID, response.header.cluster_id, others)
     raise ConfigError(problem)
 
 

@@ -58,6 +58,8 @@ def test_learner_is_added_and_promoted(cluster: Cluster) -> None:
     """A learner rejects writes until it is promoted."""
     cluster.ctl("put", "before", "1")
     learner = cluster.add("d", "rocksdb", learner=True)
+    # It calls all its peers at once. Only the leader would announce itself.
+    assert learner.log_text.count("discovered a member") == 3
     text = cluster.ctl("put", "no", "1", on=learner, fails=True)
     assert "rpc not supported for learner" in text
     cluster.promote(learner)

@@ -55,7 +55,8 @@ async def join(path: Path, first: str, own: str) -> Any:
 
 async def test_other_spellings(tmp_path: Path, dns: FakeDns) -> None:
     """Other spellings and names match, and a dead member's name is not looked up."""
-    assert await join(tmp_path, "[0:0:0:0:0:0:0:1]", "b.test") == (2, 9)
+    others = [(1, ["http://[::1]:1"]), (3, ["http://dead.test:1"])]
+    assert await join(tmp_path, "[0:0:0:0:0:0:0:1]", "b.test") == (2, 9, others)
     assert list(dns.queries) == ["b.test"]
 
 

@@ -102,6 +102,8 @@ class JoinInfo(NamedTuple):
 
     member_id: int
     cluster_id: int
+    peers: Sequence[tuple[int, Sequence[str]]] = ()
+    """The other members' IDs and peer URLs, as far as they are known."""
 
 
 class RejoinInfo(JoinInfo):
@@ -317,7 +319,9 @@ def _open_storage(
 
     The log comes first, because some engines rewrite files when they are opened.
     """
-    metadata = new_metadata or entries.encode_metadata(*IDS_FROM_LOG)
+    metadata = new_metadata or entries.encode_metadata(
+        IDS_FROM_LOG.member_id, IDS_FROM_LOG.cluster_id
+    )
     name, options = settings.wal.name, dict(settings.wal.options)
     wal = plugins.make_wal(name, storage.wal, metadata, threaded, options)
     on_error.callback(_close_quietly, wal.close)
@@ -338,7 +342,7 @@ def _initial_identity(
 ) -> tuple[Members, bytes]:
     """Return the initial members and the metadata to use if the log is new."""
     initial: Members = []
-    local_id, cluster_id = joining or IDS_FROM_LOG
+    local_id, cluster_id, _ = joining or IDS_FROM_LOG
     if joining is None and settings.initial_cluster_state != "existing":
         # As in etcd, the flags need not fit each other once the member has a log.
         initial = _listed_members(settings) if has_log else initial_members(settings)
