@@ -3,9 +3,6 @@
 cimport cython
 from posix.time cimport CLOCK_MONOTONIC, clock_gettime, timespec
 
-cdef extern from "sched.h" nogil:
-    int sched_yield()
-
 # A caller needs this long from ringing until it waits, and so releases the GIL.
 cdef double GIL_RELEASE_S = 2e-6
 
@@ -23,8 +20,9 @@ cdef class Bell:
         cdef double deadline = now() + timeout_s
         self.has_rung = False
         with nogil:
+            # On a busy machine, a yield would cost this thread a whole time slice.
             while not self.has_rung and now() < deadline:
-                sched_yield()  # The caller may be waiting for this very CPU.
+                pass
             # Asking for the GIL too early would put this thread to sleep after all.
             deadline = now() + GIL_RELEASE_S
             while now() < deadline:

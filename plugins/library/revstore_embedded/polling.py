@@ -21,10 +21,8 @@ BELL: Kernel[bell_kernel.Code] = Kernel(__package__, "bell")
 
 POLL_S = 0.00015
 """How long the thread polls, if the previous call came within this time."""
-LOST_CPU_S = 2 * POLL_S
-"""A poll that takes longer has lost the CPU, or has waited for the GIL."""
-BACKOFF_FACTOR = 20
-"""After such a poll, stop polling for its duration times this factor."""
+PAUSE_S = 20 * POLL_S
+"""No polling for this long after a poll in vain: the caller may have needed the CPU."""
 
 QueuedJob = tuple[Any, Promise | None]
 
@@ -50,8 +48,8 @@ class JobPoller:
         began_at = self._now()
         if self._caller_is_fast and began_at >= self._paused_until:
             self._bell.poll(POLL_S)
-            if (poll_s := self._now() - began_at) > LOST_CPU_S:
-                self._paused_until = began_at + BACKOFF_FACTOR * poll_s
+            if (now := self._now()) - began_at >= POLL_S:
+                self._paused_until = now + PAUSE_S
         self._caller_is_fast = False
         job, promise = get_within(jobs, timeout_s)
         # An event loop keeps the GIL after it has queued a job.

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from revstore_embedded import polling
-from revstore_embedded.polling import BACKOFF_FACTOR, POLL_S, JobPoller
+from revstore_embedded.polling import PAUSE_S, POLL_S, JobPoller
 from tests.support.kernels import needs_kernels
 
 
@@ -61,12 +61,12 @@ def test_polls_while_calls_follow_at_once(world):
     assert not world.polls()
 
 
-def test_backs_off_after_losing_the_cpu(world):
-    """The pause is proportional to the time that was lost."""
+def test_backs_off_after_a_poll_in_vain(world):
+    """Calls that follow at once do not end the pause."""
     world.polls()
     assert world.polls(poll_s=0.01)
     assert not any([world.polls(), world.polls()])
-    world.time += BACKOFF_FACTOR * 0.01
+    world.time += PAUSE_S
     assert world.polls()
 
 
