@@ -11,7 +11,7 @@ with revstore.open("data") as store:
     store.put("a", "b")
 print(*sys.modules)
 """
-OWN_MODULES_MAX = 350
+OWN_MODULES_MAX = 340
 """Each costs every script about 0.2 ms. Import a rarely used one where it is needed."""
 UNUSED = {
     "_hashlib",
