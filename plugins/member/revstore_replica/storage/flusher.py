@@ -145,6 +145,7 @@ class Flusher:
     def _on_flushed(self, result: Exception | None) -> None:
         job, self._job = self._job, None
         assert job is not None
+        self.priority.on_flush_ended()
         if self._replica.installing:
             return  # The snapshot replaces what this flush wrote.
         try:

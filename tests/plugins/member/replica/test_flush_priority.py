@@ -21,7 +21,15 @@ def shell(shell, request):
     shell.serve(mode=mode, flush_events=FLUSH_EVENTS)
     shell.request_pump = lambda: shell.schedule(shell.replica.pump)
     start_flush(shell)
+    replace_flush(shell)
     return shell
+
+
+def replace_flush(shell, disk_s=WAIT_MAX_S):
+    """End the running flush after a wait for the disk, and start another."""
+    shell.clock.time += disk_s
+    shell.run_thread_work()
+    start_flush(shell)
 
 
 def start_flush(shell):
@@ -84,8 +92,16 @@ def test_each_flush_holds_writes_up_for_a_limited_time(shell):
         assert waited_s == pytest.approx(WAIT_MAX_S, abs=2 * POLL_S)
         assert not pause(shell)
         assert put(shell)
-        shell.run_thread_work()
-        start_flush(shell)
+        replace_flush(shell)
+
+
+def test_writes_do_not_wait_after_a_flush_that_only_computed(shell):
+    """They would have no time to catch up."""
+    wait_s(shell, hold_a_put(shell), computes=True)
+    replace_flush(shell, disk_s=POLL_S)
+    put(shell, BEHIND_EVENTS)
+    pause(shell)
+    assert put(shell)
 
 
 def test_the_end_of_the_flush_ends_the_wait(shell):
