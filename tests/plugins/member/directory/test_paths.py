@@ -74,7 +74,7 @@ def test_deleted_working_directory(
 
 def test_path_settings_are_declared_as_paths() -> None:
     """A setting has Format.PATH if and only if its name suggests a path."""
-    suffixes = ("-dir", "-file", "-cert", "-key", "-cacert")
+    suffixes = ("-dir", "-file", "-cert", "-key", "-cacert", "audit-log")
     named = [name for name in SETTINGS if name.endswith(suffixes)]
     assert named == PATH_SETTINGS
 
