@@ -13,6 +13,7 @@ from revstore.errors import ApiError
 from revstore.interfaces.transport import Stream
 from revstore_replica.replica import Replica
 from revstore_state.auth.info import AuthInfo
+from revstore_state.auth.permissions import UserPermissions
 
 LOGIN_REQUIRED = ApiError(errors.Code.UNAVAILABLE, errors.USER_EMPTY.message)
 """Ends a stream that began before authentication was enabled. After UNAVAILABLE, clients
@@ -37,6 +38,13 @@ class StreamAccess:
     def user(self) -> str:
         """The user who was last verified, even if the token has expired since."""
         return self._user
+
+    def permissions(self) -> UserPermissions | None:
+        """Return what the user may do, if known; the same object until that changes."""
+        auth = self._replica.auth
+        if not auth.enabled or not self._user:
+            return None
+        return auth.state.permissions(self._user)
 
     def identify(self) -> AuthInfo | None:
         """Verify the credentials for a new request. Raises: ApiError."""

@@ -21,6 +21,7 @@ from revstore_api.messages import stream_method
 from revstore_api.stream_access import LOGIN_REQUIRED, StreamAccess
 from revstore_replica.replica import Replica
 from revstore_state.auth.info import AuthInfo
+from revstore_state.auth.permissions import UserPermissions
 from revstore_state.requests import parse
 from revstore_state.watch.stream import WatchStream
 from revstore_state.watch.watcher import Spec, Watcher
@@ -58,7 +59,7 @@ class StreamSink:
 
 
 class WatchHandler(StreamHandler):
-    __slots__ = ("_access", "_replica", "_stream", "_unread", "_watch")
+    __slots__ = ("_access", "_checked", "_replica", "_stream", "_unread", "_watch")
 
     def __init__(self, replica: Replica, stream: Stream) -> None:
         self._replica = replica
@@ -67,6 +68,8 @@ class WatchHandler(StreamHandler):
         self._watch = replica.hub.open_stream(StreamSink(replica, stream))
         replica.client_watches[self._watch] = stream
         self._access = StreamAccess(replica, stream)
+        self._checked: UserPermissions | None = None
+        """While the user has these permissions, no watcher needs another check."""
         replica.auth.observers[self] = self._on_access_changed
         replica.events.outvoted_changed.add(self._on_outvoted)
 
@@ -106,6 +109,8 @@ class WatchHandler(StreamHandler):
             self._replica.events.call_failed.notify(WATCH, self._stream, exc)
             self._watch.reject(status_text(exc))
             return
+        if not self._watch.watchers:
+            self._checked = self._access.permissions()
         self._watch.create(request)
 
     def _on_access_changed(self) -> None:
@@ -118,6 +123,11 @@ class WatchHandler(StreamHandler):
         except ApiError as exc:
             self._fail(exc)
             return
+        permissions = self._access.permissions()
+        # A review holds up everyone's events, and most changes concern other users.
+        if permissions is not None and permissions is self._checked:
+            return
+        self._checked = permissions
         check = partial(self._cancel_if_forbidden, is_anonymous)
         self._replica.hub.review(self._watch, check)
 

@@ -70,6 +70,8 @@ class AuthState:
 
     def set_enabled(self, enabled: bool) -> None:
         self.enabled = enabled
+        # Streams compare these objects, and must check what they did unchecked.
+        self._permissions.clear()
         if enabled:
             self.store.system_put(AUTH, ENABLED_KEY, b"\x01")
         else:

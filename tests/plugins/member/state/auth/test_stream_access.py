@@ -11,6 +11,7 @@ from revstore_replica.settings import PluginChoice
 from revstore_state.apply.requests import PARSERS
 from revstore_state.auth.store import CERTIFICATE_NAME, GATEWAY_HEADER
 from revstore_state.requests import Tag
+from revstore_state.watch.visits import Visits
 from tests.plugins.member.state.auth.support import apply, change_password
 from tests.support.members.virtual_cluster import UNSYNCED_LOG, VirtualCluster
 
@@ -151,6 +152,48 @@ def test_other_watchers_go_on(member, users):
     assert seen == [(1, True), (3, True), (2, False)]
     stream.cancel()
     assert not member.auth.observers
+
+
+def open_crowd(member):
+    """Return a stream of u whose watchers of k/1 are too many to check at once."""
+    member.hub._reviews = Visits(0, lambda: None)
+    stream = open_watch(member, log_in(member))
+    create(stream, key=b"k/1")
+    read_all(member, stream)
+    return stream
+
+
+def test_changes_to_others_hold_up_no_event(member, users):
+    """Or else, users that come and go would keep all watchers waiting for good."""
+    member.add_user("v", "pw", "other")
+    stream = open_crowd(member)
+    apply(member, Tag.AUTH_USER_REVOKE_ROLE, name="v", role="other")
+    apply(member, Tag.AUTH_USER_DELETE, name="v")
+    put(member, b"k/1")
+    assert keys(map(r.WatchResponse.FromString, stream.take_all())) == [b"k/1"]
+
+
+@pytest.mark.parametrize("change", LOSSES)
+def test_check_that_was_interrupted(member, users, change):
+    """A check that ended while authentication was off does not count."""
+    stream = open_crowd(member)
+    LOSSES[change](member)
+    apply(member, Tag.AUTH_DISABLE)
+    read_all(member, stream)
+    apply(member, Tag.AUTH_ENABLE)
+    put(member, b"k/1")
+    assert [each.cancel_reason for each in read_all(member, stream)] == [DENIED]
+
+
+def test_watcher_created_while_disabled(member, users):
+    """It is checked, although its user's roles have not changed."""
+    stream = open_crowd(member)
+    apply(member, Tag.AUTH_DISABLE)
+    create(stream, key=b"secret")
+    read_all(member, stream)
+    apply(member, Tag.AUTH_ENABLE)
+    put(member, b"secret")
+    assert [each.cancel_reason for each in read_all(member, stream)] == [DENIED]
 
 
 @pytest.mark.parametrize(
