@@ -37,8 +37,14 @@ def log_problems(problems: ConfigProblems) -> None:
         return
     # The command prints the problems on stderr, in a form that is easier to read.
     outputs = [name for name in flags["log-outputs"] if name not in logs.STDERR_NAMES]
-    if outputs:
-        with suppress(ConfigError), _setup(flags, outputs):
+    if not outputs:
+        return
+    with suppress(ConfigError):
+        try:
+            log = _setup(flags, outputs)
+        except ConfigError:  # The rotation may be what is invalid.
+            log = _setup({**flags, "enable-log-rotation": False}, outputs)
+        with log:
             LOG.fatal("failed to verify flags", error=f"{problems}")
 
 

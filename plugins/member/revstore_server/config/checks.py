@@ -202,7 +202,9 @@ def _check_rotation(config: ConfigBuilder) -> None:
     try:
         parse_rotation(config[name])
     except ConfigError as exc:
-        config.problems.append(f"{config.origins[name]}: {exc}")
+        is_object = config[name].lstrip().startswith("{")
+        reason = exc.__cause__ if is_object else "it takes a JSON object, not a file"
+        config.reject(name, f"is invalid: {reason}")
     else:
         for key in unknown_settings(config[name]):
             config.warn(name, f"has the unknown key {key!r}, which is ignored")

@@ -91,6 +91,7 @@ def test_supervised_server(tmp_path, supervisor):
         ("--data-dir={folder}/log/data", "log/data"),
         ("--election-timeout=soon", "election-timeout"),
         ("--backend=missing", "missing"),
+        ("--enable-log-rotation --log-rotation-config-json=a.json", "not a file"),
     ],
 )
 @pytest.mark.sample("*in use", "*election*")
@@ -101,7 +102,7 @@ def test_failed_start_is_logged(tmp_path, flag, reason):
         command = [
             *(REVSTORE, "serve", f"--data-dir={tmp_path}/data"),
             *(f"--listen-client-urls={ANY_PORT}", f"--listen-peer-urls={ANY_PORT}"),
-            *(f"--log-outputs={tmp_path}/log", flag),
+            *(f"--log-outputs={tmp_path}/log", *flag.split()),
         ]
         result = subprocess.run(command, capture_output=True, text=True, timeout=60)
     line = json.loads((tmp_path / "log").read_text().splitlines()[-1])
