@@ -73,15 +73,20 @@ class Census(Component):
         self._counting: list[Listing] = []
 
     def methods(self) -> list[Method]:
-        list_ = partial(self._serve, ListConnections, self._list)
-        disconnect = partial(self._serve, Disconnect, self._disconnect)
+        list_ = partial(self._serve, LIST_PATH, ListConnections, self._list)
+        disconnect = partial(self._serve, DISCONNECT_PATH, Disconnect, self._disconnect)
         return [
             Method(LIST_PATH, MethodKind.UNARY, list_),
             Method(DISCONNECT_PATH, MethodKind.UNARY, disconnect),
         ]
 
     def _serve(
-        self, kind: type[T], handle: Callable[[Call, T], None], call: Call, data: bytes
+        self,
+        path: str,
+        kind: type[T],
+        handle: Callable[[Call, T], None],
+        call: Call,
+        data: bytes,
     ) -> None:
         auth = self._replica.auth
         try:
@@ -90,6 +95,7 @@ class Census(Component):
         except (DecodeError, msgspec.MsgspecError, UnicodeError, RecursionError) as exc:
             call.fail(errors.bad_request(str(exc)))
         except ApiError as error:
+            self._replica.events.call_failed.notify(path, call, error)
             call.fail(error)
         else:
             handle(call, request)

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 
 from google.protobuf.message import Message
 
@@ -25,7 +26,7 @@ from revstore.proto.v3lock_pb2 import (
     UnlockRequest,
     UnlockResponse,
 )
-from revstore_api.procedures import Caller, ClientGoneError, procedure_method
+from revstore_api.procedures import Caller, ClientGoneError, OnFailure, procedure_method
 
 SESSION_TTL_S = 60
 """Clients that supply no lease get one with this TTL. It is never renewed."""
@@ -36,16 +37,17 @@ NO_LEADER = ApiError(Code.UNKNOWN, "election: no leader")
 LEADER_MISSING = ApiError(Code.UNKNOWN, '"leader" field must be provided')
 
 
-def methods(table: ServiceTable) -> list[Method]:
+def methods(table: ServiceTable, on_failure: OnFailure) -> list[Method]:
     """Build both services on top of the methods in ``table``."""
+    method = partial(procedure_method, table, on_failure)
     return [
-        procedure_method(table, "/v3lockpb.Lock/Lock", _lock),
-        procedure_method(table, "/v3lockpb.Lock/Unlock", _unlock),
-        procedure_method(table, "/v3electionpb.Election/Campaign", _campaign),
-        procedure_method(table, "/v3electionpb.Election/Proclaim", _proclaim),
-        procedure_method(table, "/v3electionpb.Election/Leader", _leader),
-        procedure_method(table, "/v3electionpb.Election/Observe", _observe),
-        procedure_method(table, "/v3electionpb.Election/Resign", _resign),
+        method("/v3lockpb.Lock/Lock", _lock),
+        method("/v3lockpb.Lock/Unlock", _unlock),
+        method("/v3electionpb.Election/Campaign", _campaign),
+        method("/v3electionpb.Election/Proclaim", _proclaim),
+        method("/v3electionpb.Election/Leader", _leader),
+        method("/v3electionpb.Election/Observe", _observe),
+        method("/v3electionpb.Election/Resign", _resign),
     ]
 
 

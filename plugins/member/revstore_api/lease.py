@@ -37,6 +37,7 @@ from revstore_state.auth.info import AuthInfo
 from revstore_state.requests import OnResponse, Tag, parse
 
 SERVICE = "etcdserverpb.Lease"
+KEEP_ALIVE = f"/{SERVICE}/LeaseKeepAlive"
 
 KEYS_PER_STEP = 512
 """The number of keys to authorize in each step."""
@@ -52,7 +53,7 @@ _parse_grant = wire.client_parser(rpc_pb2.LeaseGrantRequest)
 
 
 def methods(replica: Replica) -> list[Method]:
-    keep_alive = stream_method(f"/{SERVICE}/LeaseKeepAlive", KeepAliveHandler, replica)
+    keep_alive = stream_method(KEEP_ALIVE, KeepAliveHandler, replica)
     unary = unary_methods(
         replica,
         SERVICE,
@@ -208,6 +209,7 @@ class KeepAliveHandler(StreamHandler):
                 info = replica.authenticate(self.stream.metadata())
                 replica.auth.check_lease_revoke(info, request.ID)
         except ApiError as exc:
+            replica.events.call_failed.notify(KEEP_ALIVE, self.stream, exc)
             self.end(exc)
             return
         self._unread = 0 if self.stream.writable() else self._unread + 1

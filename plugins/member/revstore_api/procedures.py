@@ -26,13 +26,20 @@ from collections.abc import (
 )
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, TypeVar
 
 from google.protobuf.message import Message
 
 from revstore.common import logs
 from revstore.errors import ApiError, Code
-from revstore.interfaces.transport import Method, ServiceTable, Stream, StreamHandler
+from revstore.interfaces.transport import (
+    Call,
+    Method,
+    ServiceTable,
+    Stream,
+    StreamHandler,
+)
 from revstore.interfaces.transport_tools import INTERNAL_ERROR
 from revstore.proto import kv_pb2, rpc_pb2
 from revstore_api.inprocess import DirectStream, invoke, open_stream
@@ -52,19 +59,25 @@ M = TypeVar("M", bound=Message)
 HeaderAndEvent = tuple[rpc_pb2.ResponseHeader, kv_pb2.Event]
 Procedure = Callable[["Caller", Any], Coroutine[None, None, Message | None]]
 """Returns the response, or None if it streams its responses."""
+OnFailure = Callable[[str, Call, ApiError], None]
+"""Gets a procedure's path, its call, and its error with the original code."""
 
 
 class ClientGoneError(Exception):
     """The client has disconnected."""
 
 
-def procedure_method(table: ServiceTable, path: str, procedure: Procedure) -> Method:
+def procedure_method(
+    table: ServiceTable, on_failure: OnFailure, path: str, procedure: Procedure
+) -> Method:
     """Return a service table entry that runs a procedure against ``table``.
 
     Even unary methods are served as streams. The wire format is the same, and streams
     are notified when the client disconnects.
     """
-    return stream_method(path, Caller, table, message_types(path)[0], procedure)
+    request_type = message_types(path)[0]
+    report = partial(on_failure, path)
+    return stream_method(path, Caller, table, request_type, procedure, report)
 
 
 @dataclass(eq=False)
@@ -74,6 +87,7 @@ class Caller(StreamHandler):
     table: ServiceTable
     request_type: type[Message]
     procedure: Procedure
+    on_failure: Callable[[Call, ApiError], None]
     stream: Stream
     disconnected: bool = False
     _suspended: Coroutine[None, None, Message | None] | None = None
@@ -149,6 +163,7 @@ class Caller(StreamHandler):
                 self.stream.send(stop.value.SerializeToString())
             self.stream.finish()
         except ApiError as error:
+            self.on_failure(self.stream, error)
             code = error.code if error == LOGIN_REQUIRED else Code.UNKNOWN
             self.stream.fail(ApiError(code, error.message))
         except ClientGoneError:

@@ -94,7 +94,8 @@ def build_table(
     methods += auth.methods(replica, run_hash)
     table.add(methods)
     # Lock and election calls have already passed the gate, so nested calls skip it.
-    table.add(concurrency.methods(table.without_gate()))
+    on_failure = replica.events.call_failed.notify
+    table.add(concurrency.methods(table.without_gate(), on_failure))
     table.add(extra)
     if reflect:
         table.add(reflection.methods(list(table)))

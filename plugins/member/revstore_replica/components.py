@@ -130,7 +130,7 @@ class Events:
         self.call_failed: Observers[[str, Call, ApiError]] = Observers()
         """A client's call to this path fails, or a watch on it is refused.
 
-        The activity feature reports the calls, since its proxies see them anyway.
+        The activity feature reports the calls that it meters; others report themselves.
         """
         self.removal_completed: Observers[[]] = Observers()
         """This member is about to stop, because the others no longer need it."""

@@ -78,7 +78,10 @@ def test_disconnect_ends_streams(member):
 def test_only_root_with_a_valid_request(member, path):
     """Other users are denied, and malformed requests are rejected."""
     request = body(address="a")
+    reported = []
+    member.replica.events.call_failed.add(lambda *args: reported.append(args[0]))
     assert member.begin(path, request, {}).outcome == errors.USER_EMPTY
+    assert reported == [path]
     ann = member.login("ann")
     assert member.begin(path, request, ann).outcome == errors.PERMISSION_DENIED
     assert member.begin(path, body(address=1)).outcome.code == Code.INVALID_ARGUMENT

@@ -12,7 +12,8 @@ import pytest
 import revstore
 from revstore import errors
 from revstore.errors import ApiError
-from revstore.proto import rpc_pb2
+from revstore.proto import rpc_pb2, v3election_pb2, v3lock_pb2
+from revstore_api.inprocess import open_stream
 from revstore_api.messages import message_types
 from revstore_api.service import build_table
 from revstore_security import repeats
@@ -159,12 +160,21 @@ def test_refused_calls(member, lines):
 
 
 def test_refused_streams(member, lines):
-    """A watch and a snapshot are refused like other calls."""
-    watch = rpc_pb2.WatchRequest(create_request={"key": b"k"})
-    member.stream("Watch/Watch", watch)
-    member.stream("Maintenance/Snapshot", rpc_pb2.SnapshotRequest())
-    member.settle()
-    assert [line["method"] for line in lines()] == ["Watch", "Snapshot"]
+    """Every stream that needs credentials is logged once, including locks."""
+    requests = {"Watch": rpc_pb2.WatchRequest(create_request={"key": b"k"})}
+    requests["RangeStream"] = rpc_pb2.RangeRequest(key=b"k")
+    requests["Unlock"] = v3lock_pb2.UnlockRequest(key=b"k")
+    leader = {"name": b"k", "key": b"k/1"}
+    requests["Proclaim"] = v3election_pb2.ProclaimRequest(leader=leader)
+    requests["Resign"] = v3election_pb2.ResignRequest(leader=leader)
+    for path, method in member.table.items():
+        if method.stream is None or path.startswith("/grpc."):
+            continue
+        name = path.rpartition("/")[2]
+        request = requests.get(name, message_types(path)[0]())
+        open_stream(member.table, path, {}).push(request.SerializeToString())
+        member.settle()
+        assert [line["method"] for line in lines()] == [name]
 
 
 def test_change_of_a_client_that_has_left(member, lines):
