@@ -5,6 +5,7 @@ groups:
     rules:
       # A member that is down exports nothing, and a deleted pod is not even a target.
       # So a cluster is known by what it has exported earlier, or else by its job's name.
+      # A learner never campaigns, so it goes on reporting a leader that is gone.
       - alert: RevstoreQuorumLost
         expr: |
           count by (job, namespace) (
@@ -12,12 +13,14 @@ groups:
             or (up and on (job, namespace) last_over_time(etcd_server_has_leader[1w]))
             or up{job=~"(.*/)?(etcd|.*revstore)"}
           )
-          unless count by (job, namespace) (etcd_server_has_leader == 1)
+          unless count by (job, namespace) (
+            etcd_server_has_leader == 1 unless etcd_server_is_learner == 1
+          )
         for: 1m
         labels:
           severity: critical
         annotations:
-          summary: "No member of {{ $labels.job }} reports a leader: it has lost its quorum, or cannot be scraped."
+          summary: "No voter of {{ $labels.job }} reports a leader: it has lost its quorum, or cannot be scraped."
           runbook_url: docs/alerts.md#revstorequorumlost
       - alert: RevstoreNoLeader
         expr: etcd_server_has_leader == 0

@@ -28,6 +28,7 @@ ALARM = 'etcd_debugging_server_alarms{server_id="1",alarm_type="%s"}'
 HEALTHY = {
     "up": "1xN",
     LEADER: "1xN",
+    "etcd_server_is_learner": "0xN",
     **{f'etcd_network_known_peers{{Remote="{peer}"}}': "1xN" for peer in "abc"},
     "etcd_server_leader_changes_seen_total": "1 2 3 4xN",
     CALLS % "OK": "0+100xN",
@@ -64,6 +65,7 @@ GONE = {
     for name, values in HEALTHY.items()
 }
 DOWN = GONE | {"up": "1 0xN"}
+LEARNER = {"etcd_server_is_learner": "1xN"}
 LEADERLESS = {LEADER: "1 0xN"}
 
 
@@ -85,6 +87,8 @@ CASES = {
     "one cut off": Case("NoLeader", [LEADERLESS]),
     "two down": Case("QuorumLost NoLeader MemberDown", [DOWN, DOWN, LEADERLESS]),
     "two deleted": Case("QuorumLost NoLeader MemberMissing", [GONE, GONE, LEADERLESS]),
+    "only a learner left": Case("QuorumLost MemberDown", [DOWN, DOWN, LEARNER]),
+    "healthy learner": Case("", [LEARNER]),
     "all deleted": Case("QuorumLost", [GONE] * 3),
     "all down for long": Case("QuorumLost MemberDown", [DOWN] * 3, 90),
     "retired": Case("", [GONE] * 3, 65),
