@@ -6,6 +6,7 @@ compressed on a thread of their own, so that lines are not held up meanwhile.
 
 from __future__ import annotations
 
+import os
 import stat
 import threading
 from contextlib import suppress
@@ -78,8 +79,11 @@ class RotatingFile:
 
     def write(self, data: bytes) -> None:
         status = self._file.status()
-        if status.st_size and status.st_size + len(data) > self._bytes_max:
-            self._rotate(stat.S_IMODE(status.st_mode))
+        mode = stat.S_IMODE(status.st_mode)
+        if self._is_moved(status):
+            self._reopen(mode)
+        elif status.st_size and status.st_size + len(data) > self._bytes_max:
+            self._rotate(mode)
         self._file.write(data)
 
     def close(self) -> None:
@@ -105,11 +109,22 @@ class RotatingFile:
         name = "revstore-log-cleaner"
         threading.Thread(target=self.clean, name=name, daemon=True).start()
 
+    def _is_moved(self, status: os.stat_result) -> bool:
+        """Return whether someone, such as logrotate, has renamed or deleted the file."""
+        try:
+            return not os.path.samestat(status, self._path.stat())
+        except FileNotFoundError:
+            return True
+
+    def _reopen(self, mode: int) -> None:
+        self._path.parent.mkdir(parents=True, exist_ok=True)
+        old, self._file = self._file, FileOutput(f"{self._path}", mode)
+        old.close()
+
     def _rotate(self, mode: int) -> None:
         with suppress(FileNotFoundError):  # Someone may have moved or deleted the file.
             self._path.rename(self._unused_name())
-        old, self._file = self._file, FileOutput(f"{self._path}", mode)
-        old.close()
+        self._reopen(mode)
         self._start_cleaning()
 
     def _now(self) -> datetime:

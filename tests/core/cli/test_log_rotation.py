@@ -128,3 +128,22 @@ def test_invalid_settings_are_rejected(text):
     """The error names the setting."""
     with pytest.raises(ConfigError, match="log-rotation-config-json"):
         parse_rotation(text)
+
+
+@pytest.mark.parametrize("change", ["rename", "replace", "delete", "delete folder"])
+def test_follows_the_path(tmp_path, change):
+    """After logrotate or a person has taken the file away, lines go to a new one."""
+    path = tmp_path / "logs" / "a.log"
+    with closing(RotatingFile(f"{path}", Rotation())) as file:
+        file.write(LINES[0])
+        if change.startswith("delete"):
+            path.unlink()
+        else:
+            path.rename(tmp_path / "a.log.1")
+        if change == "replace":
+            path.touch(0o600)
+        if change == "delete folder":
+            path.parent.rmdir()
+        file.write(LINES[1])
+    assert path.read_bytes() == LINES[1]
+    assert path.stat().st_mode & 0o777 == 0o600
