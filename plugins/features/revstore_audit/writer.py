@@ -9,6 +9,7 @@ Invariants:
 
 from __future__ import annotations
 
+import json
 import threading
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -126,4 +127,8 @@ class AuditWriter:
 
 
 def _encode(fields: Fields) -> bytes:
-    return msgspec.json.encode(fields) + b"\n"
+    line = msgspec.json.encode(fields)
+    if not line.decode().isprintable():
+        # JSON permits characters that end a line for some readers, or steer a terminal.
+        line = json.dumps(json.loads(line), separators=(",", ":")).encode()
+    return line + b"\n"

@@ -222,6 +222,14 @@ def test_blocked_file(member, output, finish, monkeypatch):
     assert dropped + sum(line["op"] == "put" for line in lines) == 30
 
 
+@pytest.mark.parametrize("key", ["\x1b[2J", "\x7f", "\x85\x9b", "\u2028\u202e"])
+def test_lines_are_inert(member, output, finish, key):
+    """No key can end a line, for any reader, or steer the terminal that shows it."""
+    member.ok("KV/Put", rpc_pb2.PutRequest(key=key.encode()))
+    assert [line["key"] for line in finish()] == [key]
+    assert output.data.decode().removesuffix("\n").isprintable()
+
+
 def test_failing_file(output):
     """A torn line does not spoil the report that follows it."""
     output.failures = 1
