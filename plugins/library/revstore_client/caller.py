@@ -103,8 +103,11 @@ class Caller:
                     self.pool.report(url, error)
                 if maybe_executed and error == method.already_done:
                     return method.response()
-                maybe_executed = maybe_executed or not isinstance(error, NotSent)
                 action = self._decide_retry(policy, error)
+                if method.is_cleanup and error == errors.TOO_MANY_REQUESTS:
+                    action = RetryAction.RETRY
+                elif not isinstance(error, NotSent):
+                    maybe_executed = True
                 if action is RetryAction.RENEW_TOKEN and renewals < TOKEN_RENEWALS_MAX:
                     renewals += 1
                     if not await self._renew_token(token, deadline):

@@ -39,6 +39,8 @@ class Method(NamedTuple, Generic[Response]):
     policy: RetryPolicy
     already_done: ApiError | None = None
     """If a retry returns this error, an earlier attempt succeeded."""
+    is_cleanup: bool = False
+    """Others may be waiting for it, so it is retried after ``too many requests`` too."""
 
 
 _KV = "/etcdserverpb.KV/"
@@ -59,7 +61,11 @@ COMPACT = Method(_KV + "Compact", rpc_pb2.CompactionResponse, _NON_REPEATABLE)
 GRANT = Method(_LEASE + "Grant", rpc_pb2.LeaseGrantResponse, _REPEATABLE)
 GRANT_ID = GRANT._replace(policy=_NON_REPEATABLE)
 REVOKE = Method(
-    _LEASE + "Revoke", rpc_pb2.LeaseRevokeResponse, _REPEATABLE, errors.LEASE_NOT_FOUND
+    _LEASE + "Revoke",
+    rpc_pb2.LeaseRevokeResponse,
+    _REPEATABLE,
+    errors.LEASE_NOT_FOUND,
+    is_cleanup=True,
 )
 TIME_TO_LIVE = Method(
     _LEASE + "TimeToLive", rpc_pb2.LeaseTimeToLiveResponse, _REPEATABLE

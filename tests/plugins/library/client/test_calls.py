@@ -16,6 +16,7 @@ from tests.plugins.library.client.fakes import (
     SERVING,
     AuthServer,
     FakeCluster,
+    LeaseServer,
     Reply,
     encode,
     now,
@@ -219,3 +220,23 @@ async def test_sync_endpoints(cluster: FakeCluster, client: AsyncClient) -> None
     for _ in range(6):
         await client.get("k")
     assert cluster.call_counts("Range") == [0, 3, 3]
+
+
+async def test_only_revocations_outlast_a_limit(
+    cluster: FakeCluster, client: AsyncClient
+) -> None:
+    """A refused revocation would keep its lock held for a whole TTL."""
+    LeaseServer(cluster)
+    lease = await client.lease(10)
+    replies: list[Reply] = [b"", *[errors.TOO_MANY_REQUESTS] * 3]
+    cluster.respond("LeaseRevoke", lambda *_: replies.pop())
+    await lease.revoke()
+    assert not replies
+    for name, call in (
+        ("LeaseRevoke", lease.revoke),
+        ("Range", lambda: client.get("k")),
+    ):
+        cluster.respond(name, errors.TOO_MANY_REQUESTS)
+        with raises_api_error(errors.TOO_MANY_REQUESTS):
+            await call()
+    assert sum(cluster.call_counts("Range")) == 1
