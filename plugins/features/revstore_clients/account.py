@@ -31,6 +31,11 @@ class Account:
         """Change the limits. What has been used so far still counts."""
         self.limits = limits
 
+    @property
+    def is_blocked(self) -> bool:
+        """Whether waiting for a token is in vain."""
+        return self.limits.get(REQUESTS) == 0
+
     def has_token(self, now: float) -> bool:
         rate = self.limits.get(REQUESTS)
         if rate is None:

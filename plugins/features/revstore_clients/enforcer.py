@@ -28,6 +28,7 @@ from revstore.interfaces.transport import (
     UnaryFunction,
 )
 from revstore_api.procedures import NESTED
+from revstore_api.watch import WATCH
 from revstore_clients.account import Account
 from revstore_clients.costs import PROBES, TXN, UNLIMITED, UNLIMITED_FOR_ROOT, txn_cost
 from revstore_clients.paced_watch import PacedWatch
@@ -113,7 +114,9 @@ class Enforcer:
     def _open_stream(
         self, path: str, open_stream: StreamFunction, stream: Stream
     ) -> StreamHandler:
-        if not self._admit(path, stream, b""):
+        # Refusing a Watch stream would end all watchers that its client is resuming.
+        # Its requests count instead.
+        if path != WATCH and not self._admit(path, stream, b""):
             return StreamHandler()
         handler = open_stream(stream)
         if isinstance(handler, OpenWatch):

@@ -2,6 +2,9 @@
 
 Clients match responses to requests by their order. So while a refusal is delayed, the
 stream's later requests wait behind it. Events are never delayed.
+
+After a lost connection, a client resumes all its watchers at once, and gives up those
+that are refused. So a watcher with a start revision waits until the rate allows it.
 """
 
 from __future__ import annotations
@@ -49,8 +52,6 @@ class PacedWatch:
         self._refused = refused
         self._waiting: deque[bytes] = deque()
         self._waiting_bytes = 0
-        self._is_first = not watch.requests
-        """The first request has already counted, when the stream was opened."""
         self._is_nested = NESTED in watch.stream.metadata()
         """A lock's watcher counts, but its requests are part of the client's one call."""
 
@@ -66,7 +67,7 @@ class PacedWatch:
         if self._waiting_bytes > WAITING_BYTES_MAX:
             self._watch.end(errors.TOO_MANY_REQUESTS)
         elif self._waiting_bytes > PAUSE_BYTES:
-            self._refusals.pause(self._watch.stream.peer())
+            self._refusals.maybe_pause(self._watch.stream.peer())
 
     def _take_turn(self) -> None:
         """Serve or refuse some of the waiting requests."""
@@ -77,14 +78,22 @@ class PacedWatch:
                 break
             if not watch.stream.writable():
                 break  # Otherwise refusals would pile up for a client that does not read.
-            message = waiting.popleft()
-            self._waiting_bytes -= len(message) + MESSAGE_OVERHEAD_BYTES
+            message = waiting[0]
             request = _parse(message)
-            if limit := self._try(message, request):
+            limit = self._try(message, request)
+            if limit == REQUESTS and self._may_wait(request):
+                break
+            waiting.popleft()
+            self._waiting_bytes -= len(message) + MESSAGE_OVERHEAD_BYTES
+            if limit:
                 excess += 1
                 self._refuse(message, request, limit)
         if waiting and not watch.is_closed:
             self._refusals.delay(self._take_turn)
+
+    def _may_wait(self, request: WatchRequest) -> bool:
+        is_blocked = any(each.is_blocked for each in self._accounts())
+        return request.create_request.start_revision > 0 and not is_blocked
 
     def _refuse(self, message: bytes, request: WatchRequest, limit: str) -> None:
         if request.HasField("create_request"):
@@ -110,10 +119,9 @@ class PacedWatch:
     def _is_free(self, request: WatchRequest) -> bool:
         if request.HasField("cancel_request"):
             return request.cancel_request.watch_id in self._watch.handler.watch.watchers
-        return self._is_first or self._is_nested
+        return self._is_nested
 
     def _serve(self, message: bytes) -> None:
-        self._is_first = False
         before = self._watch.watchers
         self._watch.handler.on_message(message)
         for account in self._accounts():

@@ -6,6 +6,8 @@ Invariants:
    than ``DELAY_MAX_S``. A client that waits for its responses is slowed to that pace.
 2. At most ``WAITING_MAX`` refusals of a name wait. Further ones leave at once, and the
    connections that caused them are not read for ``PAUSE_S``.
+3. A connection that renews a lease is always read, or the lease would expire. To slow
+   it down anyway, its refusals wait until there are ``RENEWER_WAITING_MAX``.
 """
 
 from __future__ import annotations
@@ -20,6 +22,7 @@ GAP_S = 0.01
 DELAY_MAX_S = 2.0
 """Below the usual deadlines, so that clients see the refusal instead of a timeout."""
 WAITING_MAX = 2048
+RENEWER_WAITING_MAX = 32_768
 PAUSE_S = 0.5
 
 
@@ -32,15 +35,17 @@ class Refusals:
         self._random = Random(0)
         self._waiting = 0
         self._last_due = 0.0
-        self._paused: set[str] = set()
+        self._is_paused: dict[str, bool] = {}
+        """By address, the outcome of each attempt within the last ``PAUSE_S``."""
 
     def refuse(self, address: str, send: Callable[[], None]) -> None:
         """Call ``send``, later if possible."""
         if self._waiting < WAITING_MAX:
             self.delay(send)
-        else:
-            self.pause(address)
+        elif self.maybe_pause(address) or self._waiting >= RENEWER_WAITING_MAX:
             send()
+        else:
+            self.delay(send)
 
     def delay(self, work: Callable[[], None]) -> None:
         """Run ``work`` at the name's next turn."""
@@ -59,10 +64,15 @@ class Refusals:
         self._waiting += 1
         self._shell.schedule(run, delay_s)
 
-    def pause(self, address: str) -> None:
-        """Stop reading from a client that does not wait for its responses."""
-        if address not in self._paused:
-            self._paused.add(address)
-            for connection in self._registry.find(address):
-                connection.pause(PAUSE_S)
-            self._shell.schedule(lambda: self._paused.discard(address), PAUSE_S)
+    def maybe_pause(self, address: str) -> bool:
+        """Stop reading from a client, or return False because it renews a lease."""
+        if address not in self._is_paused:
+            self._is_paused[address] = not self._registry.is_renewing(address)
+            if self._is_paused[address]:
+                for connection in self._registry.find(address):
+                    connection.pause(PAUSE_S)
+            self._shell.schedule(lambda: self._forget(address), PAUSE_S)
+        return self._is_paused[address]
+
+    def _forget(self, address: str) -> None:
+        del self._is_paused[address]

@@ -97,6 +97,11 @@ class ClientRegistry(Component):
     def find(self, address: str) -> list[ClientConnection]:
         return [each for each in self.connections() if each.peer() == address]
 
+    def is_renewing(self, address: str) -> bool:
+        """Return whether a connection has a stream open to renew leases."""
+        streams = (each.stream for each in self.renewals if not each.is_closed)
+        return any(stream.peer() == address for stream in streams)
+
     def user_of(self, watch: OpenWatch) -> str:
         """Return the user of a stream, which outlives its token."""
         auth = self._replica.auth

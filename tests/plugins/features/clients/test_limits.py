@@ -236,3 +236,46 @@ def test_lifting_checks_no_watcher(member):
     assert not checks
     member.ok("Auth/RoleDelete", rpc_pb2.AuthRoleDeleteRequest(role="all"))
     assert checks
+
+
+def test_renewing_connection_is_never_paused(member, monkeypatch):
+    """Renewals would wait behind the flood, so more refusals are delayed instead."""
+    paused = []
+
+    class Connection:
+        pause = paused.append
+
+    monkeypatch.setattr(refusals, "WAITING_MAX", 2)
+    monkeypatch.setattr(refusals, "RENEWER_WAITING_MAX", 5)
+    monkeypatch.setattr(refusals.ClientRegistry, "find", lambda *_: [Connection])
+    limit(member, "ann", requests=0)
+    ann = member.login("ann")
+    renewals = member.stream("Lease/LeaseKeepAlive", metadata=ann)
+
+    def count_delayed(address):
+        calls = [member.begin("KV/Range", GET, ann, address) for _ in range(8)]
+        delayed = sum(call.outcome is None for call in calls)
+        assert served(member, calls) == 0
+        return delayed
+
+    assert (count_delayed(ADDRESS), len(paused)) == (5, 0)
+    assert (count_delayed("10.0.0.2:1"), len(paused)) == (2, 1)
+    renewals.cancel()
+    assert (count_delayed(ADDRESS), len(paused)) == (2, 2)
+
+
+@pytest.mark.parametrize(("requests", "kept"), [(4, 10), (0, 0)])
+def test_resumed_watchers_wait_for_the_rate(member, requests, kept):
+    """Clients that reconnect together keep as many watchers as they may have."""
+    limit(member, "ann", requests=requests, watchers=10)
+    resume = rpc_pb2.WatchRequest(create_request={"key": b"k", "start_revision": 1})
+    ann = member.login("ann")
+    streams = [
+        member.stream("Watch/Watch", *[resume] * 6, metadata=ann) for _ in range(2)
+    ]
+    member.advance(0.1)
+    assert member.replica.hub.watchers.count == requests
+    for _ in range(20):
+        member.advance(0.1)
+    outcomes = sorted(reason for stream in streams for reason in reasons(stream))
+    assert outcomes == [""] * kept + [REFUSED] * (12 - kept)
