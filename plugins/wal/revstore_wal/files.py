@@ -179,7 +179,8 @@ class UnsyncedFiles(OsFiles):
 def _file_system_type(device: int) -> bytes | None:
     """Return the type of a mounted device. Raises: OSError, except on Linux."""
     number = b"%d:%d" % (os.major(device), os.minor(device))
-    for line in MOUNTS.read_bytes().splitlines():
+    # A path's line feeds are escaped, but not its carriage returns.
+    for line in filter(None, MOUNTS.read_bytes().split(b"\n")):
         mount, _, file_system = line.partition(b" - ")
         if mount.split(b" ")[2] == number:
             return file_system.partition(b" ")[0]

@@ -205,7 +205,7 @@ def test_suitable_disks(tmp_path, monkeypatch, request, kind, free_mib, suits):
     device = tmp_path.stat().st_dev
     if kind:
         (tmp_path / "mounts").write_text(
-            "1 0 999:1 / / rw - ext4 /dev/root rw\n"
+            "1 0 999:1 / /a\r rw - ext4 /dev/root rw\n"
             f"2 1 {os.major(device)}:{os.minor(device)} / /a\\040b rw shared:1"
             f" - {kind} /dev/data rw\n"
         )
