@@ -6,6 +6,7 @@ A server uses the same handlers, so the results are identical.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 
 from revstore.errors import ApiError
 from revstore.interfaces.transport import Call, Method, UnaryFunction
@@ -52,6 +53,16 @@ def _load_service(path: str) -> Callable[[Replica], Sequence[Method]]:
     """Most programs use only keys, and so load no other service."""
     if path.startswith("/etcdserverpb.KV/"):
         return kv.methods
+    return _load_other_services()
+
+
+def preload_services() -> None:
+    """Load the other services now. If that fails, their first call tries again."""
+    with suppress(ImportError, OSError):
+        _load_other_services()
+
+
+def _load_other_services() -> Callable[[Replica], Sequence[Method]]:
     from revstore_api import lease, maintenance
 
     return lambda replica: [*lease.methods(replica), *maintenance.methods(replica)]

@@ -58,6 +58,7 @@ from revstore_embedded.jobs import JobFunction
 from revstore_embedded.lock_free_reads import HeadReader
 from revstore_embedded.polling import JobPoller
 from revstore_embedded.promises import Promise
+from revstore_embedded.services import preload_services
 from revstore_embedded.upkeep import Upkeep
 from revstore_replica.damage.repair_files import RepairFiles, check_in_place
 from revstore_replica.mode import EMBEDDED
@@ -72,6 +73,9 @@ T = TypeVar("T")
 
 LISTENER_POLL_S = 0.005
 LOCK_POLL_S = 0.05
+SHORT_SCRIPT_S = 1.0
+"""A store that is open for longer loads all its services. By their first call, the
+program may have run out of file descriptors, or an upgrade may have replaced them."""
 """How often to retry when another process has the directory locked."""
 JOBS_PER_ITERATION = 1_000
 """Maximum number of jobs to run before pumping the replica."""
@@ -387,6 +391,7 @@ class EmbeddedShell:
         opening, self._opening = self._opening, None
         if opening is not None:
             opening.resolve(None)
+            self.schedule(preload_services, SHORT_SCRIPT_S)
 
     def _should_exit(self, replica: Replica) -> bool:
         if replica.stopped:

@@ -18,6 +18,7 @@ from revstore.common.native import monotonic
 from revstore.proto.raft_internal_pb2 import InternalRaftRequest
 from revstore_replica.serving.pending import Proposal, ProposalGroup, Proposals
 from revstore_replica.serving.reads import Reads
+from revstore_replica.serving.request_text import request_text, show_name
 from revstore_replica.shared_state import ReplicaView
 from revstore_state.apply.requests import request_name
 
@@ -68,9 +69,6 @@ def log_slow_apply(
 
 
 def _describe(proposal: Proposal | ProposalGroup) -> dict[str, Any]:
-    # Most members never log a request.
-    from revstore_replica.serving.request_text import request_text, show_name
-
     entries = proposal.data if isinstance(proposal, ProposalGroup) else [proposal.data]
     try:
         request = InternalRaftRequest.FromString(entries[0])

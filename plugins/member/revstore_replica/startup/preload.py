@@ -16,7 +16,6 @@ DEFERRED = (
     "hashlib",
     "revstore.common.detached",
     "revstore_replica.peers.codec",
-    "revstore_replica.serving.request_text",
     "revstore_state.snapshot.install",
     "revstore_state.snapshot.reader",
     "tempfile",

@@ -7,9 +7,30 @@ from tests.support.programs import run_python
 
 SCRIPT = """
 import sys, revstore
+from revstore_embedded import store_thread
+
+store_thread.SHORT_SCRIPT_S = 1e9  # The machine may be busy.
 with revstore.open("data") as store:
     store.put("a", "b")
 print(*sys.modules)
+"""
+NO_IMPORTS = """
+import sys, revstore
+from revstore_embedded import store_thread
+
+class Unreadable:
+    def find_spec(self, name, path, target=None):
+        raise OSError(24, "Too many open files", name)
+
+store_thread.SHORT_SCRIPT_S = {short_s}
+with revstore.open("data") as store:
+    for _ in range(2):  # The timers run after the first.
+        store.sync()
+    sys.meta_path.insert(0, Unreadable())
+    store.run(lambda replica: setattr(replica.applier, "_slow_s", 0))
+    store.put("a", "b", ttl_s={ttl_s})
+    assert store.get("a").value == b"b"
+    store.put("a", "c")
 """
 OWN_MODULES_MAX = 340
 """Each costs every script about 0.2 ms. Import a rarely used one where it is needed."""
@@ -36,6 +57,14 @@ def test_script_loads_few_modules(tmp_path):
     assert not loaded & {*UNUSED, *DEFERRED}
     own = sorted(name for name in loaded if name.startswith("revstore"))
     assert len(own) <= OWN_MODULES_MAX, own
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("short_s", "ttl_s"), [(1e9, None), (0, 600)])
+def test_open_store_needs_no_import(tmp_path, short_s, ttl_s):
+    """A slow write is logged at any time, and leases work once the store has aged."""
+    script = NO_IMPORTS.format(short_s=short_s, ttl_s=ttl_s)
+    run_python("-c", script, cwd=tmp_path)
 
 
 @pytest.mark.slow
