@@ -47,6 +47,14 @@ class GreenWaiter:
             wake()
 
 
+def give_turn() -> None:
+    """Let this thread's other greenlets run, unless the caller is the hub itself."""
+    hub = get_hub_if_exists()
+    if hub is not None and getcurrent() is not hub:
+        # After ``sleep(0)``, the hub looks at its timers and sockets only now and then.
+        gevent.sleep(1e-9)
+
+
 def run_hub() -> None:
     """Let this thread's hub, if it has one, do all that is pending."""
     if get_hub_if_exists() is not None:

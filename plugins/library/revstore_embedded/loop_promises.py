@@ -19,6 +19,11 @@ class LoopPromise(Promise):
         self._loop = asyncio.get_running_loop()
         self._future: asyncio.Future[None] = self._loop.create_future()
 
+    @staticmethod
+    async def give_turn() -> None:
+        """Let the loop's other tasks run, as a wait would."""
+        await asyncio.sleep(0)
+
     async def wait(self) -> Any:
         """Wait for the outcome and return its value, or raise its exception."""
         await self._future

@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, Protocol
 
-from revstore.common.native import make_waiter
+from revstore.common.native import is_green, make_waiter
 from revstore.errors import ApiError
 
 PENDING: Any = object()
@@ -94,6 +94,14 @@ class ThreadPromise(Promise):
 
     def notify(self) -> None:
         self._done.release()
+
+    @staticmethod
+    def give_turn() -> None:
+        """Let this thread's other greenlets run, as a wait would."""
+        if is_green():
+            from revstore.common.greenlets import give_turn
+
+            give_turn()
 
     def wait(self) -> Any:
         """Wait for the outcome and return its value, or raise its exception."""

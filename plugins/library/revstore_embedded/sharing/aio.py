@@ -13,6 +13,7 @@ from typing import Any, TypeVar
 
 from revstore.common.closing import caller_location
 from revstore.common.fork import same_process
+from revstore.common.native import monotonic
 from revstore.common.paths import AnyPath, absolute_path
 from revstore.errors import ApiError, ClosedError, RevstoreError, UsageError
 from revstore.proto import rpc_pb2
@@ -38,6 +39,9 @@ from revstore_replica.settings import MemberSettings
 
 T = TypeVar("T")
 
+TURN_S = 0.001
+"""Reads from the local copy never wait, so they give other tasks a turn this often."""
+
 
 class AsyncSharedConnection(AsyncMemberConnection):
     """Routes each call. After a fork or a full disk, the next call gets a new shell."""
@@ -49,6 +53,7 @@ class AsyncSharedConnection(AsyncMemberConnection):
         super().__init__(shell)
         self._token = token or secrets.token_hex(8)
         """The same in all copies that pickle has made."""
+        self._next_turn_at = 0.0
 
     @property
     def forked(self) -> bool:  # type: ignore[override]  # computed on each access
@@ -105,6 +110,9 @@ class AsyncSharedConnection(AsyncMemberConnection):
             if shell.owned_head is not None:
                 return await AsyncMemberConnection.get(self, key)
             if (pair := shell.local_copy.get(key)) is not UNKNOWN:
+                if monotonic() >= self._next_turn_at:
+                    await LoopPromise.give_turn()
+                    self._next_turn_at = monotonic() + TURN_S
                 return pair
         question = shell.local_copy.ask(key)
         pair = await AsyncConnection.get(self, key)

@@ -48,6 +48,19 @@ with revstore.open("data", shared=True), revstore.open("data", shared=True) as s
     assert os.wait()[1] == 0
     print(store.get("key").value.decode())
 """
+GREEN_POLLING = """
+from gevent import monkey
+monkey.patch_all()
+import gevent, revstore
+from revstore_embedded.sharing import local_copy
+
+local_copy.TRUST_S = 1e9
+with revstore.open("data", shared=True), revstore.open("data", shared=True) as store:
+    store.get("key")
+    gevent.spawn_later(0.001, store.put, "key", "new")
+    while store.get("key") is None:
+        pass
+"""
 
 
 @pytest.fixture(autouse=True)
@@ -210,6 +223,31 @@ def test_read_waits_for_a_starting_watch(owner, tmp_path):
             assert (await store.get("key")).value == b"new"
 
     asyncio.run(main())
+
+
+def test_repeated_reads_give_other_tasks_a_turn(owner, tmp_path):
+    """A loop of them would otherwise hold up every timer, and its own cancellation."""
+
+    async def poll(store):
+        for _ in range(1_000_000):
+            await store.get("key")
+
+    async def main():
+        async with revstore.aio.open(tmp_path, shared=True) as store:
+            assert await store.get("key") is copied(store)
+            polling = asyncio.create_task(poll(store))
+            await asyncio.sleep(0)
+            polling.cancel()
+            with pytest.raises(asyncio.CancelledError):
+                await polling
+
+    asyncio.run(main())
+
+
+@pytest.mark.slow
+def test_repeated_reads_give_other_greenlets_a_turn(tmp_path):
+    """The loop waits for a write that only another greenlet makes."""
+    run_python("-c", GREEN_POLLING, cwd=tmp_path, timeout=60)
 
 
 @pytest.mark.slow
