@@ -76,6 +76,11 @@ class OwnerService:
             with suppress(OSError):  # The others then send us every read.
                 self._stamps = StampWriter(self._replica, self._files)
 
+    @property
+    def published_revision(self) -> int:
+        """The last revision that every local copy respects. Any thread may read it."""
+        return (self._stamps or self._replica.store).revision
+
     def withdraw_stamps(self) -> None:
         """Call this before the member closes."""
         stamps, self._stamps = self._stamps, None

@@ -108,6 +108,11 @@ class SharedShell(StandbyShell):
 
     # ----- owning
 
+    @property
+    def published_revision(self) -> int:
+        """See ``OwnerService``."""
+        return self._service.published_revision
+
     def _drive(self, replica: Replica) -> None:
         self._replica = replica
         self._service = OwnerService(replica, self._files, not self._was_closed())

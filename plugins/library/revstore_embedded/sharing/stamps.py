@@ -47,7 +47,7 @@ class StampWriter:
         """Raises: OSError."""
         self._replica = replica
         self._files = files
-        self._revision = replica.store.revision
+        self.revision = replica.store.revision
         """All changes up to this one have been published."""
         files.stamps.unlink(missing_ok=True)
         with files.stamps.open("x+b") as file:
@@ -58,11 +58,13 @@ class StampWriter:
         replica.events.entries_applied.add(self._publish)
 
     def _publish(self) -> None:
+        revision = self._replica.store.revision
+        if revision != self.revision:
+            self._stamp_changes(self.revision, revision)
+            self.revision = revision
+
+    def _stamp_changes(self, published: int, revision: int) -> None:
         store = self._replica.store
-        revision = store.revision
-        if revision == self._revision:
-            return
-        published, self._revision = self._revision, revision
         oldest = revision + 1
         for event in islice(reversed(store.layers.active.events), SLOTS):
             if event.revision <= published:

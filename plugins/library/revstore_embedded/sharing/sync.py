@@ -83,7 +83,10 @@ class SharedConnection(MemberConnection):
     def revisions(self) -> tuple[int, int]:
         """Return the current and the compact revision. This blocks, also in asyncio."""
         if self.is_owner():
-            return super().revision, self.head.compact_revision
+            shell = self.shell
+            assert isinstance(shell, SharedShell)
+            shell.check_open()
+            return shell.published_revision, self.head.compact_revision
         return REVISIONS.decode(self.shell.call_blocking(REVISIONS))
 
     @property

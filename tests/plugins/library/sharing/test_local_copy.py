@@ -128,6 +128,21 @@ def test_change_is_published_before_its_response(owner, store, monkeypatch, writ
     assert store.get("key") == owner.get("key")
 
 
+def test_owner_shows_no_revision_before_its_stamps(owner, store, monkeypatch):
+    """A process that heard of it could read an old pair, and then watch past the change."""
+    old = owner.put("key", "old").revision
+    seen = []
+    find_slot = stamps.find_slot
+
+    def examine_and_find(key):
+        seen.append(owner.revision)
+        return find_slot(key)
+
+    monkeypatch.setattr(stamps, "find_slot", examine_and_find)
+    assert owner.put("key", "new").revision == owner.revision
+    assert seen == [old]
+
+
 def test_write_during_a_read_outdates_its_answer(owner, store, monkeypatch):
     """The stamp is read before the owner is asked."""
     owner.put("key", "old")
