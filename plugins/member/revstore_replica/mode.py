@@ -6,8 +6,10 @@ from math import inf
 
 import msgspec
 
-LOOP_SYNC_MAX_S = 0.002
-"""The disk counts as slow if the average sync on the loop takes longer than this."""
+LOOP_SYNC_MAX_S = 0.001
+"""A server's disk counts as slow if the average sync on the loop takes longer than this.
+The calls that arrive during such a sync lose more than the two context switches cost."""
+SHARED_LOOP_SYNC_MAX_S = 0.002
 
 
 class Mode(msgspec.Struct, frozen=True, kw_only=True):
@@ -42,7 +44,7 @@ that thread syncs no matter how slow the disk is."""
 
 SHARED = Mode(
     wakes_shell=True,
-    loop_sync_max_s=LOOP_SYNC_MAX_S,
+    loop_sync_max_s=SHARED_LOOP_SYNC_MAX_S,
     loop_sync_entries_max=16,
     raises_space_alarm=False,
 )
