@@ -11,8 +11,7 @@ from abc import abstractmethod
 from collections import deque
 from collections.abc import Sequence
 from math import inf
-from ssl import SSLContext
-from typing import Generic, TypeVar
+from typing import TYPE_CHECKING, Generic, TypeVar
 
 from revstore.errors import ApiError, Code
 from revstore.interfaces.channel import (
@@ -24,6 +23,9 @@ from revstore.interfaces.channel import (
 )
 from revstore_net.addresses import Address
 from revstore_net.link import BaseLink, wake
+
+if TYPE_CHECKING:
+    from revstore_net.tls import FileContext
 
 CHANNEL_CLOSED = "the channel was closed"
 
@@ -54,7 +56,7 @@ class LinkChannel(Channel, Generic[ChannelLinkT]):
         self._address = address
         self._options = options or ChannelOptions()
         self._tls = self._options.tls or ChannelTls()
-        self._context: SSLContext | None = None
+        self._context: FileContext | None = None
         if address.tls:
             from revstore_net.tls import client_context
 
