@@ -31,6 +31,9 @@ class Mode(msgspec.Struct, frozen=True, kw_only=True):
     """Keep the loop awake after a lone read (``BusyWait``). Needs a real clock."""
     yields_to_flushes: bool = False
     """Let a flush that is behind compute first (``FlushPriority``). Needs a real clock."""
+    responds_before_events: bool = False
+    """Notify the watchers after the responses, so that a writer does not wait for them.
+    Otherwise a program's own watchers have the events when its write returns."""
     raises_space_alarm: bool = True
     """A write over the quota raises NOSPACE, instead of just being refused."""
 
@@ -64,4 +67,5 @@ def server_mode(
         calls_arrive_singly=not groups_calls,
         polls_after_reads=groups_calls and may_poll,
         yields_to_flushes=may_poll,
+        responds_before_events=True,
     )

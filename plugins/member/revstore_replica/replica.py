@@ -299,8 +299,8 @@ class Replica(ReplicaView):
 
     def _after_apply(self) -> None:
         self.has_background_work = False
-        # After the responses, so that a writer does not wait for its watchers.
-        self.hub.notify(self.store.drain_events())
+        if self.mode.responds_before_events:
+            self.hub.notify(self.store.drain_events())
         self.listeners.deliver()
         self.consensus.applied(self.applied)
         self.proposer.backlog.retry(self.consensus.step)

@@ -20,7 +20,8 @@ from tests.support.server import start_server
 HAPROXY = shutil.which("haproxy") or shutil.which("haproxy", path="/usr/sbin")
 CONFIG = """\
 global
-  maxconn 20
+  # This also bounds the number of the descriptor that HAProxy inherits.
+  maxconn 400
 listen members
   mode http
   bind fd@{descriptor} proto h2

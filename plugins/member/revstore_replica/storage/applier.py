@@ -137,7 +137,7 @@ class Applier:
         return bool(self.entries) or self._partial is not None
 
     def run(self) -> None:
-        """Apply a bounded number of entries. Their events are background work."""
+        """Apply a bounded number of entries, then notify the watchers; see ``Mode``."""
         if self._partial is not None:
             return
         count_max = self._batch_limit()
@@ -153,6 +153,8 @@ class Applier:
         replica.apply_sequence += 1
         if count:
             replica.has_background_work = True
+            if not replica.mode.responds_before_events:
+                replica.hub.notify(replica.store.drain_events())
         # The end of a partial entry or of a flush pumps by itself.
         if self.entries and self._partial is None and not replica.store.overloaded():
             self._schedule_next_batch()

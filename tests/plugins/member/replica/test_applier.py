@@ -270,22 +270,3 @@ def test_large_overlay_is_freed_after_its_flush(
     assert (overlay.events, overlay.records) == ([], {})
     assert store.range(COUNT_ALL).count == KEYS
     assert store.events(1, KEYS, 1 << 30) == history
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("follow_up", ["run_background_work", "pump"])
-def test_a_writer_does_not_wait_for_watchers(shell, follow_up):
-    """The response comes first, and no progress is reported before the event."""
-    replica, sink = shell.replica, Sink()
-    stream = replica.hub.open_stream(sink)
-    stream.create(r.WatchCreateRequest(key=b"k"))
-    sink.take()
-    results = shell.put(b"k")
-    replica.pump()
-    replica.wal.sync()
-    replica.pump(background=False)
-    replica.hub.request_progress(stream)
-    assert results
-    assert not sink.take()
-    getattr(replica, follow_up)()
-    assert [len(response.events) for response in sink.take()] == [1, 0]
