@@ -29,7 +29,7 @@ def test_every_target_is_measured(bench, tmp_path, monkeypatch):
     """Both servers go through every step."""
     monkeypatch.setenv("PATH", str(TOOLS), prepend=os.pathsep)
     monkeypatch.setattr(comparisons, "FLUSH_WAIT_S", 0)
-    monkeypatch.setattr(fixed_rate, "WRITES_MIN", 5)
+    monkeypatch.setattr(bench, "writes_min", 5, raising=False)
     monkeypatch.setattr(timeline, "TAIL_MIN", 0)
     bench.rounds_max = 1
     run = Run({})

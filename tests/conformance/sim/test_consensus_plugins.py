@@ -35,11 +35,16 @@ def installed(site: Site) -> Iterator[None]:
 @pytest.mark.slow
 def test_another_protocol_runs() -> None:
     """Viewstamped Replication survives faults, snapshots and membership changes."""
-    outcome = Run(0, with_consensus(SHORT, "viewstamped", {})).run()
-    assert outcome.ok, outcome
-    for counter in ("snapshots installed", "members added", "leadership transfers"):
-        assert outcome.counters[counter]
-    assert "joint changes proposed" not in outcome.counters
+    missing = {"snapshots installed", "members added", "leadership transfers"}
+    # Any change to the members' messages changes what a seed covers.
+    for seed in range(6):
+        outcome = Run(seed, with_consensus(SHORT, "viewstamped", {})).run()
+        assert outcome.ok, outcome
+        assert "joint changes proposed" not in outcome.counters
+        missing = {name for name in missing if not outcome.counters.get(name)}
+        if not missing:
+            break
+    assert not missing
 
 
 @pytest.mark.slow

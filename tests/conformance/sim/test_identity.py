@@ -38,9 +38,15 @@ def run_seeds(profile, seeds):
 def test_copies_leave_the_originals_alone(long_run):
     """No copy that can know what it is calls a peer, and no original stops."""
     profile = COPIES if long_run else replace(COPIES, operations_min=0)
-    counters = run_seeds(profile, range(100 if long_run else 1))
-    for kind in ("deployment", "address", "same flags", "forced"):
-        assert counters[f"copies: {kind}"]
+    kinds = {"deployment", "address", "same flags", "forced"}
+    counters = Counter()
+    # Any change to the members' messages changes what a seed covers.
+    for seed in range(100 if long_run else 6):
+        counters += run_seeds(profile, [seed])
+        missing = {kind for kind in kinds if not counters[f"copies: {kind}"]}
+        if not missing and not long_run:
+            break
+    assert not missing
     assert counters["checked: copies"]
 
 

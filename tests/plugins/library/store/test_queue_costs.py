@@ -4,12 +4,14 @@ import asyncio
 import random
 from collections import Counter
 from contextlib import asynccontextmanager
+from functools import partial
 from unittest.mock import patch
 
 import pytest
 
 import revstore
 from revstore.recipes import AsyncQueue, Queue
+from revstore_library.aio.connection import AsyncConnection
 from revstore_library.recipes.aio import idle_worker, search
 from revstore_library.recipes.queue_hints import hints_for
 from revstore_library.recipes.sync import search as sync_search
@@ -46,6 +48,8 @@ async def metered_store():
 
         connection.call, connection.read = counted_call, counted_read
         connection.watch = counted_watch
+        # As on a server, a get is a request, during which a worker can become idle.
+        connection.get = partial(AsyncConnection.get, connection)
         yield store, work
 
 

@@ -13,6 +13,8 @@ from revstore.interfaces.transport import Traffic
 from revstore.proto import rpc_pb2
 from revstore_activity.monitor import Activity
 from revstore_api.service import build_table
+from revstore_clients.limiter import Limiter
+from revstore_clients.registry import ClientRegistry
 from revstore_integrity.agreement.check import DigestCheck
 from revstore_metrics.page import MetricsPage
 from revstore_replica.peers.calls import PeerCalls
@@ -35,6 +37,7 @@ def exercise(shell: VirtualShell) -> None:
 
     replica.attach(DigestCheck(replica, Mock(read_note=lambda name: None)))
     replica.attach(Activity(replica))
+    replica.attach(Limiter(replica, ClientRegistry(replica)))
     node = Mock(replica=replica, peering=None)
     node.loop_delays = replica.flusher.commits
     metrics = MetricsPage(Serving(node, build_table(replica)), Traffic())
