@@ -76,7 +76,7 @@ def test_members_agree_with_etcd(tmp_path, tokens, long_run):
             check_run(traffic, long_run)
 
 
-@pytest.mark.sample("signed-etcd")
+@pytest.mark.long
 @pytest.mark.parametrize(("tokens", "peers"), [("simple", "tcp"), ("signed", "etcd")])
 def test_members_agree_through_an_upgrade(tmp_path, tokens, peers, long_run):
     """The states stay equal while members of both releases take turns as the leader.

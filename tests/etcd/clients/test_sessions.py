@@ -91,7 +91,7 @@ def compare_sessions(command: list[str], addresses: list[str]) -> int:
     return len(ours)
 
 
-@pytest.mark.sample("grpc-*")
+@pytest.mark.sample("grpc-*etcd*")
 @pytest.mark.parametrize(
     ("client", "results_min"), [("etcd3", 45), ("aetcd", 40), ("npm", 55)]
 )

@@ -51,6 +51,7 @@ def wait_for_uploads(root, revision):
     wait_for(is_archived, f"revision {revision} in the newest timeline")
 
 
+@pytest.mark.long
 def test_cluster_from_a_snapshot_of_etcd(tmp_path):
     """The flag stays set and the file is deleted, through two losses of disks."""
     snapshot = tmp_path / "etcd.db"

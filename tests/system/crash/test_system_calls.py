@@ -153,7 +153,7 @@ def _states(frames: list[Frame]) -> list[Summary]:
     return states
 
 
-@pytest.mark.sample("lmdb-plain", "rocksdb-ingests", "rocksdb-skips_log")
+@pytest.mark.sample("lmdb-plain", "rocksdb-ingests")
 @pytest.mark.parametrize(
     ("backend", "path"),
     [

@@ -143,6 +143,7 @@ class Sweep:
 
 
 @pytest.mark.timeout(0)
+@pytest.mark.long
 def test_one_of_three(tmp_path: Path, long_run: bool) -> None:
     """The member ends healthy with equal hashes, and nothing acknowledged is lost."""
     seed = int(

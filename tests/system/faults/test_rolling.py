@@ -61,6 +61,7 @@ async def roll(cluster: Cluster) -> Load:
     return load
 
 
+@pytest.mark.long
 def test_every_member_is_replaced_under_load(tmp_path: Path) -> None:
     """While moving to RocksDB, only leader changes and removals cause errors."""
     with Cluster(tmp_path, ("lmdb", "lmdb", "lmdb")) as cluster:

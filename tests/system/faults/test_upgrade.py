@@ -48,7 +48,7 @@ async def upgrade_under_load(
         await load.close()
 
 
-@pytest.mark.sample("first")
+@pytest.mark.long
 @pytest.mark.parametrize("leader_turn", ["first", "last"])
 def test_upgrade_loses_nothing(
     tmp_path: Path, leader_turn: str, long_run: bool

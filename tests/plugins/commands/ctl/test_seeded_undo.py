@@ -222,7 +222,7 @@ class Pages:
             await stage.repeat(undo, must_finish=True)
 
 
-@pytest.mark.sample("revstore-*")
+@pytest.mark.sample("revstore-ctl")
 @pytest.mark.parametrize("tool", ["ctl", "console"])
 async def test_undo_leaves_only_the_other_writer(
     store, any_url, cli, monkeypatch, tool, long_run

@@ -413,6 +413,7 @@ def links(minio_port):
         yield {name: stack.enter_context(running_link(minio_port)) for name in "abc"}
 
 
+@pytest.mark.long
 def test_billed_requests_of_a_cluster(links, tmp_path, long_run, capsys):
     """The simulated counts hold for real members: with ``--long``, at the real pace."""
     interval_s, intervals = (1, 200) if long_run else (0.1, 100)

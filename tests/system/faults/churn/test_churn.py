@@ -158,6 +158,7 @@ def find_unexpired(_name: str, usage: Usage) -> list[str]:
     return excess
 
 
+@pytest.mark.long
 async def test_usage_levels_off(tmp_path: Path, long_run: bool) -> None:
     """After each round, every member returns to what it held after the warm-up."""
     print(f"REVSTORE_FAULT_SEED={SEED}")  # noqa: T201
