@@ -1,0 +1,70 @@
+"""The options that several commands share."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import click
+
+from revstore_bench.subjects import (
+    LEVELS,
+)
+
+DISK_HELP = """The disk's limits: local (none), cloud (3000iops,125MB/s) or your own in \
+that form. Limits need Linux and root."""
+NEW_FILE = click.Path(dir_okay=False, path_type=Path)
+POSITIVE = click.IntRange(min=1)
+DURATION = click.FloatRange(min=0)
+
+Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
+
+directory = click.option(
+    "--directory",
+    type=click.Path(exists=True, file_okay=False, path_type=Path),
+    help="Directory for temporary data, on the disk to be measured.",
+)
+patience = click.option(
+    "--patience",
+    type=click.FloatRange(min=0),
+    default=2.0,
+    help="Time for repeating disturbed rounds, as a multiple of a benchmark's own.",
+)
+
+
+def count_option(name: str, default: int, text: str) -> Decorator:
+    return click.option(name, type=POSITIVE, default=default, help=text)
+
+
+def out(default: str = "results.parquet") -> Decorator:
+    text = "Output file for samples."
+    return click.option("--out", type=NEW_FILE, default=default, help=text)
+
+
+def minutes(
+    default: float | None, text: str = "Approximate total duration."
+) -> Decorator:
+    kind = click.FloatRange(min=0, min_open=True)
+    return click.option("--minutes", type=kind, default=default, help=text)
+
+
+def level(default: str | None, otherwise: str = "") -> Decorator:
+    text = "Run the store in-process, as a server, or as a three-member cluster."
+    kind = click.Choice(list(LEVELS))
+    text = f"{text} {otherwise}".strip()
+    return click.option("--as", "level", type=kind, default=default, help=text)
+
+
+disk_list = click.option(
+    "--disk",
+    "disk_names",
+    multiple=True,
+    default=["local"],
+    help=f"{DISK_HELP} Repeatable.",
+)
+guide = click.option(
+    "--guide",
+    type=NEW_FILE,
+    help="Write recommendations as Markdown, with plots.",
+)
