@@ -12,7 +12,7 @@ KERNELS := build_kernels.py $(shell find core plugins backends transports -name 
 # spend most of its startup compiling the editable install.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup tools serve test test-python test-slow test-install test-wheel test-lowest test-newest check fix docs bench targets vs-etcd growth large bench-docs choose soak soak-fuzz soak-tests fuzz mutation proto kubernetes lock build clean
+.PHONY: help setup tools serve test test-python test-slow test-install test-wheel test-lowest test-newest check fix docs bench targets vs-etcd growth large slow-volume bench-docs choose soak soak-fuzz soak-tests fuzz mutation proto kubernetes lock build clean
 
 help: ## list the available targets
 	@grep -E '^[a-z-]+:.*##' Makefile | sed -E 's/:.*## /\t/' | expand -t 14
@@ -102,7 +102,7 @@ bench: $(STAMP) ## compare LMDB and RocksDB in 5 minutes (ARGS="--workload queue
 	$(BIN)/revstore bench compare lmdb rocksdb --minutes 5 $(ARGS)
 
 targets: $(STAMP) ## check the project's performance targets (ARGS="--only get")
-	$(BIN)/revstore bench targets --out targets.parquet $(ARGS)
+	$(BIN)/python -m tests.benchmarks targets --out targets.parquet $(ARGS)
 
 vs-etcd: $(STAMP) ## run the same benchmarks on revstore and etcd 3.7 (ARGS="--minutes 5 --small")
 	@test -x $(TOOLS)/etcd || ! command -v go >/dev/null || $(MAKE) tools
@@ -110,10 +110,13 @@ vs-etcd: $(STAMP) ## run the same benchmarks on revstore and etcd 3.7 (ARGS="--m
 	PATH="$(TOOLS):$$PATH" $(BIN)/revstore bench vs-etcd --out vs-etcd.parquet $(ARGS)
 
 growth: $(STAMP) ## compare stores with 10,000 to 10 million keys (ARGS="--only lmdb")
-	PATH="$(TOOLS):$$PATH" $(BIN)/revstore bench growth --out growth.parquet $(ARGS)
+	PATH="$(TOOLS):$$PATH" $(BIN)/python -m tests.benchmarks growth --out growth.parquet $(ARGS)
 
 large: $(STAMP) ## operate stores of 1 GB and 10 GB; needs 35 GB of disk (ARGS="--small")
-	$(BIN)/revstore bench large --out large.parquet $(ARGS)
+	$(BIN)/python -m tests.benchmarks large --out large.parquet $(ARGS)
+
+slow-volume: $(STAMP) ## compare write latency with etcd on volumes with a delay; needs Linux and root
+	PATH="$(TOOLS):$$PATH" $(BIN)/python -m tests.benchmarks slow-volume $(ARGS)
 
 RUNS := docs/runs
 LONG ?= 105

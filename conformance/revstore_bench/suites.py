@@ -12,8 +12,19 @@ from revstore_bench import results, tables
 from revstore_bench.runner import Entry, print_comparison, run_all
 
 NEW_FILE = click.Path(dir_okay=False, path_type=Path)
-POSITIVE = click.IntRange(min=1)
 DURATION = click.FloatRange(min=0)
+
+MOVED = (
+    "growth",
+    "large",
+    "postgres",
+    "sharing",
+    "slow-volume",
+    "targets",
+    "transports",
+)
+"""The suites in the repository's ``tests/benchmarks``, which the package leaves out."""
+REMOVED = ("activity", "against-release", "archive", "budget", "console", "du")
 
 Suite = Callable[..., list[Entry]]
 """Builds benchmarks from extra server flags, ``--small``, and the suite's own options."""
@@ -32,8 +43,16 @@ patience = click.option(
 )
 
 
-def count_option(name: str, default: int, text: str) -> Decorator:
-    return click.option(name, type=POSITIVE, default=default, help=text)
+def whereabouts(name: str) -> str:
+    """Say what became of a former command; empty for any other name."""
+    if name in MOVED:
+        return (
+            f"the suite {name!r} is not part of the package; in a checkout of "
+            f"revstore, run: python -m tests.benchmarks {name}"
+        )
+    if name in REMOVED:
+        return f"the suite {name!r} has been removed; release 0.6.0 is the last with it"
+    return ""
 
 
 def out(default: str = "results.parquet") -> Decorator:
@@ -55,9 +74,9 @@ def suite_command(
     targets: Sequence[tables.Target] = (),
     duration: float = 20.0,
 ) -> click.Command:
-    """Return the command ``revstore bench NAME``; its help is the suite's docstring.
+    """Return a suite's command; its help is the suite's docstring.
 
-    Suites with ``options`` also run as modules, and exit with 1 if a subject fails.
+    The command exits with 1 if a subject fails.
     """
 
     @click.option("--only", multiple=True, help="Run only this benchmark (repeatable).")
@@ -90,7 +109,7 @@ def suite_command(
         click.echo("\n" + tables.plain(tables.target_table(run.comparisons(), targets)))
         results.save(run, out)
         click.echo(f"All samples: {out}")
-        if options and any(result.problem for result in run.results):
+        if any(result.problem for result in run.results):
             raise click.exceptions.Exit(1)
 
     for option in reversed(options):

@@ -101,6 +101,7 @@ TOOL_LOADS = {
 MORE_ROUNDS = {"tool-puts": (9.0, 14.0), "tool-put": (2.5, 2.0), "tool-get": (2.0, 2.0)}
 """The weight and the sample length of loads whose rounds differ by 20%. A sample of puts
 must also be long enough to make its unflushed end negligible."""
+THREE_GETS = "three members: 1000 gets"
 
 
 def suite(flags: tuple[str, ...], small: bool) -> list[Entry]:
@@ -110,7 +111,6 @@ def suite(flags: tuple[str, ...], small: bool) -> list[Entry]:
         for kind, path in ("puts", remote.PUT), ("gets", remote.RANGE):
             title = f"1000 {kind}, one key"
             benchmarks.append(H2loadBenchmark(f"h2load-{kind}", title, path))
-    loads = builtin_workloads("suites.toml")
     scale = 0.1 if small else 1.0
     kubernetes = builtin_workloads()["kubernetes"]
 
@@ -118,10 +118,19 @@ def suite(flags: tuple[str, ...], small: bool) -> list[Entry]:
         return replace(kubernetes, name=name, title=f"{title}: Kubernetes")
 
     benchmarks += [
-        *(WorkloadBenchmark(loads[n], CLUSTER) for n in ("three-puts", "three-gets")),
-        WorkloadBenchmark(loads["three-gets-follower"], CLUSTER, follower=True),
-        *(WorkloadBenchmark(loads[n], SERVER) for n in ("ranges-1", "ranges-8")),
-        WorkloadBenchmark(loads["tls"], SERVER, tls=True),
+        WorkloadBenchmark(
+            _crowd("three-puts", "three members: 1000 puts", "put"), CLUSTER
+        ),
+        WorkloadBenchmark(
+            _crowd("three-gets", f"{THREE_GETS}, leader", "get"), CLUSTER
+        ),
+        WorkloadBenchmark(
+            _crowd("three-gets-follower", f"{THREE_GETS}, follower", "get"),
+            CLUSTER,
+            follower=True,
+        ),
+        *(WorkloadBenchmark(_long_ranges(clients), SERVER) for clients in (1, 8)),
+        WorkloadBenchmark(_crowd("tls", "1000 puts over TLS", "put"), SERVER, tls=True),
         InterferenceBenchmark(10_000 if small else 100_000),
         SizeBenchmark(50_000 if small else 1_000_000),
         IdleBenchmark(1000 if small else 10_000),
@@ -144,6 +153,22 @@ def suite(flags: tuple[str, ...], small: bool) -> list[Entry]:
         baseline = Subject(shapes.BASELINE, "lmdb", program=(program,))
         entries.append((shapes.BaselineBenchmark(scale), [subjects[0], baseline]))
     return entries
+
+
+def _crowd(name: str, title: str, operation: str) -> Workload:
+    return Workload(name=name, title=title, clients=1000, mix={operation: 1})
+
+
+def _long_ranges(clients: int) -> Workload:
+    return Workload(
+        name=f"ranges-{clients}",
+        title=f"ranges of 10,000 keys of 1 KB, {clients} at a time",
+        keys=10_000,
+        value_bytes=1024,
+        rows=10_000,
+        clients=clients,
+        mix={"range": 1},
+    )
 
 
 class ToolBenchmark(Benchmark):

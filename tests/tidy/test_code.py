@@ -83,6 +83,8 @@ def test_tests_do_not_sleep() -> None:
         f"{relative(path)}:{node.lineno}"
         for path in python_files()
         if relative(path).startswith("tests/") and "sleep" in path.read_text()
+        # The suites there are programs that measure time, not tests.
+        if path.parent.name != "benchmarks" or path.name.startswith("test_")
         for node in ast.walk(tree(path))
         if isinstance(node, ast.Call) and ast.unparse(node.func) == "time.sleep"
     ]

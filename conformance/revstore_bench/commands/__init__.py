@@ -3,31 +3,30 @@
 from __future__ import annotations
 
 import sys
-from importlib import import_module
 
 import click
 
+from revstore_bench import suites, vs_etcd
 from revstore_bench.commands import advise, calibrate, compare, report, workloads
-
-SUITES = """activity against_release archive budget console disk_usage growth large
-postgres sharing slow_volume targets transports vs_etcd"""
-FOR_USERS = ("compare", "advise", "sweep", "workloads", "report", "calibrate")
 
 
 class BenchGroup(click.Group):
-    """Lists the commands for users first, each with its whole summary."""
+    """Lists the commands in the order of their use, each with its whole summary."""
 
     def format_commands(
         self, ctx: click.Context, formatter: click.HelpFormatter
     ) -> None:
-        suite_names = sorted(self.commands.keys() - set(FOR_USERS))
-        sections = {"Commands": FOR_USERS, "Suites that measure revstore": suite_names}
-        for title, names in sections.items():
-            rows = [
-                (n, self.commands[n].get_short_help_str(sys.maxsize)) for n in names
-            ]
-            with formatter.section(title):
-                formatter.write_dl(rows)
+        rows = [
+            (name, command.get_short_help_str(sys.maxsize))
+            for name, command in self.commands.items()
+        ]
+        with formatter.section("Commands"):
+            formatter.write_dl(rows)
+
+    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        if hint := suites.whereabouts(cmd_name):
+            ctx.fail(hint)
+        return super().get_command(ctx, cmd_name)
 
 
 @click.group(cls=BenchGroup, context_settings={"show_default": True})
@@ -41,5 +40,4 @@ bench.add_command(advise.advise)
 bench.add_command(workloads.workloads)
 bench.add_command(report.report)
 bench.add_command(calibrate.calibrate)
-for _name in SUITES.split():
-    bench.add_command(import_module(f"revstore_bench.{_name}").command)
+bench.add_command(vs_etcd.command)

@@ -16,7 +16,7 @@ from revstore_bench.servers import BenchCluster
 from revstore_bench.subjects import LEVELS, parse_subject
 from revstore_bench.tables import details
 from revstore_bench.workload import Workload
-from tests.conformance.bench.runner import LMDB
+from tests.support.bench import LMDB
 from tests.support.etcd import needs_etcd
 
 QUEUE = Workload(mix={"insert": 1, "take": 1}, keys=300, key_bytes=50, key_order="time")

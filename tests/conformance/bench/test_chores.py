@@ -10,7 +10,7 @@ from revstore_bench.many_rows import ManyRowsBenchmark
 from revstore_bench.results import Run
 from revstore_bench.steal import StealMonitor
 from revstore_bench.subjects import CLUSTER, ETCD, Subject
-from tests.conformance.bench.runner import LMDB
+from tests.support.bench import LMDB
 from tests.support.etcd import TOOLS, needs_tools
 
 BENCHMARKS = [

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from revstore.cli.main import main
-from revstore_bench import growth, vs_etcd
+from revstore_bench import vs_etcd
 from revstore_bench.comparisons import Benchmark, WorkloadBenchmark
 from revstore_bench.connection import Connection, LoadError
 from revstore_bench.interference import InterferenceBenchmark
@@ -26,7 +26,7 @@ from revstore_bench.servers import BenchCluster
 from revstore_bench.subjects import CLUSTER, EMBEDDED, SERVER, Subject, parse_subject
 from revstore_bench.verdict import summary
 from revstore_bench.workload import Workload, builtin_workloads
-from tests.conformance.bench.runner import LMDB, TINY_BUDGET, run
+from tests.support.bench import LMDB, TINY_BUDGET, run
 from tests.support.etcd import needs_etcd
 
 SMALL_WORKLOAD: dict[str, Any] = {"keys": 200, "value_bytes": 50, "clients": 4}
@@ -150,19 +150,6 @@ def test_benchmarks_run_on_revstore_and_etcd(bench: Benchmark, tmp_path: Path) -
 
 
 @pytest.mark.slow
-@pytest.mark.long
-def test_growth_covers_its_targets(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The growth benchmark reports every metric that has a target."""
-    monkeypatch.setattr(growth, "CALLS", dict.fromkeys(growth.CALLS, 20))
-    monkeypatch.setattr(growth, "FLUSH_WAIT_S", 0)
-    (result,) = run(growth.GrowthBenchmark("lmdb", {"lmdb": 200}), tmp_path, LMDB)
-    assert not result.problem
-    assert all(result.values(target.metric) for target in growth.TARGETS)
-
-
-@pytest.mark.slow
 def test_ctrl_c_keeps_results(tmp_path: Path) -> None:
     """An interrupted run shows and saves its results and removes its data."""
     command = "bench compare lmdb --minutes 5 --workload ycsb-c --workload ycsb-a"
@@ -203,3 +190,13 @@ def test_unknown_names_get_a_hint(capsys: pytest.CaptureFixture[str]) -> None:
     assert "did you mean 'queue'" in capsys.readouterr().err
     assert main(["bench", "compare", "etcd"]) == 2
     assert tempfile.gettempdir() not in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("name", "hint"),
+    [("large", "python -m tests.benchmarks large"), ("du", "has been removed")],
+)
+def test_former_suites_get_a_hint(name, hint, capsys):
+    """Whoever types a command of an earlier release learns what became of it."""
+    assert main(["bench", name, "--small"]) == 2
+    assert hint in capsys.readouterr().err

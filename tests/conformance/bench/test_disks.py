@@ -21,7 +21,7 @@ from revstore_bench.results import load
 from revstore_bench.subjects import LEVELS, Subject
 from revstore_bench.volumes import Volume, open_volumes
 from revstore_bench.workload import Workload
-from tests.conformance.bench.runner import LMDB, run
+from tests.support.bench import LMDB, run
 from tests.support.etcd import needs_etcd
 
 pytestmark = pytest.mark.skipif(not psutil.LINUX, reason="needs Linux")

@@ -1,4 +1,4 @@
-"""The benchmarks of request shapes, memory, startup and large stores."""
+"""The benchmarks of request shapes, memory and startup."""
 
 import subprocess
 import sys
@@ -7,7 +7,7 @@ from contextlib import closing
 import pytest
 
 from revstore.proto import rpc_pb2
-from revstore_bench import comparisons, large, shapes, vs_etcd
+from revstore_bench import comparisons, shapes, vs_etcd
 from revstore_bench.connection import LoadError
 from revstore_bench.processes import MeasurementError, PeakMemory, repeating
 from revstore_bench.remote import PUT, TXN
@@ -16,7 +16,7 @@ from revstore_bench.runner import print_comparison
 from revstore_bench.servers import BenchCluster, wait_for
 from revstore_bench.subjects import Subject
 from revstore_bench.tables import Target, target_table
-from tests.conformance.bench.runner import LMDB, run
+from tests.support.bench import LMDB, run
 from tests.support.etcd import needs_etcd
 from tests.support.process import REVSTORE
 
@@ -67,17 +67,6 @@ def test_start_and_baseline(tmp_path):
     assert [bench.load(s, bench.LOAD).path for s in (LMDB, baseline)] == [TXN, PUT]
 
 
-@pytest.mark.slow
-@pytest.mark.sample("256")
-@pytest.mark.parametrize("value_bytes", [large.VALUE_BYTES, large.SMALL_VALUE_BYTES])
-def test_large_covers_its_targets(tmp_path, value_bytes):
-    """A tiny store goes through every step, and its files are removed."""
-    bench = large.LargeBenchmark("lmdb", {"lmdb": 20 * large.VALUE_BYTES}, value_bytes)
-    bench.set_up(LMDB, tmp_path / "store")
-    assert {target.metric for target in large.TARGETS} <= bench.sample(LMDB).keys()
-    assert not any(tmp_path.iterdir())
-
-
 def test_shapes_are_reported(capsys):
     """The peak memory decides the verdict, and has a named row with its target."""
     comparison = shapes.ShapesBenchmark("shapes", "shapes", {}).comparison
@@ -89,12 +78,6 @@ def test_shapes_are_reported(capsys):
     assert "revstore is 2.00 times" in capsys.readouterr().out
     row = target_table([(comparison, results)], vs_etcd.TARGETS)[1]
     assert (row[0], row[-1]) == ("shapes: memory usage during load", "yes")
-
-
-def test_large_needs_disk_space(tmp_path):
-    """A store that cannot fit is refused before anything is written."""
-    (result,) = run(large.LargeBenchmark("lmdb", {"lmdb": 10**18}), tmp_path, LMDB)
-    assert "GB of disk; use --directory" in result.problem
 
 
 @pytest.mark.parametrize(

@@ -16,7 +16,7 @@ from revstore_bench.results import load
 from revstore_bench.servers import BenchCluster
 from revstore_bench.subjects import CLUSTER, EMBEDDED, RELAXED, SERVER, parse_subjects
 from revstore_bench.workload import Workload
-from tests.conformance.bench.runner import TINY_BUDGET, run
+from tests.support.bench import TINY_BUDGET, run
 from tests.support.plugins.distributions import site
 from tests.support.repository import REPOSITORY
 

@@ -17,7 +17,7 @@ from revstore_bench.runner import run_all
 from revstore_bench.subjects import Subject
 from revstore_bench.workload import Workload
 from revstore_replica.settings import FLUSH_INTERVAL_S
-from tests.conformance.bench.runner import LMDB
+from tests.support.bench import LMDB
 
 METRICS = {"rate", "cpu_us", "offered", "p50_us", "p99_us", "memory_mb", "disk_mb"}
 

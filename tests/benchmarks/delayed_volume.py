@@ -21,8 +21,9 @@ from pathlib import Path
 import click
 import psutil
 
-from revstore_bench.delayed_file import DelayedFile
 from revstore_bench.processes import MeasurementError
+from tests.benchmarks.delayed_file import DelayedFile
+from tests.support.repository import REPOSITORY
 
 VOLUME_BYTES = 4 << 30
 FUSE_DEVICE = Path("/dev/fuse")
@@ -63,7 +64,12 @@ def delayed_volume(path: Path, file_system: str, delay_s: float) -> Iterator[Non
         cleanup.callback(_unmount, path)  # In case the keeper was killed.
         # In a session of its own, it outlives a signal to the benchmark's group.
         keeper = subprocess.Popen(
-            command, stdin=pipe, stdout=pipe, text=True, start_new_session=True
+            command,
+            cwd=REPOSITORY,
+            stdin=pipe,
+            stdout=pipe,
+            text=True,
+            start_new_session=True,
         )
         cleanup.callback(keeper.communicate)
         assert keeper.stdout is not None

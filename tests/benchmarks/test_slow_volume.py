@@ -10,17 +10,18 @@ from pathlib import Path
 import psutil
 import pytest
 
-from revstore.cli.main import main
-from revstore_bench import comparisons, delayed_file, slow_volume
-from revstore_bench.delayed_volume import delayed_volume, missing_requirement
+from revstore_bench import comparisons
 from revstore_bench.mounts import mount_of, mounts
 from revstore_bench.processes import MeasurementError
 from revstore_bench.servers import wait_for
-from tests.conformance.bench.runner import LMDB, run
+from tests.benchmarks import delayed_file, slow_volume
+from tests.benchmarks.delayed_volume import delayed_volume, missing_requirement
+from tests.support.bench import LMDB, run
+from tests.support.repository import REPOSITORY
 
 HOLDER = """
 import pathlib, subprocess, sys
-from revstore_bench.delayed_volume import delayed_volume
+from tests.benchmarks.delayed_volume import delayed_volume
 path = pathlib.Path(sys.argv[1])
 with delayed_volume(path, "ext4", 0):
     command = [sys.executable, "-c", "import signal; signal.pause()"]
@@ -76,7 +77,7 @@ def test_signal_leaves_nothing_behind(path, victim, name):
     """The mount, its device and a member that still uses it are all removed."""
     command = [sys.executable, "-c", HOLDER, path]
     pipe = subprocess.PIPE
-    with subprocess.Popen(command, stdin=pipe, stdout=pipe) as holder:
+    with subprocess.Popen(command, cwd=REPOSITORY, stdin=pipe, stdout=pipe) as holder:
         assert holder.stdout.readline()
         device = loop_device(path)
         attached = (device / "diskseq").read_text()
@@ -139,5 +140,6 @@ def test_suite_measures_on_the_volume(path, monkeypatch):
 def test_suite_names_what_is_missing(tmp_path, monkeypatch, capsys):
     """Without root, it measures nothing and fails."""
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
-    assert main(["bench", "slow-volume", "--only=xfs", f"--out={tmp_path}/out"]) == 1
+    arguments = ["--only=xfs", f"--out={tmp_path}/out"]
+    assert slow_volume.command(arguments, standalone_mode=False) == 1
     assert "needs Linux, and root" in capsys.readouterr().out

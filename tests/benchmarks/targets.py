@@ -16,7 +16,7 @@ from revstore_bench.servers import BenchServer, wait_for
 from revstore_bench.subjects import CLUSTER, EMBEDDED, SERVER, Subject
 from revstore_bench.suites import suite_command
 from revstore_bench.tables import Target
-from revstore_bench.workload import Workload, builtin_workloads
+from revstore_bench.workload import Workload
 
 MEMBER_REMOVE = "/etcdserverpb.Cluster/MemberRemove"
 PUTS_PER_S = 80_000.0
@@ -25,6 +25,36 @@ LMDB = Subject("lmdb", "lmdb")
 ROCKSDB = Subject("rocksdb", "rocksdb")
 FILE = Subject("raw-file", "raw-file")
 BOTH = LMDB, ROCKSDB
+
+
+def _load(name: str, title: str, operation: str, **fields: Any) -> Workload:
+    fields = {"keys": 100_000, "value_bytes": 100, **fields}
+    return Workload(name=name, title=title, mix={operation: 1}, **fields)
+
+
+BATCHES = "puts in transactions of 100"
+WORKLOADS = (
+    _load(
+        "txn-puts",
+        f"{BATCHES}, in order",
+        "insert",
+        keys=1000,
+        batch=100,
+        key_order="time",
+    ),
+    _load("txn-puts-random", f"{BATCHES}, random keys", "insert", keys=1000, batch=100),
+    _load("one-put", "one durable put at a time", "put", decided_by="p50_us"),
+    _load("get", "gets", "get"),
+    _load("range", "ranges of 10,000 keys", "range", rows=10_000),
+    _load("cluster-puts", "three members: 1000 puts", "put", clients=1000),
+    _load("cluster-gets", "three members: 1000 gets", "get", clients=1000),
+    Workload(
+        name="large",
+        title="a 2 GB store",
+        value_bytes=1000,
+        mix={"range": 50, "put": 50},
+    ),
+)
 
 
 def _both_backends(comparison: str, metric: str, **bound: Any) -> list[Target]:
@@ -50,7 +80,7 @@ TARGETS = (
 
 def suite(flags: tuple[str, ...], small: bool) -> list[Entry]:
     """Check the performance targets."""
-    loads = builtin_workloads("suites.toml")
+    loads = {load.name: load for load in WORKLOADS}
     keys = 100_000 if small else 1_000_000
     title = f"{keys:,} keys"
     loads["million"] = replace(loads["get"], name="million", title=title, keys=keys)

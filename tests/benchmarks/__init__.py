@@ -1,0 +1,1 @@
+"""The suites that measure revstore for its manual; see README.md."""

@@ -1,0 +1,25 @@
+"""``python -m tests.benchmarks NAME``: runs one of the suites."""
+
+from __future__ import annotations
+
+import click
+
+from tests.benchmarks import (
+    growth,
+    large,
+    postgres,
+    sharing,
+    slow_volume,
+    targets,
+    transports,
+)
+
+SUITES = growth, large, postgres, sharing, slow_volume, targets, transports
+
+main = click.Group(
+    help="Measure revstore for its manual.",
+    commands=[suite.command for suite in SUITES],
+)
+
+if __name__ == "__main__":
+    main(prog_name="python -m tests.benchmarks")
