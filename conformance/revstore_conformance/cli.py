@@ -12,6 +12,7 @@ from threading import current_thread, main_thread
 
 import click
 
+from revstore.plugin.descriptors import check_option_uses
 from revstore_conformance.harness import find
 from revstore_conformance.html_report import to_html
 from revstore_conformance.report import make_report
@@ -78,6 +79,7 @@ def run(
         raise click.BadParameter("must be a positive number", param_hint="--timeout")
     values = dict(option.split("=", 1) for option in options)
     subject = find(name, options=values, seed=seed, quick=quick)
+    check_option_uses(subject.descriptor())
     # Validate the options now, so that a typo is not blamed on the plugin.
     subject.harness(Path()).plugin_options()
     checks = list(subject.checks())

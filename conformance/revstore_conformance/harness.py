@@ -23,6 +23,7 @@ import msgspec
 from revstore.common.closing import Closing
 from revstore.errors import PluginError, UsageError
 from revstore.interfaces import channel, external_log, peers
+from revstore.plugin.descriptors import small_options
 from revstore.plugin.manager import PluginManager
 from revstore.plugin.options import OptionText, convert_options, redact_options
 from revstore_conformance.failures import Unsupported, child_error, summarize
@@ -153,7 +154,7 @@ class PluginUnderTest(Closing):
         return nullcontext({})
 
     def plugin_options(self) -> Any:
-        options = {**getattr(self.plugin, "small_options", {}), **self.subject.options}
+        options = {**small_options(self.plugin), **self.subject.options}
         options |= self.forced_options
         options |= {k: OptionText(v) for k, v in options.items() if isinstance(v, str)}
         owner = f"{self.subject.kind} {self.subject.name!r}"

@@ -55,6 +55,9 @@ API_VERSION = 2
 DEPLOYMENT = "deployment"
 """The key of the new member's ``Deployment`` in a ``Restorer``'s values, if it is known."""
 
+LOG_FLAG_OPTIONS = {"unsafe-no-fsync": "unsafe_no_fsync"}
+"""A log's default ``flag_options``."""
+
 hookspec = pluggy.HookspecMarker(GROUP)
 hookimpl = pluggy.HookimplMarker(GROUP)
 
@@ -90,7 +93,7 @@ class BackendPlugin(_Descriptor, frozen=True, kw_only=True):
     capabilities: BackendCapabilities
     factory: Callable[[Path, Sequence[str], Any], Backend]
     """``factory(directory, keyspaces, options)``; the directory exists."""
-    small_options: Mapping[str, Any] = {}
+    small_options: Mapping[str, Any] | msgspec.Struct = {}
     """Options that shrink files and buffers so conformance checks can fill them."""
     inspect: Callable[[Path, Any], BackendInspection] | None = None
     """``inspect(directory, options)`` reads the files for ``revstore check``."""
@@ -102,12 +105,12 @@ class WalPlugin(_Descriptor, frozen=True, kw_only=True):
     capabilities: WalCapabilities
     factory: Callable[[Path, bytes, bool, Any], Wal]
     """``factory(directory, metadata, threaded, options)``; see ``Wal``."""
-    small_options: Mapping[str, Any] = {}
+    small_options: Mapping[str, Any] | msgspec.Struct = {}
     """See ``BackendPlugin``."""
     inspect: Callable[[Path, Any], LogInspection] | None = None
     """See ``BackendPlugin``."""
     flag_options: Mapping[str, str] = msgspec.field(
-        default_factory=lambda: {"unsafe-no-fsync": "unsafe_no_fsync"}
+        default_factory=LOG_FLAG_OPTIONS.copy
     )
 
 

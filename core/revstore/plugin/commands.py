@@ -15,7 +15,7 @@ import msgspec
 from revstore.common.extras import install_hint
 from revstore.errors import PluginError
 from revstore.hookspecs import COMMANDS_GROUP, CommandPlugin
-from revstore.plugin.load import make_hook_manager
+from revstore.plugin.load import load_descriptors
 from revstore.plugin.sources import (
     CORE_DISTRIBUTION,
     SERVER_COMMANDS,
@@ -43,15 +43,22 @@ class Command(msgspec.Struct, frozen=True):
         Raises:
             PluginError: it cannot be imported; the message names the extra to install.
         """
+        import click
+
         module, _, name = self.plugin.target.partition(":")
         try:
-            command: click.Command = getattr(importlib.import_module(module), name)
+            command = getattr(importlib.import_module(module), name)
         except (ImportError, AttributeError) as exc:
             hint = install_hint(self.plugin.extra, self.distribution)
             raise PluginError(
                 f"the command {self.plugin.name!r} cannot be imported ({exc}); install "
                 f"it with: {hint}"
             ) from exc
+        if not isinstance(command, click.Command):
+            raise PluginError(
+                f"the target of the command {self.plugin.name!r} must be a click "
+                f"command; report this bug to {self.distribution}"
+            )
         return command
 
 
@@ -67,10 +74,9 @@ def find_commands(
     problems = []
     environ = os.environ if environ is None else environ
     for source in _find_sources(environ, name):
-        plugins: list[CommandPlugin] = []
         try:
-            manager = make_hook_manager(importlib.import_module(source.module))
-            manager.hook.revstore_register_command(register=plugins.append)
+            hook = "revstore_register_command"
+            plugins = load_descriptors(source, hook, CommandPlugin)
         except Exception as exc:
             problems.append(f"cannot load commands from {source.describe()}: {exc!r}")
             continue

@@ -15,6 +15,8 @@ from revstore.interfaces.backend import Backend, Durability, Snapshot, WriteBatc
 from revstore.interfaces.consensus import Consensus, ConsensusStart
 from revstore.interfaces.transport import Transport
 from revstore.interfaces.wal import Wal
+from revstore.plugin.descriptors import check_option_uses
+from revstore.plugin.kinds import KINDS
 from revstore.plugin.manager import PluginManager
 from revstore.plugin.report import PluginReport
 from revstore.types import ConfState, Entry, HardState
@@ -68,6 +70,8 @@ def diagnose(manager: PluginManager, report: PluginReport) -> str:
 
 
 def _smoke_test(manager: PluginManager, report: PluginReport, directory: Path) -> None:
+    if report.kind in KINDS:
+        check_option_uses(manager.find(report.kind, report.name))
     if report.kind == "backend":
         for _ in range(2):  # Open twice to verify that close() releases the lock.
             _exercise_backend(manager, report.name, directory / "data")

@@ -5,7 +5,6 @@ Nothing is imported until a flag or an argument is used that revstore does not k
 
 from __future__ import annotations
 
-import importlib
 import os
 import textwrap
 from collections.abc import Collection, Iterator, Mapping
@@ -17,7 +16,7 @@ from revstore.common.url_secrets import split_url
 from revstore.errors import ConfigError, UsageError
 from revstore.hookspecs import LISTENERS_GROUP, ListenerPlugin, PluginFlag, Restorer
 from revstore.interfaces.listener import Listener
-from revstore.plugin.load import make_hook_manager
+from revstore.plugin.load import load_descriptors
 from revstore.plugin.sources import installed_sources
 
 LOG = logs.get(__name__)
@@ -31,11 +30,9 @@ def listener_plugins() -> tuple[ListenerPlugin, ...]:
     """Return the installed plugins; a broken one is logged and skipped."""
     plugins: list[ListenerPlugin] = []
     for source in installed_sources(os.environ, LISTENERS_GROUP):
-        registered: list[ListenerPlugin] = []
         try:
-            manager = make_hook_manager(importlib.import_module(source.module))
-            manager.hook.revstore_register_listener(register=registered.append)
-            for plugin in registered:
+            hook = "revstore_register_listener"
+            for plugin in load_descriptors(source, hook, ListenerPlugin):
                 if plugin.name not in plugin.flags:
                     raise ValueError(f"it needs a flag named {plugin.name!r}")
                 if taken := {f for p in plugins for f in p.flags} & plugin.flags.keys():

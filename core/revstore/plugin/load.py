@@ -5,17 +5,19 @@ from __future__ import annotations
 import importlib
 import logging
 from types import ModuleType
-from typing import Any
+from typing import Any, TypeVar
 
-import msgspec
 import pluggy
 
 from revstore import hookspecs
 from revstore.common import logs
 from revstore.errors import PluginError
 from revstore.hookspecs import API_VERSION, GROUP, Plugin
+from revstore.plugin.descriptors import check_fields
 from revstore.plugin.kinds import HOOKS, TYPES, get_kind
 from revstore.plugin.sources import CORE_DISTRIBUTION, Source
+
+T = TypeVar("T")
 
 TRACE_VARIABLE = "REVSTORE_TRACE_PLUGINS"
 
@@ -49,7 +51,8 @@ def load_source(source: Source, *, trace: bool = False) -> list[Plugin]:
         )
     kinds = set()
     for plugin in plugins:
-        check_descriptor(plugin, where)
+        if source.distribution != CORE_DISTRIBUTION:
+            check_descriptor(plugin, where)
         if plugin.name != source.name:
             raise PluginError(
                 f"{where} registers the name {plugin.name!r}; the entry point and the "
@@ -66,23 +69,28 @@ def load_source(source: Source, *, trace: bool = False) -> list[Plugin]:
 def check_descriptor(plugin: Plugin, where: str) -> None:
     """Raise a PluginError, prefixed with ``where``, if the descriptor is invalid."""
     version = plugin.api_version or API_VERSION
-    if version != API_VERSION:
+    # Another version may have other fields, so this comes first.
+    if isinstance(version, int) and version != API_VERSION:
         advice = "upgrade revstore" if version > API_VERSION else _PORT_ADVICE
         raise PluginError(
             f"{where} targets plugin API version {version}, but this release "
             f"supports version {API_VERSION}; {advice}"
         )
-    if not plugin.name or not isinstance(plugin.name, str):
-        raise PluginError(f"{where} has no name")
-    expected = TYPES[get_kind(plugin)].capabilities
-    if not isinstance(plugin.capabilities, expected):
-        raise PluginError(
-            f"{where}: capabilities must be a {expected.__name__}, not a "
-            f"{type(plugin.capabilities).__name__}"
-        )
-    if not callable(plugin.factory):
-        raise PluginError(f"{where}: the factory is not callable")
-    _check_options_model(plugin.options, where)
+    check_fields(plugin, TYPES[get_kind(plugin)].descriptor, where)
+
+
+def load_descriptors(source: Source, hook: str, expected: type[T]) -> list[T]:
+    """Return the commands, listeners or renderers that a module registers.
+
+    Raises: PluginError, or anything that the module raises.
+    """
+    plugins: list[T] = []
+    manager = make_hook_manager(importlib.import_module(source.module))
+    getattr(manager.hook, hook)(register=plugins.append)
+    if source.distribution != CORE_DISTRIBUTION:
+        for plugin in plugins:
+            check_fields(plugin, expected, f"plugin {source.name!r}")
+    return plugins
 
 
 def make_hook_manager(module: ModuleType) -> pluggy.PluginManager:
@@ -92,25 +100,6 @@ def make_hook_manager(module: ModuleType) -> pluggy.PluginManager:
     manager.register(module)
     manager.check_pending()
     return manager
-
-
-def _check_options_model(model: Any, where: str) -> None:
-    if not (isinstance(model, type) and issubclass(model, msgspec.Struct)):
-        raise PluginError(f"{where}: options must be a subclass of msgspec.Struct")
-    if not model.__struct_config__.frozen:
-        raise PluginError(f"{where}: {model.__name__} must be frozen (frozen=True)")
-    try:
-        fields = msgspec.structs.fields(model)
-    except (NameError, TypeError) as exc:
-        raise PluginError(
-            f"{where}: cannot resolve the annotations on {model.__name__}: {exc}"
-        ) from exc
-    for field in fields:
-        if field.required:
-            raise PluginError(
-                f"{where}: {model.__name__}.{field.name} needs a default; plugins must "
-                "work without any options"
-            )
 
 
 def _import_module(name: str, where: str) -> ModuleType:

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import importlib
 import os
 
 import msgspec
 
 from revstore.hookspecs import RENDERERS_GROUP, RendererPlugin
-from revstore.plugin.load import make_hook_manager
+from revstore.plugin.load import load_descriptors
 from revstore.plugin.sources import CORE_DISTRIBUTION, installed_sources
 
 
@@ -21,12 +20,12 @@ def find_renderers() -> tuple[list[RendererPlugin], list[str]]:
     problems = []
     sources = installed_sources(os.environ, RENDERERS_GROUP)
     for source in sorted(sources, key=lambda s: s.distribution == CORE_DISTRIBUTION):
-        plugins: list[RendererPlugin] = []
         try:
-            manager = make_hook_manager(importlib.import_module(source.module))
-            manager.hook.revstore_register_renderer(register=plugins.append)
+            hook = "revstore_register_renderer"
+            plugins = load_descriptors(source, hook, RendererPlugin)
             fields = list(map(msgspec.structs.asdict, plugins))
-            renderers += msgspec.convert(fields, list[RendererPlugin])  # Checks types.
+            # This turns lists into the tuples that ``startswith`` needs.
+            renderers += msgspec.convert(fields, list[RendererPlugin])
         except (Exception, SystemExit) as exc:
             problems.append(f"cannot load renderers from {source.describe()}: {exc!r}")
     return renderers, problems

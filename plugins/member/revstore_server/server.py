@@ -20,6 +20,7 @@ from revstore.common import kernels, logs, open_file_limit
 from revstore.errors import ConfigError
 from revstore.interfaces.peers import peer_transport
 from revstore.interfaces.transport import ClientServer
+from revstore.plugin.descriptors import check_option_names
 from revstore.plugin.manager import PluginManager
 from revstore.plugin.schemes import has_tls
 from revstore.version import revstore_version
@@ -64,8 +65,11 @@ def peer_settings(
         return None
     transport = plugins.make_transport(config.peer_transport, transport_options)
     options = plugins.convert_options("consensus", consensus.name, consensus_options)
-    for option in consensus.options_unsafe_with_etcd:
-        if transport.capabilities.etcd_peers and getattr(options, option):
+    has_etcd_peers = transport.capabilities.etcd_peers
+    unsafe = consensus.options_unsafe_with_etcd if has_etcd_peers else ()
+    check_option_names(consensus, "options_unsafe_with_etcd", unsafe)
+    for option in unsafe:
+        if getattr(options, option):
             raise ConfigError(
                 f"{consensus.name}.{option} relies on guarantees that etcd members "
                 "lack; disable it, or choose another --peer-transport"

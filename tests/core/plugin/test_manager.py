@@ -302,8 +302,8 @@ class Mutable(msgspec.Struct):
         ({"options": Mutable}, "Mutable must be frozen"),
         ({"options": dict}, "options must be a subclass of msgspec.Struct"),
         ({"capabilities": None}, "capabilities must be a WalCapabilities"),
-        ({"factory": None}, "factory is not callable"),
-        ({"name": ""}, "has no name"),
+        ({"factory": None}, "factory must be a function"),
+        ({"name": ""}, "name must not be empty"),
         ({"api_version": 9}, "version 9"),
     ],
 )
