@@ -32,6 +32,7 @@ METRICS = {
     "disk_mb": Metric("disk usage", "MB"),
     "shrunk_mb": Metric("disk usage after deleting half and defragmenting", "MB"),
     "written": Metric("write amplification", "x"),
+    "space": Metric("space amplification", "x"),
     "disk_writes": Metric("disk writes per put", ""),
     "disk_kb": Metric("bytes written per put", "kB"),
     "open_ms": Metric("time to open", "ms"),
@@ -39,6 +40,7 @@ METRICS = {
     "elections": Metric("leader changes", "terms"),
     "lag_s": Metric("median lag", "s"),
     "lag_max_s": Metric("max lag", "s"),
+    "measured_s": Metric("time measured", "s"),
 }
 BURSTY: dict[str, Callable[[list[float]], float]] = {
     "rate": harmonic_mean,
@@ -54,6 +56,7 @@ OVERALL: dict[str, Callable[[list[float]], float]] = {
     "lag_max_s": max,
     "memory_mb during load": max,
     "elections": sum,
+    "measured_s": sum,
     **dict.fromkeys(PER_PUT, fmean),
 }
 """Metrics whose name promises something other than a typical round."""

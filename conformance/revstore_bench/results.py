@@ -38,6 +38,8 @@ class Comparison(msgspec.Struct, frozen=True):
     """The amount of data, if the stores are in steady state; see ``steady``."""
     disk: str = ""
     """The limits of the disk in words, if it had any."""
+    is_steady: bool = False
+    """True if the stores were aged, and stayed open for all rounds."""
 
     def on_disk(self, limits: str) -> Comparison:
         """Return the same comparison on a disk with these limits."""
@@ -53,7 +55,7 @@ class Comparison(msgspec.Struct, frozen=True):
 
     def is_bursty(self, metric: str) -> bool:
         """Return True if the rounds of a metric are averaged; see ``BURSTY``."""
-        return metric in BURSTY and bool(self.size or self.disk)
+        return metric in BURSTY and bool(self.is_steady or self.size or self.disk)
 
     @property
     def size_bytes(self) -> int:
@@ -74,6 +76,8 @@ class Result(msgspec.Struct):
     """Samples of rounds that were repeated because of steal time. They do not count."""
     timelines: list[Timeline] = []
     """One for each sample, if the benchmark records them."""
+    left_out: dict[str, str] = {}
+    """The metrics that are not reported, each with the reason."""
 
     @property
     def key(self) -> tuple[str, str, str]:

@@ -26,7 +26,6 @@ from revstore_bench.runner import Entry
 from revstore_bench.servers import BenchCluster, disk_mb
 from revstore_bench.shapes import KV_SHAPES, WRITE_SHAPES, ShapesBenchmark
 from revstore_bench.subjects import CLUSTER, ETCD, SERVER, Subject
-from revstore_bench.suites import suite_command
 from revstore_bench.tables import Target
 from revstore_bench.tools import parse_summary, run_tool
 from revstore_bench.workload import Workload, builtin_workloads
@@ -342,6 +341,3 @@ def open_idle_watches(connection: Connection, number: int) -> None:
     created = 0
     while created < STREAMS_PER_CLIENT:
         created += len(connection.messages())
-
-
-command = suite_command("vs-etcd", suite, targets=TARGETS, duration=35.0)

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
+from revstore_bench.commands.suites import suite_command
 from revstore_bench.comparisons import LoadsBenchmark
 from revstore_bench.connection import Connection
 from revstore_bench.measure import FLUSH_WAIT_S, Sample, Usage
@@ -18,7 +19,6 @@ from revstore_bench.remote import Clients, make_request
 from revstore_bench.results import Comparison
 from revstore_bench.runner import Entry
 from revstore_bench.subjects import ETCD, SERVER, Subject
-from revstore_bench.suites import suite_command
 from revstore_bench.tables import Target
 from revstore_bench.vs_etcd import STREAMS_PER_CLIENT, open_idle_watches
 from revstore_bench.workload import Workload

@@ -14,6 +14,7 @@ import click
 
 from revstore.proto import rpc_pb2
 from revstore_bench import servers
+from revstore_bench.commands.suites import suite_command
 from revstore_bench.comparisons import Benchmark
 from revstore_bench.connection import LoadError
 from revstore_bench.measure import Sample
@@ -22,7 +23,6 @@ from revstore_bench.remote import COMPACT, RANGE, TXN, Clients, put_op
 from revstore_bench.results import Comparison
 from revstore_bench.runner import Entry
 from revstore_bench.subjects import SERVER, Subject
-from revstore_bench.suites import suite_command
 from revstore_bench.tables import Target
 
 MEMBER_PROMOTE = "/etcdserverpb.Cluster/MemberPromote"

@@ -16,6 +16,7 @@ from typing import NamedTuple
 import psutil
 from msgspec.structs import replace
 
+from revstore_bench.commands.suites import suite_command
 from revstore_bench.comparisons import MANY_CLIENTS, Benchmark, WorkloadBenchmark
 from revstore_bench.measure import Sample
 from revstore_bench.processes import cpu_s
@@ -23,7 +24,6 @@ from revstore_bench.results import Comparison
 from revstore_bench.runner import Entry
 from revstore_bench.servers import BenchCluster, BenchServer, free_port, wait_for
 from revstore_bench.subjects import CLUSTER, Subject
-from revstore_bench.suites import suite_command
 from revstore_bench.tables import Target
 from revstore_bench.workload import Workload
 from revstore_client.loopthread import LoopThread

@@ -19,12 +19,12 @@ from random import Random
 from typing import Any, NamedTuple
 
 import revstore
+from revstore_bench.commands.suites import suite_command
 from revstore_bench.comparisons import Benchmark, LoadsBenchmark
 from revstore_bench.measure import Sample
 from revstore_bench.results import Comparison
 from revstore_bench.runner import Entry
 from revstore_bench.subjects import EMBEDDED, Subject
-from revstore_bench.suites import suite_command
 from revstore_bench.tables import Target
 from revstore_bench.timeline import percentiles
 

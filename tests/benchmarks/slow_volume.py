@@ -8,11 +8,11 @@ from pathlib import Path
 import click
 from msgspec.structs import replace
 
+from revstore_bench.commands.suites import suite_command
 from revstore_bench.fixed_rate import QUIET, FixedRateBenchmark
 from revstore_bench.measure import Sample
 from revstore_bench.runner import Entry
 from revstore_bench.subjects import CLUSTER, ETCD, SERVER, Subject
-from revstore_bench.suites import suite_command
 from revstore_bench.tables import Target
 from tests.benchmarks.delayed_volume import delayed_volume
 

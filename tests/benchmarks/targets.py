@@ -8,13 +8,13 @@ from typing import Any
 from msgspec.structs import replace
 
 from revstore.proto import rpc_pb2
+from revstore_bench.commands.suites import suite_command
 from revstore_bench.comparisons import Benchmark, WorkloadBenchmark
 from revstore_bench.measure import Sample
 from revstore_bench.results import Comparison
 from revstore_bench.runner import Entry
 from revstore_bench.servers import BenchServer, wait_for
 from revstore_bench.subjects import CLUSTER, EMBEDDED, SERVER, Subject
-from revstore_bench.suites import suite_command
 from revstore_bench.tables import Target
 from revstore_bench.workload import Workload
 

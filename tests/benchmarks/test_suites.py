@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from revstore_bench import comparisons
+from revstore_bench.commands.suites import MOVED
 from revstore_bench.results import load
-from revstore_bench.suites import MOVED
 from tests.benchmarks import growth, large, transports
 from tests.benchmarks.__main__ import main
 from tests.support.bench import LMDB, run

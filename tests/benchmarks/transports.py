@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from revstore.plugin.manager import PluginManager
 from revstore_bench.channel_clients import ChannelClients
+from revstore_bench.commands.suites import suite_command
 from revstore_bench.comparisons import ROUNDS, LoadsBenchmark
 from revstore_bench.measure import Sample, Usage
 from revstore_bench.operations import Generator
@@ -21,7 +22,6 @@ from revstore_bench.remote import Clients, Request, make_request
 from revstore_bench.results import Comparison
 from revstore_bench.runner import Entry
 from revstore_bench.subjects import CLUSTER, LEVELS, SERVER, Subject, parse_subjects
-from revstore_bench.suites import suite_command
 from revstore_bench.workload import Workload
 
 FIRST = ("tcp", "grpc", "grpcio")

@@ -6,8 +6,15 @@ import sys
 
 import click
 
-from revstore_bench import suites, vs_etcd
-from revstore_bench.commands import advise, calibrate, compare, report, workloads
+from revstore_bench import vs_etcd
+from revstore_bench.commands import (
+    advise,
+    calibrate,
+    compare,
+    report,
+    suites,
+    workloads,
+)
 
 
 class BenchGroup(click.Group):
@@ -40,4 +47,6 @@ bench.add_command(advise.advise)
 bench.add_command(workloads.workloads)
 bench.add_command(report.report)
 bench.add_command(calibrate.calibrate)
-bench.add_command(vs_etcd.command)
+bench.add_command(
+    suites.suite_command("vs-etcd", vs_etcd.suite, targets=vs_etcd.TARGETS, duration=35)
+)

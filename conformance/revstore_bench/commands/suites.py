@@ -1,4 +1,4 @@
-"""Shared options, and the command that runs a suite of the project's benchmarks."""
+"""The command that runs a suite, a fixed list of benchmarks such as ``vs-etcd``."""
 
 from __future__ import annotations
 
@@ -9,10 +9,8 @@ from typing import Any
 import click
 
 from revstore_bench import results, tables
+from revstore_bench.commands import options
 from revstore_bench.runner import Entry, print_comparison, run_all
-
-NEW_FILE = click.Path(dir_okay=False, path_type=Path)
-DURATION = click.FloatRange(min=0)
 
 MOVED = (
     "growth",
@@ -28,19 +26,6 @@ REMOVED = ("activity", "against-release", "archive", "budget", "console", "du")
 
 Suite = Callable[..., list[Entry]]
 """Builds benchmarks from extra server flags, ``--small``, and the suite's own options."""
-Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
-
-directory = click.option(
-    "--directory",
-    type=click.Path(exists=True, file_okay=False, path_type=Path),
-    help="Directory for temporary data, on the disk to be measured.",
-)
-patience = click.option(
-    "--patience",
-    type=click.FloatRange(min=0),
-    default=2.0,
-    help="Time for repeating disturbed rounds, as a multiple of a benchmark's own.",
-)
 
 
 def whereabouts(name: str) -> str:
@@ -55,22 +40,10 @@ def whereabouts(name: str) -> str:
     return ""
 
 
-def out(default: str = "results.parquet") -> Decorator:
-    text = "Output file for samples."
-    return click.option("--out", type=NEW_FILE, default=default, help=text)
-
-
-def minutes(
-    default: float | None, text: str = "Approximate total duration."
-) -> Decorator:
-    kind = click.FloatRange(min=0, min_open=True)
-    return click.option("--minutes", type=kind, default=default, help=text)
-
-
 def suite_command(
     name: str,
     suite: Suite,
-    *options: Decorator,
+    *own_options: options.Decorator,
     targets: Sequence[tables.Target] = (),
     duration: float = 20.0,
 ) -> click.Command:
@@ -83,10 +56,10 @@ def suite_command(
     @click.option("--flag", "flags", multiple=True, help="Server flag (repeatable).")
     @click.option("--small", is_flag=True, help="Use fewer keys for a quick result.")
     @click.option("--list", "list_only", is_flag=True, help="List the benchmarks.")
-    @minutes(duration)
-    @patience
-    @out(f"{name}.parquet" if options else "results.parquet")
-    @directory
+    @options.minutes(duration)
+    @options.patience
+    @options.out(f"{name}.parquet" if own_options else "results.parquet")
+    @options.directory
     def run_suite(
         only: tuple[str, ...],
         list_only: bool,
@@ -112,7 +85,7 @@ def suite_command(
         if any(result.problem for result in run.results):
             raise click.exceptions.Exit(1)
 
-    for option in reversed(options):
+    for option in reversed(own_options):
         option(run_suite)
     settings = {"show_default": True}
     return click.command(name, help=suite.__doc__, context_settings=settings)(run_suite)
