@@ -85,7 +85,7 @@ def recommend(
         except NoEvidenceError as exc:
             lines += [f"Settings: unchanged, because {exc}", exc.measurements]
     config = parse_subject(winner).to_toml()
-    size = workload.keys * (workload.key_bytes + workload.value_bytes)
+    size = workload.size_bytes
     if (quota := size * SPACE_AMPLIFICATION) > DEFAULT_QUOTA_BYTES:
         config = config.replace("[server]", f"[server]\nquota-backend-bytes = {quota}")
     converts = "convert-backend = true  # converts an existing store at its next start"

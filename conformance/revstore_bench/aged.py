@@ -20,9 +20,10 @@ from revstore_bench import measure
 from revstore_bench.comparisons import WorkloadBenchmark
 from revstore_bench.disks import LOCAL, Disk
 from revstore_bench.measure import FLUSH_WAIT_S, Sample, Task
-from revstore_bench.operations import SEED, Generator, largest_batch
+from revstore_bench.operations import SEED, Generator, overwrites
 from revstore_bench.processes import run_in_process
 from revstore_bench.servers import BenchCluster
+from revstore_bench.spread import mean
 from revstore_bench.subjects import EMBEDDED, LEVELS, Subject
 from revstore_bench.volumes import Volume, Volumes
 from revstore_bench.workload import Workload
@@ -168,15 +169,7 @@ class AgedBenchmark(WorkloadBenchmark):
 
 def age(task: Task) -> None:
     """Fill a store, and overwrite random keys while compacting its history."""
-    given = task.workload
-    load = Workload(
-        mix={"put": 1},
-        keys=given.keys,
-        key_bytes=given.key_bytes,
-        value_bytes=given.value_bytes,
-        key_order=given.key_order,
-        batch=largest_batch(given),
-    )
+    load = overwrites(task.workload)
     measure.fill(task)
     task = replace(task, workload=load)
     driver = measure.open_driver(task)
@@ -184,7 +177,7 @@ def age(task: Task) -> None:
     generator = Generator(load, seed=SEED + 2)
     written = 0
     wanted = OVERWRITES * load.keys
-    per_compaction = ceil(wanted / load.batch / COMPACTIONS)
+    per_compaction = ceil(wanted / mean(load.batch) / COMPACTIONS)
     while written < wanted:
         operations = generator.take(per_compaction)
         driver.run(driver.prepare(operations))

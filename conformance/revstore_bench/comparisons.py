@@ -22,6 +22,7 @@ from revstore_bench.operations import Generator
 from revstore_bench.processes import MeasurementError
 from revstore_bench.results import Comparison, Result, Run
 from revstore_bench.servers import BenchCluster, disk_mb
+from revstore_bench.spread import largest
 from revstore_bench.steal import StealMonitor
 from revstore_bench.subjects import EMBEDDED, ETCD, LEVELS, Subject
 from revstore_bench.time_limit import TimeLimit
@@ -37,7 +38,6 @@ OPERATIONS_MAX = 20_000
 """Operations generated per round. Longer samples repeat them where possible."""
 MANY_CLIENTS = 100
 """This many clients need long samples, and their writes leave a large flush behind."""
-UNREPEATABLE = {"insert", "take", "compact"}
 PACED_FRACTION = 0.3
 """Fraction of each sample that runs at a fixed rate."""
 
@@ -273,7 +273,7 @@ class WorkloadBenchmark(Benchmark):
         if level == EMBEDDED:
             # Speed varies by a few percent between processes, so prefer many short
             # rounds. Bulk writes need longer rounds to reach a realistic flush size.
-            self.sample_max_s = 2 if workload.batch > 1 else 0.5
+            self.sample_max_s = 2 if largest(workload.batch) > 1 else 0.5
             self.rounds_max = 100
         elif workload.clients < MANY_CLIENTS:
             self.sample_max_s = 1
@@ -301,7 +301,7 @@ class WorkloadBenchmark(Benchmark):
         self._rates = []
         total = int(rate * seconds * (1 - PACED_FRACTION)) or 1
         count = min(total if rate else 2 * self.workload.clients, OPERATIONS_MAX)
-        repeat = 1 if UNREPEATABLE & set(self.workload.mix) else max(1, total // count)
+        repeat = max(1, total // count) if self.workload.is_repeatable else 1
         # At half the maximum rate, operations queue up only if the store stalls.
         paced = min(int(rate / 2 * self.paced_s(seconds)), OPERATIONS_MAX)
         operations = self._generator.take(count + paced)

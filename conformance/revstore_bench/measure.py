@@ -31,7 +31,7 @@ from revstore_bench.devices import Traffic
 from revstore_bench.disk_meter import DiskMeter
 from revstore_bench.disks import LOCAL, Disk
 from revstore_bench.engines import RAW_ENGINES, Call, Revstore, open_engine
-from revstore_bench.operations import Generator, Operation
+from revstore_bench.operations import LEASE_S, Generator, Operation
 from revstore_bench.parts import TRANSPORT
 from revstore_bench.processes import MeasurementError, cpu_s, end_turn, wait_until_idle
 from revstore_bench.subjects import DURABLE, Subject
@@ -95,7 +95,6 @@ class EmbeddedDriver:
     """Drives an embedded store from a single caller."""
 
     def __init__(self, task: Task) -> None:
-        self._rows = task.workload.rows
         self._delays = task.subject.delays
         if task.workload.crash:
             # Import the driver first, so that it does not count as recovery time.
@@ -117,7 +116,7 @@ class EmbeddedDriver:
     def prepare(self, operations: Sequence[Operation]) -> list[Call]:
         calls = []
         for operation in operations:
-            call = self.engine.call(operation, self._rows)
+            call = self.engine.call(operation)
             fraction = self._delays.get(operation.kind)
             calls.append(call if fraction is None else partial(_delay, call, fraction))
         return calls
@@ -187,13 +186,12 @@ class ServerDriver(remote.Clients):
     def __init__(self, task: Task) -> None:
         clients = task.workload.clients
         super().__init__(task.port, clients, task.ca_file, token=task.token)
-        self._rows = task.workload.rows
         self._revision = self.revision()
         if watchers := task.workload.watchers:
             remote.watch_all(task.port, watchers, task.ca_file, task.token)
 
     def prepare(self, operations: Sequence[Operation]) -> list[tuple[str, bytes]]:
-        return [remote.make_request(o, self._rows, self._revision) for o in operations]
+        return [remote.make_request(o, self._revision) for o in operations]
 
     def revision(self) -> int:
         return remote.get_revision(self.callers[0])
@@ -248,16 +246,15 @@ def fill(task: Task) -> None:
     clients = task.workload.clients
     connect_only = Workload(mix={"get": 1}, clients=clients)
     driver = open_driver(msgspec.structs.replace(task, workload=connect_only))
-    batches = Generator(task.workload).fill()
-    while transactions := [
-        Operation("put", b"", pairs) for pairs in islice(batches, FILL_TRANSACTIONS)
-    ]:
-        driver.run(driver.prepare(transactions))
     if leases and task.port:
         remote.grant_leases(driver.callers[0], leases)
     elif leases and driver.store is not None:
         for number in range(leases):
-            driver.store.lease(remote.LEASE_S, lease_id=number + 1)
+            driver.store.lease(LEASE_S, lease_id=number + 1)
+    generator = Generator(task.workload)
+    puts = map(generator.write, generator.fill())
+    while transactions := list(islice(puts, FILL_TRANSACTIONS)):
+        driver.run(driver.prepare(transactions))
     close_driver(task)
 
 

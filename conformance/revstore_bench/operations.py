@@ -1,153 +1,263 @@
-"""Generates a workload's operations deterministically."""
+"""Generates a workload's operations deterministically.
+
+Keys are numbered in the order of their insertion, and deleted in that order too. With
+``key_order = "random"``, both happen all over the key space.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from itertools import accumulate
+from collections.abc import Iterable, Iterator
 from random import Random
+from zlib import crc32
 
 import msgspec
 
-from revstore_bench.workload import WRITES, Workload
+from revstore_bench.popularity import make_ranks, scatter
+from revstore_bench.spread import quantiles, smallest
+from revstore_bench.workload import BATCH_MAX, DATA_FIELDS, WRITES, Workload
 
 SEED = 20_260_101
-ZIPF = 0.99
-"""Exponent of the Zipf distribution, as in YCSB."""
-VALUE_COUNT = 64
+NOISE_BYTES_MIN = 8
+"""Enough random bytes to make a value unique."""
 TRANSACTION_BYTES = 1_000_000
 """Stays below the limit on a request's size."""
 POSITIONS = 10**14
-SPREAD = 61_803_398_874_989
+STRIDE = 61_803_398_874_989
 """Coprime to ``POSITIONS``, so that each key gets a unique position."""
+LEASE_S = 86_400
+"""Longer than any run, so that no lease expires."""
+RESIZING = frozenset({"insert", "take", "delete"})
 
 Pair = tuple[bytes, bytes]
 
 
 class Operation(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """One call; which fields are used depends on the kind."""
+    """One call; which fields are used depends on the kind.
+
+    An insert is a put. An update is like a txn that reads the key that it writes.
+    """
 
     kind: str
     key: bytes = b""
     pairs: tuple[Pair, ...] = ()
-    """Pairs written by a put, an insert or an update."""
+    """Pairs written by a put, an update or a txn."""
     number: int = 0
-    """The lease ID to renew, or the number of writes preceding a compaction."""
+    """A range's rows, a lease ID, or the number of writes preceding a compaction."""
     end: bytes = b"\0"
+    targets: tuple[bytes, ...] = ()
+    """Keys that a delete removes, or that a txn reads after comparing the first."""
+    leases: tuple[int, ...] = ()
+    """The lease ID of each pair, or 0; empty if no pair has one."""
 
     @property
     def keys(self) -> int:
         """The number of keys that it adds to the throughput."""
-        return len(self.pairs) or 1
+        return len(self.pairs or self.targets) or 1
+
+    @property
+    def puts(self) -> list[tuple[bytes, bytes, int]]:
+        """The key, the value and the lease ID of each pair."""
+        leases = self.leases or (0,) * len(self.pairs)
+        return [(*pair, lease) for pair, lease in zip(self.pairs, leases, strict=True)]
 
 
 class Generator:
-    """An endless stream of operations that only touch live keys."""
+    """An endless stream of operations that only touch live keys, except for misses."""
 
     def __init__(self, workload: Workload, seed: int = SEED) -> None:
         self._workload = workload
+        self._seed = seed
         self._random = Random(seed)
-        self._format = b"/%%0%dd" % (workload.key_bytes - 1)
+        self._format = b"/%%0%dd" % (smallest(workload.key_bytes) - 1)
+        self._key_bytes = quantiles(workload.key_bytes)
+        self._value_bytes = quantiles(workload.value_bytes)
+        self._next_size = self._value_bytes(self._random.random())
+        """Drawn ahead, so that a large value that did not fit is not lost."""
+        self._rows = quantiles(workload.rows)
+        self._batch = quantiles(workload.batch)
+        self._reads = quantiles(workload.reads)
+        self._rank = make_ranks(workload)
+        self._is_resizing = not RESIZING.isdisjoint(workload.mix)
         self._first = 0
         self._next = workload.keys
-        self._values = [_value(workload.value_bytes, n) for n in range(VALUE_COUNT)]
-        skewed_keys = 0 if workload.choice == "uniform" else workload.keys
-        self._weights = list(accumulate((1 + n) ** -ZIPF for n in range(skewed_keys)))
+        self._revoked = workload.leases
+        """The highest lease ID that cannot be revoked; keys use the first ones."""
+        self._granted = workload.leases
 
     def follow(self, earlier: Generator) -> None:
-        """Go on with the keys that another workload has left."""
+        """Go on with the keys and leases that another workload has left."""
         self._random = earlier._random
         self._first = earlier._first
         self._next = earlier._next
+        self._revoked = earlier._revoked
+        self._granted = earlier._granted
 
     def fill(self) -> Iterator[tuple[Pair, ...]]:
         """Yield the initial pairs, one transaction at a time."""
-        batch = largest_batch(self._workload)
-        for first in range(0, self._workload.keys, batch):
-            last = min(first + batch, self._workload.keys)
-            yield tuple(self._pair(number) for number in range(first, last))
+        # With the operations' seed, they would write the same values again.
+        random = Random(f"fill {self._seed}")
+        first = 0
+        while first < self._workload.keys:
+            last = min(first + BATCH_MAX, self._workload.keys)
+            pairs = self._pairs(range(first, last), random)
+            first += len(pairs)
+            yield pairs
 
     def take(self, count: int) -> list[Operation]:
+        """Return the next operations, to be run after all earlier ones have ended."""
         mix = self._workload.mix
-        kinds = self._random.choices(list(mix), list(mix.values()), k=count)
-        ranks = self._ranks(count)
+        revocable = self._granted
         writes = compacted = 0
         operations = []
-        for kind, rank in zip(kinds, ranks, strict=True):
+        for kind in self._random.choices(list(mix), list(mix.values()), k=count):
             if kind == "compact":
                 # Compacting again without new writes would be an error.
                 kind = "get" if writes - compacted < 4 else kind
                 compacted = writes if kind == "compact" else compacted
-            operations.append(self._make(kind, rank, writes))
+            elif kind == "revoke" and self._revoked == revocable:
+                # A server may run it before a grant among these operations.
+                kind = "grant"
+            operations.append(self._make(kind, writes))
             writes += kind in WRITES
         return operations
 
-    def _make(self, kind: str, rank: int, writes: int) -> Operation:
-        batch = self._workload.batch
-        if kind == "insert" or (kind == "take" and self._next - self._first < 2):
-            numbers = range(self._next, self._next + batch)
-            self._next += batch
-            return Operation("put", b"", tuple(map(self._pair, numbers)))
-        if kind == "take":
-            self._first += 1
-            return Operation("take", self.key(self._first - 1))
-        if kind == "renew":
-            return Operation("renew", number=1 + rank % self._workload.leases)
-        if kind == "compact":
-            return Operation("compact", number=writes)
-        # Rank 0 is the most popular key.
-        live = self._next - self._first
-        latest = self._workload.choice == "latest"
-        number = self._next - 1 - rank % live if latest else self._first + rank % live
-        if kind == "range":
-            return self._range(number)
-        if kind == "put" and batch > 1:
-            offsets = {rank % live: None for rank in self._ranks(batch)}
-            keys = (self._next - 1 - n if latest else self._first + n for n in offsets)
-            return Operation("put", b"", tuple(map(self._pair, keys)))
-        if kind == "update" and "take" in self._workload.mix:
-            # A server may reorder it with the key's recent insertion or coming removal.
-            margin = live // 10
-            number = self._first + margin + (number - self._first) % (live - 2 * margin)
-        if kind in ("put", "update"):
-            return Operation(kind, b"", (self._pair(number),))
-        return Operation(kind, self.key(number))
+    def write(
+        self, pairs: tuple[Pair, ...], kind: str = "put", reads: tuple[bytes, ...] = ()
+    ) -> Operation:
+        """Return the operation that writes these pairs, each with its lease."""
+        leases = [self._lease(key) for key, _ in pairs] if self._workload.leased else []
+        return Operation(kind, b"", pairs, targets=reads, leases=tuple(leases))
 
-    def _ranks(self, count: int) -> list[int]:
-        keys = self._workload.keys
-        if not self._weights:
-            return [self._random.randrange(keys) for _ in range(count)]
-        return self._random.choices(range(keys), cum_weights=self._weights, k=count)
+    def key(self, number: int) -> bytes:
+        load = self._workload
+        position = number * STRIDE % POSITIONS if load.key_order == "random" else number
+        key = self._format % position
+        if isinstance(load.key_bytes, int):
+            return key
+        return key.ljust(self._key_bytes(scatter(number)), b".")
 
-    def _range(self, number: int) -> Operation:
-        """Return a range that has enough keys to fill its response."""
+    def _make(self, kind: str, writes: int) -> Operation:
+        random = self._random
+        match kind:
+            case "get":
+                return self._get()
+            case "range" | "count":
+                return self._range(kind)
+            case "put":
+                return self.write(self._overwrites())
+            case "insert":
+                return self._insert(self._batch(random.random()))
+            case "update":
+                number = self._choose_settled()
+                return self.write(
+                    self._pairs([number], random), kind, (self.key(number),)
+                )
+            case "txn":
+                reads = range(self._reads(random.random()))
+                keys = tuple(self.key(self._choose_settled()) for _ in reads)
+                return self.write(self._overwrites(), kind, keys)
+            case "take" | "delete":
+                return self._remove(kind)
+            case "renew":
+                return Operation(kind, number=random.randint(1, self._workload.leases))
+            case "grant":
+                self._granted += 1
+                return Operation(kind, number=self._granted)
+            case "revoke":
+                self._revoked += 1
+                return Operation(kind, number=self._revoked)
+        return Operation("compact", number=writes)
+
+    def _choose(self) -> int:
+        """Return the number of a live key."""
         load = self._workload
         live = self._next - self._first
-        scale = max(0.0, 1 - load.rows / live)
-        width = load.range_keys
+        if load.choice == "uniform":
+            return self._first + int(self._random.random() * live)
+        rank = self._rank(self._random)
+        if load.choice == "latest":
+            return self._next - 1 - rank % live
+        # A key keeps its rank until it is deleted, and then a newer key inherits it.
+        return self._first + (rank - self._first) % load.keys % live
+
+    def _choose_settled(self) -> int:
+        """Return the number of a key that exists even if a server reorders the calls."""
+        number = self._choose()
+        margin = (self._next - self._first) // 10 if self._is_resizing else 0
+        low = self._first + margin
+        return low + (number - low) % (self._next - margin - low)
+
+    def _get(self) -> Operation:
+        key = self.key(self._choose())
+        if self._random.random() < self._workload.misses:
+            key = key[:-1] + b"x"  # Among the live keys, none of which ends like that.
+        return Operation("get", key)
+
+    def _range(self, kind: str) -> Operation:
+        """Return a range that has enough keys to fill its response."""
+        load = self._workload
+        number = self._choose()
+        rows = self._rows(self._random.random())
+        live = self._next - self._first
+        scale = max(0.0, 1 - rows / live)
+        width = load.range_keys and max(load.range_keys, rows)
         if load.key_order == "time":
             start = self._first + int((number - self._first) * scale)
         else:
-            start = int(number * SPREAD % POSITIONS * scale)
+            start = int(number * STRIDE % POSITIONS * scale)
             width = min(width * POSITIONS // live, POSITIONS)
         end = self._format % (start + width) if width else b"\0"
-        return Operation("range", self._format % start, end=end)
+        return Operation(kind, self._format % start, number=rows, end=end)
 
-    def key(self, number: int) -> bytes:
-        if self._workload.key_order == "random":
-            number = number * SPREAD % POSITIONS
-        return self._format % number
+    def _overwrites(self) -> tuple[Pair, ...]:
+        count = self._batch(self._random.random())
+        # A transaction cannot write a key twice.
+        numbers = dict.fromkeys(self._choose() for _ in range(count))
+        return self._pairs(numbers, self._random)
 
-    def _pair(self, number: int) -> Pair:
-        return self.key(number), self._random.choice(self._values)
+    def _insert(self, count: int) -> Operation:
+        pairs = self._pairs(range(self._next, self._next + count), self._random)
+        self._next += len(pairs)
+        return self.write(pairs)
+
+    def _remove(self, kind: str) -> Operation:
+        count = 1 if kind == "take" else self._batch(self._random.random())
+        # An emptied store would no longer be the one that the workload describes.
+        if self._next - self._first - count < self._workload.keys / 2:
+            return self._insert(count)
+        keys = tuple(map(self.key, range(self._first, self._first + count)))
+        self._first += count
+        return Operation(kind, keys[0], targets=keys)
+
+    def _pairs(self, numbers: Iterable[int], random: Random) -> tuple[Pair, ...]:
+        """Return new values for as many of the keys as fit into a transaction."""
+        pairs: list[Pair] = []
+        total = 0
+        for number in numbers:
+            key = self.key(number)
+            size = self._next_size
+            total += len(key) + size
+            if pairs and total > TRANSACTION_BYTES:
+                break
+            self._next_size = self._value_bytes(random.random())
+            noise = max(NOISE_BYTES_MIN, round(size * self._workload.compresses_to))
+            pairs.append((key, random.randbytes(min(noise, size)).ljust(size, b".")))
+        return tuple(pairs)
+
+    def _lease(self, key: bytes) -> int:
+        """Return the lease ID that a key always gets, or 0."""
+        load = self._workload
+        share = scatter(crc32(key)) / load.leased
+        return 1 + int(share * load.leases) if share < 1 else 0
+
+
+def overwrites(workload: Workload) -> Workload:
+    """Return the load that overwrites a workload's data at random, in large batches."""
+    data = {name: getattr(workload, name) for name in DATA_FIELDS}
+    return Workload(mix={"put": 1}, batch=largest_batch(workload), **data)
 
 
 def largest_batch(workload: Workload) -> int:
-    """Return how many of the workload's keys fit into a transaction."""
-    pair_bytes = workload.key_bytes + workload.value_bytes
-    return max(1, min(100, workload.keys, TRANSACTION_BYTES // pair_bytes))
-
-
-def _value(size: int, seed: int) -> bytes:
-    """Return a value that compresses to half its size, like most JSON documents."""
-    noise = Random(seed).randbytes(size // 2)
-    return (noise + b'{"kind":"value"}').ljust(size, b".")[:size]
+    """Return how many of the workload's keys fit into a transaction, on average."""
+    fitting = int(TRANSACTION_BYTES // workload.pair_bytes)
+    return max(1, min(BATCH_MAX, workload.keys, fitting))

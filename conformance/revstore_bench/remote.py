@@ -12,7 +12,7 @@ from google.protobuf.message import Message
 
 from revstore.proto import rpc_pb2
 from revstore_bench.connection import TIMEOUT_S, Connection, LoadError
-from revstore_bench.operations import Operation
+from revstore_bench.operations import LEASE_S, Operation
 from revstore_bench.timeline import Progress
 
 PUT = "/etcdserverpb.KV/Put"
@@ -22,8 +22,8 @@ DELETE = "/etcdserverpb.KV/DeleteRange"
 COMPACT = "/etcdserverpb.KV/Compact"
 WATCH = "/etcdserverpb.Watch/Watch"
 GRANT = "/etcdserverpb.Lease/LeaseGrant"
+REVOKE = "/etcdserverpb.Lease/LeaseRevoke"
 KEEP_ALIVE = "/etcdserverpb.Lease/LeaseKeepAlive"
-LEASE_S = 3600
 CONNECTIONS_MAX = 50
 TRANSACTION_KEYS = 128
 
@@ -36,36 +36,54 @@ def put_op(key: bytes, value: bytes = b"", lease: int = 0) -> rpc_pb2.RequestOp:
     return rpc_pb2.RequestOp(request_put=put)
 
 
-def make_request(operation: Operation, rows: int, revision: int) -> Request:
+def make_request(operation: Operation, revision: int = 0) -> Request:
     """Return the request for an operation; ``revision`` is the initial revision."""
-    path, message = _message(operation, rows, revision)
+    path, message = _message(operation, revision)
     return path, message.SerializeToString()
 
 
-def _message(operation: Operation, rows: int, revision: int) -> tuple[str, Message]:
-    kind = operation.kind
+def _message(operation: Operation, revision: int) -> tuple[str, Message]:
     key = operation.key
-    pairs = operation.pairs
-    if kind == "get":
-        return RANGE, rpc_pb2.RangeRequest(key=key)
-    if kind == "put" and len(pairs) == 1:
-        return PUT, put_op(*pairs[0]).request_put
-    if kind == "put":
-        return TXN, rpc_pb2.TxnRequest(success=[put_op(*pair) for pair in pairs])
-    if kind == "update":
-        key, value = pairs[0]
-        exists = rpc_pb2.Compare(key=key, target="VERSION", result="GREATER", version=0)
-        get = rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=key))
-        put = put_op(key, value)
-        return TXN, rpc_pb2.TxnRequest(compare=[exists], success=[get, put])
-    if kind == "range":
-        return RANGE, rpc_pb2.RangeRequest(key=key, range_end=operation.end, limit=rows)
-    if kind == "take":
-        return DELETE, rpc_pb2.DeleteRangeRequest(key=key, prev_kv=True)
-    if kind == "renew":
-        return KEEP_ALIVE, rpc_pb2.LeaseKeepAliveRequest(ID=operation.number)
+    number = operation.number
+    match operation.kind:
+        case "get":
+            return RANGE, rpc_pb2.RangeRequest(key=key)
+        case "range":
+            end = operation.end
+            return RANGE, rpc_pb2.RangeRequest(key=key, range_end=end, limit=number)
+        case "count":
+            end = operation.end
+            return RANGE, rpc_pb2.RangeRequest(key=key, range_end=end, count_only=True)
+        case "put" if len(operation.pairs) == 1:
+            return PUT, put_op(*operation.puts[0]).request_put
+        case "delete" if len(operation.targets) == 1:
+            return DELETE, rpc_pb2.DeleteRangeRequest(key=key)
+        case "put" | "update" | "txn" | "delete":
+            return TXN, _transaction(operation)
+        case "take":
+            return DELETE, rpc_pb2.DeleteRangeRequest(key=key, prev_kv=True)
+        case "renew":
+            return KEEP_ALIVE, rpc_pb2.LeaseKeepAliveRequest(ID=number)
+        case "grant":
+            return GRANT, rpc_pb2.LeaseGrantRequest(ID=number, TTL=LEASE_S)
+        case "revoke":
+            return REVOKE, rpc_pb2.LeaseRevokeRequest(ID=number)
     # Calls may be reordered, but at least half of the earlier writes have finished.
-    return COMPACT, rpc_pb2.CompactionRequest(revision=revision + operation.number // 2)
+    return COMPACT, rpc_pb2.CompactionRequest(revision=revision + number // 2)
+
+
+def _transaction(operation: Operation) -> rpc_pb2.TxnRequest:
+    txn = rpc_pb2.TxnRequest()
+    if operation.kind in ("update", "txn"):
+        key = operation.targets[0]
+        txn.compare.add(key=key, target="VERSION", result="GREATER", version=0)
+    for key in operation.targets:
+        if operation.kind == "delete":
+            txn.success.add().request_delete_range.key = key
+        else:
+            txn.success.add().request_range.key = key
+    txn.success.extend(put_op(*put) for put in operation.puts)
+    return txn
 
 
 def put_all(connection: Connection, puts: Iterator[rpc_pb2.RequestOp]) -> None:

@@ -40,9 +40,9 @@ from revstore_bench.subjects import (
 )
 from revstore_bench.timeline import Timeline
 from revstore_bench.volumes import Volume, Volumes
-from revstore_bench.workload import Workload, builtin_workloads, find_workload
+from revstore_bench.workload import SWEEP, Workload, find_workload
 
-WORKLOADS = builtin_workloads("sweep.toml")
+WORKLOADS = {name: find_workload(name) for name in SWEEP}
 SIZES = ("20MB", "200MB", "2GB")
 SIZE_MIN = 1_000_000
 DISK_PER_BYTE = 4
@@ -58,8 +58,6 @@ WRITES_WEIGHT = 3
 IDLE_PERCENT = 10
 MEMBER = "m0"
 """The name and the directory of a ``BenchCluster``'s first member."""
-SMALL_CACHE = "small-cache"
-"""Prefix of the workloads whose data is ``DATA_PER_CACHE`` times their cache."""
 DATA_PER_CACHE = 4
 SMALL_CACHE_SIZE_MIN = 1_000_000_000
 """Below this, an engine's write buffers alone would be most of such a cache."""
@@ -86,7 +84,7 @@ def sweep(
     entries: list[Entry] = []
     used = set()
     for size_bytes in sorted(set(map(_parse_size, sizes))):
-        shared: dict[int, Stores] = {}
+        shared: dict[str, Stores] = {}
         for load, disk in product(loads, disks):
             is_small = _has_small_cache(load)
             if is_small and (size_bytes < SMALL_CACHE_SIZE_MIN or not psutil.LINUX):
@@ -94,9 +92,9 @@ def sweep(
             stores = Stores(size_bytes)
             # A file may have other keys, or leases.
             if can_share and load in WORKLOADS.values():
-                stores = shared.setdefault(load.value_bytes, stores)
+                stores = shared.setdefault(load.resized(size_bytes).data, stores)
             kind = SmallCacheBenchmark if is_small else SteadyBenchmark
-            bench = kind(_resize(load, size_bytes), stores, level, disk, volumes)
+            bench = kind(load.resized(size_bytes), stores, level, disk, volumes)
             entries.append((bench, subjects))
             used.add(load.name)
     if names and (skipped := {load.name for load in loads} - used):
@@ -107,7 +105,7 @@ def sweep(
 def _select(names: Sequence[str], level: str | None) -> list[Workload]:
     """Return the built-in workloads in their own order, and then those of files."""
     is_remote = level in (SERVER, CLUSTER)
-    named = [find_workload(name, WORKLOADS) for name in dict.fromkeys(names)]
+    named = [find_workload(name) for name in dict.fromkeys(names)]
     if is_remote and (unfit := list(filter(_is_embedded_only, named))):
         raise UsageError(f"workload {unfit[0].name} requires --as embedded")
     built_in = [
@@ -119,18 +117,11 @@ def _select(names: Sequence[str], level: str | None) -> list[Workload]:
 
 
 def _has_small_cache(load: Workload) -> bool:
-    return load.name.startswith(SMALL_CACHE) and load in WORKLOADS.values()
+    return load.small_cache
 
 
 def _is_embedded_only(load: Workload) -> bool:
     return load.is_embedded_only or _has_small_cache(load)
-
-
-def _resize(load: Workload, size_bytes: int) -> Workload:
-    keys = size_bytes // (load.key_bytes + load.value_bytes)
-    if keys < load.batch:
-        raise UsageError(f"workload {load.name} needs a larger --size for its values")
-    return replace(load, keys=keys)
 
 
 def _parse_size(text: str) -> int:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import os
 import tomllib
 from collections.abc import Collection, Mapping, Sequence
@@ -12,17 +11,44 @@ from pathlib import Path
 from typing import Any, Literal
 
 import msgspec
+from msgspec.structs import replace
 
 from revstore.common.quantities import parse_by_name
 from revstore.common.text_files import parse_toml, read_text
 from revstore.errors import ConfigError, UsageError
+from revstore_bench.spread import (
+    Spread,
+    check_spread,
+    check_weights,
+    largest,
+    mean,
+    parse_spread,
+    parse_weight,
+    smallest,
+)
 
-WRITES = frozenset({"put", "insert", "update", "take"})
+READS = ("get", "range", "count")
+WRITES = ("put", "insert", "update", "txn", "take", "delete")
 """Operations that create a revision."""
-OPERATIONS = ("get", "put", "insert", "update", "range", "take", "renew", "compact")
+LEASE_OPERATIONS = ("renew", "grant", "revoke")
+OPERATIONS = (*READS, *WRITES, *LEASE_OPERATIONS, "compact")
 """Described in docs/benchmarks.md."""
+BATCH_MAX = 100
+SPREADS = ("key_bytes", "value_bytes", "batch", "reads", "rows")
+SHARES = ("compresses_to", "misses", "leased", "hot_keys", "hot_calls")
+SKEW_MAX = 5
+DATA_FIELDS = (
+    "keys",
+    "key_bytes",
+    "value_bytes",
+    "compresses_to",
+    "key_order",
+    "leases",
+    "leased",
+)
+"""The fields that determine what a store holds."""
 LIMITS = {
-    "keys": 100_000_000,
+    "keys": 10_000_000_000,
     "key_bytes": 64 << 10,
     "value_bytes": 10 << 20,
     "rows": 100_000_000,
@@ -31,7 +57,26 @@ LIMITS = {
     "watchers": 100_000,
     "leases": 10_000_000,
 }
-"""The largest numbers in a file. The generator's memory grows with most of them."""
+"""The largest numbers in a file."""
+SWEEP = (
+    "writes-0",
+    "writes-1",
+    "writes-5",
+    "writes-20",
+    "writes-50",
+    "writes-100",
+    "ranges",
+    "cold",
+    "small-cache",
+    "small-cache-writes",
+    "crash",
+    "kubernetes",
+    "long-reader",  # Last on its store, which it leaves with all its history.
+    "large-values",
+)
+"""The sweep's workloads, in the order in which they run."""
+SWEEP_ONLY = frozenset(SWEEP) - {"cold", "crash", "kubernetes", "long-reader"}
+"""The workloads that other commands run only by name."""
 
 
 class Workload(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -41,17 +86,33 @@ class Workload(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     """Relative weight of each operation in ``OPERATIONS``."""
     name: str = ""
     title: str = ""
+    notes: tuple[str, ...] = ()
+    """Sentences for the reader, such as what a recording had to assume."""
+    runs_as: Literal["", "embedded", "server", "cluster"] = ""
+    """The way in which the real store runs, and so the default for advice."""
     keys: int = 20_000
     """Initial number of keys."""
-    key_bytes: int = 32
-    value_bytes: int = 256
-    choice: Literal["uniform", "zipfian", "latest"] = "uniform"
+    key_bytes: Spread = 32
+    value_bytes: Spread = 256
+    compresses_to: float = 0.5
+    """Share of its size that a compressed value keeps."""
+    choice: Literal["uniform", "zipfian", "scrambled", "latest", "hotspot"] = "uniform"
     """Distribution of the keys that are read and overwritten."""
+    skew: float = 0.99
+    """Exponent of the Zipf distribution behind zipfian, scrambled and latest."""
+    hot_keys: float = 0.2
+    """Share of the keys in a hotspot."""
+    hot_calls: float = 0.8
+    """Share of the calls that go to a hotspot."""
+    misses: float = 0.0
+    """Share of the gets that find no key."""
     key_order: Literal["random", "time"] = "random"
     """Where new keys are inserted: at random, or at the end."""
-    batch: int = 1
-    """Keys written per transaction by a put or an insert."""
-    rows: int = 100
+    batch: Spread = 1
+    """Keys written per transaction by a put, an insert, a txn or a delete."""
+    reads: Spread = 1
+    """Keys read by a txn."""
+    rows: Spread = 100
     """Keys read per range query."""
     range_keys: int = 0
     """Keys in a range, which a server counts beyond ``rows``; 0 for all later keys."""
@@ -60,10 +121,14 @@ class Workload(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     watchers: int = 0
     """Number of watchers, each watching all keys."""
     leases: int = 0
+    leased: float = 0.0
+    """Share of the keys that are attached to one of the leases."""
     held_range: bool = False
     """Keep a scan over all keys open while the workload runs."""
     cold: bool = False
     """Start with an empty page cache."""
+    small_cache: bool = False
+    """Limit the store's caches to a quarter of its data."""
     crash: bool = False
     """Kill the process first, so that opening the store includes recovery."""
     shrinks: bool = False
@@ -74,33 +139,81 @@ class Workload(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     def __post_init__(self) -> None:
         if unknown := set(self.mix) - set(OPERATIONS):
             raise ValueError(_unknown("operation", min(unknown), OPERATIONS))
-        if not math.isfinite(sum(self.mix.values())):
-            raise ValueError("the weights of mix must be ordinary numbers, such as 80")
-        if not self.mix or min(self.mix.values()) < 0 or not sum(self.mix.values()):
-            raise ValueError("mix needs a weight above 0, and no negative weights")
-        if min(self.keys, self.batch, self.rows, self.clients) < 1:
-            raise ValueError("keys, batch, rows and clients must be at least 1")
-        if self.key_bytes < 16 or self.value_bytes < 0:
+        check_weights("mix", self.mix.values())
+        self._check_sizes()
+        for name in SHARES:
+            if not 0 <= getattr(self, name) <= 1:
+                raise ValueError(f'{name} is a share from 0 to 1, such as 0.2 or "20%"')
+        if not 0 < self.skew <= SKEW_MAX:
+            raise ValueError(f"skew must be above 0, and at most {SKEW_MAX}")
+        if ("renew" in self.mix or self.leased) and not self.leases:
+            raise ValueError("renew and leased require leases = N")
+
+    def _check_sizes(self) -> None:
+        for name in SPREADS:
+            check_spread(name, getattr(self, name))
+        for name in ("keys", "batch", "reads", "rows", "clients"):
+            if smallest(getattr(self, name)) < 1:
+                raise ValueError(f"{name} must be at least 1")
+        if smallest(self.key_bytes) < 16 or smallest(self.value_bytes) < 0:
             raise ValueError("key_bytes must be at least 16, value_bytes at least 0")
-        if self.batch > min(100, self.keys):
-            raise ValueError("batch must not exceed 100 or the number of keys")
-        if self.range_keys and self.range_keys < self.rows:
+        if largest(self.batch) > min(BATCH_MAX, self.keys):
+            raise ValueError(f"batch must not exceed {BATCH_MAX} or the number of keys")
+        # By default, a server allows 128 operations in a transaction.
+        if "txn" in self.mix and largest(self.batch) + largest(self.reads) > 128:
+            raise ValueError("batch and reads must not add up to more than 128")
+        if self.range_keys and self.range_keys < smallest(self.rows):
             raise ValueError("range_keys must be 0, or at least rows")
-        if "renew" in self.mix and not self.leases:
-            raise ValueError("renew requires leases = N")
+
+    def uses(self, *kinds: str) -> bool:
+        """Return True if any of these operations has a weight."""
+        return any(map(self.mix.get, kinds))
 
     @property
     def writes(self) -> bool:
-        return not WRITES.isdisjoint(self.mix)
+        return self.uses(*WRITES, "grant", "revoke")
+
+    @property
+    def is_repeatable(self) -> bool:
+        """True if the same calls can run again. Writes would repeat their values."""
+        return not (self.writes or self.uses("compact"))
 
     @property
     def is_embedded_only(self) -> bool:
         """True if the workload needs control over the store's process and files."""
-        return self.cold or self.crash or self.held_range
+        return self.cold or self.crash or self.held_range or self.small_cache
+
+    @property
+    def pair_bytes(self) -> float:
+        """The mean size of a key and its value."""
+        return mean(self.key_bytes) + mean(self.value_bytes)
+
+    @property
+    def size_bytes(self) -> int:
+        """The size of the initial keys and values."""
+        return round(self.keys * self.pair_bytes)
+
+    @property
+    def data(self) -> str:
+        """A description of the initial data; equal for workloads that can share it."""
+        return repr([getattr(self, name) for name in DATA_FIELDS])
+
+    def resized(self, size_bytes: int) -> Workload:
+        """Return the workload with the number of keys that gives this much data."""
+        keys = int(size_bytes // self.pair_bytes)
+        if keys < largest(self.batch):
+            raise UsageError(
+                f"workload {self.name} needs a larger --size for its values"
+            )
+        return replace(self, keys=keys)
 
 
-def builtin_workloads(file: str = "workloads.toml") -> dict[str, Workload]:
+FIELD_TYPES = {field.name: field.type for field in msgspec.structs.fields(Workload)}
+
+
+def builtin_workloads() -> dict[str, Workload]:
     """Return the built-in workloads, in file order."""
+    file = "workloads.toml"
     text = (resources.files(__package__) / file).read_text()
     return {
         name: _convert({"name": name, **fields}, file)
@@ -108,8 +221,8 @@ def builtin_workloads(file: str = "workloads.toml") -> dict[str, Workload]:
     }
 
 
-def find_workload(text: str, known: Mapping[str, Workload] | None = None) -> Workload:
-    """Look up a built-in or ``known`` workload, or load one from a TOML file."""
+def find_workload(text: str) -> Workload:
+    """Look up a built-in workload, or load one from a TOML file."""
     path = Path(text)
     if path.suffix.lower() == ".toml":
         try:
@@ -119,7 +232,7 @@ def find_workload(text: str, known: Mapping[str, Workload] | None = None) -> Wor
         # Results are UTF-8, and a file's name need not be.
         name = os.fsencode(path.stem).decode(errors="replace")
         return _convert({"name": name, **fields}, text)
-    known = known or builtin_workloads()
+    known = builtin_workloads()
     names = {name.lower(): name for name in known}
     if text.lower() not in names:
         raise UsageError(f"{_unknown('workload', text, known)}, or a .toml file")
@@ -127,9 +240,16 @@ def find_workload(text: str, known: Mapping[str, Workload] | None = None) -> Wor
 
 
 def find_workloads(names: Sequence[str]) -> list[Workload]:
-    """Look up workloads, defaulting to all the built-in ones."""
+    """Look up workloads, defaulting to the built-in ones that are not the sweep's."""
     named = [find_workload(name) for name in dict.fromkeys(names)]
-    return named or list(builtin_workloads().values())
+    return named or [
+        w for w in builtin_workloads().values() if w.name not in SWEEP_ONLY
+    ]
+
+
+def parse_workload(text: str) -> Workload:
+    """Read what ``to_toml`` wrote."""
+    return _convert({"name": "", **tomllib.loads(text)}, "the results")
 
 
 def to_toml(workload: Workload) -> str:
@@ -137,12 +257,24 @@ def to_toml(workload: Workload) -> str:
     fields: Mapping[str, Any] = msgspec.to_builtins(workload)
     defaults = msgspec.to_builtins(Workload(mix={"get": 1}))
     lines = [
-        f"{name} = {msgspec.json.encode(value).decode()}"
+        f"{name} = {_format(value)}"
         for name, value in fields.items()
         if name not in ("mix", "name") and value != defaults[name]
     ]
-    weights = [f"{name} = {weight:g}" for name, weight in workload.mix.items()]
+    weights = [f"{name} = {_format(weight)}" for name, weight in workload.mix.items()]
     return "\n".join([*lines, "", "[mix]", *weights]) + "\n"
+
+
+def _format(value: object) -> str:
+    if isinstance(value, dict):
+        weights = (f"{size} = {_format(weight)}" for size, weight in value.items())
+        return f"{{ {', '.join(weights)} }}"
+    if isinstance(value, list | tuple):
+        return "[\n" + "".join(f"    {_format(item)},\n" for item in value) + "]"
+    if isinstance(value, float):
+        return f"{value:.12g}"
+    # TOML's strings are JSON's, except that DEL needs an escape.
+    return msgspec.json.encode(value).decode().replace("\x7f", "\\u007f")
 
 
 def _unknown(kind: str, name: str, valid: Collection[str]) -> str:
@@ -153,31 +285,64 @@ def _unknown(kind: str, name: str, valid: Collection[str]) -> str:
 
 def _normalize(fields: Mapping[str, Any]) -> dict[str, Any]:
     """Fold the spellings of keys and choices, and parse sizes such as "4KiB"."""
-    types = {field.name: field.type for field in msgspec.structs.fields(Workload)}
     normal: dict[str, Any] = {}
-    for key, value in fields.items():
-        name = key.lower().replace("-", "_")
-        if name in normal and name != "name":
-            raise ValueError(f"{name} is set twice")
-        if isinstance(value, dict):
-            normal[name] = _normalize(value)
-        elif isinstance(value, str) and name in OPERATIONS:
-            normal[name] = float(value)
-        elif not isinstance(value, str) or types.get(name, str) is str:
-            normal[name] = value
-        elif types[name] is int:
-            normal[name] = parse_by_name(name, value)
+    for name, value in _fold_keys(fields).items():
+        if name not in FIELD_TYPES:
+            raise ValueError(_unknown("field", name, FIELD_TYPES))
+        if name == "mix" and isinstance(value, dict):
+            normal[name] = _normalize_mix(value)
+        elif name in SPREADS and isinstance(value, str | dict):
+            normal[name] = parse_spread(name, value)
         else:
-            normal[name] = value.strip().lower()
+            normal[name] = _parse_text(name, value) if isinstance(value, str) else value
     return normal
+
+
+def _fold_keys(table: Mapping[str, Any]) -> dict[str, Any]:
+    folded = {}
+    for key, value in table.items():
+        name = key.lower().replace("-", "_")
+        if name in folded and name != "name":
+            raise ValueError(f"{name} is set twice")
+        folded[name] = value
+    return folded
+
+
+def _normalize_mix(table: Mapping[str, Any]) -> dict[str, Any]:
+    weights = _fold_keys(table)
+    if misplaced := weights.keys() & FIELD_TYPES:
+        raise ValueError(f"{min(misplaced)} is no operation; move it above [mix]")
+    return {kind: parse_weight("mix", weight) for kind, weight in weights.items()}
+
+
+def _parse_text(name: str, text: str) -> object:
+    kind = FIELD_TYPES[name]
+    if name == "notes":
+        return [text]
+    if kind is int:
+        return parse_by_name(name, text)
+    if kind is float:
+        return parse_weight(name, text) / (100 if "%" in text else 1)
+    return text if kind is str else text.strip().lower()
 
 
 def _convert(fields: Mapping[str, Any], source: str) -> Workload:
     try:
         workload = msgspec.convert(_normalize(fields), Workload)
         for name, limit in LIMITS.items():
-            if not 0 <= getattr(workload, name) <= limit:
+            if not 0 <= largest(getattr(workload, name)) <= limit:
                 raise ValueError(f"{name} must not be negative, or above {limit:,}")
+        _check_choice(workload)
     except (msgspec.ValidationError, ValueError) as exc:
         raise UsageError(f"{source}, workload {fields['name']!r}: {exc}") from exc
     return workload
+
+
+def _check_choice(load: Workload) -> None:
+    """Refuse parameters that the chosen distribution would ignore."""
+    usual = Workload(mix=load.mix, leases=load.leases)
+    has_hotspot = (load.hot_keys, load.hot_calls) != (usual.hot_keys, usual.hot_calls)
+    if has_hotspot and load.choice != "hotspot":
+        raise ValueError('hot_keys and hot_calls require choice = "hotspot"')
+    if load.skew != usual.skew and load.choice in ("uniform", "hotspot"):
+        raise ValueError('skew requires choice = "zipfian", "scrambled" or "latest"')

@@ -89,7 +89,7 @@ class GrowthBenchmark(LoadsBenchmark):
         (member,) = self.clusters[subject.name].members
         kind, count, watchers = LOADS[load]
         requests = [
-            make_request(Operation(kind, put.pairs[0][0], put.pairs), 0, 0)
+            make_request(Operation(kind, put.pairs[0][0], put.pairs))
             for put in self._generators[subject.name].take(CALLS[count])
         ]
         with ExitStack() as stack, closing(Clients(member.port, count)) as clients:

@@ -79,7 +79,7 @@ class _TransportBenchmark(LoadsBenchmark):
         for label, load in self.loads.items():
             generator = Generator(replace(DATA, mix={load.operation: 1}))
             operations = generator.take(int(share * load.calls))
-            self.requests[label] = [make_request(o, DATA.rows, 0) for o in operations]
+            self.requests[label] = list(map(make_request, operations))
 
 
 class ClientsBenchmark(_TransportBenchmark):

@@ -25,6 +25,7 @@ from revstore_bench.workload import (
 def test_operations_are_valid(name: str) -> None:
     """Operations only use existing keys, and a batch never contains a key twice."""
     workload = builtin_workloads()[name]
+    workload = replace(workload, keys=min(workload.keys, 2000))
     generator, twin = Generator(workload), Generator(workload)
     live_keys = {key for batch in generator.fill() for key, _ in batch}
     assert len(live_keys) == workload.keys
@@ -44,7 +45,7 @@ def test_operations_are_valid(name: str) -> None:
     ranges = [operation for operation in operations if operation.kind == "range"]
     for operation in ranges[:20]:
         keys_in_range = sum(key >= operation.key for key in live_keys)
-        assert keys_in_range >= 0.8 * min(workload.rows, len(live_keys))
+        assert keys_in_range >= 0.8 * min(operation.number, len(live_keys))
 
 
 @pytest.mark.parametrize("key_order", ["random", "time"])
@@ -55,7 +56,7 @@ def test_ranges_do_not_grow_with_the_store(keys, key_order):
     generator = Generator(replace(workload, range_keys=500, key_order=key_order))
     live_keys = [key for batch in generator.fill() for key, _ in batch]
     for operation in generator.take(20):
-        request = RangeRequest.FromString(make_request(operation, 50, 0)[1])
+        request = RangeRequest.FromString(make_request(operation)[1])
         later = [key for key in live_keys if key >= request.key]
         counted = sum(key < request.range_end for key in later)
         assert counted == pytest.approx(min(500, len(later)), abs=5)
@@ -133,7 +134,7 @@ def test_any_value_is_refused_or_runs(name, tmp_path):
 @pytest.mark.parametrize(
     ("name", "limit"),
     [
-        ("keys", 100_000_000),
+        ("keys", 10_000_000_000),
         ("rows", 100_000_000),
         ("range_keys", 100_000_000),
         ("key_bytes", 64 << 10),

@@ -52,7 +52,7 @@ def generator(**fields):
 
 def send(member, operations, rows=1):
     with closing(remote.Clients(member.port, 1)) as clients:
-        clients.run([remote.make_request(each, rows, 0) for each in operations])
+        clients.run([remote.make_request(each) for each in operations])
 
 
 @pytest.mark.sample("lmdb")
