@@ -82,6 +82,8 @@ def revstore_register_backend(register: Callable[[BackendPlugin], None]) -> None
             factory=make_backend,
             inspect=_inspect,
             options=LmdbOptions,
+            # Not the other engine: it cannot open an existing store.
+            options_to_try=[{"readahead": False}],
             extra="lmdb",
         )
     )

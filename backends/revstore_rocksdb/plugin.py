@@ -95,6 +95,11 @@ def revstore_register_backend(register: Callable[[BackendPlugin], None]) -> None
             inspect=_inspect,
             options=RocksdbOptions,
             small_options={"write_buffer_bytes": 64 * 1024},
+            options_to_try=[
+                {"block_cache_bytes": "512MiB"},
+                {"write_buffer_bytes": "128MiB"},
+                {"compression": "none", "compression_last": "none"},
+            ],
             extra="rocksdb",
         )
     )

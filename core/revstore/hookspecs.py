@@ -97,6 +97,11 @@ class BackendPlugin(_Descriptor, frozen=True, kw_only=True):
     """Options that shrink files and buffers so conformance checks can fill them."""
     inspect: Callable[[Path, Any], BackendInspection] | None = None
     """``inspect(directory, options)`` reads the files for ``revstore check``."""
+    options_to_try: Sequence[Mapping[str, str | bool | int | float]] = ()
+    """Sets of options that may be faster, which ``revstore bench advise`` measures.
+
+    Each must be as durable as the defaults, and open the stores that they wrote.
+    """
 
 
 class WalPlugin(_Descriptor, frozen=True, kw_only=True):

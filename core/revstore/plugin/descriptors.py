@@ -41,20 +41,19 @@ def small_options(plugin: Plugin) -> dict[str, Any]:
     values = getattr(plugin, "small_options", {})
     if isinstance(values, msgspec.Struct):
         values = msgspec.structs.asdict(values)
-    values = {k: OptionText(v) if isinstance(v, str) else v for k, v in values.items()}
-    try:
-        if values:
-            convert_options(plugin.options, values, "the plugin")
-    except ConfigError as exc:
-        raise PluginError(
-            f"plugin {plugin.name!r} has a mistake in its small_options: {exc}"
-        ) from exc
-    return dict(values)
+    return _check_values(plugin, "small_options", values)
+
+
+def options_to_try(plugin: Plugin) -> list[dict[str, Any]]:
+    """Return the sets of options that may be faster. Raises: PluginError."""
+    sets = getattr(plugin, "options_to_try", ())
+    return [_check_values(plugin, "options_to_try", values) for values in sets]
 
 
 def check_option_uses(plugin: Plugin) -> None:
     """Raise PluginError for the mistakes that need not stop a server."""
     small_options(plugin)
+    options_to_try(plugin)
     followed = plugin.flag_options.items() - LOG_FLAG_OPTIONS.items()
     check_option_names(plugin, "flag_options", dict(followed).values())
     if isinstance(plugin, ConsensusPlugin):
@@ -71,6 +70,21 @@ def check_option_names(plugin: Plugin, field: str, names: Iterable[str]) -> None
             f"plugin {plugin.name!r} has a mistake in its {field}: it has no option "
             f"{min(unknown)!r}"
         )
+
+
+def _check_values(
+    plugin: Plugin, field: str, given: Mapping[str, Any]
+) -> dict[str, Any]:
+    """Return a field's option values, with text marked for parsing."""
+    values = {k: OptionText(v) if isinstance(v, str) else v for k, v in given.items()}
+    try:
+        if values:
+            convert_options(plugin.options, values, "the plugin")
+    except ConfigError as exc:
+        raise PluginError(
+            f"plugin {plugin.name!r} has a mistake in its {field}: {exc}"
+        ) from exc
+    return values
 
 
 def _wrong_fields(struct: msgspec.Struct, prefix: str = "") -> Iterator[str]:

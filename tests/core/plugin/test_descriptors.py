@@ -117,6 +117,8 @@ def test_target_that_is_no_command():
     [
         ("wal", "small_options", {"absent": 1}),
         ("wal", "small_options", {"segment_bytes": []}),
+        ("backend", "options_to_try", [{"readers_max": 9}, {"absent": 1}]),
+        ("backend", "options_to_try", [{"map_bytes": "large"}]),
         ("wal", "flag_options", {"pre-vote": "absent"}),
         ("consensus", "options_unsafe_with_etcd", ["absent"]),
         (
