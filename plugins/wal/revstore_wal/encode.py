@@ -49,7 +49,12 @@ def length_word(size: int) -> tuple[bytes, bytes]:
 
 
 def encode_record(kind: int, crc: int, data: bytes | None) -> bytes:
-    """Encode one frame with the given checksum."""
+    """Encode one frame with the given checksum.
+
+    Kernel: ``records_kernel.encode_record`` (tests/system/kernels/compare_records.py).
+    """
+    if _RECORDS.code is not None and data is not None:
+        return _RECORDS.code.encode_record(kind, crc, data)
     payload = b"\x08" + varint(kind) + b"\x10" + varint(crc)
     if data is not None:
         payload += b"\x1a" + varint(len(data)) + data

@@ -1,10 +1,10 @@
-"""Encodes a batch of entries as records; see ``encode.encode_entries``."""
+"""Encodes the records of a batch; see ``encode``."""
 
 from libc.stdint cimport uint32_t, uint64_t
 
 from revstore.common.spans cimport (
-    Span, Writer, blank, crc32c, field_size, finish, number_size, put_little_endian,
-    put_number, put_span, put_zeros, span_of, written_since,
+    Span, Writer, blank, crc32c, field_size, finish, missing, number_size,
+    put_little_endian, put_number, put_span, put_zeros, span_of, written_since,
 )
 from revstore.proto.field_tags cimport ENTRY_DATA, ENTRY_INDEX, ENTRY_TERM, ENTRY_TYPE
 
@@ -25,6 +25,16 @@ cdef enum:
     FRAME_BYTES_MAX = 36
     # Larger batches are not copied here, because that would hold the GIL.
     DATA_BYTES_MAX = 4 << 20
+
+
+def encode_record(uint32_t kind, uint32_t crc, bytes data not None):
+    """Python: ``encode.encode_record``."""
+    cdef Writer writer
+    cdef size_t size = record_size(kind, crc, len(data))
+    output = blank(WORD_BYTES + size + -size % WORD_BYTES, &writer)
+    put_record(&writer, kind, crc, missing(), span_of(data))
+    finish(&writer)
+    return output
 
 
 def encode_entries(entries, uint32_t crc, size_t sample_bytes):
@@ -73,7 +83,7 @@ def encode_entries(entries, uint32_t crc, size_t sample_bytes):
             put_number(&head_writer, ENTRY_DATA, len(data))
         head = written_since(&head_writer, head_start)
         crc = crc32c(crc32c(crc, head), span_of(data))
-        put_record(&writer, crc, head, span_of(data))
+        put_record(&writer, ENTRY, crc, head, span_of(data))
     return shortened(output, &writer), crc, data_bytes, samples, terms
 
 
@@ -90,13 +100,18 @@ cdef Py_ssize_t measure(list entries) except -2:
     return data_bytes if data_bytes <= DATA_BYTES_MAX else -1
 
 
-cdef void put_record(Writer* writer, uint32_t crc, Span head, Span data) noexcept:
-    cdef size_t size = number_size(ENTRY) + number_size(crc)
-    size += field_size(head.size + data.size)
+cdef size_t record_size(uint32_t kind, uint32_t crc, size_t data_bytes) noexcept:
+    return number_size(kind) + number_size(crc) + field_size(data_bytes)
+
+
+cdef void put_record(
+    Writer* writer, uint32_t kind, uint32_t crc, Span head, Span data
+) noexcept:
+    cdef size_t size = record_size(kind, crc, head.size + data.size)
     cdef uint64_t padding = -size % WORD_BYTES
     cdef uint64_t top_byte = IS_PADDED | padding if padding else 0
     put_little_endian(writer, top_byte << PADDING_SHIFT | size, WORD_BYTES)
-    put_number(writer, RECORD_TYPE, ENTRY)
+    put_number(writer, RECORD_TYPE, kind)
     put_number(writer, RECORD_CRC, crc)
     put_number(writer, RECORD_DATA, head.size + data.size)
     put_span(writer, head)

@@ -84,6 +84,8 @@ class BatchWriter(msgspec.Struct, eq=False):
             self._writer.finish()
             self._complete(items[:1], offset)
             items = items[1:]
+            if not items:
+                return  # The loop is waking up, and needs the GIL.
         start = 0
         for position, item in enumerate(items):
             if item.cut is not None:
