@@ -11,7 +11,7 @@ from revstore.errors import InvariantViolation, TransportError
 from revstore.interfaces.consensus import Message, MessageType, Snapshot
 from revstore.types import Entry, EntryType
 from revstore_replica.peers.codec import SENT_TYPES, decode_message, encode_message
-from revstore_wal.encode import encode_entries
+from revstore_wal.encode import encode_entries, encode_record
 from revstore_wal.files import OsFiles
 from revstore_wal.syncer import make_syncer
 
@@ -84,6 +84,14 @@ def compare_messages(rng, batch):
         assert compiled == [*map(received, payloads)]
 
 
+def compare_record(rng):
+    data = rng.randbytes(rng.choice(SIZES) + rng.randrange(8))
+    arguments = rng.randint(1, 5), rng.getrandbits(rng.choice((1, 14, 32))), data
+    compiled = encode_record(*arguments)
+    with kernels.suspended():
+        assert compiled == encode_record(*arguments)
+
+
 def synced_files(seed):
     """Post writes, some of which fail, while a thread waits as the log's does."""
     rng, errors, is_over = random.Random(seed), [], threading.Event()
@@ -135,5 +143,6 @@ def compare(seed):
         with kernels.suspended():
             assert compiled == outcome(*arguments)
         compare_messages(rng, batch[:3])
+        compare_record(rng)
         cases += len(batch)
     return cases

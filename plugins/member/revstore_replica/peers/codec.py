@@ -71,7 +71,16 @@ class MessageEncoder:
         """Encoded leading fields by (type, receiver, sender)."""
 
     def encode(self, message: Message) -> bytes:
-        """Encode a message."""
+        """Encode a message.
+
+        Kernel: ``codec_kernel.encode_message`` (tests/system/kernels/compare_records.py).
+        """
+        entries = self._encode_entries(message.entries) if message.entries else b""
+        if _KERNEL.code is not None:
+            encoded = _KERNEL.code.encode_message(message, entries)
+            if not isinstance(encoded, str):
+                return encoded
+            _KERNEL.decline(encoded)
         route = message.type, message.to, message.sender
         prefix = self._prefixes.get(route)
         if prefix is None:
@@ -84,10 +93,10 @@ class MessageEncoder:
             varint(log_term),
             b"\x30",
             varint(index),
+            entries,
+            b"\x40",
+            varint(message.commit),
         ]
-        if message.entries:
-            parts.append(self._encode_entries(message.entries))
-        parts += (b"\x40", varint(message.commit))
         if message.snapshot is not None:
             body = _encode_snapshot(message.snapshot)
             parts += (b"\x4a", varint(len(body)), body)

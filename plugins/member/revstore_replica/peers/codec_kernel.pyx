@@ -1,10 +1,10 @@
-"""Encodes the entries of Raft messages, and decodes routine messages; see ``codec``."""
+"""Encodes and decodes routine Raft messages; see ``codec``."""
 
 from libc.stdint cimport uint64_t
 
 from revstore.common.spans cimport (
     Span, Writer, blank, bytes_of, field_size, finish, number_size, put_field,
-    put_number, span_of, take_field, take_number,
+    put_number, put_span, span_of, take_field, take_number,
 )
 from revstore.proto.field_tags cimport ENTRY_DATA, ENTRY_INDEX, ENTRY_TERM, ENTRY_TYPE
 
@@ -26,6 +26,53 @@ cdef enum:  # The tags of raftpb.Message.
     VOTE = 0x68
 
 cdef tuple ENTRY_TYPES = tuple(EntryType)
+
+
+def encode_message(message, bytes entries not None):
+    """Encode a message around its entries, which are already encoded.
+
+    Python: ``codec.MessageEncoder.encode``.
+    """
+    context = message.context
+    if message.snapshot is not None or message.responses or type(context) is not bytes:
+        return "unusual"
+    cdef uint64_t kind, to, sender, term, log_term, index, commit, hint, vote
+    cdef bint reject = message.reject
+    try:
+        kind = message.type
+        to = message.to
+        sender = message.sender
+        term = message.term
+        log_term = message.log_term
+        index = message.index
+        commit = message.commit
+        hint = message.reject_hint
+        vote = message.vote
+    except OverflowError:
+        return "unusual"
+    cdef size_t size = number_size(kind) + number_size(to) + number_size(sender)
+    size += number_size(term) + number_size(log_term) + number_size(index)
+    size += len(entries) + number_size(commit)
+    size += number_size(reject) + number_size(hint) + number_size(vote)
+    if context:
+        size += field_size(len(context))
+    cdef Writer writer
+    output = blank(size, &writer)
+    put_number(&writer, TYPE, kind)
+    put_number(&writer, TO, to)
+    put_number(&writer, FROM, sender)
+    put_number(&writer, TERM, term)
+    put_number(&writer, LOG_TERM, log_term)
+    put_number(&writer, INDEX, index)
+    put_span(&writer, span_of(entries))
+    put_number(&writer, COMMIT, commit)
+    put_number(&writer, REJECT, reject)
+    put_number(&writer, REJECT_HINT, hint)
+    if context:
+        put_field(&writer, CONTEXT, span_of(context))
+    put_number(&writer, VOTE, vote)
+    finish(&writer)
+    return output
 
 
 def encode_entries(entries):
