@@ -90,6 +90,7 @@ class Replica(ReplicaView):
         self._deferred: list[Persist] = []
         """Batches to append once the in-progress snapshot install finishes."""
         self._idle_callbacks: list[Callable[[], None]] = []
+        self._message_checks: list[Component] = []
         self._pumping = False
         self.machine = StateMachine(
             self.store, self.lessor, self.auth, self.alarms, self.cluster
@@ -161,6 +162,9 @@ class Replica(ReplicaView):
     def attach(self, component: Component) -> None:
         """Add a component after the others. Do that before the first pump."""
         self.components.append(component)
+        # Each message from a peer passes these, and most components admit them all.
+        if type(component).admits is not Component.admits:
+            self._message_checks.append(component)
 
     def connect(self, links: Links) -> None:
         """Begin to use these links to the other members."""
@@ -232,7 +236,7 @@ class Replica(ReplicaView):
         self.shell.request_pump()
 
     def _is_admitted(self, message: Message) -> bool:
-        for component in self.components:  # noqa: SIM110 - all() takes twice as long
+        for component in self._message_checks:  # noqa: SIM110 - all() is slower
             if not component.admits(message):
                 return False
         return True
@@ -392,6 +396,9 @@ class Replica(ReplicaView):
             self._install(persist, persist.snapshot)
         else:
             self._append(persist)
+            # A lone entry leaves the loop nothing else to do until it is durable.
+            if len(persist.entries) == 1 and not self.log_appender.idle:
+                self.applier.fetch_early(persist.entries[0])
 
     def _install(self, persist: Persist, snapshot: Snapshot) -> None:
         """Replace the state with a snapshot.

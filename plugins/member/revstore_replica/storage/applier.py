@@ -159,6 +159,15 @@ class Applier:
         if self.entries and self._partial is None and not replica.store.overloaded():
             self._schedule_next_batch()
 
+    def fetch_early(self, entry: Entry) -> None:
+        """Read the rows that an uncommitted entry will need, while the log syncs it."""
+        if not self._incremental or self:
+            return
+        requests = self._pending.peek(entry.index)
+        if not requests and (run := maybe_decode_run([entry], AHEAD_KEYS, AHEAD_BYTES)):
+            requests = run.requests
+        self._replica.store.layers.prefetch(keys_to_fetch(requests))
+
     def _batch_limit(self) -> int:
         """Return how many entries to apply; a flush or lagging watchers may go first."""
         entries = self.entries

@@ -99,7 +99,7 @@ class Layers:
         return row
 
     def prefetch(self, keys: list[bytes]) -> None:
-        """Read these keys from the backend together, and drop earlier prefetched rows.
+        """Read these keys from the backend together, in place of those read earlier.
 
         The rows cannot become stale: a change goes to the overlay that holds them, which
         is searched first, and they are dropped when that overlay is frozen.
@@ -108,6 +108,8 @@ class Layers:
         keys = [key for key in keys if key not in active.records]
         if keys and self.flushing is not None:
             keys = [key for key in keys if key not in self.flushing.records]
+        if keys and all(map(active.fetched.__contains__, keys)):
+            return
         if len(keys) == 1:
             active.fetched = {keys[0]: self.snapshot.get(CURRENT, keys[0])}
         else:
