@@ -57,7 +57,10 @@ def run_in_fork(call: Callable[[], None]) -> None:
             os.write(2, summarize(exc).encode())
             os._exit(1)
         os._exit(0)
-    code = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+    while os.WIFSTOPPED(status := os.waitpid(pid, os.WUNTRACED)[1]):
+        if os.WSTOPSIG(status) == signal.SIGSTOP:
+            os.kill(pid, signal.SIGKILL)  # See ``kill_between_calls``.
+    code = os.waitstatus_to_exitcode(status)
     if code not in (0, -signal.SIGKILL, -signal.SIGXFSZ):
         sys.exit(code if code > 0 else f"the process died of {signal_name(-code)}")
 
@@ -65,6 +68,15 @@ def run_in_fork(call: Callable[[], None]) -> None:
 def kill_self() -> None:
     """End this process without running any destructor."""
     os.kill(os.getpid(), signal.SIGKILL)
+
+
+def kill_between_calls() -> None:
+    """Like ``kill_self`` under ``run_in_fork``, once every thread has left the kernel.
+
+    A trace cannot tell how much of a write that a kill cut short has reached the file.
+    """
+    os.kill(os.getpid(), signal.SIGSTOP)
+    kill_self()  # Another process has resumed this one.
 
 
 def signal_name(number: int) -> str:

@@ -40,7 +40,9 @@ SUBJECT = Subject(kind="backend", module=strict_engine.__name__, name="", quick=
 
 @pytest.mark.slow
 @pytest.mark.sample(every=2)
-@pytest.mark.parametrize("engine", ["FlatEngine", "ShortKeyEngine", "RangeEngine"])
+@pytest.mark.parametrize(
+    "engine", ["FlatEngine", "ShortKeyEngine", "RangeEngine", "BoundEngine"]
+)
 @pytest.mark.parametrize("check", list(filter(ABOUT_ROWS.search, SUBJECT.checks())))
 def test_rows_follow_the_contract(engine, check, tmp_path):
     """Prefixes, shortened keys, listed ranges and reopened views change no answer."""

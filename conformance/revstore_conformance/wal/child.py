@@ -19,7 +19,11 @@ from revstore.types import ConfState, Entry, HardState, SnapshotMeta
 from revstore_conformance.failures import expect_error
 from revstore_conformance.harness import print_step
 from revstore_conformance.recorder import format_value
-from revstore_conformance.resources import file_size_limit, kill_self, run_in_fork
+from revstore_conformance.resources import (
+    file_size_limit,
+    kill_between_calls,
+    run_in_fork,
+)
 from revstore_conformance.wal.harness import WalHarness, make_entries
 from revstore_conformance.wal.model import LogState, ModeledWal
 
@@ -163,7 +167,7 @@ def _live(
     done = states.index(model.check_recovered(wal))
     print_step("acked", done)  # Whatever was recovered is durable (W-06).
     _run_steps(wal, steps, STEPS_PER_SYNC, done, here)
-    kill_self()
+    kill_between_calls()
 
 
 def run_script(harness: WalHarness, path: Path) -> None:

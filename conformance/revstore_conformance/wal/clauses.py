@@ -91,11 +91,15 @@ def check_w07_corruption_is_reported(harness: LogDirectory) -> None:
                 wal.append(None, make_entries(1 + 5 * number, 5, size=100))
                 wal.sync()
         harness.corrupt(Random(seed))
-        image = harness.image()
+        # An engine may rewrite its lock, manifest or debug log on every open.
+        image = {p: c for p, c in harness.image().items() if b"." * 32 in c}
+        assert image, "no file has an entry"
         for _ in range(2):
             with pytest.raises(CorruptionError, match="offset"):
                 harness.open()
-        assert harness.image() == image, "the files were changed"
+        after = harness.image()
+        changed = [path.name for path in image if after.get(path) != image[path]]
+        assert not changed, "files with entries were changed"
 
 
 def check_w09_purge_keeps_later_entries(harness: LogDirectory) -> None:

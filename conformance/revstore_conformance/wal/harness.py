@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 from random import Random
 from typing import Protocol
@@ -65,16 +66,18 @@ class WalHarness(PluginUnderTest, LogDirectory):
         self.overwrite(index, bytes([ord(".") ^ random.randrange(1, 256)]))
 
     def overwrite(self, index: int, damage: bytes) -> None:
-        """Overwrite a file, starting in the padding of an entry from ``make_entries``."""
-        # The file format is unknown, so search for the entry's data.
+        """Overwrite each copy of an entry from ``make_entries``, from its padding on."""
+        # The file format is unknown, so search for the entry's data. A copy-on-write
+        # engine leaves old copies behind, and nothing tells them from the current one.
         data = f"1/{index}.".encode()
-        for path, content in self.image().items():
-            if data in content:
-                start = content.index(data) + len(data)
-                damaged = content[:start] + damage + content[start + len(damage) :]
-                path.write_bytes(damaged[: len(content)])
-                return
-        raise NotRun("the log does not store entry data verbatim")
+        files = {path: old for path, old in self.image().items() if data in old}
+        if not files:
+            raise NotRun("the log does not store entry data verbatim")
+        for path, old in files.items():
+            new = bytearray(old)
+            for match in re.finditer(re.escape(data), old):
+                new[match.end() : match.end() + len(damage)] = damage
+            path.write_bytes(new[: len(old)])
 
     def image(self) -> dict[Path, bytes]:
         assert self._directory is not None

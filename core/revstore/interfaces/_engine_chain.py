@@ -10,13 +10,12 @@ adds row 0, which stays. A whole store therefore has row 0 and one other:
 
 from __future__ import annotations
 
-import os
-from contextlib import suppress
 from pathlib import Path
 
 from revstore.common.damage import damaged
-from revstore.common.witness import WITNESS_NAME, decode_witness, encode_witness
+from revstore.common.witness import decode_witness, encode_witness
 from revstore.errors import FormatError
+from revstore.interfaces._engine_files import LOSS_CAUSE, read_witness, write_witness
 from revstore.interfaces.backend import KeyspaceBatch, Snapshot
 
 CHAIN_KEYSPACE = "revstore_batches"
@@ -30,20 +29,16 @@ class BatchChain:
         self._key_limit = key_bytes_max or 0
         self.last = 0
         """The number of the engine's newest batch."""
-        self.witnessed = 0
+        self.witnessed = read_witness(directory)
         """The newest batch that was known to be durable when the store was opened."""
-        with suppress(FileNotFoundError):
-            if witness := decode_witness((directory / WITNESS_NAME).read_bytes()):
-                self.witnessed = witness[1]
 
     def load(self, snapshot: Snapshot) -> None:
         """Find the last batch. Raises: CorruptionError, FormatError, StorageError."""
         keys = snapshot.scan_keys(CHAIN_KEYSPACE, b"", None, 3)
-        cause = "one of its files is missing, damaged or outdated"
         if keys:
             first = decode_witness(snapshot.get(CHAIN_KEYSPACE, _key(0)) or b"")
             if first is None or len(keys) != 2:
-                raise damaged(self._directory, f"lacks earlier writes: {cause}")
+                raise damaged(self._directory, f"lacks earlier writes: {LOSS_CAUSE}")
             if first[1] != self._key_limit:
                 raise FormatError(
                     f"{self._directory} was written with key_bytes_max = "
@@ -51,7 +46,7 @@ class BatchChain:
                 )
             self.last = int.from_bytes(keys[1])
         if self.last < self.witnessed:
-            problem = f"ends at write {self.last} of {self.witnessed}: {cause}"
+            problem = f"ends at write {self.last} of {self.witnessed}: {LOSS_CAUSE}"
             raise damaged(self._directory, problem)
 
     def next_link(self) -> KeyspaceBatch:
@@ -67,13 +62,7 @@ class BatchChain:
 
     def record(self) -> None:
         """Write to the witness that the last batch is durable."""
-        handle = os.open(
-            self._directory / WITNESS_NAME, os.O_WRONLY | os.O_CREAT, 0o600
-        )
-        try:
-            os.pwrite(handle, encode_witness(0, self.last), 0)
-        finally:
-            os.close(handle)
+        write_witness(self._directory, self.last)
 
 
 def _key(number: int) -> bytes:

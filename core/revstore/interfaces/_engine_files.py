@@ -1,4 +1,7 @@
-"""The directory of an ``EngineBackend``. Everything here raises OSError."""
+"""The directory of an ``EngineBackend`` or a ``RecordLog``.
+
+Everything here raises OSError.
+"""
 
 from __future__ import annotations
 
@@ -7,15 +10,27 @@ import shutil
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
+from typing import Literal, get_args
 
 from revstore.common.directory_lock import DirectoryLock
 from revstore.common.platform import sync_directory
+from revstore.common.witness import WITNESS_NAME, decode_witness, encode_witness
 from revstore.errors import StorageError
 
-_LOCK_NAME = "backend.lock"
-_CREATING_NAME = "backend.creating"
-"""Exists from when the directory was empty until the first open has succeeded."""
-_NOT_THE_ENGINES = frozenset({_LOCK_NAME, _CREATING_NAME, "directory.id", "lost+found"})
+LOSS_CAUSE = "one of its files is missing, damaged or outdated"
+
+Owner = Literal["backend", "log"]
+"""Names the files OWNER.lock and OWNER.creating. The second exists from when the
+directory was empty until the first open has succeeded."""
+
+_NOT_THE_ENGINES = frozenset(
+    [
+        f"{owner}.{suffix}"
+        for owner in get_args(Owner)
+        for suffix in ("lock", "creating")
+    ]
+    + ["directory.id", "lost+found"]
+)
 
 _openers: dict[Path, int] = {}
 """The process that has opened each directory. A forked child inherits the entries."""
@@ -28,10 +43,10 @@ class EngineLock:
     parent's index of its log, and lose what it writes.
     """
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, owner: Owner) -> None:
         """Lock the directory. Also raises LockedError and StorageError."""
         self._directory = directory.resolve()
-        self._lock = DirectoryLock(directory / _LOCK_NAME)
+        self._lock = DirectoryLock(directory / f"{owner}.lock")
         opener = _openers.setdefault(self._directory, os.getpid())
         if opener != os.getpid():
             self._lock.release()
@@ -46,18 +61,34 @@ class EngineLock:
         self._lock.release()
 
 
-def begin_creation(directory: Path) -> bool:
+def begin_creation(directory: Path, owner: Owner) -> bool:
     """Mark an empty directory; return whether its store has yet to be created."""
     if not engine_files(directory):
-        (directory / _CREATING_NAME).touch(0o600)
+        (directory / f"{owner}.creating").touch(0o600)
         sync_directory(directory)
-    return (directory / _CREATING_NAME).exists()
+    return (directory / f"{owner}.creating").exists()
 
 
-def finish_creation(directory: Path) -> None:
+def finish_creation(directory: Path, owner: Owner) -> None:
     """Remove the mark for good, before the store can get any data."""
-    (directory / _CREATING_NAME).unlink()
+    (directory / f"{owner}.creating").unlink()
     sync_directory(directory)
+
+
+def read_witness(directory: Path) -> int:
+    """Return the number of the last write that is known to be durable, or 0."""
+    with suppress(FileNotFoundError):
+        if witness := decode_witness((directory / WITNESS_NAME).read_bytes()):
+            return witness[1]
+    return 0
+
+
+def write_witness(directory: Path, number: int) -> None:
+    handle = os.open(directory / WITNESS_NAME, os.O_WRONLY | os.O_CREAT, 0o600)
+    try:
+        os.pwrite(handle, encode_witness(0, number), 0)
+    finally:
+        os.close(handle)
 
 
 def engine_files(directory: Path) -> list[Path]:

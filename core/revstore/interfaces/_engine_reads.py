@@ -1,19 +1,21 @@
-"""The snapshots of an ``EngineBackend``, and the guard that they share with it."""
+"""The snapshots of an ``EngineBackend``."""
 
 from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing, contextmanager
+from contextlib import closing
 from itertools import islice
-from pathlib import Path
+from typing import Any, TypeVar
 
 from revstore.common import logs, native
-from revstore.common.damage import damaged
-from revstore.errors import RevstoreError, StorageError, UsageError
+from revstore.errors import StorageError, UsageError
+from revstore.interfaces._engine_guard import EngineGuard
 from revstore.interfaces._engine_keys import EngineView, KeyLayout
+from revstore.interfaces._engine_threads import ViewThreads
 from revstore.interfaces.backend import Pair, Snapshot
-from revstore.interfaces.backend_tools import FORKED
+
+T = TypeVar("T")
 
 LOG = logs.get(__name__)
 
@@ -21,32 +23,37 @@ CHUNK_BYTES = 1 << 20
 """A chunk ends with the row that reaches this size."""
 
 
-class EngineGuard:
-    """Tracks an engine's process and open snapshots, and translates its exceptions."""
+class OwnedView:
+    """An open view, and the thread that makes all calls to it."""
 
-    def __init__(self, directory: Path, is_damage: Callable[[Exception], bool]) -> None:
-        self._directory = directory
-        self._is_damage = is_damage
-        self.is_forked = False
-        self.snapshots: set[EngineSnapshot] = set()
-
-    def check_process(self) -> None:
-        """Reject a forked child, before it waits for a lock that no thread will free."""
-        if self.is_forked:
-            raise StorageError(FORKED)
-
-    @contextmanager
-    def translating(self, problem: str) -> Iterator[None]:
-        """Turn the engine's exceptions into StorageError or CorruptionError."""
+    def __init__(
+        self, open_view: Callable[[], EngineView], threads: ViewThreads
+    ) -> None:
+        self._threads = threads
+        self._thread = threads.take()
         try:
-            yield
-        except (RevstoreError, MemoryError):
+            self._view = self._thread.call(open_view)
+        except BaseException:
+            threads.give_back(self._thread)
             raise
-        except Exception as exc:
-            problem = f"{problem}: {type(exc).__name__}: {exc}"
-            if self._is_damage(exc):
-                raise damaged(self._directory, problem) from exc
-            raise StorageError(f"{self._directory} {problem}") from exc
+
+    def read(self, work: Callable[..., T], *args: Any) -> T:
+        """Return ``work(view, *args)``. Switching threads is slow, so do much at once."""
+        return self._thread.call(work, self._view, *args)
+
+    def close(self) -> None:
+        try:
+            self._thread.call(self._close_view)
+        except Exception as exc:  # Snapshot.close must not raise.
+            LOG.warn("failed to close a view of the backend", error=repr(exc))
+        finally:
+            self._threads.give_back(self._thread)
+
+    def _close_view(self) -> None:
+        try:
+            self._view.close()
+        finally:
+            del self._view  # Its destructor must run on this thread too.
 
 
 class EngineSnapshot(Snapshot):
@@ -54,19 +61,21 @@ class EngineSnapshot(Snapshot):
 
     def __init__(
         self,
-        view: EngineView,
+        view: OwnedView,
         batch_number: int,
         keyspaces: frozenset[str],
         layout: KeyLayout,
         guard: EngineGuard,
+        open_snapshots: set[EngineSnapshot],
     ) -> None:
         self.batch_number = batch_number
-        self._view: EngineView | None = view
+        self._view: OwnedView | None = view
         self._keyspaces = keyspaces
         self._layout = layout
         self._guard = guard
         self._lock = native.Lock()
-        guard.snapshots.add(self)
+        self._open_snapshots = open_snapshots
+        open_snapshots.add(self)
 
     def get(self, keyspace: str, key: bytes) -> bytes | None:
         return self.get_many(keyspace, (key,))[0]
@@ -74,8 +83,7 @@ class EngineSnapshot(Snapshot):
     def get_many(self, keyspace: str, keys: Sequence[bytes]) -> list[bytes | None]:
         self._guard.check_process()
         with self._lock, self._guard.translating("cannot be read"):
-            view = self._view_for(keyspace)
-            return [self._layout.get(view, keyspace, key) for key in keys]
+            return self._view_for(keyspace).read(self._values, keyspace, keys)
 
     def scan(
         self,
@@ -108,12 +116,12 @@ class EngineSnapshot(Snapshot):
                 lo = last + b"\0"
             yield pairs
 
-    def replace_view(self, view: EngineView) -> None:
+    def replace_view(self, view: OwnedView) -> None:
         """Take over another view of the same data."""
         with self._lock:
             if self._view is not None:
                 self._view, view = view, self._view
-            _close_view(view)
+            view.close()
 
     def close(self) -> None:
         if self._guard.is_forked:
@@ -121,11 +129,11 @@ class EngineSnapshot(Snapshot):
         with self._lock:
             view, self._view = self._view, None
             if view is not None:
-                _close_view(view)
+                view.close()
                 # Only now may the backend close the engine without waiting for us.
-                self._guard.snapshots.discard(self)
+                self._open_snapshots.discard(self)
 
-    def _view_for(self, keyspace: str) -> EngineView:
+    def _view_for(self, keyspace: str) -> OwnedView:
         if self._view is None:
             raise StorageError("the snapshot is closed")
         if keyspace not in self._keyspaces:
@@ -136,22 +144,31 @@ class EngineSnapshot(Snapshot):
         self, keyspace: str, lo: bytes, hi: bytes | None, reverse: bool, count: int
     ) -> tuple[list[Pair], bool]:
         """Return a range's first rows, and whether there may be more."""
-        pairs = []
-        size = 0
         self._guard.check_process()
         with self._lock, self._guard.translating("cannot be read"):
             view = self._view_for(keyspace)
-            with closing(self._layout.rows(view, keyspace, lo, hi, reverse)) as rows:
-                for pair in islice(rows, count):
-                    pairs.append(pair)
-                    size += len(pair[0]) + len(pair[1])
-                    if size >= CHUNK_BYTES:
-                        return pairs, True
+            return view.read(self._first_rows, keyspace, lo, hi, reverse, count)
+
+    def _first_rows(
+        self,
+        view: EngineView,
+        keyspace: str,
+        lo: bytes,
+        hi: bytes | None,
+        reverse: bool,
+        count: int,
+    ) -> tuple[list[Pair], bool]:
+        pairs = []
+        size = 0
+        with closing(self._layout.rows(view, keyspace, lo, hi, reverse)) as rows:
+            for pair in islice(rows, count):
+                pairs.append(pair)
+                size += len(pair[0]) + len(pair[1])
+                if size >= CHUNK_BYTES:
+                    return pairs, True
         return pairs, len(pairs) == count
 
-
-def _close_view(view: EngineView) -> None:
-    try:
-        view.close()
-    except Exception as exc:  # Snapshot.close must not raise.
-        LOG.warn("failed to close a view of the backend", error=repr(exc))
+    def _values(
+        self, view: EngineView, keyspace: str, keys: Sequence[bytes]
+    ) -> list[bytes | None]:
+        return [self._layout.get(view, keyspace, key) for key in keys]

@@ -4,8 +4,9 @@ Subclass ``EngineBackend`` and ``EngineView``, and write their abstract methods.
 only valid arguments, are never called after a close or in a forked child, and may raise
 the engine's own exceptions. ``docs/plugins/writing.md`` is the tutorial.
 
-Calls come from any thread. A backend gets one call at a time, except that ``open_view``
-may run beside another call. Each view gets one call at a time, beside all the others.
+Calls come from any thread, unless ``has_thread_affinity`` is set. A backend gets one call
+at a time, except that ``open_view`` may run beside another call. Each view gets one call
+at a time, beside all the others.
 """
 
 from __future__ import annotations
@@ -21,8 +22,15 @@ from revstore.common.steps import advance
 from revstore.errors import PluginError, PoisonedError, StorageError, UsageError
 from revstore.interfaces import _engine_files as files
 from revstore.interfaces._engine_chain import CHAIN_KEYSPACE, BatchChain
-from revstore.interfaces._engine_keys import KEY_LIMIT_MIN, EngineView, KeyLayout
-from revstore.interfaces._engine_reads import EngineGuard, EngineSnapshot
+from revstore.interfaces._engine_guard import EngineGuard
+from revstore.interfaces._engine_keys import (
+    KEY_LIMIT_MIN,
+    Bounds,
+    EngineView,
+    KeyLayout,
+)
+from revstore.interfaces._engine_reads import EngineSnapshot, OwnedView
+from revstore.interfaces._engine_threads import Caller, OwnerThread, ViewThreads
 from revstore.interfaces.backend import (
     Backend,
     BackendStats,
@@ -30,7 +38,12 @@ from revstore.interfaces.backend import (
     Snapshot,
     WriteBatch,
 )
-from revstore.interfaces.backend_tools import check_batch, guard_forks, make_immortal
+from revstore.interfaces.backend_tools import (
+    FORKED,
+    check_batch,
+    guard_forks,
+    make_immortal,
+)
 
 __all__ = ["EngineBackend", "EngineView"]
 
@@ -54,6 +67,9 @@ class EngineBackend(Backend):
     has_range_deletes = False
     """True if ``commit`` applies ``delete_ranges``. Otherwise, and with a key limit,
     their keys arrive in ``deletes``."""
+    has_thread_affinity = False
+    """True if a handle works only on the thread that created it. The engine then gets
+    one thread, and each view another, on which ``open_view`` runs too."""
     key_bytes_max: int | None = None
     """The engine's key limit, if it has one. Longer keys are shortened with a hash."""
 
@@ -68,7 +84,10 @@ class EngineBackend(Backend):
         """The keyspaces that the engine will be asked for."""
         # Two underscores keep these apart from the attributes of subclasses.
         self.__declared = frozenset(keyspaces)
-        self.__guard = EngineGuard(directory, self.is_damage)
+        self.__guard = EngineGuard(directory, self.is_damage, FORKED)
+        self.__snapshots = set[EngineSnapshot]()
+        self.__view_threads = ViewThreads(self.has_thread_affinity)
+        self.__thread = Caller()
         self.__layout = KeyLayout(self.has_keyspaces, self.key_bytes_max)
         self.__write_lock = native.Lock()
         self.__open_view_lock = native.Lock()
@@ -78,18 +97,21 @@ class EngineBackend(Backend):
         guard_forks(self)
         with self.__guard.translating("cannot be opened"), ExitStack() as undo:
             make_durable(directory)
-            self.__directory_lock = files.EngineLock(directory)
+            self.__directory_lock = files.EngineLock(directory, "backend")
             undo.callback(self.__directory_lock.release)
             self.__chain = BatchChain(directory, self.key_bytes_max)
+            if self.has_thread_affinity:
+                self.__thread = OwnerThread("revstore-engine")
+            undo.callback(self.__stop_threads)
             undo.callback(self.__abandon_engine)
-            is_new = files.begin_creation(directory)
+            is_new = files.begin_creation(directory, "backend")
             self.__open(is_new)
             with self.__new_snapshot(frozenset(self.keyspaces)) as snapshot:
                 self.__chain.load(snapshot)
-            self.__used_bytes = self.used_bytes()
+            self.__used_bytes = self.__thread.call(self.used_bytes)
             if is_new:
                 self.__sync()
-                files.finish_creation(directory)
+                files.finish_creation(directory, "backend")
             undo.pop_all()
 
     # The methods that a subclass writes.
@@ -189,7 +211,7 @@ class EngineBackend(Backend):
         try:
             while True:
                 with self.__exclusive(), self.__changing("compacted", StorageError):
-                    has_more = advance(steps)
+                    has_more = self.__thread.call(advance, steps)
                 if not has_more:
                     return
                 yield
@@ -197,14 +219,16 @@ class EngineBackend(Backend):
             if self.__guard.is_forked:
                 make_immortal(steps)
             else:
+                # After a close, the engine's thread is gone.
+                thread = Caller() if self.__is_closed else self.__thread
                 with self.__guard.translating("cannot be compacted"):
-                    steps.close()
+                    thread.call(steps.close)
 
     def verify(self) -> list[str]:
         with self.__exclusive(), self.__guard.translating("cannot be verified"):
             if not self.capabilities.verify:
                 raise UsageError(_NO_VERIFY)
-            return self.verify_engine()
+            return self.__thread.call(self.verify_engine)
 
     def close(self) -> None:
         if self.__guard.is_forked:
@@ -216,12 +240,13 @@ class EngineBackend(Backend):
                 self.__is_closed = True
             with self.__guard.translating("cannot be closed"), ExitStack() as finish:
                 finish.callback(self.__directory_lock.release)
-                for snapshot in list(self.__guard.snapshots):
+                finish.callback(self.__stop_threads)
+                for snapshot in list(self.__snapshots):
                     snapshot.close()
                 if self.__failure:
                     self.__abandon_engine()
                 else:
-                    finish.callback(self.close_engine)
+                    finish.callback(self.__thread.call, self.close_engine)
                     self.__sync()
 
     def after_fork_in_child(self) -> None:
@@ -251,14 +276,14 @@ class EngineBackend(Backend):
         create = not self.__chain.witnessed
         was_interrupted = is_new and create and files.engine_files(self.directory)
         try:
-            self.open_engine(create)
+            self.__thread.call(self.open_engine, create)
         except Exception:
             if not was_interrupted:
                 raise
             # Few engines create their files atomically. These have never held data.
             self.__abandon_engine()
             files.remove_engine_files(self.directory)
-            self.open_engine(create)
+            self.__thread.call(self.open_engine, create)
 
     def __check_usable(self) -> None:
         self.__guard.check_process()
@@ -280,7 +305,7 @@ class EngineBackend(Backend):
         with self.__guard.translating(f"cannot be {verb}"):
             try:
                 yield
-                self.__used_bytes = self.used_bytes()
+                self.__used_bytes = self.__thread.call(self.used_bytes)
             except harmless:
                 raise
             except BaseException as exc:  # An interrupt leaves the outcome unknown too.
@@ -290,8 +315,17 @@ class EngineBackend(Backend):
     def __new_snapshot(self, keyspaces: frozenset[str]) -> EngineSnapshot:
         # Read the number first: beside a commit it may be too low, but never too high.
         number = self.__chain.last
-        view = self.open_view()
-        return EngineSnapshot(view, number, keyspaces, self.__layout, self.__guard)
+        return EngineSnapshot(
+            self.__new_view(),
+            number,
+            keyspaces,
+            self.__layout,
+            self.__guard,
+            self.__snapshots,
+        )
+
+    def __new_view(self) -> OwnedView:
+        return OwnedView(self.open_view, self.__view_threads)
 
     def __sync(self) -> None:
         # Commits are durable, but a killed process may not have synced its last one.
@@ -300,9 +334,9 @@ class EngineBackend(Backend):
 
     def __write(self, batch: WriteBatch) -> None:
         with self.__changing("written"):
-            if self.merge_log():
+            if self.__thread.call(self.merge_log):
                 self.__reopen_current_views()
-            self.commit(self.__encode(batch))
+            self.__thread.call(self.commit, self.__encode(batch))
             self.__chain.last += 1
             if self.capabilities.durability_max is Durability.SYNC:
                 # Some engines sync a new file, but not its name.
@@ -312,9 +346,9 @@ class EngineBackend(Backend):
 
     def __reopen_current_views(self) -> None:
         with self.__open_view_lock:
-            for snapshot in list(self.__guard.snapshots):
+            for snapshot in list(self.__snapshots):
                 if snapshot.batch_number == self.__chain.last:
-                    snapshot.replace_view(self.open_view())
+                    snapshot.replace_view(self.__new_view())
 
     def __encode(self, batch: WriteBatch) -> WriteBatch:
         """Return a batch as the engine stores it, with the next link of the chain."""
@@ -328,11 +362,20 @@ class EngineBackend(Backend):
                 encoded.delete_ranges = [layout.bounds(name, *r) for r in ranges]
             elif ranges:
                 with self.__open_view_lock:
-                    view = self.open_view()
+                    view = self.__new_view()
                 with closing(view):
-                    encoded.deletes += layout.stored_keys(view, name, ranges)
+                    encoded.deletes += view.read(self.__keys_in, name, ranges)
         return stored
+
+    def __keys_in(
+        self, view: EngineView, name: str, ranges: list[Bounds]
+    ) -> list[bytes]:
+        return list(self.__layout.stored_keys(view, name, ranges))
+
+    def __stop_threads(self) -> None:
+        self.__view_threads.stop()
+        self.__thread.stop()
 
     def __abandon_engine(self) -> None:
         with suppress(Exception):  # The first failure is the one to report.
-            self.close_engine()
+            self.__thread.call(self.close_engine)

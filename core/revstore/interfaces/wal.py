@@ -1,53 +1,90 @@
 """The write-ahead log contract.
 
 The log stores the consensus hard state and entries. The whole store's durability rests
-on it: anything it reports as durable must never be lost.
+on it: anything it reports as durable must never be lost. ``record_log.RecordLog``
+implements this contract on a few calls to a library.
 
 The *tail* is everything written after the last sync that the log has recorded. A power
 failure may keep any subset of the tail's sectors, so intact records may follow a torn
 one. A log records a sync by storing the durable position in a later record. A corrupt
 final record may be treated as torn unless it is known to have been synced.
 
-W-01  The hard state and entries in one ``append`` become durable atomically.
-W-02  Appends become durable in order, and their callbacks run once each, in that order.
+W-01  The hard state and entries in one ``append`` become durable atomically, whatever
+      their size.
+W-02  Appends become durable in order, and their callbacks run once each, in that order
+      and one at a time, even for an empty append. ``sync`` and ``close`` return only
+      after all earlier callbacks have, on whichever thread. Without ``threaded``,
+      callbacks run on the thread that calls the log.
 W-03  An entry is readable when ``append`` returns, and durable when its callback is
-      called with None.
-W-04  Appending at an existing index replaces that entry and all later ones.
-W-05  Indexes have no gaps: an append starts at most one past the last index.
+      called with None. So is a term or a vote without entries; only a change of nothing
+      but the commit index may wait for a later sync. A marker is durable when
+      ``save_snapshot`` returns. A threaded log needs no call of ``sync``, and other
+      threads may read and sync during appends.
+W-04  Appending at an existing index replaces that entry and all later ones, also after
+      reopening. ``read`` and ``term`` never return a replaced entry.
+W-05  Indexes have no gaps: an append's entries are consecutive, and start within the
+      log or one past its last index. Any other append raises InvariantViolation and has
+      no effect.
 W-06  A crash keeps a prefix of the appends that were not yet durable, and a torn tail
-      is truncated on open. Everything that ``recovery`` returns is durable, even if a
-      killed process wrote it without syncing.
-W-07  Corruption before the tail raises CorruptionError with the file and offset, and
-      nothing is truncated.
-W-08  After a failed write or sync, including a failed copy in ``purge_to``, all pending
-      callbacks get the error, and ``append``, ``sync``, ``save_snapshot`` and
-      ``purge_to`` raise PoisonedError. A failed fsync is never retried. Reads need not
-      fail; ``first_index`` and ``last_index`` never do.
+      is truncated on open. The log then opens and accepts appends, even if the crash
+      interrupted its creation or a purge. Everything that ``recovery`` returns is
+      durable, even if a killed process wrote it without syncing.
+W-07  Corruption before the tail raises CorruptionError, and nothing is truncated. Every
+      open finds a damaged entry, changes no file that has entries, and has the word
+      "offset" in its message, with the place if that is known. Damaged metadata, a run
+      of zeros in an entry, and damage after opening never yield wrong or fewer entries.
+W-08  After a failed write or sync, including one in ``save_snapshot`` or ``purge_to``,
+      the log rejects all changes. Each pending callback gets a StorageError once, and
+      the failed call or the next ``sync`` raises one. From then on ``append``,
+      ``append_here``, ``sync``, ``save_snapshot`` and ``purge_to`` raise PoisonedError,
+      before they check their arguments and even if they have nothing to do. The first
+      ``close`` releases the log and raises StorageError; a second one returns. A failed
+      fsync is never retried. Reads need not fail; ``first_index`` and ``last_index``
+      never do, and still span the durable entries, which the next open finds.
 W-09  ``purge_to(i)`` frees entries <= i, though it may wait until it can free a whole
-      file. It never frees later entries or anything that recovery needs.
-W-10  The ``metadata`` passed at creation is returned unchanged on every open.
-W-11  Opening a log that is open elsewhere raises LockedError.
-W-12  Memory usage does not grow with the length of the log.
+      file. It never frees later entries, the hard state or the marker, and raises
+      InvariantViolation if i is past the marker. With the plugin's ``small_options``,
+      purging 60 kB raises ``first_index``, also for later opens, and the files of a log
+      that is purged as it grows level off within 10 MB of appends. A marker past the
+      last entry, or with another term than its entry, drops all entries, and the log
+      resumes after it; an older marker is ignored. ``term`` knows the marker's index,
+      and returns a term or None during a purge.
+W-10  The ``metadata`` passed at creation is returned unchanged on every open, even if
+      it is empty or nothing was appended.
+W-11  Opening a log that is open elsewhere, in this process or another, raises
+      LockedError.
+W-12  Memory usage does not grow with the length of the log. With the plugin's
+      ``small_options``, a log of over 500 kB keeps less than 5% of the further data
+      that it appends, recovers or reads, and less than 8 bytes for a purged entry.
 W-13  ``append_here`` behaves like ``append``, but may sync the batch and run the
-      callback on the calling thread before it returns.
-W-14  Closing a log frees its descriptors and threads, and so does an open that raises
-      LockedError or CorruptionError. A repeated ``close`` affects no other file or log.
+      callback on the calling thread before it returns. The two may be mixed.
+W-14  Closing a log frees its lock, descriptors and threads, and so does an open that
+      fails on a locked or damaged log. A repeated ``close`` affects no other file or
+      log.
 W-15  Every call returns.
 W-16  ``read`` returns each entry's index, term, type and data exactly as appended.
-W-17  The log works in a real member: puts, a watch, lease expiry and a restart.
+      Numbers have 64 bits, an entry up to 40 MiB, and an append up to 50,000 entries.
+      With a size limit, it returns consecutive entries, at least one and as many as
+      fit, and only the last may exceed the limit. A range that is reversed or extends
+      outside the log raises UsageError; an empty one yields no entries.
+W-17  The log works in a real member: puts, a watch, lease expiry, and a restart after a
+      kill.
 W-18  If a read from the disk fails, the call raises StorageError or still returns the
-      correct result. The failure never looks like a torn tail or the end of the log.
-      A file that cannot be opened is never taken for a missing one.
-W-19  Work and memory follow the request, not the length of the log: a short read, an
-      append and a marker never visit all entries. Opening and purging may, but never
-      hold them all in memory. The number of open files is bounded.
+      correct result, and the next open finds all that was durable. The failure never
+      looks like a torn tail or the end of the log. A file that cannot be opened is
+      never taken for a missing one.
+W-19  Work and memory follow the request, not the length of the log: only opening,
+      purging and a long read may visit all entries. Opening and purging never hold them
+      all in memory. At most 100 files are open.
 W-20  In a log that is purged as it grows, repeating any call does not keep adding
-      memory, disk space, files, descriptors or threads.
+      memory, disk space, files, descriptors or threads. That includes rejected calls,
+      reopening, and reads from new threads.
 W-21  Payloads and metadata are opaque, even if they contain the log's own records. The
-      directory may have any path.
+      directory may have any path, and the log changes nothing outside it.
 W-22  If a file is deleted, cut short or zeroed, the log never passes for a shorter or
-      new one. On every attempt, opening or reading fails, or finds all that was durable.
-      Only the final append before a kill may be taken for a torn one.
+      new one. On every attempt, opening fails, reading raises StorageError, or all that
+      was durable is found. Only the final append before a kill may be taken for a torn
+      one.
 """
 
 from __future__ import annotations
@@ -209,5 +246,5 @@ class Wal(ABC):
         """Make all appends durable and close the files. Idempotent.
 
         Raises:
-            StorageError: the final sync failed.
+            StorageError: the final sync failed, or an earlier write did (W-08).
         """

@@ -15,8 +15,8 @@ from io import FileIO
 from pathlib import Path
 
 from msgspec.structs import replace
-from revstore_sqlitelog.log import Header, SqliteWal
 from tests.conformance.faulty.file_log import FileWal, Record
+from tests.support.direct_sqlitelog.log import Header, SqliteWal
 from tests.support.plugins.registration import make_hook
 
 from revstore.errors import CorruptionError, StorageError

@@ -32,7 +32,7 @@ from tests.support.repository import REPOSITORY
 SURVIVORS = Path(__file__).with_name("survivors.toml")
 TARGETS = {
     "direct": ("backend", "tests/support/direct_sqlite/backend.py"),
-    "sqlitelog": ("wal", "examples/revstore-sqlitelog/src/revstore_sqlitelog/log.py"),
+    "sqlitelog": ("wal", "tests/support/direct_sqlitelog/log.py"),
 }
 UNMET_CLAUSES = ("B-31", "B-32", "B-34")
 """The unchanged ``direct`` backend breaks these, so their checks cannot judge a mutant."""

@@ -1,6 +1,7 @@
 """Engines in memory that assert what ``EngineBackend`` promises to its subclasses."""
 
 from bisect import bisect_left
+from threading import get_ident
 
 from revstore.hookspecs import BackendPlugin
 from revstore.interfaces.backend import BackendCapabilities, Durability
@@ -91,6 +92,47 @@ class RangeEngine(FlatEngine):
 
     def merge_log(self):
         return True
+
+
+class Bound:
+    """Asserts that one thread creates an object and calls all its methods."""
+
+    def __init__(self, target):
+        self.target = target
+        self.thread = get_ident()
+
+    def __getattr__(self, name):
+        assert get_ident() == self.thread
+        return getattr(self.target, name)
+
+
+class BoundEngine(FlatEngine):
+    """Has handles that belong to a thread, which may have only one of them."""
+
+    has_thread_affinity = True
+
+    def open_engine(self, create):
+        super().open_engine(create)
+        self.handle = Bound(super())
+        self.bound_views = []
+
+    def commit(self, batch):
+        self.handle.commit(batch)
+
+    def open_view(self):
+        self.bound_views = [v for v in self.bound_views if v.target in self.views]
+        assert get_ident() not in [b.thread for b in (self.handle, *self.bound_views)]
+        self.bound_views.append(view := Bound(StrictView(self)))
+        return view
+
+    def merge_log(self):
+        return self.handle.merge_log() or len(self.log) % 2 == 0
+
+    def used_bytes(self):
+        return self.handle.used_bytes()
+
+    def close_engine(self):
+        self.handle.close_engine()
 
 
 revstore_register_backend = make_hook(BackendPlugin, globals())
