@@ -11,6 +11,7 @@ from revstore_bench.commands import (
     advise,
     calibrate,
     compare,
+    record,
     report,
     suites,
     workloads,
@@ -43,6 +44,7 @@ def bench() -> None:
 
 bench.add_command(compare.compare)
 bench.add_command(compare.sweep)
+bench.add_command(record.record)
 bench.add_command(advise.advise)
 bench.add_command(workloads.workloads)
 bench.add_command(report.report)

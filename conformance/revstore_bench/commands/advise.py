@@ -7,9 +7,8 @@ from pathlib import Path
 import click
 
 from revstore_bench.advise import NoEvidenceError, describe_setting, recommend
-from revstore_bench.commands import options
+from revstore_bench.commands import options, record
 from revstore_bench.disks import parse_disk
-from revstore_bench.record import record
 from revstore_bench.subjects import (
     EMBEDDED,
     SERVER,
@@ -22,10 +21,11 @@ LONG_ADVICE_MINUTES = 8.0
 """Servers and limited disks need rounds that outlast a flush."""
 
 
+@record.with_login
 @click.command()
 @click.option("--workload", "name", help="A name or a TOML file.")
 @click.option("--record", "endpoint", help="Derive the workload from a running server.")
-@click.option("--seconds", type=options.DURATION, default=60.0, help="Time to record.")
+@record.seconds
 @click.option("--backend", "backends", multiple=True, help="Candidate (repeatable).")
 @options.level(None, "The default is server with --record, and otherwise embedded.")
 @click.option("--disk", "disk_name", default="local", help=options.DISK_HELP)
@@ -47,8 +47,8 @@ def advise(
 ) -> None:
     """Recommend a backend and settings for a workload, and print the configuration.
 
-    --record reads sizes and rates from an endpoint's metrics (http://127.0.0.1:2379).
-    It never reads keys or values. Exits with 1 if the measurements decide nothing.
+    --record first records a server (http://127.0.0.1:2379), as "bench record" does.
+    Exits with 1 if the measurements decide nothing.
     """
     if (name is None) == (endpoint is None):
         raise click.UsageError("specify either --workload or --record")
@@ -59,7 +59,7 @@ def advise(
         minutes = ADVICE_MINUTES if is_quick else LONG_ADVICE_MINUTES
     with open_volumes([disk], directory) as volumes:
         if endpoint:
-            workload = record(endpoint, seconds)
+            workload = record.record_server(endpoint, seconds)
             click.echo(f"# recorded from {endpoint}\n{to_toml(workload)}")
         else:
             workload = find_workload(name or "")

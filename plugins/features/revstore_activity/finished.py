@@ -111,12 +111,22 @@ def _txn_ranges(txn: rpc_pb2.TxnRequest) -> list[KeyRange]:
 @cache
 def request_type(path: str) -> type[Message] | None:
     """Return a method's request class, or None if it is not one of etcd's."""
+    method = _find_method(path)
+    return GetMessageClass(method.input_type) if method else None
+
+
+def response_type(path: str) -> type[Message] | None:
+    """Like ``request_type``, for the response."""
+    method = _find_method(path)
+    return GetMessageClass(method.output_type) if method else None
+
+
+def _find_method(path: str) -> Any:
     service, _, name = path[1:].partition("/")
     try:
-        method = POOL.FindServiceByName(service).methods_by_name[name]
+        return POOL.FindServiceByName(service).methods_by_name[name]
     except KeyError:
         return None
-    return GetMessageClass(method.input_type)
 
 
 def user_name(auth: AuthStore, metadata: Mapping[str, str]) -> str:

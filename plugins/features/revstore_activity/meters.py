@@ -76,8 +76,8 @@ class Meter:
     now: Callable[[], float]
     _auth: AuthStore
     _log: SlowLog
-    _on_sample: Callable[[Finished, float], None]
-    """Gets a call and the number of calls that it stands for."""
+    _on_sample: Callable[[Finished, bytes, float], None]
+    """Gets a call, its last response, and the number of calls that it stands for."""
     _random: Callable[[], float]
     on_failure: Callable[[str, Call, ApiError], None]
     durations: Durations = field(init=False)
@@ -305,7 +305,7 @@ class Meter:
             )
             if log:
                 self._log.add(finished, response)
-            self._on_sample(finished, chance and max(1 / chance, 1.0))
+            self._on_sample(finished, response, chance and max(1 / chance, 1.0))
         except Exception:
             # The caller may be applying an entry, where an exception stops the member.
             LOG.exception("failed to describe a call", method=self.path)

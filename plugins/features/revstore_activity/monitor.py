@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from heapq import nlargest
 from random import Random
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 from google.protobuf.message import DecodeError
@@ -44,6 +44,7 @@ from revstore_replica.shared_state import ReplicaView
 from revstore_state.watch.watcher import Watcher, WatcherState
 
 if TYPE_CHECKING:
+    from revstore_activity.recording import WorkloadSampler
     from revstore_activity.windows import Window
 
 OPERATOR_SERVICE = "/revstore.Clients/"
@@ -68,6 +69,8 @@ class Activity(Component):
         self.meters: dict[str, Meter] = {}
         self.viewers: dict[str, Window] = {}
         self._slowest = _Slowest()
+        self._sampler: WorkloadSampler | None = None
+        """Set while a viewer records a workload."""
         self._random = Random(0).random
         self._is_ticking = False
 
@@ -106,6 +109,7 @@ class Activity(Component):
 
     def _poll(self, poll: Poll) -> MemberReport:
         replica, now = self._replica, self._replica.clock.now()
+        recorded = self._record(poll.viewer) if poll.records else None
         was_sampling, window = bool(self.viewers), self.viewers.pop(poll.viewer, None)
         totals = {meter.name: meter.total() for meter in self.meters.values()}
         if poll.interval_s:
@@ -123,12 +127,22 @@ class Activity(Component):
             ],
             slowest=self._slowest.report(now)[: poll.limit],
             watchers=self._lagging_watchers(poll.limit),
+            recorded=recorded,
         )
         if window is not None:
             window.fill(report, now, totals)
         return report
 
+    def _record(self, viewer: str) -> dict[str, Any]:
+        if self._sampler is None:
+            from revstore_activity.recording import WorkloadSampler  # As for Window.
+
+            self._sampler = WorkloadSampler(self._replica)
+        return self._sampler.report(viewer)
+
     def _switch_sampling(self, was_sampling: bool) -> None:
+        if self._sampler is not None and not self._sampler.keep_only(self.viewers):
+            self._sampler = None
         if bool(self.viewers) != was_sampling:
             for meter in self.meters.values():
                 if self.viewers:
@@ -151,7 +165,9 @@ class Activity(Component):
             meter.tick()
         self._switch_sampling(was_sampling)
 
-    def _on_sample(self, call: Finished, weight: float) -> None:
+    def _on_sample(self, call: Finished, response: bytes, weight: float) -> None:
+        if weight and self._sampler is not None:
+            self._sampler.add(call, response, weight)
         now = self._replica.clock.now()
         is_among_slowest = self._slowest.wants(call.seconds, now)
         if not weight and not is_among_slowest:

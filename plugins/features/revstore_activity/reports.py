@@ -7,7 +7,7 @@ fields, so a new field needs a default. All strings in a report are escaped for 
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import Annotated, TypeVar
+from typing import Annotated, Any, TypeVar
 
 import msgspec
 from msgspec import Meta
@@ -32,6 +32,8 @@ class Poll(msgspec.Struct, frozen=True, kw_only=True):
     limit: Annotated[int, Meta(ge=1, le=ROWS_MAX)] = 20
     by_host: bool = False
     """Group clients by host instead of by connection."""
+    records: bool = False
+    """Also describe the calls for a workload, in ``MemberReport.recorded``."""
 
 
 class Load(msgspec.Struct, kw_only=True):
@@ -129,6 +131,8 @@ class MemberReport(Tables, kw_only=True):
 
     member_id: str
     members: list[MemberAddress] = []
+    recorded: dict[str, Any] | None = None
+    """The fields of a ``MemberSamples``, whose module only a recording loads."""
 
 
 L = TypeVar("L", bound=Load)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, Unpack, overload
 
@@ -10,7 +11,7 @@ from revstore.common.paths import AnyPath
 from revstore.plugin.manager import PluginManager
 from revstore_embedded.aio import AsyncEmbeddedStore, AsyncMemberConnection
 from revstore_embedded.options import OpenOptions, OpenSettings
-from revstore_embedded.settings import make_shared_shell, make_shell
+from revstore_embedded.settings import RECORD_VARIABLE, make_shared_shell, make_shell
 from revstore_library.aio.store import AsyncBaseStore, AsyncStore, AsyncTypedStore
 from revstore_library.codec_interface import Codec, check_codec
 
@@ -18,6 +19,7 @@ if TYPE_CHECKING:
     from revstore_embedded.sharing.aio import AsyncSharedStore
 
 T = TypeVar("T")
+C = TypeVar("C", bound=AsyncMemberConnection)
 Sharing = bool | Literal["process"]
 
 
@@ -106,7 +108,7 @@ async def _open(
 async def _open_alone(path: AnyPath | None, options: Mapping[str, Any]) -> AsyncStore:
     member = AsyncMemberConnection(make_shell(path, **options))
     await member.open()
-    return AsyncEmbeddedStore(member)
+    return AsyncEmbeddedStore(await _maybe_record(member))
 
 
 async def _open_shared(path: AnyPath | None, options: Mapping[str, Any]) -> AsyncStore:
@@ -115,4 +117,13 @@ async def _open_shared(path: AnyPath | None, options: Mapping[str, Any]) -> Asyn
 
     connection = AsyncSharedConnection(make_shared_shell(path, **options))
     await connection.open()
-    return AsyncSharedStore(connection)
+    return AsyncSharedStore(await _maybe_record(connection))
+
+
+async def _maybe_record(connection: C) -> C:
+    if not os.environ.get(RECORD_VARIABLE):
+        return connection
+    # Other programs do not need these modules.
+    from revstore_embedded.recording.aio import start_recording
+
+    return await start_recording(connection)

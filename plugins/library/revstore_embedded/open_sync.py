@@ -3,13 +3,14 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, Unpack, overload
 
 from revstore.common.paths import AnyPath
 from revstore.plugin.manager import PluginManager
 from revstore_embedded.options import OpenOptions, OpenSettings
-from revstore_embedded.settings import make_shared_shell, make_shell
+from revstore_embedded.settings import RECORD_VARIABLE, make_shared_shell, make_shell
 from revstore_embedded.sync import EmbeddedStore, MemberConnection
 from revstore_library.codec_interface import Codec, check_codec
 from revstore_library.sync.store import BaseStore, Store, TypedStore
@@ -18,6 +19,7 @@ if TYPE_CHECKING:
     from revstore_embedded.sharing.sync import SharedStore
 
 T = TypeVar("T")
+C = TypeVar("C", bound=MemberConnection)
 Sharing = bool | Literal["process"]
 
 
@@ -106,7 +108,7 @@ def _open(
 def _open_alone(path: AnyPath | None, options: Mapping[str, Any]) -> Store:
     member = MemberConnection(make_shell(path, **options))
     member.open()
-    return EmbeddedStore(member)
+    return EmbeddedStore(_maybe_record(member))
 
 
 def _open_shared(path: AnyPath | None, options: Mapping[str, Any]) -> Store:
@@ -115,4 +117,13 @@ def _open_shared(path: AnyPath | None, options: Mapping[str, Any]) -> Store:
 
     connection = SharedConnection(make_shared_shell(path, **options))
     connection.open()
-    return SharedStore(connection)
+    return SharedStore(_maybe_record(connection))
+
+
+def _maybe_record(connection: C) -> C:
+    if not os.environ.get(RECORD_VARIABLE):
+        return connection
+    # Other programs do not need these modules.
+    from revstore_embedded.recording.sync import start_recording
+
+    return start_recording(connection)

@@ -30,6 +30,8 @@ LOG = logs.get(__name__)
 PROCESS = "process"
 MEMORY = ":memory:"
 """Special path for a store that is deleted on close. Its WAL still uses files."""
+RECORD_VARIABLE = "REVSTORE_RECORD"
+"""``revstore bench record`` sets it to the file that it expects samples in."""
 ENDPOINT = re.compile(r"://|^[^/]+:\d+$")
 TUNABLE = {
     field.name: field.type

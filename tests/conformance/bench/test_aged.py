@@ -124,7 +124,7 @@ def test_advice_names_its_conditions(arguments, level, rates, monkeypatch, capsy
         return Run({"warning": "the machine is busy"}, results)
 
     monkeypatch.setattr(advise, "run_all", run_all)
-    monkeypatch.setattr(commands.advise, "record", lambda endpoint, seconds: QUEUE)
+    monkeypatch.setattr(commands.record, "record_server", lambda *_: QUEUE)
     command = f"bench advise --backend lmdb --backend rocksdb {arguments}"
     assert main(command.split()) == (0 if all(rates) else 1)
     output = capsys.readouterr().out

@@ -18,7 +18,7 @@ from revstore_bench import vs_etcd
 from revstore_bench.comparisons import Benchmark, WorkloadBenchmark
 from revstore_bench.connection import Connection, LoadError
 from revstore_bench.interference import InterferenceBenchmark
-from revstore_bench.record import read_metrics
+from revstore_bench.record.scrape import read_metrics
 from revstore_bench.remote import RANGE, Clients
 from revstore_bench.results import Comparison, load
 from revstore_bench.runner import run_all

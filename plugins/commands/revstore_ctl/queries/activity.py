@@ -57,7 +57,7 @@ __all__ = [
 
 INTERVAL_MIN_S = 0.1
 _POLL = Method(POLL_PATH, BytesValue, RetryPolicy.REPEATABLE)
-_POLL_TIMEOUT_S = GRACE_S - 2
+POLL_TIMEOUT_S = GRACE_S - 2
 """Waiting for one member must not make the others forget the viewer."""
 _CLOSE_TIMEOUT_S = 0.5
 _UNSUPPORTED = (
@@ -103,8 +103,8 @@ async def watch_activity(
     poll = Poll(
         viewer="", interval_s=interval_s, depth=depth, limit=rows, by_host=by_host
     )
-    question = _ask(poll, _POLL_TIMEOUT_S)
-    last = _ask(replace(poll, interval_s=0.0), _CLOSE_TIMEOUT_S)
+    question = poll_question(poll, POLL_TIMEOUT_S)
+    last = poll_question(replace(poll, interval_s=0.0), _CLOSE_TIMEOUT_S)
     members = EachMember(client, cluster=cluster, unsupported=_UNSUPPORTED, last=last)
     async with aclosing(members):
         await members.ask(question)
@@ -150,7 +150,7 @@ def check_range(name: str, value: float, low: float, high: float) -> None:
         raise UsageError(f"{name} must be from {low:g} to {high:g}, not {value:g}")
 
 
-def _ask(poll: Poll, timeout_s: float) -> Question[MemberReport]:
+def poll_question(poll: Poll, timeout_s: float) -> Question[MemberReport]:
     return Question(
         _POLL, lambda viewer: replace(poll, viewer=viewer), MemberReport, timeout_s
     )

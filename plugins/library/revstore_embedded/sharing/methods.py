@@ -1,4 +1,4 @@
-"""The calls that an owner serves besides etcd's API. Their requests are empty."""
+"""The calls that an owner serves besides etcd's API."""
 
 from __future__ import annotations
 
@@ -17,6 +17,8 @@ REVISIONS = Call(
 )
 """Returns the current and the compact revision."""
 SYNC = Call(REVISIONS.method._replace(path=_SERVICE + "Sync"), _EMPTY, lambda _: None)
+FACTS_PATH = _SERVICE + "Facts"
+"""Describes the store and a key to a process that is being recorded."""
 
 LONG_PATHS = frozenset({methods.COMPACT.path, methods.HASH_KV.path, SYNC.method.path})
 """The calls whose duration depends on the size of the store."""

@@ -23,7 +23,7 @@ from revstore_api.service import build_table
 from revstore_client.shared_files import SharedFiles
 from revstore_embedded.retention import RESUME_S
 from revstore_embedded.sharing.client_files import kept_leases
-from revstore_embedded.sharing.methods import REVISIONS, SYNC
+from revstore_embedded.sharing.methods import FACTS_PATH, REVISIONS, SYNC
 from revstore_embedded.sharing.stamps import StampWriter
 from revstore_library.methods import COMPACT
 from revstore_replica.replica import Replica
@@ -53,6 +53,7 @@ class OwnerService:
         own_methods = [
             Method(REVISIONS.method.path, MethodKind.UNARY, self._revisions),
             Method(SYNC.method.path, MethodKind.UNARY, self._sync),
+            Method(FACTS_PATH, MethodKind.UNARY, self._facts),
         ]
         # The other features need peers or HTTP.
         settings = replica.settings
@@ -110,7 +111,7 @@ class OwnerService:
         """A client that holds its GIL cannot renew them itself."""
         with suppress(OSError):  # The next check tries again.
             for lease_id in kept_leases(self._files):
-                self._replica.lessor.renew(lease_id)
+                self._replica.lessor.extend(lease_id)
 
     def check_compaction(self) -> None:
         """Move idle watches past a compaction, or they could not resume after it."""
@@ -153,6 +154,13 @@ class OwnerService:
         replica = self._replica
         body = rpc_pb2.HashKVResponse(compact_revision=replica.store.compact_revision)
         call.reply(replica.header() + body.SerializeToString())
+
+    def _facts(self, call: Call, message: bytes) -> None:
+        # Only a recording needs this module.
+        from revstore_embedded.recording.lookup import encode_facts, look_up
+
+        request = rpc_pb2.RangeRequest.FromString(message)
+        call.reply(encode_facts(look_up(self._replica, request)))
 
     def _sync(self, call: Call, message: bytes) -> None:
         def on_flushed(error: ApiError | None) -> None:

@@ -153,7 +153,7 @@ class Leases:
         lessor = self._replica.lessor
         # The request was in time, however long the confirmation takes. Extending a
         # lease is always safe; only the response is a promise.
-        lessor.renew(lease_id)
+        lessor.extend(lease_id)
 
         def on_confirmed(error: ApiError | None) -> None:
             if error is None and lessor.must_checkpoint(lease_id):

@@ -38,6 +38,7 @@ RESERVED_VARIABLES = frozenset(
         "REVSTORE_KERNELS",
         "REVSTORE_PLUGINS",
         "REVSTORE_PYTHON",
+        "REVSTORE_RECORD",
         "REVSTORE_TRACE_PLUGINS",
     }
 )

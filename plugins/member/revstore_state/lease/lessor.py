@@ -260,6 +260,12 @@ class Lessor:
         this member is not primary. Call ``must_checkpoint`` first. ``now`` is a reading
         of ``clock`` that was taken after the request arrived.
         """
+        if ttl := self.extend(lease_id, now):
+            self.counts.renewed += 1
+        return ttl
+
+    def extend(self, lease_id: int, now: float | None = None) -> int:
+        """Like ``renew``, without counting it as a client's renewal."""
         lease = self._leases.get(lease_id)
         if lease is None or not self.is_primary:
             return 0
@@ -268,7 +274,6 @@ class Lessor:
             return 0
         # After ``promote`` the deadline may be later than a full TTL from now.
         lease.deadline = max(lease.deadline, now + lease.ttl)
-        self.counts.renewed += 1
         return lease.ttl
 
     def must_checkpoint(self, lease_id: int) -> bool:

@@ -1,0 +1,1 @@
+"""Samples a program's calls while it runs under ``revstore bench record``."""
