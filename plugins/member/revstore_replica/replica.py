@@ -163,7 +163,7 @@ class Replica(ReplicaView):
         """Add a component after the others. Do that before the first pump."""
         self.components.append(component)
         # Each message from a peer passes these, and most components admit them all.
-        if type(component).admits is not Component.admits:
+        if getattr(component.admits, "__func__", None) is not Component.admits:
             self._message_checks.append(component)
 
     def connect(self, links: Links) -> None:
