@@ -6,6 +6,8 @@ import tempfile
 import threading
 from contextlib import ExitStack
 
+from msgspec.structs import replace
+
 from revstore.common import kernels
 from revstore.errors import InvariantViolation, TransportError
 from revstore.interfaces.consensus import Message, MessageType, Snapshot
@@ -84,6 +86,15 @@ def compare_messages(rng, batch):
         assert compiled == [*map(received, payloads)]
 
 
+def compare_loose_message(rng):
+    """A consensus plugin builds its messages itself, and nothing checks their types."""
+    field = rng.choice(("vote", "reject", "reject_hint", "context"))
+    sent = replace(message(rng, ()), **{"reject": False, field: None})
+    payload = encode_message(sent)
+    with kernels.suspended():
+        assert payload == encode_message(sent)
+
+
 def compare_record(rng):
     data = rng.randbytes(rng.choice(SIZES) + rng.randrange(8))
     arguments = rng.randint(1, 5), rng.getrandbits(rng.choice((1, 14, 32))), data
@@ -143,6 +154,7 @@ def compare(seed):
         with kernels.suspended():
             assert compiled == outcome(*arguments)
         compare_messages(rng, batch[:3])
+        compare_loose_message(rng)
         compare_record(rng)
         cases += len(batch)
     return cases

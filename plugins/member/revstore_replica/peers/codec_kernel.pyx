@@ -48,7 +48,7 @@ def encode_message(message, bytes entries not None):
         commit = message.commit
         hint = message.reject_hint
         vote = message.vote
-    except OverflowError:
+    except (OverflowError, TypeError):
         return "unusual"
     cdef size_t size = number_size(kind) + number_size(to) + number_size(sender)
     size += number_size(term) + number_size(log_term) + number_size(index)
