@@ -117,11 +117,11 @@ def _mounted_file(
 
 
 def _unmount(path: Path) -> None:
-    """Unmount the volume, and kill the members that a killed run has left on it."""
-    flag = f"--data-dir={path}{os.sep}"
+    """Unmount the volume, and kill the member that a killed run has left on it."""
+    flag = f"--data-dir={path}"
     for process in psutil.process_iter():
         with suppress(psutil.Error):
-            if any(word.startswith(flag) for word in process.cmdline()):
+            if flag in process.cmdline():
                 process.kill()
     # It fails if nothing is mounted.
     subprocess.run(["umount", "--lazy", path], capture_output=True)

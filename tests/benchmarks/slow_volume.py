@@ -12,7 +12,7 @@ from revstore_bench.commands.suites import suite_command
 from revstore_bench.fixed_rate import QUIET, FixedRateBenchmark
 from revstore_bench.measure import Sample
 from revstore_bench.runner import Entry
-from revstore_bench.subjects import CLUSTER, ETCD, SERVER, Subject
+from revstore_bench.subjects import CLUSTER, ETCD, LEVELS, SERVER, Subject
 from revstore_bench.tables import Target
 from tests.benchmarks.delayed_volume import delayed_volume
 
@@ -41,7 +41,7 @@ def suite(flags: tuple[str, ...], small: bool, delay_ms: float) -> list[Entry]:
 
 
 class SlowVolumeBenchmark(FixedRateBenchmark):
-    """Offers a fixed rate without chores. Each subject has a volume of its own."""
+    """Offers a fixed rate without chores. Each member has a volume of its own."""
 
     def __init__(
         self,
@@ -65,11 +65,13 @@ class SlowVolumeBenchmark(FixedRateBenchmark):
 
     def set_up(self, subject: Subject, directory: Path) -> None:
         directory = directory.resolve()
-        directory.mkdir(parents=True)
-        volume = self._volumes[subject.name] = ExitStack()
-        volume.enter_context(
-            delayed_volume(directory, self._file_system, self._delay_s)
-        )
+        volumes = self._volumes[subject.name] = ExitStack()
+        # With a shared journal, one member's sync would wait for those of the others.
+        for number in range(LEVELS[self.comparison.level]):
+            data_dir = directory / f"m{number}"
+            data_dir.mkdir(parents=True)
+            volume = delayed_volume(data_dir, self._file_system, self._delay_s)
+            volumes.enter_context(volume)
         super().set_up(subject, directory)
         self._write_all(subject)
 

@@ -14,6 +14,7 @@ from revstore_bench import comparisons
 from revstore_bench.mounts import mount_of, mounts
 from revstore_bench.processes import MeasurementError
 from revstore_bench.servers import wait_for
+from revstore_bench.subjects import CLUSTER
 from tests.benchmarks import delayed_file, slow_volume
 from tests.benchmarks.delayed_volume import delayed_volume, missing_requirement
 from tests.support.bench import LMDB, run
@@ -25,7 +26,7 @@ from tests.benchmarks.delayed_volume import delayed_volume
 path = pathlib.Path(sys.argv[1])
 with delayed_volume(path, "ext4", 0):
     command = [sys.executable, "-c", "import signal; signal.pause()"]
-    subprocess.Popen([*command, f"--data-dir={path}/m0"], cwd=path, process_group=0)
+    subprocess.Popen([*command, f"--data-dir={path}"], cwd=path, process_group=0)
     print(flush=True)
     sys.stdin.read()
 """
@@ -133,6 +134,22 @@ def test_suite_measures_on_the_volume(path, monkeypatch):
     (result,) = run(bench, path, LMDB)
     assert not result.problem
     assert result.values(bench.comparison.decided_by)
+    assert not mounts_below(path)
+
+
+@pytest.mark.slow
+@pytest.mark.long
+def test_members_share_no_volume(path, monkeypatch):
+    """On one file system, each member's sync would wait for those of the others."""
+    monkeypatch.setattr(comparisons, "FLUSH_WAIT_S", 0)
+    bench = slow_volume.SlowVolumeBenchmark("three", "ext4", 0, 1, 50, CLUSTER)
+    directory = path / "cluster"
+    try:
+        bench.set_up(LMDB, directory)
+        devices = {mount_of(directory / f"m{number}").source for number in range(3)}
+    finally:
+        bench.tear_down(LMDB)
+    assert len(devices) == 3
     assert not mounts_below(path)
 
 
