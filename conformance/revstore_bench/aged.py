@@ -1,82 +1,54 @@
-"""Measures stores as they are in use: aged, and on the disk that they will have.
+"""Measures stores as they are in use: aged, open, and on the disk that they will have.
 
-A new store flatters its engine: an LSM tree has no levels to merge yet, and a B+tree has
-no scattered free pages. So a store is first overwritten and compacted. The disk's limits
-apply only after that.
+This is the benchmark behind ``compare``, ``sweep``, ``advise`` and ``calibrate``. A store
+keeps its caches and its backlog from round to round. It is suspended while the others
+run, so that it does all its background work in its own time.
 """
 
 from __future__ import annotations
 
-import os
+import time
 from collections.abc import Sequence
-from contextlib import suppress
-from enum import Enum, auto
-from math import ceil
 from pathlib import Path
+from statistics import fmean
 
 from msgspec.structs import replace
 
 from revstore_bench import measure
+from revstore_bench.amplification import doubt_about_space, doubt_about_writes
 from revstore_bench.comparisons import WorkloadBenchmark
 from revstore_bench.disks import LOCAL, Disk
 from revstore_bench.measure import FLUSH_WAIT_S, Sample, Task
-from revstore_bench.operations import SEED, Generator, overwrites
-from revstore_bench.processes import run_in_process
-from revstore_bench.servers import BenchCluster
-from revstore_bench.spread import mean
-from revstore_bench.subjects import EMBEDDED, LEVELS, Subject
-from revstore_bench.volumes import Volume, Volumes
+from revstore_bench.parts import CONSENSUS
+from revstore_bench.processes import suspend
+from revstore_bench.results import Result
+from revstore_bench.rounds import Round, choose_round
+from revstore_bench.schedules import UntilVerdict
+from revstore_bench.servers import BenchCluster, disk_mb, require_disk
+from revstore_bench.stores import Stores, age, refresh
+from revstore_bench.subjects import CLUSTER, EMBEDDED, ETCD, LEVELS, SERVER, Subject
+from revstore_bench.volumes import Volumes
 from revstore_bench.workload import Workload
 
-OVERWRITES = 2
-"""How often every key is overwritten on average, before a store is measured."""
-COMPACTIONS = 40
-"""The number of compactions meanwhile, unless there are fewer transactions."""
-PACED_EVERY = 3
-"""With long samples, one round in this many has a paced phase, which spans a flush."""
-LONG_SAMPLE_S = 4.5
-"""The phase at full speed then outlasts the flush interval."""
-SERVER_SAMPLE_MIN_S = 1.0
-
-
-class Round(Enum):
-    """The kinds of round.
-
-    Each has a phase at full speed, for the throughput. A *paced* phase at a fixed rate
-    may follow, for the latencies. Disk writes can be counted only while a store runs
-    alone, because the device cannot tell whose writes it counts.
-    """
-
-    IN_TURNS = auto()
-    """A short paced phase. Embedded stores run in alternating time slices."""
-    PACED = auto()
-    """A short paced phase. Each store runs alone."""
-    PACED_OVER_FLUSH = auto()
-    """A paced phase that is long enough to include a flush. Each store runs alone."""
-    UNPACED = auto()
-    """No paced phase. Each store runs alone."""
-
-
-def choose_round(workload: Workload, disk: Disk, number: int) -> Round:
-    """Return the kind of a round. Any three in a row yield all of the figures."""
-    if disk.is_limited:
-        # No turns: a throttle would work off a suspended store's writes meanwhile.
-        if needs_latencies(workload) or not workload.writes:
-            return Round.PACED
-        return Round.PACED_OVER_FLUSH if number % PACED_EVERY == 0 else Round.UNPACED
-    if workload.writes and number % PACED_EVERY == 1:
-        # This round is set aside for counting the disk's writes.
-        return Round.PACED if needs_latencies(workload) else Round.UNPACED
-    return Round.IN_TURNS
-
-
-def needs_latencies(workload: Workload) -> bool:
-    """Return True if the verdict may depend on them, so that every round is paced."""
-    return workload.decided_by != "rate"
+ROUNDS_MAX = 160
+SHORTEST_S = 0.05
+LONGEST_READS_S = 1.0
+LONGEST_WRITES_S = 3.5
+"""Outlasts the flush interval, so that the store flushes no more often than in use."""
+DISK_PER_BYTE = 4
+"""The free space that each member needs for a byte of data."""
+DISK_MIN = 1_000_000_000
+"""The free space that it needs for what the rounds add."""
+PAGE_CACHE_S = 5.0
+"""The time after which a store's files are read into the page cache again."""
 
 
 class AgedBenchmark(WorkloadBenchmark):
-    """Runs a workload on aged stores, and counts the disk's writes."""
+    """Runs a workload on aged stores, until there is a verdict."""
+
+    schedule = UntilVerdict
+    warmups = 3
+    sample_min_s = SHORTEST_S
 
     def __init__(
         self,
@@ -84,111 +56,115 @@ class AgedBenchmark(WorkloadBenchmark):
         level: str,
         disk: Disk = LOCAL,
         volumes: Volumes | None = None,
+        stores: Stores | None = None,
     ) -> None:
+        """``stores`` may be shared with comparisons of the same data and subjects."""
         super().__init__(workload, level)
         assert volumes or not disk.is_limited
-        self.comparison = self.comparison.on_disk(str(disk))
+        self.comparison = replace(self.comparison.on_disk(str(disk)), is_steady=True)
         self._disk = disk
         self._volumes = volumes
-        self.member_volumes: dict[str, list[Volume]] = {}
-        self._rounds = 0
+        self._stores = stores or Stores()
+        # The ageing and the writes each take about as long as a workload of reads.
+        self.weight = 1 + (not self._stores.users) + workload.writes
+        self._stores.users += 1
+        self.rounds_max = ROUNDS_MAX
+        self.sample_max_s = LONGEST_WRITES_S if workload.writes else LONGEST_READS_S
         if workload.writes and disk.is_limited:
-            self.sample_min_s = self.sample_max_s = LONG_SAMPLE_S
-        elif workload.writes and level != EMBEDDED:
-            self.sample_min_s = SERVER_SAMPLE_MIN_S
-            self.sample_max_s = max(self.sample_max_s, LONG_SAMPLE_S)
+            self.sample_min_s = FLUSH_WAIT_S
+        elif workload.writes and level == CLUSTER:
+            self.sample_min_s = LONGEST_READS_S
+        self._cached_at: dict[str, float] = {}
 
     def set_up(self, subject: Subject, directory: Path) -> None:
-        if subject.name not in self.member_volumes:
-            members = range(max(1, LEVELS[self.comparison.level]))
-            volumes = [self._volumes.create() for _ in members] if self._volumes else []
-            self.member_volumes[subject.name] = volumes
-        self.prepare_store(subject, directory)
-        task = self.tasks[subject.name]
-        task.waits_for_flush = bool(task.port) and self.workload.writes
-        if task.port:
-            measure.wait_until_flushed(task)
-        _sync_files(task.directory)
-        self.limit_disk(subject, self._disk)
-        task.disk = self._disk
-
-    def prepare_store(self, subject: Subject, directory: Path) -> None:
-        """Create the subject's task, and its aged store."""
+        stores = self._stores
+        members = max(1, LEVELS[self.comparison.level])
+        if self._volumes and subject.name not in stores.volumes:
+            volumes = [self._volumes.create() for _ in range(members)]
+            stores.volumes[subject.name] = volumes
+        directory = stores.locate(directory)
+        directory.mkdir(parents=True, exist_ok=True)
+        if stores.generator:
+            self._generator.follow(stores.generator)
+        else:
+            size = members * DISK_PER_BYTE * self.workload.size_bytes
+            require_disk(directory, size + DISK_MIN)
         super().set_up(subject, directory)
 
     def start_cluster(self, subject: Subject, path: Path, members: int) -> BenchCluster:
-        volumes = self.member_volumes[subject.name]
-        flags = self.server_flags(subject)
+        # The history of a long run must not end it.
+        flags = ["--quota-backend-bytes=-1"]
+        flags += [] if subject.backend == ETCD else ["--scrub-interval=0"]
+        volumes = self._stores.volumes.get(subject.name, ())
         return BenchCluster(subject, path, members, flags=flags, volumes=volumes)
 
-    def server_flags(self, subject: Subject) -> list[str]:
-        # The history of a long run must not end it.
-        return ["--quota-backend-bytes=-1"]
-
     def load_data(self, task: Task) -> None:
-        task.volumes = self.member_volumes[task.subject.name]
-        run_in_process(age, task)
+        """Start the ageing, which all subjects do at the same time."""
+        task.is_steady = True
+        task.volumes = self._stores.volumes.get(task.subject.name, ())
+        self.child(task).start(refresh if self._stores.generator else age, task)
 
-    def limit_disk(self, subject: Subject, disk: Disk) -> None:
-        for volume in self.member_volumes.get(subject.name, ()):
-            volume.limit(disk)
+    def finish_set_up(self, subject: Subject) -> None:
+        task = self.tasks[subject.name]
+        self.child(task).wait()
+        # The ageing's memory is not that of the workload.
+        self.close_child(subject)
+        self.warm_caches(task)
+        # The members of a cluster, or an external log, would miss a suspended server.
+        # And a throttle would work off its writes meanwhile.
+        is_alone = self.comparison.level == SERVER and CONSENSUS not in subject.parts
+        if is_alone and not self._disk.is_limited:
+            task.suspends_server = True
+            suspend(task.pids)
+        elif task.port and self.workload.writes:
+            task.waits_for_flush = True
+        task.disk = self._disk
+        for volume in task.volumes:
+            volume.limit(self._disk)
 
-    def start_round(self, subjects: Sequence[Subject], seconds: float) -> None:
-        self._rounds += 1
-        super().start_round(subjects, seconds)
-        for task in self.tasks.values():
-            # Paced puts share fewer syncs, so theirs is another figure.
-            is_pure = not task.paced or needs_latencies(self.workload)
-            task.counts_writes = is_pure and not self.takes_turns()
+    def warm_caches(self, task: Task) -> None:
+        """Do what the warm-up rounds cannot, before the disk's limits apply."""
 
-    @property
-    def round_number(self) -> int:
-        """The number of the current round, which is negative during the warm-up."""
-        return self._rounds - self.warmups - 1
+    def choose_round(self, number: int, seconds: float) -> Round:
+        stays_open = all(task.stays_open for task in self.tasks.values())
+        can_take_turns = stays_open and not self._disk.is_limited
+        return choose_round(self.workload, number, seconds, can_take_turns)
 
-    @property
-    def _round(self) -> Round:
-        return choose_round(self.workload, self._disk, self.round_number)
+    def prepare_round(self, task: Task) -> None:
+        name = task.subject.name
+        is_recent = time.monotonic() < self._cached_at.get(name, 0) + PAGE_CACHE_S
+        if not (is_recent or self.workload.cold or self.workload.small_cache):
+            measure.fill_page_cache(task.directory)
+            self._cached_at[name] = time.monotonic()
 
-    def paced_s(self, seconds: float) -> float:
-        match self._round:
-            case Round.IN_TURNS | Round.PACED:
-                return super().paced_s(seconds)
-            case Round.PACED_OVER_FLUSH:
-                return FLUSH_WAIT_S
-            case Round.UNPACED:
-                return 0
-
-    def takes_turns(self) -> bool:
-        return self._round is Round.IN_TURNS and super().takes_turns()
+    def sample(self, subject: Subject) -> Sample:
+        task = self.tasks[subject.name]
+        sample = super().sample(subject)
+        size_mb = disk_mb(task.directory)
+        data_mb = max(1, len(task.pids)) * self.workload.size_bytes / 1e6
+        costs = {"disk_mb": size_mb, "space": size_mb / data_mb}
+        return {**sample, **costs, "offered": task.rate}
 
     def tear_down(self, subject: Subject) -> Sample:
-        self.limit_disk(subject, LOCAL)
+        for volume in self._stores.volumes.get(subject.name, ()):
+            volume.limit(LOCAL)
         return super().tear_down(subject)
 
+    def conclude(self, results: Sequence[Result]) -> None:
+        is_sound = not any(result.problem for result in results)
+        self._stores.generator = self._generator if is_sound else None
+        is_embedded = self.comparison.level == EMBEDDED
+        doubts = {"space": doubt_about_space(self.workload, is_embedded)}
+        timelines = [timeline for result in results for timeline in result.timelines]
+        if self.workload.writes and timelines:
+            round_s = fmean(sum(step_s for step_s, _ in t.rates) for t in timelines)
+            doubt = doubt_about_writes(round_s, self.stored_bytes)
+            doubts |= {"written": doubt, "disk_kb": doubt}
+        for result in results:
+            result.left_out = {name: text for name, text in doubts.items() if text}
+            for sample in result.samples:
+                for metric in result.left_out:
+                    sample.pop(metric, None)
 
-def age(task: Task) -> None:
-    """Fill a store, and overwrite random keys while compacting its history."""
-    load = overwrites(task.workload)
-    measure.fill(task)
-    task = replace(task, workload=load)
-    driver = measure.open_driver(task)
-    # With the rounds' seed, their first keys would be the ones written last.
-    generator = Generator(load, seed=SEED + 2)
-    written = 0
-    wanted = OVERWRITES * load.keys
-    per_compaction = ceil(wanted / mean(load.batch) / COMPACTIONS)
-    while written < wanted:
-        operations = generator.take(per_compaction)
-        driver.run(driver.prepare(operations))
-        driver.compact()
-        written += sum(operation.keys for operation in operations)
-    measure.close_driver(task)
-
-
-def _sync_files(directory: Path) -> None:
-    """Keep the ageing's last writes out of the first round."""
-    for path in filter(Path.is_file, directory.rglob("*")):
-        # A running store deletes files.
-        with suppress(FileNotFoundError), path.open("rb") as file:
-            os.fsync(file.fileno())
+    def clean_up(self, root: Path) -> None:
+        self._stores.release()

@@ -7,44 +7,47 @@ import shutil
 import sys
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from itertools import product
-from math import inf
 from pathlib import Path
 from statistics import fmean
 
 from revstore.errors import UsageError
 from revstore.redaction import redact
 from revstore_bench import processes
-from revstore_bench.measure import FLUSH_WAIT_S, Sample, Task, fill, measure, shrink
+from revstore_bench.measure import (
+    FLUSH_WAIT_S,
+    Sample,
+    Task,
+    fill,
+    measure,
+    shrink,
+    stored_bytes,
+)
 from revstore_bench.operations import Generator
-from revstore_bench.processes import MeasurementError
+from revstore_bench.processes import Child, MeasurementError
 from revstore_bench.results import Comparison, Result, Run
+from revstore_bench.rounds import MINOR_SHARE, Round, first_calls, next_calls
+from revstore_bench.schedules import ROUNDS, Budget, FixedTime, Schedule
 from revstore_bench.servers import BenchCluster, disk_mb
 from revstore_bench.spread import largest
 from revstore_bench.steal import StealMonitor
 from revstore_bench.subjects import EMBEDDED, ETCD, LEVELS, Subject
 from revstore_bench.time_limit import TimeLimit
 from revstore_bench.timeline import Timeline
-from revstore_bench.verdict import IN_MEMORY, choose
 from revstore_bench.workload import Workload, to_toml
 
-ROUNDS = 8
-"""Planned number of rounds; enough to tolerate one outlier."""
-ROUNDS_MIN = 3
-"""Rounds that run even when the time budget is exhausted."""
-OPERATIONS_MAX = 20_000
-"""Operations generated per round. Longer samples repeat them where possible."""
 MANY_CLIENTS = 100
 """This many clients need long samples, and their writes leave a large flush behind."""
-PACED_FRACTION = 0.3
-"""Fraction of each sample that runs at a fixed rate."""
+
+Measurement = Callable[[Task], tuple[Sample, Timeline]]
 
 
 class Benchmark(ABC):
     """A benchmark. All servers stay up, but only one subject is measured at a time."""
 
+    schedule: type[Schedule] = FixedTime
     warmups = 0
     rounds_max = ROUNDS
     sample_min_s = 0.1
@@ -54,6 +57,8 @@ class Benchmark(ABC):
     """Share of a run's time, relative to the other benchmarks."""
     flags: Sequence[str] = ()
     tls = False
+    round_number = 0
+    """The number of the current round, which is negative during the warm-up."""
     workload: Workload | None = None
     """Describes the data to load before the first round."""
 
@@ -78,6 +83,9 @@ class Benchmark(ABC):
     def load_data(self, task: Task) -> None:
         processes.run_in_process(fill, task)
 
+    def finish_set_up(self, subject: Subject) -> None:  # noqa: B027
+        """Wait for any work that ``set_up`` has only started."""
+
     def start_cluster(self, subject: Subject, path: Path, members: int) -> BenchCluster:
         return BenchCluster(subject, path, members, self.tls, self.flags)
 
@@ -94,6 +102,13 @@ class Benchmark(ABC):
         if cluster := self.clusters.pop(subject.name, None):
             cluster.close()
         return {}
+
+    def conclude(self, results: Sequence[Result]) -> None:  # noqa: B027
+        """Revise the results as a whole, after all subjects have stopped."""
+
+    def clean_up(self, root: Path) -> None:
+        """Delete the comparison's files."""
+        shutil.rmtree(root, ignore_errors=True)
 
 
 class LoadsBenchmark(Benchmark):
@@ -145,75 +160,80 @@ def run_comparison(
     bench: Benchmark,
     subjects: Sequence[Subject],
     root: Path,
-    seconds: float,
+    budget: Budget,
     run: Run,
     steal: StealMonitor,
     limit: TimeLimit | None = None,
 ) -> None:
-    """Run for about ``seconds``, updating ``run`` as we go in case of Ctrl-C.
+    """Run a comparison, updating ``run`` as we go in case of Ctrl-C.
 
-    Rounds that ``steal`` rejects are repeated, and their time is added. The planned
-    rounds may overrun until ``limit`` ends, or by half if it never does. In steady
-    state, loading is not counted, and a verdict may take five times the planned rounds.
+    Rounds that ``steal`` rejects are repeated, and their time is added.
     """
     limit = limit or TimeLimit()
     results = {s.name: Result(bench.comparison, s.name, s.durability) for s in subjects}
     run.results += results.values()
-    deadline = time.monotonic() + seconds
-    overhead_s = 0.0
-    overrun_s = seconds / 2 if limit.end == inf else limit.end - deadline
-    try:
-        limit.interruptible = True
+    schedule = bench.schedule(budget, bench.sample_min_s, bench.sample_max_s)
+    # Ctrl-C during one subject's stop must not leave the others running.
+    with ExitStack() as stack:
+        stack.callback(limit.show, "")
+        stack.callback(bench.conclude, list(results.values()))
         for subject in subjects:
-            limit.show(f"{bench.comparison.name}: loading data for {subject.name}")
+            stack.callback(_tear_down, bench, subject, results[subject.name])
+        stack.enter_context(limit.may_interrupt())
+        limit.show(f"{bench.comparison.name}: loading data")
+        for subject in subjects:
             with _record_failure(results[subject.name]):
                 bench.set_up(subject, root / re.sub(r"\W", "-", subject.name))
-        number = -bench.warmups
-        is_steady = bool(bench.comparison.size)
-        deadline = time.monotonic() + seconds if is_steady else deadline
-        while number < bench.rounds_max:
-            start = time.monotonic()
-            rounds_left = max(1, ROUNDS - number)
-            left_s = deadline + steal.repeated_s - start
-            # Let the planned rounds run over budget; too few cannot show a winner.
-            grace_s = overrun_s if rounds_left > 1 else 0
-            active = [s for s in subjects if not results[s.name].problem]
-            if not active:
-                break
-            available_s = left_s / rounds_left / len(active) - overhead_s
-            if is_steady:
-                has_verdict = choose([results[subject.name] for subject in active])
-                if left_s < 0 and number >= ROUNDS * (1 if has_verdict else 5):
-                    break
-                available_s = bench.sample_max_s
-            elif number >= ROUNDS_MIN and left_s < -grace_s:
-                break
-            # A short sample would flatter a store that defers work, such as a flush.
-            if number >= ROUNDS and available_s < bench.sample_max_s:
-                break
-            limit.show(f"{bench.comparison.name}: round {max(0, number) + 1}")
-            sample_s = min(bench.sample_max_s, max(bench.sample_min_s, available_s))
-            active = active if number % 2 else active[::-1]  # Cancel out order effects.
-            steal.start_round()
-            samples = _run_round(bench, active, sample_s, results)
-            overhead_s = max(0.0, (time.monotonic() - start) / len(active) - sample_s)
-            if number >= 0:
-                accepted = steal.accept_round()
-                for name, sample in samples.items():
-                    result = results[name]
-                    (result.samples if accepted else result.disturbed).append(sample)
-                    if accepted and name in bench.timelines:
-                        result.timelines.append(bench.timelines[name])
-                if not accepted:
-                    continue
+        for subject in _active(subjects, results):
+            with _record_failure(results[subject.name]):
+                bench.finish_set_up(subject)
+        schedule.start_rounds()
+        _run_rounds(bench, subjects, results, schedule, steal, limit)
+
+
+def _active(subjects: Sequence[Subject], results: dict[str, Result]) -> list[Subject]:
+    return [subject for subject in subjects if not results[subject.name].problem]
+
+
+def _tear_down(bench: Benchmark, subject: Subject, result: Result) -> None:
+    with _record_failure(result):
+        if (final := bench.tear_down(subject)) and result.samples:
+            result.samples[-1].update(final)
+
+
+def _run_rounds(
+    bench: Benchmark,
+    subjects: Sequence[Subject],
+    results: dict[str, Result],
+    schedule: Schedule,
+    steal: StealMonitor,
+    limit: TimeLimit,
+) -> None:
+    number = -bench.warmups
+    while number < bench.rounds_max and (active := _active(subjects, results)):
+        sample_s = schedule.sample_s(number, [results[s.name] for s in active])
+        if sample_s is None:
+            break
+        limit.show(f"{bench.comparison.name}: round {max(0, number) + 1}")
+        active = active if number % 2 else active[::-1]  # Cancel out order effects.
+        start = time.monotonic()
+        steal.start_round()
+        bench.round_number = number
+        samples = _run_round(bench, active, sample_s, results)
+        took_s = time.monotonic() - start
+        schedule.record(sample_s, took_s / len(active))
+        if number < 0:
             number += 1
-    finally:
-        limit.interruptible = False
-        for subject in subjects:
-            with _record_failure(result := results[subject.name]):
-                if (final := bench.tear_down(subject)) and result.samples:
-                    result.samples[-1].update(final)
-        limit.show("")
+        elif steal.accept_round():
+            number += 1
+            for name, sample in samples.items():
+                results[name].samples.append(sample)
+                if name in bench.timelines:
+                    results[name].timelines.append(bench.timelines[name])
+        else:
+            schedule.add_time(took_s)
+            for name, sample in samples.items():
+                results[name].disturbed.append(sample)
 
 
 def _run_round(
@@ -253,7 +273,7 @@ def _record_failure(result: Result) -> Iterator[None]:
 
 
 class WorkloadBenchmark(Benchmark):
-    """Runs a workload against embedded stores, servers or clusters."""
+    """Runs a workload against new embedded stores, servers or clusters."""
 
     warmups = 2
     workload: Workload
@@ -278,60 +298,89 @@ class WorkloadBenchmark(Benchmark):
         elif workload.clients < MANY_CLIENTS:
             self.sample_max_s = 1
             self.rounds_max = 100
-        self._children: dict[str, processes.Child] = {}
+        self._children: dict[str, Child] = {}
         self._generator = Generator(workload)
+        self._round = Round(0)
+        self._calls = first_calls(workload, level == EMBEDDED)
         self._rates: list[float] = []
+        """Each subject's calls per second in the latest round."""
+        self._offered = 0.0
+        self.stored_bytes = 0
+        """The size of the keys and values that each subject wrote after the warm-up."""
 
-    def set_up(self, subject: Subject, directory: Path) -> None:
-        if self.workload.cold and subject.backend == IN_MEMORY:
-            raise MeasurementError("cannot hold more data than fits in memory")
-        super().set_up(subject, directory)
+    def choose_round(self, number: int, seconds: float) -> Round:
+        paced_s = MINOR_SHARE * seconds
+        return Round(seconds - paced_s, paced_s, self.comparison.level == EMBEDDED)
+
+    def prepare_round(self, task: Task) -> None:
+        """Prepare a subject's store, just before it is measured."""
+
+    def measurement(self, task: Task) -> Measurement:
+        """Return the function that takes a sample in the subject's process."""
+        return measure
 
     def start_round(self, subjects: Sequence[Subject], seconds: float) -> None:
-        self.plan_round(seconds)
-        if self.takes_turns():
-            names = [subject.name for subject in subjects]
-            children = processes.run_in_turns(measure, [self.tasks[n] for n in names])
-            self._children = dict(zip(names, children, strict=True))
+        self._round = self.choose_round(self.round_number, seconds)
+        tasks = [self.tasks[subject.name] for subject in subjects]
+        self._deal_operations(tasks)
+        if self._round.in_turns:
+            for task in tasks:
+                self.prepare_round(task)
+                self.child(task).submit(self.measurement(task), task)
+            processes.take_turns([self.child(task) for task in tasks])
 
-    def plan_round(self, seconds: float) -> None:
-        """Give the round's operations to the tasks."""
-        # All subjects run the same operations, so size the round for the slowest.
-        rate = min(self._rates, default=0.0)
+    def _deal_operations(self, tasks: Sequence[Task]) -> None:
+        """Give the same operations to all subjects."""
+        if rates := self._rates:
+            if self.round_number <= 0 or not self._offered:
+                # At half the maximum rate, calls queue up only if the store stalls.
+                self._offered = min(rates) / 2
+            load = self.workload
+            self._calls = next_calls(
+                load, self._round, self._calls, rates, self._offered
+            )
         self._rates = []
-        total = int(rate * seconds * (1 - PACED_FRACTION)) or 1
-        count = min(total if rate else 2 * self.workload.clients, OPERATIONS_MAX)
-        repeat = max(1, total // count) if self.workload.is_repeatable else 1
-        # At half the maximum rate, operations queue up only if the store stalls.
-        paced = min(int(rate / 2 * self.paced_s(seconds)), OPERATIONS_MAX)
-        operations = self._generator.take(count + paced)
-        for task in self.tasks.values():
+        count = self._calls.count
+        operations = self._generator.take(count + self._calls.paced)
+        if self.round_number >= 0:
+            self.stored_bytes += sum(map(stored_bytes, operations))
+        for task in tasks:
             task.operations = operations[:count]
-            task.repeat = repeat
+            task.repeat = self._calls.repeat
             task.paced = operations[count:]
-            task.rate = rate / 2
-
-    def paced_s(self, seconds: float) -> float:
-        """Return the duration of this round's phase at a fixed rate."""
-        return seconds * PACED_FRACTION
-
-    def takes_turns(self) -> bool:
-        """Return True if this round's subjects run in alternating time slices."""
-        return self.comparison.level == EMBEDDED
+            task.rate = self._offered
+            task.in_turns = self._round.in_turns
+            task.counts_writes = self._round.counts_writes
 
     def sample(self, subject: Subject) -> Sample:
         task = self.tasks[subject.name]
-        self.choose_member(task)
-        if self.takes_turns():
-            child = self._children[subject.name]
-        else:
-            (child,) = processes.run_in_turns(measure, [task], task.pids)
+        child = self.child(task)
+        try:
+            if not self._round.in_turns:
+                self.choose_member(task)
+                self.prepare_round(task)
+                child.run(self.measurement(task), task)
+            sample, self.timelines[subject.name] = child.result()
+        finally:
+            if not task.stays_open:
+                self.close_child(subject)
         is_crowded = task.port and self.workload.clients >= MANY_CLIENTS
-        if self.workload.writes and is_crowded and not task.waits_for_flush:
+        if self.workload.writes and is_crowded and not task.is_steady:
             wait_for_flush(subject)
-        sample, self.timelines[subject.name] = child.result()
         self._rates.append(calls_per_s(task, sample))
-        return {**sample, "memory_mb": child.peak_mb}
+        # The peak includes the round's calls, but a closed store has no other figure.
+        memory_mb = child.latest_mb if task.stays_open else child.peak_mb
+        return {**sample, "memory_mb": memory_mb}
+
+    def child(self, task: Task) -> Child:
+        """Return the process that holds a subject's store, or its clients."""
+        if task.subject.name not in self._children:
+            self._children[task.subject.name] = Child(task.pids)
+        return self._children[task.subject.name]
+
+    def close_child(self, subject: Subject) -> None:
+        if child := self._children.pop(subject.name, None):
+            child.close()
 
     def choose_member(self, task: Task) -> None:
         """Point a task at its cluster's current leader, or at a follower."""
@@ -346,6 +395,7 @@ class WorkloadBenchmark(Benchmark):
         task.port, task.channel_url = member.port, member.channel_url
 
     def tear_down(self, subject: Subject) -> Sample:
+        self.close_child(subject)
         task = self.tasks.pop(subject.name, None)
         sample = {"disk_mb": disk_mb(task.directory)} if task else {}
         super().tear_down(subject)

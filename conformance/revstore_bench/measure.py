@@ -33,7 +33,13 @@ from revstore_bench.disks import LOCAL, Disk
 from revstore_bench.engines import RAW_ENGINES, Call, Revstore, open_engine
 from revstore_bench.operations import LEASE_S, Generator, Operation
 from revstore_bench.parts import TRANSPORT
-from revstore_bench.processes import MeasurementError, cpu_s, end_turn, wait_until_idle
+from revstore_bench.processes import (
+    MeasurementError,
+    cpu_s,
+    end_turn,
+    resumed,
+    wait_until_idle,
+)
 from revstore_bench.subjects import DURABLE, Subject
 from revstore_bench.timeline import Progress, Timeline, percentiles
 from revstore_bench.volumes import Volume
@@ -76,6 +82,9 @@ class Task(msgspec.Struct):
     """Compact the history while writing, and count all background work."""
     waits_for_flush: bool = False
     """End a server's sample only when its deferred writes are on disk."""
+    suspends_server: bool = False
+    """Let the server run only during its samples, where it does its deferred work."""
+    in_turns: bool = False
     counts_writes: bool = False
     """Count the device's writes. No other subject may run meanwhile."""
     disk: Disk = LOCAL
@@ -261,11 +270,20 @@ def fill(task: Task) -> None:
 def measure(task: Task) -> tuple[Sample, Timeline]:
     if task.workload.cold:
         drop_page_cache(task.directory)
-    driver = open_driver(task)
+    suspended = task.pids if task.suspends_server else ()
+    with resumed(suspended):
+        driver = open_driver(task)
     calls = driver.prepare(task.operations)
     paced = driver.prepare(task.paced)
     gc.collect()
     gc.freeze()
+    with resumed(suspended):
+        return _take_sample(task, driver, calls, paced)
+
+
+def _take_sample(
+    task: Task, driver: Any, calls: Sequence[Any], paced: Sequence[Any]
+) -> tuple[Sample, Timeline]:
     # Don't count writes left over from opening the store.
     driver.sync()
     first_revision = driver.revision()
@@ -281,6 +299,7 @@ def measure(task: Task) -> tuple[Sample, Timeline]:
         # Writes that a store defers must not escape the limit.
         elapsed = max(elapsed, _throttled_s(task, meter.by_member()))
     sample["rate"] = keys / elapsed
+    sample["measured_s"] = elapsed + (len(paced) / task.rate if paced else 0)
     if driver.open_ms and not task.stays_open:
         sample["open_ms"] = driver.open_ms
 
@@ -303,7 +322,7 @@ def measure(task: Task) -> tuple[Sample, Timeline]:
     if not task.workload.crash and not task.stays_open:
         close_driver(task)
 
-    stored = _total(task, lambda each: sum(len(k) + len(v) for k, v in each.pairs))
+    stored = _total(task, stored_bytes)
     if stored and (written := usage.written_bytes()):
         sample["written"] = written / stored
     if task.counts_writes:
@@ -315,20 +334,20 @@ def measure(task: Task) -> tuple[Sample, Timeline]:
     )
 
 
+def stored_bytes(operation: Operation) -> int:
+    return sum(len(key) + len(value) for key, value in operation.pairs)
+
+
 def _total(task: Task, count: Callable[[Operation], int]) -> int:
     unpaced = sum(map(count, task.operations)) * task.repeat
     return unpaced + sum(map(count, task.paced))
 
 
 def _wait_for_flush(task: Task) -> None:
-    if task.waits_for_flush:
-        wait_until_flushed(task)
-
-
-def wait_until_flushed(task: Task) -> None:
     """Wait until the servers have written all that they deferred."""
-    time.sleep(task.subject.flush_interval_s)
-    wait_until_idle(task.pids)
+    if task.waits_for_flush:
+        time.sleep(task.subject.flush_interval_s)
+        wait_until_idle(task.pids)
 
 
 def _throttled_s(task: Task, traffic: Sequence[Traffic]) -> float:
@@ -369,7 +388,7 @@ def _time_calls(
         compacts = task.is_steady and load.writes and not (task.port or load.held_range)
         compaction = pool.submit(driver.compact) if compacts else None
         for turn in turns * task.repeat:
-            start += 0 if task.is_steady else end_turn()
+            start += end_turn() if task.in_turns else 0
             progress += [(now - start, done + count) for now, count in driver.run(turn)]
             done += len(turn)
         if compaction:

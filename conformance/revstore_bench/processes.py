@@ -47,10 +47,14 @@ def run_in_turns(
         children = [stack.enter_context(closing(Child(pids))) for _ in tasks]
         for child, task in zip(children, tasks, strict=True):
             child.submit(function, task)
-        running = children
-        while running:
-            running = [child for child in running if child.run_turn()]
+        take_turns(children)
         return children
+
+
+def take_turns(children: Sequence[Child]) -> None:
+    """Run the functions that were submitted, until all have returned."""
+    while children:
+        children = [child for child in children if child.run_turn()]
 
 
 def run_in_process(function: Callable[[Any], object], task: object) -> Any:
@@ -91,15 +95,34 @@ class Child:
     def run(self, function: Callable[[Any], object], task: object) -> Any:
         """Run a function without giving other processes a turn; return its result."""
         self.submit(function, task)
-        while self.run_turn():
-            pass
+        take_turns([self])
+        return self.result()
+
+    def start(self, function: Callable[[Any], object], task: object) -> None:
+        """Start a function that ends no turn; it runs beside the caller."""
+        self.submit(function, task)
+        if not self.run_turn():
+            self.result()
+        self._begin_turn()
+
+    def wait(self) -> Any:
+        """Return the result of the function that was started."""
+        self._end_turn()
         return self.result()
 
     def run_turn(self) -> bool:
         """Run the process for one turn. Return False once the function has returned."""
-        try:
+        self._begin_turn()
+        return self._end_turn()
+
+    def _begin_turn(self) -> None:
+        # If the process has exited, the end of the turn reports that.
+        with suppress(OSError):
             os.kill(self._pid, signal.SIGCONT)
             self._pipe.send(self._job)
+
+    def _end_turn(self) -> bool:
+        try:
             while not self._pipe.poll(MEMORY_POLL_S):
                 self._measure_memory()
             self._job = None
@@ -201,6 +224,22 @@ def repeating(action: Callable[[], object], interval_s: float) -> Iterator[None]
         finally:
             stop.set()
     thread.result()
+
+
+def suspend(pids: Sequence[int]) -> None:
+    for pid in pids:
+        os.kill(pid, signal.SIGSTOP)
+
+
+@contextmanager
+def resumed(pids: Sequence[int]) -> Iterator[None]:
+    """Let suspended processes run until the block ends."""
+    for pid in pids:
+        os.kill(pid, signal.SIGCONT)
+    try:
+        yield
+    finally:
+        suspend(pids)
 
 
 def wait_until_idle(pids: Sequence[int]) -> None:

@@ -4,14 +4,18 @@ Subjects are measured in the same rounds, so a temporary slowdown cancels out in
 ratio. We use the Hodges-Lehmann estimator with a Wilcoxon signed-rank interval; both
 are distribution-free and robust against outliers. A cost that comes in bursts is no
 outlier, so it is compared by its mean.
+
+An interval's *risk* is the probability that it misses the true ratio. The risks of
+several intervals add up, so they share ``FALSE_POSITIVE_RATE``.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import cache
 from itertools import accumulate, combinations_with_replacement, product
-from math import exp, log, sqrt
-from statistics import fmean, median, stdev
+from math import exp, floor, inf, log, sqrt
+from statistics import NormalDist, fmean, median, stdev
 
 import msgspec
 
@@ -19,8 +23,10 @@ FALSE_POSITIVE_RATE = 0.02
 """Probability of reporting a difference between two identical subjects."""
 RELATIVE_DIFFERENCE_MIN = 0.02
 """Smaller differences are ignored."""
-NORMAL_QUANTILE = 2.33
-"""Quantile of the normal distribution for ``FALSE_POSITIVE_RATE``."""
+FIRST_LOOK = 10
+"""The number of rounds after which a comparison first looks for a verdict."""
+MEAN_ROUNDS_MIN = 7
+"""Fewer rounds say too little about their own spread."""
 
 
 class Ratio(msgspec.Struct, frozen=True):
@@ -40,27 +46,48 @@ class Ratio(msgspec.Struct, frozen=True):
         return significant and abs(log(self.value)) > RELATIVE_DIFFERENCE_MIN
 
 
-def paired_ratio(first: Sequence[float], second: Sequence[float]) -> Ratio | None:
+def next_look(rounds: int) -> int:
+    """Return when to look for a verdict, now or later: after 10, 20, 40... rounds."""
+    look = FIRST_LOOK
+    while look < rounds:
+        look *= 2
+    return look
+
+
+def risk_of_look(rounds: int) -> float:
+    """Return the risk for a comparison that may go on until it has a verdict.
+
+    The first look gets a third of the risk, and each later one half as much as the one
+    before. That leaves a third for the error of ``mean_ratio`` with lopsided noise. If
+    the time ends between two looks, the last interval takes the place of the next look.
+    """
+    return FALSE_POSITIVE_RATE / 3 * FIRST_LOOK / next_look(rounds)
+
+
+def paired_ratio(
+    first: Sequence[float], second: Sequence[float], risk: float = FALSE_POSITIVE_RATE
+) -> Ratio | None:
     """Return the ratio of two subjects measured in the same rounds."""
     logs = [log(a / b) for a, b in zip(first, second, strict=False) if a > 0 and b > 0]
     if not logs:
         return None
     pairs = combinations_with_replacement(logs, 2)
-    return _ratio([(a + b) / 2 for a, b in pairs], _rank_bound(len(logs)))
+    return _ratio([(a + b) / 2 for a, b in pairs], _rank_bound(len(logs), risk))
 
 
-def mean_ratio(first: Sequence[float], second: Sequence[float]) -> Ratio | None:
+def mean_ratio(
+    first: Sequence[float], second: Sequence[float], risk: float = FALSE_POSITIVE_RATE
+) -> Ratio | None:
     """Return the ratio of two subjects' means, with the delta method's interval."""
     pairs = [(a, b) for a, b in zip(first, second, strict=False) if a > 0 and b > 0]
     if not pairs:
         return None
     count = len(pairs)
     ours, theirs = map(fmean, zip(*pairs, strict=True))
-    if _rank_bound(count) < 0:
-        return Ratio(ours / theirs, 0.0, float("inf"))
+    if count < MEAN_ROUNDS_MIN:
+        return Ratio(ours / theirs, 0.0, inf)
     error = stdev(a / ours - b / theirs for a, b in pairs) / sqrt(count)
-    # Approximates Student's quantile from above.
-    spread = exp(NORMAL_QUANTILE * (count - 1) / (count - 2.6) * error)
+    spread = exp(_student_quantile(risk, count - 1) * error)
     return Ratio(ours / theirs, ours / theirs / spread, ours / theirs * spread)
 
 
@@ -72,7 +99,8 @@ def unpaired_ratio(first: Sequence[float], second: Sequence[float]) -> Ratio | N
         return None
     n = len(first_logs)
     m = len(second_logs)
-    bound = int(n * m / 2 - NORMAL_QUANTILE * sqrt(n * m * (n + m + 1) / 12))
+    deviation = sqrt(n * m * (n + m + 1) / 12)
+    bound = floor(n * m / 2 - _normal_quantile(FALSE_POSITIVE_RATE) * deviation)
     return _ratio([a - b for a, b in product(first_logs, second_logs)], bound)
 
 
@@ -80,17 +108,31 @@ def _ratio(differences: list[float], bound: int) -> Ratio:
     """Return the ratio and interval; a negative ``bound`` means too few samples."""
     value = exp(median(differences))
     if bound < 0:
-        return Ratio(value, 0.0, float("inf"))
+        return Ratio(value, 0.0, inf)
     differences.sort()
     return Ratio(value, exp(differences[bound]), exp(differences[-1 - bound]))
 
 
-def _rank_bound(count: int) -> int:
+def _normal_quantile(risk: float) -> float:
+    return NormalDist().inv_cdf(1 - risk / 2)
+
+
+def _student_quantile(risk: float, degrees: int) -> float:
+    """Approximate Student's quantile, by the Cornish-Fisher expansion."""
+    z = _normal_quantile(risk)
+    first = (z**3 + z) / 4
+    second = (5 * z**5 + 16 * z**3 + 3 * z) / 96
+    third = (3 * z**7 + 19 * z**5 + 17 * z**3 - 15 * z) / 384
+    return z + first / degrees + second / degrees**2 + third / degrees**3
+
+
+@cache
+def _rank_bound(count: int, risk: float) -> int:
     """Return how many pairwise means to trim from each end; -1 if too few samples."""
     # ways[s] is the number of subsets of the ranks 1..n that sum to s.
     ways = [1]
     for rank in range(1, count + 1):
         padding = [0] * rank
         ways = [a + b for a, b in zip(ways + padding, padding + ways, strict=True)]
-    tail: float = FALSE_POSITIVE_RATE / 2 * 2**count
+    tail: float = risk / 2 * 2**count
     return sum(below <= tail for below in accumulate(ways)) - 1

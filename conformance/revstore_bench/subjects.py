@@ -57,9 +57,13 @@ class Subject(msgspec.Struct, frozen=True):
 
     @property
     def durability(self) -> str:
-        relaxed = self._wal.options.get("unsafe_no_fsync", "false") != "false"
-        is_volatile = WAL in self.parts and not self._wal.capabilities().persistent
-        return RELAXED if relaxed or is_volatile else DURABLE
+        """``DURABLE`` if every acknowledged write survives a power failure."""
+        if self.backend in (*RAW, ETCD):
+            return DURABLE
+        wal = self._wal
+        options = PluginManager().convert_options("wal", wal.name, wal.typed_options)
+        is_unsynced = getattr(options, "unsafe_no_fsync", False)
+        return RELAXED if is_unsynced or not wal.capabilities().persistent else DURABLE
 
     @property
     def _wal(self) -> Part:
@@ -182,7 +186,10 @@ def _public_name(subject: Subject, plugins: PluginManager) -> str:
     """Return the subject's name with the values of secret options redacted."""
     options = subject._sections()[f"backend.{subject.backend}"]
     shown = plugins.redact_options("backend", subject.backend, options)
-    if shown == options:
+    wal = subject._wal
+    for name, value in plugins.redact_options("wal", wal.name, wal.options).items():
+        shown[f"wal.{name}"] = value
+    if subject.options | shown == subject.options:
         return subject.name
     parts = (f"{name}={value}" for name, value in (subject.options | shown).items())
     return f"{subject.backend}:{','.join(parts)}"

@@ -7,7 +7,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from math import inf
 
 import click
@@ -30,18 +30,21 @@ class TimeLimit:
         self._start = time.monotonic()
         self.planned_s = planned_s
         self.end = self._start + limit_s
-        self.interruptible = False
-        """True while the run is in a step that cleans up after an exception."""
+        self._is_interruptible = False
         self._activity = ""
         self._lock = threading.Lock()
+
+    @property
+    def elapsed_s(self) -> float:
+        return time.monotonic() - self._start
 
     @contextmanager
     def enforce(self, has_results: Callable[[], bool]) -> Iterator[None]:
         """Raise OutOfTime in the main thread after the limit, once there are results."""
 
         def on_signal(*_: object) -> None:
-            if self.interruptible and has_results():
-                self.interruptible = False
+            if self._is_interruptible and has_results():
+                self._is_interruptible = False
                 raise OutOfTime
 
         def tick() -> None:
@@ -57,6 +60,15 @@ class TimeLimit:
         finally:
             signal.signal(signal.SIGUSR1, previous)
 
+    @contextmanager
+    def may_interrupt(self) -> Iterator[None]:
+        """Mark a step that cleans up after an exception."""
+        self._is_interruptible = True
+        try:
+            yield
+        finally:
+            self._is_interruptible = False
+
     def show(self, activity: str) -> None:
         """Show what the run is doing; an empty text clears the line."""
         self._activity = activity
@@ -71,8 +83,9 @@ class TimeLimit:
         with self._lock:
             line = self._activity and f"{self._bar()} {self._activity}"[:LINE_WIDTH]
             if (line or clear) and sys.stderr.isatty():
-                click.echo(f"\r\033[K{line}", err=True, nl=False)
+                with suppress(OSError):  # The terminal has just gone away.
+                    click.echo(f"\r\033[K{line}", err=True, nl=False)
 
     def _bar(self) -> str:
-        done = min(1.0, (time.monotonic() - self._start) / self.planned_s)
+        done = min(1.0, self.elapsed_s / self.planned_s)
         return f"[{'#' * int(done * BAR_WIDTH):-<{BAR_WIDTH}}] {done:4.0%}"

@@ -4,13 +4,20 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Sequence
-from math import inf
+from itertools import combinations
+from math import comb, inf
 
 import msgspec
 
 from revstore_bench.metrics import get_metric
 from revstore_bench.results import Comparison, Comparisons, Result, Run
-from revstore_bench.statistics import Ratio, mean_ratio, paired_ratio
+from revstore_bench.statistics import (
+    FALSE_POSITIVE_RATE,
+    Ratio,
+    mean_ratio,
+    paired_ratio,
+    risk_of_look,
+)
 from revstore_bench.subjects import DURABLE
 
 IN_MEMORY = "memory"
@@ -53,22 +60,62 @@ class Verdict(msgspec.Struct, frozen=True):
     """False if the samples show neither a lead nor a tie."""
     trade_offs: list[str] = []
     """The costs in which another subject is much better than the fastest."""
+    notes: list[str] = []
+    """The outcome for each pair, if there are several, and the subjects left unranked."""
 
     @property
     def lead(self) -> str:
         return f"{self.ratio.value:.2f} x" if self.ratio else ""
 
 
-def _rank(results: Sequence[Result]) -> list[Result]:
-    """Sort the measured subjects in the safest durability class, best first."""
-    measured = [r for r in results if r.values(r.comparison.decided_by)]
+class Pair(msgspec.Struct, frozen=True):
+    """Two subjects of one durability class, and the first one's lead."""
+
+    ahead: Result
+    behind: Result
+    ratio: Ratio | None
+
+    @property
+    def is_decided(self) -> bool:
+        return _is_lead(self.ratio) or _is_tie(self.ratio)
+
+    def __str__(self) -> str:
+        names = f"{self.ahead.subject} and {self.behind.subject}"
+        if _is_lead(self.ratio):
+            return f"{self.ahead.subject} leads {self.behind.subject}: {self.ratio}"
+        if _is_tie(self.ratio):
+            return f"{names} are tied: {self.ratio}"
+        return f"{names}: too few rounds to tell"
+
+
+def _sorted(results: Sequence[Result]) -> list[Result]:
+    """Return the subjects that were measured and did not fail, best first."""
 
     def score(result: Result) -> float:
         value = result.typical(metric := result.comparison.decided_by) or 0.0
         return -value if get_metric(metric).higher_is_better else value
 
-    durable = [result for result in measured if result.durability == DURABLE]
-    return sorted(durable or measured, key=score)
+    sound = [r for r in results if r.values(r.comparison.decided_by) and not r.problem]
+    return sorted(sound, key=score)
+
+
+def _rank(results: Sequence[Result]) -> list[Result]:
+    """Sort the subjects in the safest durability class, best first."""
+    measured = _sorted(results)
+    return [result for result in measured if result.durability == DURABLE] or measured
+
+
+def rank_pairs(results: Sequence[Result]) -> list[Pair]:
+    """Compare every two subjects of the same durability, beginning with the best.
+
+    The confidence holds for all pairs together.
+    """
+    count = comb(len(results), 2)
+    return [
+        Pair(ahead, behind, lead_over(ahead, behind, pairs=count))
+        for ahead, behind in combinations(_sorted(results), 2)
+        if ahead.durability == behind.durability
+    ]
 
 
 def find_winner(results: Sequence[Result]) -> Verdict | None:
@@ -76,17 +123,19 @@ def find_winner(results: Sequence[Result]) -> Verdict | None:
     if not (measured := _rank(results)):
         return None
     best = measured[0]
-    metric = measured[0].comparison.decided_by
-    ratios = {r.subject: lead_over(best, r) for r in measured[1:]}
-    losers = {name: ratio for name, ratio in ratios.items() if _is_lead(ratio)}
+    metric = best.comparison.decided_by
+    pairs = rank_pairs(results)
+    contests = [pair for pair in pairs if pair.ahead is best]
+    losers = {p.behind.subject: p.ratio for p in contests if _is_lead(p.ratio)}
     winners = [result.subject for result in measured if result.subject not in losers]
     lead = next(iter(losers.values()), None)
-    has_enough_rounds = all(_is_lead(r) or _is_tie(r) for r in ratios.values())
+    has_enough_rounds = all(pair.is_decided for pair in contests)
     better = BETTER.get(metric, "better")
     if len(measured) == 1:
         text = f"{best.subject}: {best.format(metric)}"
     elif not has_enough_rounds:
-        text = "too few rounds to tell them apart; increase --minutes"
+        names = join(winners) if losers else "them"
+        text = f"too few rounds to tell {names} apart; increase --minutes"
     elif lead is None:
         text = f"{join(winners)} are tied: no lead of {LEAD_MIN - 1:.0%} or more"
     elif len(winners) > 1:
@@ -95,7 +144,25 @@ def find_winner(results: Sequence[Result]) -> Verdict | None:
         text = f"{best.subject} is {lead.value:.2f} times {better}"
         text += f" (98% confidence: {lead.low:.2f} to {lead.high:.2f})"
     trade_offs = _trade_offs(measured, winners) if has_enough_rounds else []
-    return Verdict(best.comparison, winners, lead, text, has_enough_rounds, trade_offs)
+    notes = [str(pair) for pair in pairs if len(results) > 2]
+    notes += _unranked(results, best)
+    return Verdict(
+        best.comparison, winners, lead, text, has_enough_rounds, trade_offs, notes
+    )
+
+
+def _unranked(results: Sequence[Result], best: Result) -> list[str]:
+    """Say which subjects have figures that the verdict ignores, and why."""
+    notes = []
+    for result in results:
+        if result.problem and result.samples:
+            notes.append(f"{result.subject} is not ranked, because it failed")
+        elif result.samples and result.durability != best.durability:
+            notes.append(
+                f"{result.subject} is not ranked against {best.subject}, "
+                f"because its writes are {result.durability}"
+            )
+    return notes
 
 
 class Choice(msgspec.Struct, frozen=True):
@@ -119,7 +186,7 @@ def choose(results: Sequence[Result]) -> Choice | None:
         return Choice(verdict.winners[0], verdict.ratio)
     tied = [result for result in results if result.subject in verdict.winners]
     ratio = lead_over(*_rank(tied)[:2])
-    for metric in COSTS:
+    for metric in _costs(tied):
         best, second, *_ = sorted(tied, key=lambda r: r.typical(metric) or inf)
         lead = lead_over(best, second, metric=metric)
         # A cost that is measured only after the last round has no interval.
@@ -160,6 +227,15 @@ def _is_tie(ratio: Ratio | None) -> bool:
     return ratio is not None and ratio.value < LEAD_MIN and ratio.high <= TIE_HIGH_MAX
 
 
+def _costs(results: Sequence[Result]) -> dict[str, str]:
+    """Return the ``COSTS`` by which these subjects can be compared."""
+    # The size of a small store says more about its fixed files than about its engine.
+    has_space = not any("space" in result.left_out for result in results)
+    return {
+        name: text for name, text in COSTS.items() if has_space or name != "disk_mb"
+    }
+
+
 def _trade_offs(ranked: Sequence[Result], winners: Sequence[str]) -> list[str]:
     """Describe each cost in which a winner is much worse than another backend."""
     backends = candidates(ranked)
@@ -168,7 +244,7 @@ def _trade_offs(ranked: Sequence[Result], winners: Sequence[str]) -> list[str]:
         for other in backends:
             factors = [
                 f"{ours / theirs:.1f} times the {title}"
-                for metric, title in COSTS.items()
+                for metric, title in _costs(backends).items()
                 if (ours := winner.typical(metric))
                 and (theirs := other.typical(metric))
                 and ours >= TRADE_OFF_MIN * theirs
@@ -203,7 +279,10 @@ def summary(run: Run) -> list[str]:
     """Summarize a run in one sentence per winner, ignoring reference subjects."""
     wins: dict[str, list[str]] = defaultdict(list)
     ties: dict[str, list[str]] = defaultdict(list)
+    remarks: dict[str, list[str]] = defaultdict(list)
     for comparison, results in run.comparisons():
+        for remark in _remarks(results):
+            remarks[remark].append(comparison.name)
         choices = [result for result in results if not is_reference(result.subject)]
         for durability in dict.fromkeys(result.durability for result in choices):
             verdict = find_winner([r for r in choices if r.durability == durability])
@@ -214,19 +293,46 @@ def summary(run: Run) -> list[str]:
                 wins[verdict.winners[0]].append(f"{comparison.name} ({verdict.lead})")
     lines = [f"{name} wins {', '.join(leads)}." for name, leads in wins.items()]
     lines += [f"{label}: {', '.join(names)}." for label, names in ties.items()]
-    # A comparison's own line shows a problem only if the subject has no figures.
+    lines += [f"{text}: {', '.join(names)}." for text, names in remarks.items()]
     lines += [
         f"{result.subject} failed during {result.comparison.name}: {result.problem}"
         for result in run.results
-        if result.problem and result.samples
+        if result.problem
     ]
     if skipped := run.machine.get(NOT_MEASURED):
         lines.append(f"Not finished in time (see --minutes, --workload): {skipped}.")
     return lines
 
 
-def lead_over(best: Result, other: Result, *, metric: str = "") -> Ratio | None:
-    """Return how many times better ``best`` is, over the rounds both completed."""
+def omissions(run: Run) -> list[str]:
+    """Say which kinds of amplification a run does not report, and why."""
+    reasons = (
+        f"{get_metric(metric).title.capitalize()} is left out: {reason}."
+        for result in run.results
+        for metric, reason in result.left_out.items()
+        if metric in ("written", "space") and result.samples
+    )
+    return list(dict.fromkeys(reasons))
+
+
+def _remarks(results: Sequence[Result]) -> list[str]:
+    """Return what a list of winners would hide: decided pairs, and unlike subjects."""
+    if not (verdict := find_winner(results)):
+        return []
+    remarks = _unranked([r for r in results if not r.problem], _rank(results)[0])
+    if not verdict.has_enough_rounds:
+        leads = [pair for pair in rank_pairs(results) if _is_lead(pair.ratio)]
+        remarks += [f"{p.ahead.subject} leads {p.behind.subject}" for p in leads]
+    return remarks
+
+
+def lead_over(
+    best: Result, other: Result, *, metric: str = "", pairs: int = 1
+) -> Ratio | None:
+    """Return how many times better ``best`` is, over the rounds both completed.
+
+    The interval is wide enough for it to be one of ``pairs`` that are judged together.
+    """
     metric = metric or best.comparison.decided_by
     power = -1 if get_metric(metric).higher_is_better else 1
     theirs, ours = (
@@ -234,7 +340,9 @@ def lead_over(best: Result, other: Result, *, metric: str = "") -> Ratio | None:
         for r in (other, best)
     )
     is_bursty = best.comparison.is_bursty(metric)
-    return (mean_ratio if is_bursty else paired_ratio)(theirs, ours)
+    rounds = min(len(theirs), len(ours))
+    risk = risk_of_look(rounds) if best.comparison.is_steady else FALSE_POSITIVE_RATE
+    return (mean_ratio if is_bursty else paired_ratio)(theirs, ours, risk / pairs)
 
 
 def join(names: Sequence[str]) -> str:

@@ -21,6 +21,7 @@ import psutil
 from revstore.errors import UsageError
 from revstore_bench import cgroups
 from revstore_bench.devices import Traffic, find_device
+from revstore_bench.directories import choose_directory
 from revstore_bench.disks import CLOUD, LOCAL, Disk
 
 PROBE_BYTES = 1 << 18
@@ -100,7 +101,7 @@ def open_volumes(
     if not any(disk.is_limited for disk in disks):
         yield None
         return
-    directory = directory or Path(tempfile.gettempdir())
+    directory = choose_directory(directory)
     if not psutil.LINUX:
         raise _refusal("that needs Linux", "use a Linux machine")
     if not (device := find_device(directory)):

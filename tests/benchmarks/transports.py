@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from revstore.plugin.manager import PluginManager
 from revstore_bench.channel_clients import ChannelClients
 from revstore_bench.commands.suites import suite_command
-from revstore_bench.comparisons import ROUNDS, LoadsBenchmark
+from revstore_bench.comparisons import LoadsBenchmark
 from revstore_bench.measure import Sample, Usage
 from revstore_bench.operations import Generator
 from revstore_bench.parts import PEER_TRANSPORT, TRANSPORT, Part, find_problem
@@ -21,6 +21,7 @@ from revstore_bench.processes import run_in_process
 from revstore_bench.remote import Clients, Request, make_request
 from revstore_bench.results import Comparison
 from revstore_bench.runner import Entry
+from revstore_bench.schedules import ROUNDS
 from revstore_bench.subjects import CLUSTER, LEVELS, SERVER, Subject, parse_subjects
 from revstore_bench.workload import Workload
 

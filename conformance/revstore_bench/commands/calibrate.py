@@ -9,7 +9,8 @@ from msgspec.structs import replace
 
 from revstore_bench import tables
 from revstore_bench.commands import options
-from revstore_bench.comparisons import WorkloadBenchmark
+from revstore_bench.commands.compare import fail_for_problems
+from revstore_bench.lineup import line_up
 from revstore_bench.runner import run_all
 from revstore_bench.subjects import (
     EMBEDDED,
@@ -48,5 +49,7 @@ def calibrate(
     (base,) = parse_subjects([backend], EMBEDDED)
     subjects = [replace(base, name=n, delays={slow: s}) for n, s in slowdowns.items()]
     selected = find_workloads(workloads)
-    entries = [(WorkloadBenchmark(w, EMBEDDED), subjects) for w in selected]
-    click.echo(tables.calibration_report(run_all(entries, minutes, directory)))
+    entries = line_up(subjects, selected)
+    run = run_all(entries, minutes, directory, limit_minutes=minutes)
+    click.echo(tables.calibration_report(run))
+    fail_for_problems(run)

@@ -1,34 +1,54 @@
-"""``revstore bench compare`` and ``sweep``."""
+"""``revstore bench compare``, and ``sweep``, which is a preset of it."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from math import inf
 from pathlib import Path
 from typing import Any
 
 import click
+import msgspec
 
-from revstore_bench import results, steady, verdict
-from revstore_bench.aged import AgedBenchmark
+from revstore.errors import UsageError
+from revstore_bench import results, verdict
 from revstore_bench.commands import options
 from revstore_bench.disks import parse_disks
 from revstore_bench.guide import write as write_guide
+from revstore_bench.lineup import line_up, obstacle, parse_sizes
 from revstore_bench.parts import CONSENSUS, PEER_TRANSPORT, ROLES, TRANSPORT, WAL
 from revstore_bench.plots import require_matplotlib
 from revstore_bench.results import Run
 from revstore_bench.runner import print_comparison, run_all
-from revstore_bench.subjects import (
-    CLUSTER,
-    EMBEDDED,
-    ETCD,
-    SERVER,
-    parse_subjects,
-)
+from revstore_bench.stores import spoils_store
+from revstore_bench.subjects import CLUSTER, EMBEDDED, ETCD, RAW, SERVER, parse_subjects
 from revstore_bench.volumes import open_volumes
-from revstore_bench.workload import find_workloads
+from revstore_bench.workload import SWEEP, Workload, builtin_workloads, find_workloads
 
 MEASURED_FIRST = ("ycsb-a", "ycsb-c", "kubernetes", "bulk-load", "range-100")
 """The workloads that say the most, for when there is no time for all."""
+PARTS = {
+    WAL: "A write-ahead log",
+    CONSENSUS: "A consensus plugin",
+    TRANSPORT: "A transport between client and server",
+    PEER_TRANSPORT: "A transport between members",
+}
+
+
+class Preset(msgspec.Struct, frozen=True):
+    """A command's defaults."""
+
+    minutes: float
+    patience: float = 0.0
+    sizes: tuple[str, ...] = ()
+    workloads: tuple[str, ...] = ()
+    """Empty for the usual ones."""
+    level: str | None = EMBEDDED
+    """None runs the workloads with watchers on servers, and the others embedded."""
+
+
+COMPARE_PRESET = Preset(minutes=5.0)
+SWEEP_PRESET = Preset(60.0, 2.0, ("20MB", "200MB", "2GB"), SWEEP, level=None)
 
 
 class NameOrFile(click.Choice[str]):
@@ -41,99 +61,92 @@ class NameOrFile(click.Choice[str]):
         return "NAME|FILE"
 
 
-def part_list(role: str, subject: str) -> options.Decorator:
-    text = f"{subject} to compare (repeatable)."
-    return click.option(f"--{role}", multiple=True, metavar="NAME", help=text)
+def comparison_options(preset: Preset) -> options.Decorator:
+    """Return the arguments and options of both commands, with a preset's defaults."""
+    names = list(builtin_workloads())
+    usual_level = preset.level or "embedded, or server for workloads with watchers"
+    decorators = [
+        click.argument("names", nargs=-1, metavar="[BACKEND]..."),
+        *(
+            click.option(
+                f"--{role}",
+                multiple=True,
+                metavar="NAME",
+                help=f"{text} to compare (repeatable).",
+            )
+            for role, text in PARTS.items()
+        ),
+        click.option(
+            "--workload",
+            "workload_names",
+            multiple=True,
+            type=NameOrFile(names),
+            help=f"A TOML file, or one of {', '.join(names)}. Repeatable.",
+        ),
+        click.option(
+            "--size",
+            "size_names",
+            multiple=True,
+            default=preset.sizes,
+            help="Amount of data, instead of a workload's number of keys. Repeatable.",
+        ),
+        options.level(
+            None,
+            "The default is cluster with --consensus or --peer-transport, server with "
+            f"--transport, and otherwise {usual_level}.",
+        ),
+        options.disk_list,
+        options.minutes(
+            preset.minutes,
+            "Time limit. With --size, the approximate time for the rounds instead.",
+        ),
+        options.patience(preset.patience),
+        options.guide,
+        options.out(),
+        options.directory,
+    ]
+
+    def decorate(command: Any) -> Any:
+        for decorator in reversed(decorators):
+            command = decorator(command)
+        return command
+
+    return decorate
 
 
 @click.command()
-@click.argument("names", nargs=-1, metavar="[BACKEND]...")
-@part_list(WAL, "A write-ahead log")
-@part_list(CONSENSUS, "A consensus plugin")
-@part_list(TRANSPORT, "A transport between client and server")
-@part_list(PEER_TRANSPORT, "A transport between members")
-@click.option("--workload", "workloads", multiple=True, help="A name or a TOML file.")
-@options.level(
-    None,
-    "The default is cluster with --consensus or --peer-transport, server with "
-    "--transport, and otherwise embedded.",
-)
-@options.disk_list
-@options.minutes(5.0)
-@options.out()
-@options.directory
-def compare(
-    names: tuple[str, ...],
-    workloads: tuple[str, ...],
-    level: str | None,
-    disk_names: tuple[str, ...],
-    minutes: float,
-    out: Path,
-    directory: Path | None,
-    **choices: tuple[str, ...],
-) -> None:
+@comparison_options(COMPARE_PRESET)
+def compare(**arguments: Any) -> None:
     """Compare backends and other plugins under the same workloads, on aged stores.
 
     BACKEND is any installed backend, optionally with settings
     (rocksdb:compression=none); raw-lmdb, raw-rocksdb, raw-sqlite and raw-file are
     engines without revstore; etcd needs --as server. Ctrl-C shows the results so far.
-    Workloads that do not fit into --minutes are left out.
+    Workloads that do not fit into --minutes are left out. Exits with 1 if a contender
+    fails.
 
     Other plugins take settings in the same way. Each runs with each BACKEND, or with
     lmdb if none is named.
     """
-    parts = {role: choices[role.replace("-", "_")] for role in ROLES}
-    if not names and not any(parts.values()):
-        raise click.UsageError("name the backends to compare, such as: lmdb rocksdb")
-    level = level or _default_level(parts)
-    subjects = parse_subjects(names or ["lmdb"], level, parts)
-    selected = find_workloads(workloads)
-    if level != EMBEDDED and not workloads:
-        selected = [workload for workload in selected if not workload.is_embedded_only]
-    if not workloads:
-        selected.sort(key=lambda workload: workload.name not in MEASURED_FIRST)
-    disks = parse_disks(disk_names)
-    with open_volumes(disks, directory) as volumes:
-        entries = [
-            (AgedBenchmark(workload, level, disk, volumes), subjects)
-            for workload in selected
-            for disk in disks
-        ]
-        run = run_all(
-            entries, minutes, directory, print_comparison, limit_minutes=minutes
-        )
-    _conclude(run, out)
-
-
-def _default_level(parts: Mapping[str, Sequence[str]]) -> str:
-    if parts[CONSENSUS] or parts[PEER_TRANSPORT]:
-        return CLUSTER
-    return SERVER if parts[TRANSPORT] else EMBEDDED
+    _compare(COMPARE_PRESET, **arguments)
 
 
 @click.command()
-@click.argument("names", nargs=-1, required=True, metavar="BACKEND...")
-@click.option(
-    "--size", "sizes", multiple=True, default=steady.SIZES, help="Amount of data."
-)
-@click.option(
-    "--workload",
-    "workloads",
-    multiple=True,
-    type=NameOrFile(list(steady.WORKLOADS)),
-    help=f"A TOML file, or one of {', '.join(steady.WORKLOADS)}.",
-)
-@options.level(None, "By default, only workloads with watchers run on servers.")
-@options.disk_list
-@options.minutes(60.0, "Approximate duration of the rounds; loading takes extra time.")
-@options.patience
-@options.guide
-@options.out()
-@options.directory
-def sweep(
+@comparison_options(SWEEP_PRESET)
+def sweep(**arguments: Any) -> None:
+    """Compare backends by size and share of writes; a preset of compare.
+
+    Only the defaults differ: three sizes, the workloads that show where the winner
+    changes, and an hour. It needs an idle machine.
+    """
+    _compare(SWEEP_PRESET, **arguments)
+
+
+def _compare(
+    preset: Preset,
     names: tuple[str, ...],
-    sizes: tuple[str, ...],
-    workloads: tuple[str, ...],
+    workload_names: tuple[str, ...],
+    size_names: tuple[str, ...],
     level: str | None,
     disk_names: tuple[str, ...],
     minutes: float,
@@ -141,31 +154,63 @@ def sweep(
     guide: Path | None,
     out: Path,
     directory: Path | None,
+    **choices: tuple[str, ...],
 ) -> None:
-    """Compare backends in steady state, by size, workload and disk.
-
-    BACKEND is any installed backend that keeps its data on disk, optionally with
-    settings; etcd needs --as server. --size and --workload are repeatable, and --size
-    replaces a workload's number of keys. It needs an idle machine.
-    """
-    subjects = parse_subjects(names, level or EMBEDDED)
+    parts = {role: choices[role.replace("-", "_")] for role in ROLES}
+    if not names and not any(parts.values()):
+        raise click.UsageError("name the backends to compare, such as: lmdb rocksdb")
+    level = level or _level_for_parts(parts) or preset.level
+    subjects = parse_subjects(names or ["lmdb"], level or EMBEDDED, parts)
+    sizes = parse_sizes(size_names)
+    workloads = _select(workload_names, preset, level, max(sizes, default=0))
     disks = parse_disks(disk_names)
     if guide:
         require_matplotlib()
     with open_volumes(disks, directory) as volumes:
-        entries = steady.sweep(subjects, sizes, workloads, level, disks, volumes)
-        run = run_all(entries, minutes, directory, print_comparison, patience)
-    backends = [subject for subject in subjects if subject.backend != ETCD]
+        entries = line_up(subjects, workloads, level, sizes, disks, volumes)
+        # The ageing of a large store can take longer than any limit.
+        limit = inf if sizes else minutes
+        run = run_all(entries, minutes, directory, print_comparison, patience, limit)
+    backends = [s for s in subjects if s.backend not in (ETCD, *RAW)]
     run.machine |= {f"options of {s.name}": s.describe_options() for s in backends}
     _conclude(run, out)
     if guide:
         write_guide(run, guide)
+    fail_for_problems(run)
+
+
+def _level_for_parts(parts: Mapping[str, Sequence[str]]) -> str | None:
+    if parts[CONSENSUS] or parts[PEER_TRANSPORT]:
+        return CLUSTER
+    return SERVER if parts[TRANSPORT] else None
+
+
+def _select(
+    names: Sequence[str], preset: Preset, level: str | None, size: int
+) -> list[Workload]:
+    """Return the named workloads, which must be able to run, or else the preset's."""
+    workloads = find_workloads(names or preset.workloads)
+    for workload in workloads if names else ():
+        if problem := obstacle(workload, level, size):
+            raise UsageError(problem)
+    if not (names or preset.workloads):
+        # A workload that spoils its stores comes after those that could share them.
+        workloads.sort(key=lambda w: (w.name not in MEASURED_FIRST, spoils_store(w)))
+    return workloads
 
 
 def _conclude(run: Run, out: Path) -> None:
+    results.save(run, out)
     click.echo("\n" + "\n".join(verdict.summary(run)))
+    for line in verdict.omissions(run):
+        click.echo(line)
     if "warning" in run.machine:
         click.echo(f"warning: {run.machine['warning']}", err=True)
-    results.save(run, out)
     click.echo(f"All samples: {out}")
     click.echo(f"HTML report: revstore bench report {out} --html page.html")
+
+
+def fail_for_problems(run: Run) -> None:
+    """End the command with status 1 if a contender failed."""
+    if failed := dict.fromkeys(r.subject for r in run.results if r.problem):
+        raise click.ClickException(f"{verdict.join(list(failed))} failed")

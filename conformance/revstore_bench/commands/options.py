@@ -25,12 +25,11 @@ directory = click.option(
     type=click.Path(exists=True, file_okay=False, path_type=Path),
     help="Directory for temporary data, on the disk to be measured.",
 )
-patience = click.option(
-    "--patience",
-    type=click.FloatRange(min=0),
-    default=2.0,
-    help="Time for repeating disturbed rounds, as a multiple of a benchmark's own.",
-)
+
+
+def patience(default: float) -> Decorator:
+    text = "Time for repeating disturbed rounds, as a multiple of a benchmark's own."
+    return click.option("--patience", type=DURATION, default=default, help=text)
 
 
 def count_option(name: str, default: int, text: str) -> Decorator:

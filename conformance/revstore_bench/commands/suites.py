@@ -57,7 +57,7 @@ def suite_command(
     @click.option("--small", is_flag=True, help="Use fewer keys for a quick result.")
     @click.option("--list", "list_only", is_flag=True, help="List the benchmarks.")
     @options.minutes(duration)
-    @options.patience
+    @options.patience(2.0)
     @options.out(f"{name}.parquet" if own_options else "results.parquet")
     @options.directory
     def run_suite(

@@ -7,13 +7,13 @@ import pytest
 import revstore
 from revstore.cli.main import main
 from revstore_bench import advise, commands, devices, measure
-from revstore_bench.aged import OVERWRITES, AgedBenchmark, age
-from revstore_bench.disks import CLOUD, LOCAL
+from revstore_bench.aged import AgedBenchmark
 from revstore_bench.measure import Task
 from revstore_bench.operations import Generator
 from revstore_bench.results import Result, Run
 from revstore_bench.servers import BenchCluster
-from revstore_bench.subjects import LEVELS, parse_subject
+from revstore_bench.stores import OVERWRITES, age
+from revstore_bench.subjects import parse_subject
 from revstore_bench.tables import details
 from revstore_bench.workload import Workload
 from tests.support.bench import LMDB
@@ -43,33 +43,9 @@ def test_an_embedded_store_is_aged(tmp_path):
 def test_a_server_is_aged(name, tmp_path):
     """The same holds through the API."""
     with closing(BenchCluster(subject := parse_subject(name), tmp_path)) as cluster:
-        age(Task(subject, QUEUE, tmp_path, cluster.members[0].port))
+        age(Task(subject, QUEUE, tmp_path, cluster.members[0].port, cluster.pids))
         with revstore.connect(cluster.members[0].url) as store:
             check_aged(store)
-
-
-@pytest.mark.parametrize("decided_by", ["rate", "p99_us"])
-@pytest.mark.parametrize("disk", [LOCAL, CLOUD], ids=["local", "cloud"])
-@pytest.mark.parametrize("level", LEVELS)
-def test_any_three_rounds_have_all_figures(
-    level, disk, decided_by, tmp_path, monkeypatch
-):
-    """Disk writes are counted with one store running, and so is a limit enforced."""
-    monkeypatch.setattr("revstore_bench.processes.run_in_turns", lambda *_: [None])
-    load = Workload(mix={"put": 1}, keys=10, decided_by=decided_by)
-    bench = AgedBenchmark(load, level, disk, volumes=object())
-    task = bench.tasks["lmdb"] = Task(LMDB, load, tmp_path)
-    counted, paced = [], []
-    for _ in range(9):
-        bench._rates = [100]
-        bench.start_round([LMDB], 1)
-        assert not (bench.takes_turns() and (task.counts_writes or disk.is_limited))
-        counted.append(task.counts_writes)
-        paced.append(bool(task.paced))
-    for first in range(7):
-        assert any(counted[first : first + 3])
-        assert any(paced[first : first + 3])
-    assert all(paced) == (decided_by != "rate")
 
 
 @pytest.mark.parametrize(

@@ -9,11 +9,13 @@ from random import Random
 import psutil
 import pytest
 
-from revstore_bench import cache_limit, cgroups, steady
+from revstore_bench import cache_limit, cgroups, small_cache
+from revstore_bench.lineup import line_up
 from revstore_bench.measure import drop_page_cache
 from revstore_bench.processes import run_in_process
 from revstore_bench.runner import run_all
 from revstore_bench.subjects import Subject
+from revstore_bench.workload import find_workload
 from tests.support.repository import REPOSITORY
 
 pytestmark = [
@@ -68,9 +70,11 @@ def test_a_simulated_limit_is_labelled(file, monkeypatch):
     """A backend whose own cache is too large is not measured."""
     monkeypatch.setattr("revstore_bench.host.describe", lambda directory: {})
     monkeypatch.setattr(cgroups, "MEMBERSHIPS", file.parent / "absent")
-    monkeypatch.setattr(steady, "SMALL_CACHE_SIZE_MIN", 0)
+    monkeypatch.setattr(small_cache, "SIZE_MIN", 0)
     subjects = [Subject(name, name) for name in ("lmdb", "rocksdb")]
-    ((bench, _),) = entries = steady.sweep(subjects, ["2MB"], ["small-cache"])
+    ((bench, _),) = entries = line_up(
+        subjects, [find_workload("small-cache")], sizes=[2_000_000]
+    )
     bench.warmups = bench.rounds_max = 1
     bench.sample_max_s = 0.1
     lmdb, rocksdb = run_all(entries, 0.01, file.parent).results

@@ -8,6 +8,7 @@ from revstore_bench import comparisons, fixed_rate, timeline, vs_etcd
 from revstore_bench.lagging_watchers import LaggingWatchersBenchmark
 from revstore_bench.many_rows import ManyRowsBenchmark
 from revstore_bench.results import Run
+from revstore_bench.schedules import Budget
 from revstore_bench.steal import StealMonitor
 from revstore_bench.subjects import CLUSTER, ETCD, Subject
 from tests.support.bench import LMDB
@@ -34,7 +35,9 @@ def test_every_target_is_measured(bench, tmp_path, monkeypatch):
     bench.rounds_max = 1
     run = Run({})
     subjects = LMDB, Subject(ETCD, ETCD)
-    comparisons.run_comparison(bench, subjects, tmp_path, 1, run, StealMonitor())
+    comparisons.run_comparison(
+        bench, subjects, tmp_path, Budget(1), run, StealMonitor()
+    )
     name = bench.comparison.name
     wanted = {target.metric for target in vs_etcd.TARGETS if target.comparison == name}
     assert [result.problem for result in run.results] == ["", ""]

@@ -18,6 +18,7 @@ from revstore_bench.aged import AgedBenchmark
 from revstore_bench.devices import Traffic
 from revstore_bench.disks import CLOUD, LOCAL, Disk, parse_disk
 from revstore_bench.results import load
+from revstore_bench.rounds import Round
 from revstore_bench.subjects import LEVELS, Subject
 from revstore_bench.volumes import Volume, open_volumes
 from revstore_bench.workload import Workload
@@ -251,7 +252,7 @@ def test_each_member_is_limited_after_ageing(
     monkeypatch.setattr(Volume, "limit", spy)
     bench = AgedBenchmark(PUTS, level, disk, real_volumes)
     bench.sample_min_s = bench.sample_max_s = 0.3
-    bench.paced_s = lambda seconds: 0
+    bench.choose_round = lambda number, seconds: Round(seconds, counts_writes=True)
     subject = Subject(backend, backend, {"backend-batch-interval": "100ms"})
     (result,) = run(bench, tmp_path, subject)
     assert not result.problem

@@ -103,7 +103,7 @@ def test_durability_classes_are_ranked_separately() -> None:
     """A store that can lose acknowledged writes never beats a durable one."""
     run = queue_run(lmdb=1000, relaxed=9000)
     run.results[1].durability = "not synced"
-    assert summary(run) == []
+    assert summary(run)[0].startswith("relaxed is not ranked against lmdb")
     verdict = find_winner(run.results)
     assert verdict is not None
     assert verdict.winners == ["lmdb"]
@@ -154,10 +154,9 @@ def test_later_file_replaces_a_comparison(tmp_path: Path) -> None:
 
 
 def test_summary_names_a_subject_that_failed_midway():
-    """Its earlier rounds still give a verdict, which must not hide the failure."""
+    """Its earlier rounds give no verdict, which could hide the failure."""
     run = queue_run(lmdb=2000, rocksdb=1000)
     run.results[1].problem = "the disk is full"
     assert summary(run) == [
-        "lmdb wins queue (2.00 x).",
         "rocksdb failed during queue: the disk is full",
     ]

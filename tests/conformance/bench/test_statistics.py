@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from revstore_bench.comparisons import ROUNDS
+from revstore_bench.schedules import ROUNDS
 from revstore_bench.statistics import paired_ratio, unpaired_ratio
 
 SEED = 17

@@ -3,23 +3,28 @@
 import os
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
 from revstore.cli.main import main
-from revstore_bench import measure, steady, steal
+from revstore_bench import measure, steal
+from revstore_bench.aged import AgedBenchmark
+from revstore_bench.commands import compare
 from revstore_bench.guide import render
+from revstore_bench.lineup import line_up
 from revstore_bench.measure import Task
 from revstore_bench.operations import Generator
 from revstore_bench.results import Run
 from revstore_bench.runner import run_all
 from revstore_bench.subjects import Subject
-from revstore_bench.workload import Workload
-from revstore_replica.settings import FLUSH_INTERVAL_S
+from revstore_bench.workload import Workload, builtin_workloads, find_workloads
 from tests.support.bench import LMDB
 
-METRICS = {"rate", "cpu_us", "offered", "p50_us", "p99_us", "memory_mb", "disk_mb"}
+METRICS = {"rate", "cpu_us", "offered", "p50_us", "measured_s", "memory_mb", "disk_mb"}
+
+
+def sweep(subjects, names, level=None, size=1_000_000):
+    return line_up(subjects, find_workloads(names), level, [size])
 
 
 @pytest.mark.slow
@@ -27,14 +32,14 @@ METRICS = {"rate", "cpu_us", "offered", "p50_us", "p99_us", "memory_mb", "disk_m
 @pytest.mark.parametrize(
     ("backend", "names"),
     [
-        ("lmdb", ["writes-50", "crash", "kubernetes", "long-reader"]),
+        ("lmdb", ["writes-50", "crash", "long-reader", "kubernetes"]),
         ("rocksdb", ["ranges", "cold", "large-values"]),
     ],
 )
 def test_workloads_share_a_store(backend, names, tmp_path, monkeypatch):
     """Each workload reports every figure, on the store that the last one left."""
     monkeypatch.setattr("revstore_bench.host.describe", lambda directory: {})
-    entries = steady.sweep([Subject(backend, backend)], ["1MB"], names)
+    entries = sweep([Subject(backend, backend)], names)
     for bench, _ in entries:
         bench.warmups, bench.rounds_max, bench.sample_max_s = 1, 1, 0.1
     left = []
@@ -47,19 +52,60 @@ def test_workloads_share_a_store(backend, names, tmp_path, monkeypatch):
     assert left[-1] == 0
 
 
-@pytest.mark.parametrize("name", ["writes-1", "writes-100", "large-values"])
-def test_rounds_with_writes_outlast_the_flush_interval(name):
-    """Each full-speed phase does, and so does the paced phase of every third round."""
-    subject, rate = Subject("lmdb", "lmdb"), 400
-    ((bench, _),) = steady.sweep([subject], ["1MB"], [name])
-    task = bench.tasks["lmdb"] = Task(subject, bench.workload, Path())
-    spans = []
-    for _ in range(bench.warmups + 6):
-        bench._rates = [rate]
-        bench.start_round([subject], bench.sample_max_s)
-        assert len(task.operations) / rate > FLUSH_INTERVAL_S
-        spans.append(len(task.paced) / task.rate > FLUSH_INTERVAL_S)
-    assert spans[bench.warmups :] == [True, False, False] * 2
+@pytest.mark.slow
+def test_a_failure_does_not_reach_the_next_workload(tmp_path, monkeypatch):
+    """The store has missed some writes, so the next workload ages a new one."""
+    monkeypatch.setattr("revstore_bench.host.describe", lambda directory: {})
+    entries = sweep([LMDB], ["writes-50", "writes-0"], size=50_000)
+    (first, _), (second, _) = entries
+    second.warmups, second.rounds_max = 0, 1
+    monkeypatch.setattr(first, "sample", lambda subject: 1 / 0)
+    left = []
+    run = run_all(entries, 0.01, tmp_path, lambda *_: left.append(stores(tmp_path)))
+    assert left == [0, 0]
+    assert [bool(result.problem) for result in run.results] == [True, False]
+
+
+def test_only_an_unchanged_store_is_shared():
+    """Inserts, a long reader and the deletion of half the keys each spoil it."""
+    loads = [
+        Workload(mix={"put": 1}),
+        Workload(mix={"insert": 1, "take": 1}),
+        Workload(mix={"insert": 2, "take": 1}),
+        Workload(mix={"put": 1}, held_range=True),
+        Workload(mix={"put": 1}, shrinks=True),
+        Workload(mix={"get": 1}),
+        Workload(mix={"get": 1}, value_bytes=1),
+    ]
+    used = [bench._stores for bench, _ in line_up([LMDB], loads)]
+    assert list(map(used.index, used)) == [0, 0, 0, 3, 4, 5, 6]
+
+
+@pytest.mark.parametrize("name", builtin_workloads())
+def test_sweep_is_a_preset_of_compare(name, monkeypatch, tmp_path):
+    """Both take every workload and the same options, and then do the same."""
+    calls = []
+
+    def record(entries, minutes, directory, on_result, *rest):
+        calls.append(([(type(b), b.comparison) for b, _ in entries], minutes, rest))
+        return Run({})
+
+    monkeypatch.setattr(compare, "run_all", record)
+    monkeypatch.setattr(compare.results, "save", lambda run, path: None)
+    monkeypatch.setattr("psutil.LINUX", True)
+    arguments = f"lmdb --workload {name} --size 1GB --as embedded --minutes 3"
+    for command in ("compare", "sweep"):
+        assert main(["bench", command, *arguments.split(), "--patience=1"]) == 0
+    assert calls[0] == calls[1]
+
+
+def test_a_subject_skips_what_it_cannot_run(capsys):
+    """That is said, and is no failure."""
+    subjects = [Subject(name, name) for name in ("lmdb", "memory", "raw-lmdb")]
+    entries = line_up(subjects, find_workloads(["cold", "leases"]))
+    names = [[subject.name for subject in able] for _, able in entries]
+    assert names == [["lmdb", "raw-lmdb"], ["lmdb", "memory"]]
+    assert "raw-lmdb skips leases: a raw engine has no" in capsys.readouterr().err
 
 
 def test_a_round_pays_for_the_flush_of_its_paced_writes(tmp_path, monkeypatch):
@@ -91,13 +137,11 @@ def test_a_file_is_swept(name, level, tmp_path, monkeypatch):
     file = tmp_path / f"{name}.toml"
     sizes = "key_bytes = 9000\nvalue_bytes = 1000\nleases = 2\nkey_order = 'time'"
     file.write_text(f"{sizes}\nmix = {{ update = 1, renew = 1 }}")
-    entries = steady.sweep([LMDB], ["1MB"], [str(file), "writes-0"], level)
+    entries = sweep([LMDB], ["writes-0", str(file)], level)
     (builtin, _), (bench, _) = entries
     assert bench._stores is not builtin._stores
-    assert (type(bench), bench.workload.keys) == (steady.SteadyBenchmark, 100)
-    monkeypatch.setattr(steady, "PACED_MIN", 10)
+    assert (type(bench), bench.workload.keys) == (AgedBenchmark, 100)
     bench.warmups, bench.rounds_max, bench.sample_max_s = 1, 1, 0.1
-    monkeypatch.setattr(measure, "FLUSH_WAIT_S", 0.01)
     run = run_all(entries[1:], 0.01, tmp_path)
     (result,) = run.results
     # An update of a missing key writes nothing, which would be a problem.
@@ -112,19 +156,18 @@ def test_any_file_name_can_be_saved(tmp_path):
         file.write_text("mix = { get = 1 }")
     except OSError:
         pytest.skip("the file system requires UTF-8")
-    ((bench, _),) = steady.sweep([LMDB], ["1MB"], [str(file)])
+    ((bench, _),) = sweep([LMDB], [str(file)])
     assert bench.comparison.name.encode().startswith(b"caf")
 
 
 def stores(directory):
-    return len(list(directory.glob(f"*/*/{steady.MEMBER}")))
+    return len(list(directory.glob("*/*/*")))
 
 
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        ("lmdb memory", "memory is no backend on disk"),
-        ("raw-lmdb", "raw-lmdb is no backend on disk"),
+        ("memory --workload cold", "none of the contenders can run"),
         ("lmdb --size 20MB --workload small-cache", "at least 1GB"),
         ("lmdb --workload writes-10", "did you mean 'writes-1"),
         ("lmdb --workload absent.toml", "cannot read workload"),
@@ -143,7 +186,7 @@ def test_bad_arguments(arguments, message, capsys):
 
 def test_a_store_that_cannot_fit_is_refused(tmp_path):
     """The subject fails before anything is written."""
-    entries = steady.sweep([Subject("lmdb", "lmdb")], ["900TB"], ["cold"])
+    entries = sweep([LMDB], ["cold"], size=900 * 10**12)
     (result,) = run_all(entries, 0.01, tmp_path).results
     assert "GB of disk; use --directory" in result.problem
 

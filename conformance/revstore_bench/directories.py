@@ -1,0 +1,39 @@
+"""Chooses the directory for the stores."""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from pathlib import Path
+
+from revstore.errors import UsageError
+from revstore_bench.mounts import mount_of
+
+IN_MEMORY = ("tmpfs", "ramfs", "devtmpfs")
+"""File systems on which a sync costs nothing, so that the wrong store may win."""
+LARGE_TEMPORARY_FILES = Path("/var/tmp")
+
+
+def choose_directory(given: Path | None) -> Path:
+    """Return ``given``, or else the first of the usual places that is on a disk.
+
+    Raises:
+        UsageError: none of them is.
+    """
+    if given:
+        return given
+    temporary = Path(tempfile.gettempdir())
+    for place in (temporary, LARGE_TEMPORARY_FILES, Path.cwd()):
+        if os.access(place, os.W_OK) and not memory_warning(place):
+            return place
+    raise UsageError(f"{memory_warning(temporary)}; give a --directory on a disk")
+
+
+def memory_warning(directory: Path) -> str:
+    """Return a warning if the directory is not on a disk, and otherwise ""."""
+    if (mount := mount_of(directory)) and mount.kind in IN_MEMORY:
+        return (
+            f"{directory} is in memory ({mount.kind}), where a sync costs nothing, so "
+            "results from there say nothing about a disk"
+        )
+    return ""

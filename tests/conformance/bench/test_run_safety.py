@@ -1,0 +1,107 @@
+"""A run measures on a disk, cleans up after a signal, and fails with its contenders."""
+
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import psutil
+import pytest
+
+from revstore.cli.main import main
+from revstore.errors import UsageError
+from revstore_bench import directories
+from revstore_bench.aged import AgedBenchmark
+from revstore_bench.interrupts import signals_as_ctrl_c
+from revstore_bench.mounts import Mount
+from revstore_bench.results import load
+from revstore_bench.runner import run_all
+
+
+@pytest.fixture
+def in_memory(monkeypatch):
+    """Return a set of the directories that are to be on a tmpfs."""
+    paths = set()
+
+    def mount_of(path):
+        return Mount(Path("/"), path, "tmpfs" if path in paths else "ext4", "", [])
+
+    monkeypatch.setattr(directories, "mount_of", mount_of)
+    monkeypatch.setattr("revstore_bench.host.describe", lambda directory: {})
+    return paths
+
+
+def test_the_default_directory_is_on_a_disk(in_memory, tmp_path, monkeypatch):
+    """Each place in memory is passed over, and without another one nothing runs."""
+    places = [tmp_path / name for name in ("tmp", "var-tmp", "here")]
+    for place in places:
+        place.mkdir()
+    monkeypatch.setattr("tempfile.tempdir", str(places[0]))
+    monkeypatch.setattr(directories, "LARGE_TEMPORARY_FILES", places[1])
+    monkeypatch.chdir(places[2])
+    for place in places:
+        assert directories.choose_directory(None) == place
+        in_memory.add(place)
+    with pytest.raises(UsageError, match=r"tmpfs.*--directory"):
+        run_all([], 1)
+
+
+def test_results_from_memory_say_so(in_memory, tmp_path, capsys):
+    """The user's own choice is measured, but not as a disk."""
+    in_memory.add(tmp_path)
+    assert "in memory (tmpfs)" in run_all([], 1, tmp_path).machine["warning"]
+    assert "in memory (tmpfs)" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("command", ["compare", "sweep"])
+def test_a_failed_contender_fails_the_command(command, tmp_path, monkeypatch, capsys):
+    """Its results are saved all the same."""
+    monkeypatch.setattr("revstore_bench.host.describe", lambda directory: {})
+    monkeypatch.setattr(AgedBenchmark, "set_up", lambda *_: 1 / 0)
+    monkeypatch.chdir(tmp_path)
+    assert main(["bench", command, "lmdb", "--workload=ranges", "--size=1MB"]) == 1
+    assert "lmdb failed during ranges 1 MB: ZeroDivision" in capsys.readouterr().out
+    assert load([Path("results.parquet")]).results[0].problem
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP])
+def test_only_the_first_signal_interrupts(number, monkeypatch):
+    """A second one would cut the clean-up short."""
+    monkeypatch.setattr("os.isatty", lambda descriptor: False)
+    previous = signal.signal(number, signal.SIG_DFL)
+    try:
+        with signals_as_ctrl_c():
+            with pytest.raises(KeyboardInterrupt):
+                signal.raise_signal(number)
+            signal.raise_signal(number)
+    finally:
+        signal.signal(number, previous)
+
+
+@pytest.mark.slow
+def test_a_hangup_stops_the_servers(tmp_path):
+    """Even a suspended one ends, its store is removed, and the results are saved."""
+    (tmp_path / "tiny.toml").write_text("keys = 10\nmix = { get = 1 }")
+    command = "bench compare lmdb --as server --workload tiny.toml --directory ."
+    with subprocess.Popen(
+        [sys.executable, "-m", "revstore", *command.split()],
+        cwd=tmp_path,
+        # The test itself may run under nohup.
+        preexec_fn=lambda: signal.signal(signal.SIGHUP, signal.SIG_DFL),
+    ) as process:
+        children = psutil.Process(process.pid).children
+        while not (stopped := [c for c in children() if is_stopped(c)]):
+            assert process.poll() is None
+        process.send_signal(signal.SIGHUP)
+    assert not stopped[0].is_running()
+    assert {path.name for path in tmp_path.iterdir()} == {
+        "results.parquet",
+        "tiny.toml",
+    }
+
+
+def is_stopped(process):
+    try:
+        return process.status() == psutil.STATUS_STOPPED
+    except psutil.NoSuchProcess:
+        return False
