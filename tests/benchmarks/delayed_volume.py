@@ -117,11 +117,11 @@ def _mounted_file(
 
 
 def _unmount(path: Path) -> None:
-    """Unmount the volume, and kill the member that a killed run has left on it."""
-    flag = f"--data-dir={path}"
+    """Unmount the volume, and kill the members that a killed run has left on it."""
+    flag = Path(f"--data-dir={path}")
     for process in psutil.process_iter():
         with suppress(psutil.Error):
-            if flag in process.cmdline():
+            if any(Path(word).is_relative_to(flag) for word in process.cmdline()):
                 process.kill()
     # It fails if nothing is mounted.
     subprocess.run(["umount", "--lazy", path], capture_output=True)

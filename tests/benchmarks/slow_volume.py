@@ -33,6 +33,9 @@ def suite(flags: tuple[str, ...], small: bool, delay_ms: float) -> list[Entry]:
         SlowVolumeBenchmark("ext4", "ext4", delay_ms, 5000, 100, SERVER),
         SlowVolumeBenchmark("xfs", "xfs", delay_ms, 5000, 100, SERVER),
         SlowVolumeBenchmark("three-ext4", "ext4", delay_ms, 2000, 50, CLUSTER),
+        SlowVolumeBenchmark(
+            "three-volumes", "ext4", delay_ms, 2000, 50, CLUSTER, shares_volume=False
+        ),
     ]
     for benchmark in benchmarks if small else ():
         benchmark.writes_min = SMALL_WRITES
@@ -41,7 +44,10 @@ def suite(flags: tuple[str, ...], small: bool, delay_ms: float) -> list[Entry]:
 
 
 class SlowVolumeBenchmark(FixedRateBenchmark):
-    """Offers a fixed rate without chores. Each member has a volume of its own."""
+    """Offers a fixed rate without chores.
+
+    Members that share a volume share its journal, so their syncs wait for each other.
+    """
 
     def __init__(
         self,
@@ -51,6 +57,8 @@ class SlowVolumeBenchmark(FixedRateBenchmark):
         objects: int,
         rate: int,
         level: str,
+        *,
+        shares_volume: bool = True,
     ) -> None:
         super().__init__(name, objects, rate, level)
         self.comparison = replace(
@@ -61,16 +69,17 @@ class SlowVolumeBenchmark(FixedRateBenchmark):
         self.loads = [QUIET]
         self._file_system = file_system
         self._delay_s = delay_ms / 1000
+        self._shares_volume = shares_volume
         self._volumes: dict[str, ExitStack] = {}
 
     def set_up(self, subject: Subject, directory: Path) -> None:
         directory = directory.resolve()
         volumes = self._volumes[subject.name] = ExitStack()
-        # With a shared journal, one member's sync would wait for those of the others.
-        for number in range(LEVELS[self.comparison.level]):
-            data_dir = directory / f"m{number}"
-            data_dir.mkdir(parents=True)
-            volume = delayed_volume(data_dir, self._file_system, self._delay_s)
+        members = range(LEVELS[self.comparison.level])
+        data_dirs = [directory / f"m{number}" for number in members]
+        for mount_point in [directory] if self._shares_volume else data_dirs:
+            mount_point.mkdir(parents=True, exist_ok=True)
+            volume = delayed_volume(mount_point, self._file_system, self._delay_s)
             volumes.enter_context(volume)
         super().set_up(subject, directory)
         self._write_all(subject)
@@ -94,5 +103,5 @@ command = suite_command(
         help="The time that each write to the volume takes.",
     ),
     targets=TARGETS,
-    duration=6.0,
+    duration=9.0,
 )

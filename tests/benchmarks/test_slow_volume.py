@@ -139,17 +139,20 @@ def test_suite_measures_on_the_volume(path, monkeypatch):
 
 @pytest.mark.slow
 @pytest.mark.long
-def test_members_share_no_volume(path, monkeypatch):
-    """On one file system, each member's sync would wait for those of the others."""
+@pytest.mark.parametrize(("shares_volume", "count"), [(True, 1), (False, 3)])
+def test_volumes_of_a_cluster(path, monkeypatch, shares_volume, count):
+    """Its members share a volume, or each has its own."""
     monkeypatch.setattr(comparisons, "FLUSH_WAIT_S", 0)
-    bench = slow_volume.SlowVolumeBenchmark("three", "ext4", 0, 1, 50, CLUSTER)
+    bench = slow_volume.SlowVolumeBenchmark(
+        "three", "ext4", 0, 1, 50, CLUSTER, shares_volume=shares_volume
+    )
     directory = path / "cluster"
     try:
         bench.set_up(LMDB, directory)
         devices = {mount_of(directory / f"m{number}").source for number in range(3)}
     finally:
         bench.tear_down(LMDB)
-    assert len(devices) == 3
+    assert len(devices) == count
     assert not mounts_below(path)
 
 
