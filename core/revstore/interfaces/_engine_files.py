@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Literal, get_args
 
 from revstore.common.directory_lock import DirectoryLock
-from revstore.common.platform import sync_directory
+from revstore.common.platform import sync_directory, sync_file
 from revstore.common.witness import WITNESS_NAME, decode_witness, encode_witness
 from revstore.errors import StorageError
 
@@ -116,6 +116,15 @@ def size_of_files(directory: Path) -> int:
             with suppress(FileNotFoundError):
                 size += os.stat(os.path.join(folder, name)).st_size
     return size
+
+
+def sync_files(directory: Path) -> None:
+    """Sync the files of an engine that is closed."""
+    for folder, names in _walk(directory):
+        for path in (Path(folder, name) for name in names):
+            if path.name not in _NOT_THE_ENGINES and path.is_file():
+                with path.open("rb") as file:
+                    sync_file(file.fileno())
 
 
 def sync_directories(directory: Path) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from typing import cast
 
 from revstore.common.damage import damaged
 from revstore.errors import RevstoreError, StorageError
@@ -35,10 +36,10 @@ class EngineGuard:
         """
         try:
             yield
-        except (RevstoreError, MemoryError):
+        except (RevstoreError, MemoryError, KeyboardInterrupt, SystemExit):
             raise
-        except Exception as exc:
+        except BaseException as exc:  # Some drivers' errors are not an Exception.
             cause = f"{type(exc).__name__}: {exc}"
-            if self._is_damage(exc):
+            if self._is_damage(cast(Exception, exc)):
                 raise damaged(self._directory, f"{damage or problem}: {cause}") from exc
             raise StorageError(f"{self._directory} {problem}: {cause}") from exc

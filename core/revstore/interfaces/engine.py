@@ -377,5 +377,6 @@ class EngineBackend(Backend):
         self.__thread.stop()
 
     def __abandon_engine(self) -> None:
-        with suppress(Exception):  # The first failure is the one to report.
+        # The first failure is the one to report.
+        with suppress(Exception), self.__guard.translating("cannot be closed"):
             self.__thread.call(self.close_engine)

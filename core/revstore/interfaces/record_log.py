@@ -71,7 +71,8 @@ class RecordLog(Wal):
     def open_engine(self, create: bool) -> None:
         """Open the engine in ``self.directory``. Raises: anything.
 
-        If ``create`` is True, the directory has none of the engine's files.
+        If ``create`` is True, the directory has none of the engine's files. The engine
+        is then closed, and opened again.
         """
 
     @abstractmethod
@@ -198,10 +199,9 @@ class RecordLog(Wal):
         is_unfinished = files.begin_creation(self.directory, "log")
         create = is_unfinished and not witnessed
         if create:
-            # Few engines create their files atomically. These have never held data.
-            files.remove_engine_files(self.directory)
+            self.__create_engine()
         with self.__guard.translating("cannot be opened", _damage_at(None)):
-            self.open_engine(create)
+            self.open_engine(False)
             self.__lowest, highest = _bounds(self.record_numbers())
         if highest < witnessed or not (highest or create):
             problem = f"the log ends too early, because {files.LOSS_CAUSE}"
@@ -219,8 +219,18 @@ class RecordLog(Wal):
             head.metadata, head.hard_state, head.snapshot, head.first, head.last
         )
 
+    def __create_engine(self) -> None:
+        # Few engines create their files atomically. These have never held data.
+        files.remove_engine_files(self.directory)
+        self.open_engine(True)
+        # Some never sync their new files. Closing a file of an open engine would drop
+        # its POSIX locks, so close the engine first.
+        self.close_engine()
+        files.sync_files(self.directory)
+
     def __abandon_engine(self) -> None:
-        with suppress(Exception):  # The first failure is the one to report.
+        # The first failure is the one to report.
+        with suppress(Exception), self.__guard.translating("cannot be closed"):
             self.__thread.call(self.close_engine)
 
     # Reading.
@@ -318,7 +328,10 @@ class RecordLog(Wal):
                     remaining -= self.__flush_record()
             except BaseException as exc:  # An interrupt leaves the outcome unknown too.
                 self.__fail(exc)
-                if not isinstance(exc, Exception) and not self.__threaded:
+                if (
+                    isinstance(exc, KeyboardInterrupt | SystemExit)
+                    and not self.__threaded
+                ):
                     raise
             finally:
                 while self.__failure is not None and pending:

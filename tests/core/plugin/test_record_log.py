@@ -67,8 +67,12 @@ class DictLog(RecordLog):
         self.thread = None
 
 
+class EngineError(BaseException):
+    """Like the errors of libmdbx's driver, and a panic in Rust."""
+
+
 def fail():
-    raise ValueError("the engine's own error")
+    raise EngineError("the engine's own error")
 
 
 @pytest.mark.slow
@@ -178,6 +182,17 @@ def test_only_an_unfinished_creation_starts_again(tmp_path):
     with pytest.raises(CorruptionError, match="ends too early"):
         DictLog(tmp_path, {})
     assert (tmp_path / "file").exists()
+
+
+def test_new_files_are_synced(tmp_path, monkeypatch):
+    """Some engines sync only the pages of a commit, and never their file's header."""
+    synced = []
+    monkeypatch.setattr(
+        "revstore.interfaces._engine_files.sync_file",
+        lambda handle: synced.append(os.fstat(handle).st_ino),
+    )
+    DictLog(tmp_path, {}).close()
+    assert synced == [(tmp_path / "file").stat().st_ino]
 
 
 def test_read_beside_a_removal_mixes_no_entries(tmp_path, monkeypatch):
