@@ -7,6 +7,7 @@ from collections.abc import Sequence
 
 from revstore_bench import disks
 from revstore_bench.results import Comparison, Run
+from revstore_bench.sections import code, escape
 from revstore_bench.verdict import Choice, candidates, choose, join
 from revstore_server.config.profiles import PROFILES
 
@@ -46,7 +47,7 @@ def _paragraph(disk: str, run: Run) -> str:
         return f"**{place}, no backend is ahead**{release(run)}."
     (best, count), *others = Counter(choice.subject for _, choice in wins).most_common()
     if 2 * count > len(comparisons):
-        lines = [f"**{place}, choose `{best}`**{release(run)}."]
+        lines = [f"**{place}, choose {code(best)}**{release(run)}."]
         lines.append(_score(best, wins, len(comparisons)))
         if disk and best == PROFILES[NETWORK_PROFILE].settings["backend"]:
             lines.append(f"The profile `{NETWORK_PROFILE}` selects it.")
@@ -57,7 +58,7 @@ def _paragraph(disk: str, run: Run) -> str:
     for name in exceptions:
         won = [comparison for comparison, choice in wins if choice.subject == name]
         titles = _titles(won, [comparison for comparison, _ in comparisons])
-        lines.append(f"Choose `{name}` for these workloads: {titles}.")
+        lines.append(f"Choose {code(name)} for these workloads: {titles}.")
     return "\n".join(lines)
 
 
@@ -80,5 +81,6 @@ def _titles(won: Sequence[Comparison], measured: Sequence[Comparison]) -> str:
     for title in dict.fromkeys(comparison.workload_title for comparison in won):
         sizes = [each.size for each in won if each.workload_title == title]
         is_partial = len(sizes) < sum(c.workload_title == title for c in measured)
-        texts.append(f'"{title}" with {join(sizes)}' if is_partial else f'"{title}"')
+        quoted = f'"{escape(title)}"'
+        texts.append(f"{quoted} with {join(sizes)}" if is_partial else quoted)
     return "; ".join(texts)

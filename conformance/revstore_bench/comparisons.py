@@ -15,7 +15,7 @@ from statistics import fmean
 
 from revstore.errors import UsageError
 from revstore.redaction import redact
-from revstore_bench import processes
+from revstore_bench import processes, software
 from revstore_bench.measure import (
     FLUSH_WAIT_S,
     Sample,
@@ -171,6 +171,10 @@ def run_comparison(
     """
     limit = limit or TimeLimit()
     results = {s.name: Result(bench.comparison, s.name, s.durability) for s in subjects}
+    for subject in subjects:
+        results[subject.name].software = software.describe(
+            subject, bench.comparison.level
+        )
     run.results += results.values()
     schedule = bench.schedule(budget, bench.sample_min_s, bench.sample_max_s)
     # Ctrl-C during one subject's stop must not leave the others running.

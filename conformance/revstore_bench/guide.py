@@ -12,12 +12,13 @@ from urllib.parse import quote
 import click
 
 from revstore.errors import UsageError
-from revstore_bench import disks, plots
+from revstore_bench import disks, findings, plots, setting
 from revstore_bench.answer import answer, release
 from revstore_bench.metrics import PER_PUT, get_metric
 from revstore_bench.results import Comparisons, Run
 from revstore_bench.runner import DISTURBED
-from revstore_bench.tables import Row, machine_table, markdown, plain, winner_table
+from revstore_bench.sections import Section, code, escape, to_markdown
+from revstore_bench.tables import Row, markdown, plain, winner_table
 from revstore_bench.verdict import COSTS, NOT_MEASURED, Choice, candidates, choose
 
 FLAWS = (DISTURBED, NOT_MEASURED)
@@ -29,23 +30,28 @@ MEDIAN_PERCENTILES = (
 )
 
 
-def write(run: Run, path: Path) -> None:
-    """Write the page, and its plots into a folder of the same name."""
+def write(
+    run: Run, path: Path, baseline: Sequence[Section] = (), quiet: bool = False
+) -> None:
+    """Write the page, and its plots into a folder of the same name.
+
+    With ``quiet``, nothing is printed to the standard output.
+    """
     folder = path.with_name(path.stem if path.suffix else f"{path.name}-plots")
     try:
-        text = render(run, quote(folder.name))
+        text = render(run, quote(folder.name), baseline)
     except UsageError:
-        click.echo(plain(winner_table(run.comparisons())))
+        click.echo(plain(winner_table(run.comparisons())), err=quiet)
         raise
     images = plots.draw(run)
     (folder if images else path.parent).mkdir(parents=True, exist_ok=True)
     for name, image in images.items():
         (folder / name).write_text(image, encoding="utf-8")
     path.write_text(text, encoding="utf-8")
-    click.echo(f"wrote {path}")
+    click.echo(f"wrote {path}", err=quiet)
 
 
-def render(run: Run, folder: str) -> str:
+def render(run: Run, folder: str, baseline: Sequence[Section] = ()) -> str:
     """Return the page. Raises UsageError if the run was disturbed or is incomplete."""
     if flaws := list(_flaws(run)):
         advice = "repeat the run on an idle machine, with enough --minutes"
@@ -59,27 +65,28 @@ def render(run: Run, folder: str) -> str:
         sizes = list(dict.fromkeys(comparison.size for comparison, _ in comparisons))
         decisions.append(heading + _decisions(comparisons, sizes))
         plan = plots.plan(each).items()
-        images = [f"![{title}]({folder}/{name})" for name, (title, _) in plan]
+        images = [f"![{escape(title)}]({folder}/{name})" for name, (title, _) in plan]
         if parts := [*filter(None, ["\n".join(_turning_points(comparisons))]), *images]:
             changes.append(heading + "\n\n".join(parts) + "\n")
         tables = [_figures(comparisons, size) for size in sizes]
         has_timelines = any(result.timelines for result in each.results)
         notes = [] if has_timelines else [f"{MEDIAN_PERCENTILES}\n"]
         figures.append(heading + "\n".join([*notes, *tables]))
+    remarks = [findings.pairs(run), findings.warnings(run), *baseline]
     template = (resources.files(__package__) / "guide.md.in").read_text()
     return Template(template).substitute(
         answer=answer(run),
-        decisions="\n".join(decisions),
-        changes="\n".join(changes),
+        decisions="\n".join([*decisions, *filter(None, [to_markdown(remarks)])]),
+        changes="\n".join(changes) or "These workloads do not show that.\n",
         figures="\n".join(figures),
-        machine=markdown(machine_table(run)),
+        setting=to_markdown(setting.sections(run)),
     )
 
 
 def _decisions(comparisons: Comparisons, sizes: Sequence[str]) -> str:
     decisions: dict[str, dict[str, str]] = {}
     for comparison, results in comparisons:
-        cells = decisions.setdefault(comparison.workload_title, {})
+        cells = decisions.setdefault(escape(comparison.workload_title), {})
         choice = choose(candidates(results))
         cells[comparison.size] = _describe(choice) if choice else NO_VERDICT
     table: list[Row] = [["workload", *(size or "choice" for size in sizes)]]
@@ -98,7 +105,7 @@ def _flaws(run: Run) -> Iterator[str]:
 
 
 def _describe(choice: Choice) -> str:
-    name = f"**`{choice.subject}`**"
+    name = f"**{code(choice.subject)}**"
     if not choice.is_tie:
         return f"{name} {choice.ratio or ''}".rstrip()
     if not choice.cost:
@@ -114,7 +121,9 @@ def _turning_points(comparisons: Comparisons) -> Iterator[str]:
         words = {}
         for share, results in shares.items():
             if choice := choose(candidates(results)):
-                words[share] = "a tie" if choice.is_tie else f"`{choice.subject}` leads"
+                words[share] = (
+                    "a tie" if choice.is_tie else f"{code(choice.subject)} leads"
+                )
             else:
                 words[share] = NO_VERDICT
         parts = []
@@ -130,7 +139,7 @@ def _figures(comparisons: Comparisons, size: str) -> str:
     rows: list[Row] = [["workload", "backend", *(get_metric(m).title for m in metrics)]]
     for comparison, results in comparisons:
         for result in results if comparison.size == size else ():
-            title = comparison.workload_title if result is results[0] else ""
+            title = escape(comparison.workload_title) if result is results[0] else ""
             cells = [result.format(m) for m in metrics]
-            rows.append([title, f"`{result.subject}`", *cells])
+            rows.append([title, code(result.subject), *cells])
     return f"#### {size or 'All workloads'}\n\n{markdown(rows)}"

@@ -5,22 +5,28 @@ from __future__ import annotations
 import os
 import platform
 import re
-import shutil
-import subprocess
+import sqlite3
 import time
 import timeit
 from contextlib import suppress
-from importlib import metadata
 from pathlib import Path
 from statistics import median
 
 import psutil
 
+from revstore.common import kernels
 from revstore.common.platform import sync_file
 from revstore.version import revstore_version
-from revstore_bench import devices
+from revstore_bench import devices, invocation
 
-LIBRARIES = ("lmdb", "rocksdict")
+COMMAND = "command"
+DISK = "disk"
+FILE_SYSTEM = "file system"
+SYNC = "synced write of 4 KB"
+SCALE = "scale"
+METHOD = "version of the method"
+METHOD_VERSION = "2"
+"""Raise it when a change in the way of measuring moves the figures of the same store."""
 NOISE_MAX = 0.15
 BUSY_MAX = 0.3
 WRITES_PER_S_MAX = 100
@@ -37,23 +43,27 @@ def describe(directory: Path) -> dict[str, str]:
     # Noise: how much slower the 75th percentile of a fixed task is than its best time.
     times = sorted(timeit.repeat("sum(range(100_000))", number=1, repeat=60))
     noise = times[len(times) * 3 // 4] / times[0] - 1
-    versions = {package.name: package.version for package in metadata.distributions()}
     details = {
         "measured": time.strftime("%Y-%m-%d"),
         "processor": f"{os.cpu_count()} x {_processor()}",
         "memory": f"{psutil.virtual_memory().total / 1e9:.0f} GB",
-        "system": f"{platform.system()} {platform.release()}, {_file_system(directory)}",
-        "synced write of 4 KB": f"{sync_us(directory):.0f} us",
-        "python": platform.python_version(),
+        "system": f"{platform.system()} {platform.release()}",
+        DISK: _disk(device),
+        FILE_SYSTEM: _file_system(directory),
+        SYNC: f"{sync_us(directory):.0f} us",
+        # Plugins on SQLite have no package that would give its version.
+        "python": f"{platform.python_version()}, with SQLite {sqlite3.sqlite_version}",
         # The metadata of an editable installation can be out of date.
         "revstore": revstore_version(),
-        **{name: versions.get(name, "not installed") for name in LIBRARIES},
+        "kernels": kernels.status(),
+        METHOD: METHOD_VERSION,
         "noise": f"{noise:.0%}",
         "busy with other work": f"{busy:.0%}",
     }
-    if shutil.which("etcd"):
-        output = subprocess.check_output(["etcd", "--version"], text=True)
-        details["etcd"] = output.splitlines()[0].rpartition(" ")[2]
+    if device:
+        details["device"] = (devices.BLOCK_DEVICES / device).resolve().name
+    if command := invocation.command_line():
+        details[COMMAND] = command
     warnings = []
     if busy > BUSY_MAX:
         warnings.append(f"other work uses {busy:.0%} of this machine's processors")
@@ -95,6 +105,24 @@ def _processor() -> str:
         if m := re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text()):
             return m[1]
     return platform.processor() or platform.machine()
+
+
+def _disk(device: str | None) -> str:
+    """Describe a device by what stays the same when Linux numbers it differently."""
+    if device is None:
+        return "no block device found"
+    folder = devices.BLOCK_DEVICES / device
+    facts = [_read(folder / "device/model") or "no model name"]
+    if (driver := folder / "device/driver").exists():
+        facts.append(f"driver {driver.resolve().name}")
+    facts.append(f"cache: {_read(folder / 'queue/write_cache') or 'unknown'}")
+    return ", ".join(facts)
+
+
+def _read(path: Path) -> str:
+    with suppress(OSError):
+        return path.read_text(errors="replace").strip()
+    return ""
 
 
 def _file_system(directory: Path) -> str:

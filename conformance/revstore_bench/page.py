@@ -12,18 +12,25 @@ from string import Template
 from urllib.parse import quote
 
 from revstore.errors import UsageError
-from revstore_bench import disks, plots, verdict
+from revstore_bench import disks, findings, host, plots, setting, verdict
 from revstore_bench.metrics import get_metric
 from revstore_bench.results import Comparison, Comparisons, Result, Run, subject_names
+from revstore_bench.sections import Section
 from revstore_bench.statistics import mean_ratio, paired_ratio
-from revstore_bench.subjects import CLUSTER, EMBEDDED, SERVER
-from revstore_bench.tables import Row, changes_table, details, machine_table
-from revstore_bench.verdict import ANY_BACKEND, NOT_MEASURED, candidates
+from revstore_bench.subjects import CLUSTER, DURABLE, EMBEDDED, SERVER
+from revstore_bench.tables import Row, details
+from revstore_bench.verdict import ANY_BACKEND, candidates
 
 COLORS = ("#1668b8", "#c2491d", "#2c8a4b", "#8a3fa0", "#a07a00", "#5b6770")
-GRAY = "#9aa0a6"
+GRAY = "#767b80"
 """Color for subjects shown only for reference."""
-MACHINE_FACTS = ("synced write of 4 KB", "noise", "busy with other work", "measured")
+MACHINE_FACTS = (
+    host.FILE_SYSTEM,
+    host.SYNC,
+    "noise",
+    "busy with other work",
+    "measured",
+)
 LEVELS = {
     EMBEDDED: "Embedded in your program (revstore.open)",
     SERVER: "As a gRPC server",
@@ -36,8 +43,8 @@ OVER_TIME = """A stall is a dip on the left, or a peak on the right. All stores 
 same calls, so a faster one has a shorter line on the left."""
 
 
-def render(run: Run, old: Run | None = None) -> str:
-    """Render the verdicts, the plots, the changes since ``old``, and the details."""
+def render(run: Run, changes: Sequence[Section] = ()) -> str:
+    """Render the changes since a baseline, the verdicts, the plots and the details."""
     names = sorted(subject_names(run.results), key=verdict.is_reference)
     colored = {r.subject for _, each in run.comparisons() for r in candidates(each)}
     colors = {
@@ -50,24 +57,37 @@ def render(run: Run, old: Run | None = None) -> str:
         for level, title in LEVELS.items()
         if each.comparisons(level)
     }
-    parts = []
+    parts = [
+        f"<p class=note>{escape(line)}</p>" for line in findings.warnings(run).lines
+    ]
+    parts += [_section(section, "h2") for section in changes]
     for heading, comparisons in sections.items():
-        parts += [f"<h2>{heading}</h2>", _overview(comparisons, colors)]
+        parts += [f"<h2>{escape(heading)}</h2>", _overview(comparisons, colors)]
     parts += [_images(plots.summaries(run).values()), _machine(run)]
-    if old is not None:
-        parts += ["<h2>Changes since the baseline</h2>"]
-        parts += [_table(changes_table(old, run))]
     parts += ["<h2>Measurements</h2>", f"<p class=dim>{LEGEND}</p>"]
     for heading, comparisons in sections.items():
-        parts += [f"<h3>{heading}</h3>"]
+        parts += [f"<h3>{escape(heading)}</h3>"]
         parts += [_comparison_details(*each, colors) for each in comparisons]
     timed = [each for _, each in run.comparisons() if any(r.timelines for r in each)]
     if timed:
         parts += ["<h2>Over time</h2>", f"<p class=dim>{OVER_TIME}</p>"]
         parts += [_images(map(plots.over_time, timed))]
     text = (resources.files(__package__) / "page.html").read_text()
-    machine = _table(machine_table(run))
-    return Template(text).substitute(body="\n".join(parts), machine=machine)
+    facts = [_section(section, "h3") for section in setting.sections(run) if section]
+    return Template(text).substitute(body="\n".join(parts), setting="\n".join(facts))
+
+
+def _section(section: Section, heading: str) -> str:
+    parts = [f"<{heading}>{escape(section.title)}</{heading}>"]
+    parts += [f"<pre class=command>{escape(text)}</pre>" for text in section.commands]
+    if section.table[1:]:
+        parts.append(_table(section.table, "words"))
+    return "".join([*parts, _list(section.lines)])
+
+
+def _list(lines: Sequence[str]) -> str:
+    items = "".join(f"<li>{escape(line)}</li>" for line in lines)
+    return items and f"<ul class=notes>{items}</ul>"
 
 
 def _images(wanted: Iterable[plots.Plot]) -> str:
@@ -76,28 +96,27 @@ def _images(wanted: Iterable[plots.Plot]) -> str:
     except UsageError as exc:  # The page is useful without them.
         return f"<p class=note>{escape(str(exc))}</p>"
     return "".join(
-        f"<img alt='{escape(title)}' src='data:image/svg+xml,{image}'>"
+        f"<figure><img alt='{escape(title)}' src='data:image/svg+xml,{image}'></figure>"
         for title, image in images
     )
 
 
 def _machine(run: Run) -> str:
-    """Render the machine, and anything that limits what the run can show."""
+    """Render the machine in one line, to be seen beside the verdicts."""
     machine = run.machine
     facts = [machine[k] for k in ("processor", "memory", "system") if k in machine]
     facts += [f"{key}: {machine[key]}" for key in MACHINE_FACTS if key in machine]
-    notes = [f"Note that {machine['warning']}."] if "warning" in machine else []
-    if NOT_MEASURED in machine:
-        notes.append(f"Not finished in time: {machine[NOT_MEASURED]}.")
-    return f"<p class=dim>{escape('; '.join(facts))}</p>" + "".join(
-        f"<p class=note>{escape(note)}</p>" for note in notes
-    )
+    return f"<p class=dim>{escape('; '.join(facts))}</p>"
 
 
 def _overview(comparisons: Comparisons, colors: dict[str, str]) -> str:
     """Render one card per backend, listing the workloads it wins."""
     cards = []
     for name, verdicts in verdict.recommendations(comparisons).items():
+        # A subject without a rival is not "equally fast".
+        verdicts = [v for v in verdicts if v.ratio or len(v.winners) > 1]
+        if not verdicts:
+            continue
         heading = "Equally fast" if name == ANY_BACKEND else f"Fastest: {name}"
         verdicts.sort(key=lambda v: _natural_order(v.comparison))
         workloads = groupby(verdicts, lambda v: v.comparison.workload_title)
@@ -107,7 +126,7 @@ def _overview(comparisons: Comparisons, colors: dict[str, str]) -> str:
             f"{escape(heading)}</h3><ul>{items}</ul></section>"
         )
     if not cards:
-        return "<p class=note>No verdict; the measurements are below.</p>"
+        return "<p class=note>No verdict between backends; see the measurements.</p>"
     return f"<div class=cards>{''.join(cards)}</div>"
 
 
@@ -140,20 +159,34 @@ def _comparison_details(
     metric = comparison.decided_by
     properties = get_metric(metric)
     measured = [result for result in results if result.typical(metric)]
-    bars = _bars(measured, metric, colors)
-    problems = "".join(
-        f"<p class=dim>{escape(result.subject)}: {escape(result.problem)}</p>"
-        for result in results
-        if result.problem
-    )
+    bars = _bars(measured, metric, colors | dict.fromkeys(_unranked(results), GRAY))
+    notes = _list(setting.workload_notes(comparison, results))
+    data = setting.describe_data(comparison) if comparison.workload else ""
     workload = comparison.workload and f"<pre>{escape(comparison.workload)}</pre>"
     return (
         "<details class=comparison><summary>"
         f"<span class=title>{escape(comparison.title)}"
-        f"</span>{_badge(results, colors)}<div class=bars>"
-        f"<small>{properties.title}:</small>{bars}</div></summary>"
-        f"{_table(details(comparison, measured))}{problems}{workload}</details>"
+        f"<small>{escape(data)}</small></span>{_badge(results, colors)}<div class=bars>"
+        f"<small>{escape(properties.title)}:</small>{bars}"
+        f"{_list(_outcomes(results))}</div></summary>"
+        f"{_table(details(comparison, measured))}{notes}{workload}</details>"
     )
+
+
+def _unranked(results: Sequence[Result]) -> list[str]:
+    has_durable = any(result.durability == DURABLE for result in results)
+    return [
+        r.subject
+        for r in results
+        if r.problem or (has_durable and r.durability != DURABLE)
+    ]
+
+
+def _outcomes(results: Sequence[Result]) -> list[str]:
+    """Return the outcome for each pair, and the failures."""
+    failures = [f"{r.subject} failed: {r.problem}" for r in results if r.problem]
+    found = verdict.find_winner(results)
+    return [*(found.notes or [found.text]), *failures] if found else failures
 
 
 def _bars(results: Sequence[Result], metric: str, colors: dict[str, str]) -> str:
@@ -211,8 +244,10 @@ def _badge(results: Sequence[Result], colors: dict[str, str]) -> str:
     return f"<span class=win style='background:{color}'>{content}</span>"
 
 
-def _table(rows: Sequence[Row]) -> str:
+def _table(rows: Sequence[Row], style: str = "figures") -> str:
     header, *body = rows
     lines = ["".join(f"<th>{escape(cell)}</th>" for cell in header)]
-    lines += ["".join(f"<td>{escape(cell)}</td>" for cell in row) for row in body]
-    return f"<table><tr>{'</tr><tr>'.join(lines)}</tr></table>"
+    lines += [
+        "".join(f"<td><div>{escape(cell)}</div></td>" for cell in row) for row in body
+    ]
+    return f"<table class={style}><tr>{'</tr><tr>'.join(lines)}</tr></table>"

@@ -180,7 +180,8 @@ def _leads(comparisons: Comparisons, figure: Any) -> None:
         axes = grid[sizes.index(comparison.size)]
         first, *others = candidates(results)
         for number, other in enumerate(others, 1):
-            if ratio := lead_over(other, first):
+            is_alike = other.durability == first.durability
+            if is_alike and (ratio := lead_over(other, first)):
                 errors = [[ratio.value - ratio.low], [ratio.high - ratio.value]]
                 has_interval = ratio.high < inf
                 label = other.subject if len(axes.containers) < len(others) else None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import zlib
 from base64 import b64decode, b64encode
 from collections.abc import Iterable, Sequence
@@ -62,6 +63,16 @@ class Comparison(msgspec.Struct, frozen=True):
         return parse_size(self.size) if self.size else 0
 
 
+class Software(msgspec.Struct, frozen=True):
+    """A plugin that a subject runs on."""
+
+    role: str
+    name: str
+    version: str
+    """The packages and the engine, each with its version."""
+    options: str = ""
+
+
 class Result(msgspec.Struct):
     """One subject's measurements in one comparison."""
 
@@ -78,6 +89,9 @@ class Result(msgspec.Struct):
     """One for each sample, if the benchmark records them."""
     left_out: dict[str, str] = {}
     """The metrics that are not reported, each with the reason."""
+    software: list[Software] = []
+    source: str = ""
+    """The name of the file that it was loaded from."""
 
     @property
     def key(self) -> tuple[str, str, str]:
@@ -117,16 +131,23 @@ class Run(msgspec.Struct):
     machine: dict[str, str]
     results: list[Result] = []
     machines: dict[str, dict[str, str]] = {}
-    """If files were merged, the description that goes with each disk's results."""
+    """The description in each file that was loaded, by ``Result.source``."""
+    replaced: list[Result] = []
+    """The results that gave way to those of a later file."""
+
+    def machine_of(self, result: Result) -> dict[str, str]:
+        return self.machines.get(result.source, self.machine)
+
+    def select(self, results: Sequence[Result]) -> Run:
+        """Return a run of some results, with only the descriptions of their files."""
+        machines = {result.source: self.machine_of(result) for result in results}
+        return Run(_describe_all(machines.values()), list(results), machines)
 
     def by_disk(self) -> dict[str, Run]:
         """Split the run by the limits of the disk, beginning with none."""
         disks = dict.fromkeys(result.comparison.disk for result in self.results)
         return {
-            disk: Run(
-                self.machines.get(disk, self.machine),
-                [result for result in self.results if result.comparison.disk == disk],
-            )
+            disk: self.select([r for r in self.results if r.comparison.disk == disk])
             for disk in sorted(disks, key=bool)
         }
 
@@ -169,32 +190,35 @@ def load(paths: Iterable[Path]) -> Run:
     If files share a comparison, the last one wins: subjects are only comparable when
     they were measured together.
     """
-    runs = list(map(_load, paths))
-    newest = {result.key[:2]: run for run in runs for result in run.results}
-    merged = Run(_describe_all(runs))
-    sources: dict[str, list[Run]] = {}
-    for run in runs:
+    paths = list(dict.fromkeys(paths))
+    has_unique_names = len({path.name for path in paths}) == len(paths)
+    runs = {_text(p.name if has_unique_names else p): _load(p) for p in paths}
+    newest = {result.key[:2]: run for run in runs.values() for result in run.results}
+    machines = {name: run.machine for name, run in runs.items()}
+    merged = Run(_describe_all(machines.values()), machines=machines)
+    for name, run in runs.items():
         for result in run.results:
-            if newest[result.key[:2]] is run:
-                merged.results.append(result)
-                sources.setdefault(result.comparison.disk, []).append(run)
-    merged.machines = {disk: _describe_all(each) for disk, each in sources.items()}
+            result.source = name
+            is_newest = newest[result.key[:2]] is run
+            (merged.results if is_newest else merged.replaced).append(result)
     return merged
 
 
-def _describe_all(runs: Sequence[Run]) -> dict[str, str]:
-    """Return the first run's machine, with all runs' processors, releases and warnings."""
-    machine: dict[str, str] = {}
-    for run in runs:
-        machine |= {k: v for k, v in run.machine.items() if k not in machine}
-    for key, separator in (
-        ("processor", " and "),
-        ("revstore", " and "),
-        ("warning", "; "),
-    ):
-        if texts := dict.fromkeys(r.machine[key] for r in runs if key in r.machine):
-            machine[key] = separator.join(texts)
-    return machine
+def _text(path: Path | str) -> str:
+    """Reports are UTF-8, and a file's name need not be."""
+    return os.fsencode(path).decode(errors="replace")
+
+
+def _describe_all(machines: Iterable[dict[str, str]]) -> dict[str, str]:
+    """Return one description, with each of the values in which the machines differ."""
+    values: dict[str, dict[str, None]] = {}
+    for machine in machines:
+        for key, value in machine.items():
+            values.setdefault(key, {})[value] = None
+    return {
+        key: ("; " if key == "warning" else " and ").join(texts)
+        for key, texts in values.items()
+    }
 
 
 def _load(path: Path) -> Run:

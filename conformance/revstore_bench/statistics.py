@@ -13,9 +13,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import cache
-from itertools import accumulate, combinations_with_replacement, product
-from math import exp, floor, inf, log, sqrt
-from statistics import NormalDist, fmean, median, stdev
+from itertools import accumulate, combinations_with_replacement
+from math import cos, exp, inf, log, pi, sin, sqrt, tan
+from statistics import fmean, median, stdev
 
 import msgspec
 
@@ -87,21 +87,8 @@ def mean_ratio(
     if count < MEAN_ROUNDS_MIN:
         return Ratio(ours / theirs, 0.0, inf)
     error = stdev(a / ours - b / theirs for a, b in pairs) / sqrt(count)
-    spread = exp(_student_quantile(risk, count - 1) * error)
+    spread = exp(student_quantile(risk, count - 1) * error)
     return Ratio(ours / theirs, ours / theirs / spread, ours / theirs * spread)
-
-
-def unpaired_ratio(first: Sequence[float], second: Sequence[float]) -> Ratio | None:
-    """Return the ratio of two independent runs."""
-    first_logs = [log(value) for value in first if value > 0]
-    second_logs = [log(value) for value in second if value > 0]
-    if not first_logs or not second_logs:
-        return None
-    n = len(first_logs)
-    m = len(second_logs)
-    deviation = sqrt(n * m * (n + m + 1) / 12)
-    bound = floor(n * m / 2 - _normal_quantile(FALSE_POSITIVE_RATE) * deviation)
-    return _ratio([a - b for a, b in product(first_logs, second_logs)], bound)
 
 
 def _ratio(differences: list[float], bound: int) -> Ratio:
@@ -113,17 +100,28 @@ def _ratio(differences: list[float], bound: int) -> Ratio:
     return Ratio(value, exp(differences[bound]), exp(differences[-1 - bound]))
 
 
-def _normal_quantile(risk: float) -> float:
-    return NormalDist().inv_cdf(1 - risk / 2)
+@cache
+def student_quantile(risk: float, degrees: int) -> float:
+    """Return the value that the size of Student's t exceeds with probability ``risk``."""
+    low, high = 0.0, pi / 2
+    for _ in range(50):
+        angle = (low + high) / 2
+        if _probability_within(angle, degrees) < 1 - risk:
+            low = angle
+        else:
+            high = angle
+    return sqrt(degrees) * tan(high)
 
 
-def _student_quantile(risk: float, degrees: int) -> float:
-    """Approximate Student's quantile, by the Cornish-Fisher expansion."""
-    z = _normal_quantile(risk)
-    first = (z**3 + z) / 4
-    second = (5 * z**5 + 16 * z**3 + 3 * z) / 96
-    third = (3 * z**7 + 19 * z**5 + 17 * z**3 - 15 * z) / 384
-    return z + first / degrees + second / degrees**2 + third / degrees**3
+def _probability_within(angle: float, degrees: int) -> float:
+    """Abramowitz and Stegun, 26.7.3 and 26.7.4; ``angle`` is atan(t / sqrt(degrees))."""
+    is_odd = degrees % 2
+    term = cos(angle) if is_odd else 1.0
+    total = 0.0
+    for power in range(is_odd, degrees - 1, 2):
+        total += term
+        term *= cos(angle) ** 2 * (power + 1) / (power + 2)
+    return (angle + sin(angle) * total) * 2 / pi if is_odd else sin(angle) * total
 
 
 @cache

@@ -60,13 +60,13 @@ class Subject(msgspec.Struct, frozen=True):
         """``DURABLE`` if every acknowledged write survives a power failure."""
         if self.backend in (*RAW, ETCD):
             return DURABLE
-        wal = self._wal
+        wal = self.wal
         options = PluginManager().convert_options("wal", wal.name, wal.typed_options)
         is_unsynced = getattr(options, "unsafe_no_fsync", False)
         return RELAXED if is_unsynced or not wal.capabilities().persistent else DURABLE
 
     @property
-    def _wal(self) -> Part:
+    def wal(self) -> Part:
         """The log, with the options that were given with it or with the backend."""
         chosen = self.parts.get(WAL, Part(WAL, "segment"))
         options = {
@@ -92,7 +92,7 @@ class Subject(msgspec.Struct, frozen=True):
                 server[name] = text
             elif not name.startswith("wal."):
                 own[name] = text
-        wal = self._wal
+        wal = self.wal
         chosen = {WAL: wal.name} if WAL in self.parts else {}
         return {
             "server": {"backend": self.backend, **chosen, **server},
@@ -116,7 +116,7 @@ class Subject(msgspec.Struct, frozen=True):
         """Return the flags for ``revstore serve``."""
         server, wal, backend = self._sections().values()
         flags = [f"--{k}={v}" for k, v in server.items()]
-        flags += [f"--set=wal.{self._wal.name}.{k}={v}" for k, v in wal.items()]
+        flags += [f"--set=wal.{self.wal.name}.{k}={v}" for k, v in wal.items()]
         flags += [f"--set={self.backend}.{k}={v}" for k, v in backend.items()]
         for role, part in self.parts.items():
             flags += part.flags() if role != WAL else []
@@ -186,7 +186,7 @@ def _public_name(subject: Subject, plugins: PluginManager) -> str:
     """Return the subject's name with the values of secret options redacted."""
     options = subject._sections()[f"backend.{subject.backend}"]
     shown = plugins.redact_options("backend", subject.backend, options)
-    wal = subject._wal
+    wal = subject.wal
     for name, value in plugins.redact_options("wal", wal.name, wal.options).items():
         shown[f"wal.{name}"] = value
     if subject.options | shown == subject.options:

@@ -11,7 +11,7 @@ import msgspec
 from revstore.cli import output
 from revstore_bench.metrics import METRICS, PER_PUT, format_metric, get_metric
 from revstore_bench.results import Comparison, Comparisons, Result, Run, subject_names
-from revstore_bench.statistics import Ratio, paired_ratio, unpaired_ratio
+from revstore_bench.statistics import Ratio, paired_ratio
 from revstore_bench.timeline import QUANTILES
 from revstore_bench.verdict import find_winner
 
@@ -29,7 +29,8 @@ def plain(rows: Sequence[Row]) -> str:
 def markdown(rows: Sequence[Row]) -> str:
     header, *rest = rows
     rows = [header, ["---"] * len(header), *rest]
-    return "".join(f"| {' | '.join(row)} |\n" for row in rows)
+    cells = ([cell.replace("|", "\\|") for cell in row] for row in rows)
+    return "".join(f"| {' | '.join(row)} |\n" for row in cells)
 
 
 def winner_table(comparisons: Comparisons) -> list[Row]:
@@ -63,38 +64,6 @@ def details(comparison: Comparison, results: Sequence[Result]) -> list[Row]:
     names = metric_names(results, PER_PUT if comparison.workload else ())
     rows = [[get_metric(m).title, *(r.format(m) for r in results)] for m in names]
     return [[comparison.title, *(result.subject for result in results)], *rows]
-
-
-def machine_table(run: Run) -> list[Row]:
-    """Describe the machine; in a column for each disk, if their runs differ."""
-    machines = {disk: each.machine for disk, each in run.by_disk().items()}
-    if all(machine == run.machine for machine in machines.values()):
-        return [["property", "value"], *run.machine.items()]
-    names = dict.fromkeys(name for machine in machines.values() for name in machine)
-    rows = [[name, *(m.get(name, "-") for m in machines.values())] for name in names]
-    return [["property", *(disk or "local disk" for disk in machines)], *rows]
-
-
-def changes_table(old: Run, new: Run) -> list[Row]:
-    """Return a table of the metrics that changed significantly between two runs."""
-    baseline = {result.key: result for result in old.results}
-    table: list[Row] = [["workload", "backend", "metric", "before", "now", "change"]]
-    for result in new.results:
-        if (previous := baseline.get(result.key)) is None:
-            continue
-        for metric in metric_names([result]):
-            ratio = unpaired_ratio(result.values(metric), previous.values(metric))
-            if ratio is None or not ratio.differs or metric == "offered":
-                continue
-            better = (ratio.value > 1) is get_metric(metric).higher_is_better
-            change = f"{ratio.value:.2f} x, {'better' if better else 'worse'}"
-            values = [previous.format(metric), result.format(metric)]
-            workload = result.comparison.title
-            title = get_metric(metric).title
-            table.append([workload, result.subject, title, *values, change])
-    if not table[1:]:
-        table.append(["no significant change", "", "", "", "", ""])
-    return table
 
 
 def calibration_report(run: Run) -> str:

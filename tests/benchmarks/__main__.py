@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import click
-
+from revstore_bench.invocation import RecordedGroup
 from tests.benchmarks import (
     growth,
     large,
@@ -16,7 +15,7 @@ from tests.benchmarks import (
 
 SUITES = growth, large, postgres, sharing, slow_volume, targets, transports
 
-main = click.Group(
+main = RecordedGroup(
     help="Measure revstore for its manual.",
     commands=[suite.command for suite in SUITES],
 )

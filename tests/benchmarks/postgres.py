@@ -63,7 +63,10 @@ SETUPS: Mapping[str, Setup] = {
 
 def suite(flags: tuple[str, ...], small: bool) -> list[Entry]:
     """Compare PostgreSQL and Raft."""
-    subjects = [Subject(name, "lmdb", extra_flags=flags) for name in SETUPS]
+    subjects = []
+    for name in SETUPS:
+        consensus = f"--consensus={RAFT if name == RAFT else POSTGRES}"
+        subjects.append(Subject(name, "lmdb", extra_flags=(consensus, *flags)))
 
     def workload(name: str, title: str, kind: str, clients: int) -> Benchmark:
         fields = Workload(name=name, title=title, mix={kind: 1}, clients=clients)
@@ -110,7 +113,7 @@ class OnPostgres(Benchmark):
         flags = list(self.flags)
         if subject.name != RAFT:
             url = self._start_database(subject.name, setup.latency_s)
-            flags += ["--consensus=postgres", f"--set=postgres.url={url}"]
+            flags += [f"--set=postgres.url={url}"]
         cluster = BenchCluster(subject, path, setup.members, flags=flags)
         self._resources.setdefault(subject.name, ExitStack()).callback(cluster.close)
         for member in cluster.members:

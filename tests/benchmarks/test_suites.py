@@ -20,6 +20,12 @@ def no_flush_wait(monkeypatch):
     monkeypatch.setattr(comparisons, "FLUSH_WAIT_S", 0)
 
 
+@pytest.fixture(autouse=True)
+def importable_suites(monkeypatch):
+    """Let the measuring processes import ``tests``, as they can under ``python -m``."""
+    monkeypatch.syspath_prepend(REPOSITORY)
+
+
 @pytest.mark.parametrize("name", MOVED)
 def test_each_suite_lists_its_benchmarks(name, capsys):
     """``revstore bench`` refers only to suites that exist, and each can be built."""

@@ -16,9 +16,10 @@ from revstore_bench.commands import (
     suites,
     workloads,
 )
+from revstore_bench.invocation import RecordedGroup
 
 
-class BenchGroup(click.Group):
+class BenchGroup(RecordedGroup):
     """Lists the commands in the order of their use, each with its whole summary."""
 
     def format_commands(

@@ -21,7 +21,7 @@ from revstore_bench.plots import require_matplotlib
 from revstore_bench.results import Run
 from revstore_bench.runner import print_comparison, run_all
 from revstore_bench.stores import spoils_store
-from revstore_bench.subjects import CLUSTER, EMBEDDED, ETCD, RAW, SERVER, parse_subjects
+from revstore_bench.subjects import CLUSTER, EMBEDDED, SERVER, parse_subjects
 from revstore_bench.volumes import open_volumes
 from revstore_bench.workload import SWEEP, Workload, builtin_workloads, find_workloads
 
@@ -171,8 +171,6 @@ def _compare(
         # The ageing of a large store can take longer than any limit.
         limit = inf if sizes else minutes
         run = run_all(entries, minutes, directory, print_comparison, patience, limit)
-    backends = [s for s in subjects if s.backend not in (ETCD, *RAW)]
-    run.machine |= {f"options of {s.name}": s.describe_options() for s in backends}
     _conclude(run, out)
     if guide:
         write_guide(run, guide)

@@ -15,7 +15,6 @@ from revstore_bench.subjects import (
 DISK_HELP = """The disk's limits: local (none), cloud (3000iops,125MB/s) or your own in \
 that form. Limits need Linux and root."""
 NEW_FILE = click.Path(dir_okay=False, path_type=Path)
-POSITIVE = click.IntRange(min=1)
 DURATION = click.FloatRange(min=0)
 
 Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
@@ -30,10 +29,6 @@ directory = click.option(
 def patience(default: float) -> Decorator:
     text = "Time for repeating disturbed rounds, as a multiple of a benchmark's own."
     return click.option("--patience", type=DURATION, default=default, help=text)
-
-
-def count_option(name: str, default: int, text: str) -> Decorator:
-    return click.option(name, type=POSITIVE, default=default, help=text)
 
 
 def out(default: str = "results.parquet") -> Decorator:

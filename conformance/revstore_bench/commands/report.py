@@ -2,40 +2,113 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+from math import inf
 from pathlib import Path
 
 import click
 
-from revstore_bench import page, results, tables, verdict
+from revstore.cli import output
+from revstore_bench import (
+    baseline,
+    document,
+    findings,
+    page,
+    results,
+    sections,
+    setting,
+    tables,
+    verdict,
+)
 from revstore_bench.commands import options
 from revstore_bench.guide import write as write_guide
+from revstore_bench.results import Run
 
 EXISTING_FILE = click.Path(exists=True, path_type=Path)
+
+
+def _parse_threshold(
+    _: click.Context, __: click.Parameter, text: str | None
+) -> float | None:
+    if text is None:
+        return None
+    with suppress(ValueError):
+        # 0.1 could mean 10% as well, and no machine is steady enough for 0.1%.
+        if 1 <= (percent := float(text.strip().removesuffix("%"))) < inf:
+            return percent / 100
+    raise click.BadParameter(f"{text!r} is not a percentage of at least 1, such as 10")
 
 
 @click.command()
 @click.argument("files", nargs=-1, required=True, type=EXISTING_FILE)
 @click.option("--html", type=options.NEW_FILE, help="Write an HTML page with charts.")
 @options.guide
-@click.option("--baseline", type=EXISTING_FILE, help="Earlier results to compare with.")
+@click.option("--json", "as_json", is_flag=True, help="Print the report as JSON.")
+@click.option(
+    "--baseline",
+    "earlier",
+    type=EXISTING_FILE,
+    help="Earlier results to check against.",
+)
+@click.option(
+    "--threshold",
+    metavar="PERCENT",
+    callback=_parse_threshold,
+    help="The smallest change since the baseline that counts. "
+    f"The default is {baseline.THRESHOLD:.0%}.",
+)
+@click.option(
+    "--allow-unlike",
+    is_flag=True,
+    help="Use a baseline even if its machine, workloads or durability differ.",
+)
 def report(
     files: tuple[Path, ...],
     html: Path | None,
     guide: Path | None,
-    baseline: Path | None,
+    as_json: bool,
+    earlier: Path | None,
+    threshold: float | None,
+    allow_unlike: bool,
 ) -> None:
-    """Show the results of one or more runs as text, HTML or Markdown."""
+    """Show the results of one or more runs as text, HTML, Markdown or JSON.
+
+    With --baseline, it exits with 1 if a figure is worse, or if a contender failed, is
+    missing, or was measured in another way.
+    """
+    if not earlier and (threshold or allow_unlike):
+        raise click.UsageError("--threshold and --allow-unlike require --baseline")
     run = results.load(files)
-    old = results.load([baseline]) if baseline else None
+    check = None
+    changes = []
+    if earlier:
+        old = results.load([earlier])
+        check = baseline.check(old, run, threshold or baseline.THRESHOLD, allow_unlike)
+        changes = [findings.changes(check, old, run)]
     if html:
-        html.write_text(page.render(run, old), encoding="utf-8")
-        click.echo(f"wrote {html}")
+        html.parent.mkdir(parents=True, exist_ok=True)
+        html.write_text(page.render(run, changes), encoding="utf-8")
+        click.echo(f"wrote {html}", err=as_json)
     if guide:
-        write_guide(run, guide)
-    if not (html or guide):
-        if summary := verdict.summary(run):
-            click.echo("\n".join([*summary, ""]))
-        click.echo(tables.plain(tables.winner_table(run.comparisons())), nl=False)
-    if old and not html:
-        click.echo("\n" + tables.plain(tables.changes_table(old, run)))
-        click.echo(verdict.contradiction_report(old, run))
+        write_guide(run, guide, changes, quiet=as_json)
+    if as_json:
+        click.echo(document.to_json(run, check))
+    elif html or guide:
+        output.warn(*findings.warnings(run).lines)
+        click.echo(sections.to_text(changes), nl=False)
+    else:
+        click.echo(_text(run, changes), nl=False)
+    if check and not check.passed:
+        raise click.exceptions.Exit(output.FAILURE)
+
+
+def _text(run: Run, changes: list[sections.Section]) -> str:
+    warnings = findings.warnings(run)
+    summary = [line for line in verdict.summary(run) if line not in warnings.lines]
+    rest = [findings.pairs(run), warnings, *setting.sections(run), *changes]
+    parts = [
+        "".join(f"{line}\n" for line in summary),
+        tables.plain(tables.winner_table(run.comparisons())),
+        sections.to_text(rest),
+    ]
+    return "\n".join(filter(None, parts))

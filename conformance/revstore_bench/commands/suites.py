@@ -8,7 +8,7 @@ from typing import Any
 
 import click
 
-from revstore_bench import results, tables
+from revstore_bench import host, results, tables
 from revstore_bench.commands import options
 from revstore_bench.runner import Entry, print_comparison, run_all
 
@@ -77,6 +77,8 @@ def suite_command(
             return
         selected = [entries[name] for name in entries if not only or name in only]
         run = run_all(selected, minutes, directory, print_comparison, patience)
+        if choices["small"]:
+            run.machine[host.SCALE] = "small"
         for name, value in run.machine.items():
             click.echo(f"{name}: {value}")
         click.echo("\n" + tables.plain(tables.target_table(run.comparisons(), targets)))

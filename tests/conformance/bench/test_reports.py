@@ -11,7 +11,7 @@ from revstore_bench.advise import NoEvidenceError, weigh
 from revstore_bench.page import render as render_html
 from revstore_bench.results import Comparison, Result, Run, load, save
 from revstore_bench.subjects import parse_subject
-from revstore_bench.tables import calibration_report, changes_table
+from revstore_bench.tables import calibration_report
 from revstore_bench.timeline import is_supported
 from revstore_bench.verdict import find_winner, summary
 
@@ -107,13 +107,6 @@ def test_durability_classes_are_ranked_separately() -> None:
     verdict = find_winner(run.results)
     assert verdict is not None
     assert verdict.winners == ["lmdb"]
-
-
-def test_changes_since_a_baseline() -> None:
-    """Only significant changes are listed, each marked as better or worse."""
-    old, new = queue_run(lmdb=1000, rocksdb=1000), queue_run(lmdb=500, rocksdb=1000)
-    _, *changed = changes_table(old, new)
-    assert [(row[1], row[-1]) for row in changed] == [("lmdb", "0.50 x, worse")]
 
 
 @pytest.mark.parametrize(("lmdb_rate", "winner"), [(2000, "lmdb"), (1000, "rocksdb")])

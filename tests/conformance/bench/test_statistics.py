@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from revstore_bench.schedules import ROUNDS
-from revstore_bench.statistics import paired_ratio, unpaired_ratio
+from revstore_bench.statistics import paired_ratio, student_quantile
 
 SEED = 17
 
@@ -41,13 +41,10 @@ def test_few_rounds_are_not_significant() -> None:
     assert paired_ratio([], []) is None
 
 
-def test_unpaired_ratio() -> None:
-    """Runs can be compared even if their rounds are not paired."""
-    slow, fast = [9.8, 10, 10.2, 10.1, 9.9, 10], [19.9, 20, 20.1, 19.8, 20.2, 20]
-    ratio = unpaired_ratio(fast, slow)
-    assert ratio is not None
-    assert ratio.differs
-    assert 1.9 < ratio.low <= ratio.value <= ratio.high < 2.1
-    same = unpaired_ratio(slow, slow[::-1])
-    assert same is not None
-    assert not same.differs
+@pytest.mark.parametrize(
+    ("risk", "degrees", "value"),
+    [(0.05, 1, 12.706), (0.02, 2, 6.965), (0.01, 5, 4.032), (0.001, 30, 3.646)],
+)
+def test_student_quantiles(risk, degrees, value):
+    """They match the printed tables."""
+    assert student_quantile(risk, degrees) == pytest.approx(value, abs=0.001)

@@ -90,6 +90,7 @@ def test_saved_timelines_are_plotted(tmp_path):
     stalled = measured([[1000.0] * 300, [1000.0] * 299 + [4e5]], "rocksdb")
     save(Run({}, [steady, stalled]), tmp_path / "run.parquet")
     run = load([tmp_path / "run.parquet"])
+    steady.source = stalled.source = "run.parquet"
     assert run.results == [steady, stalled]
     _, plot = plots.plan(run)["embedded-over-time.svg"]
     plot(figure := Figure())

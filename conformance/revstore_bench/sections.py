@@ -1,0 +1,67 @@
+"""The parts that all reports share, and their forms as text and as Markdown."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Sequence
+
+import msgspec
+
+from revstore_bench.tables import Row, markdown, plain
+
+_MARKUP = re.compile(r"[\\`*\[\]<>&~$]|(?<![^\W_])_|_(?![^\W_])")
+"""An underscore inside a word means nothing in Markdown."""
+
+
+class Section(msgspec.Struct, frozen=True):
+    """A part of a report. It holds plain text, which each format escapes."""
+
+    title: str
+    lines: Sequence[str] = ()
+    """Sentences that stand alone, as the items of a list."""
+    table: Sequence[Row] = ()
+    """The first row is the header."""
+    commands: Sequence[str] = ()
+
+    def __bool__(self) -> bool:
+        return bool(self.lines or self.table[1:] or self.commands)
+
+
+def to_text(sections: Iterable[Section]) -> str:
+    parts = []
+    for section in filter(None, sections):
+        table = plain(section.table).splitlines() if section.table[1:] else []
+        lines = [*section.commands, *table, *section.lines]
+        parts.append("\n  ".join([f"{section.title}:", *lines]) + "\n")
+    return "\n".join(parts)
+
+
+def to_markdown(sections: Iterable[Section]) -> str:
+    parts = []
+    for section in filter(None, sections):
+        parts.append(f"### {escape(section.title)}\n")
+        if text := "\n".join(section.commands):
+            fence = "``" + _longer_ticks(text)
+            parts.append(f"{fence}sh\n{text}\n{fence}\n")
+        if section.table[1:]:
+            parts.append(markdown([list(map(escape, row)) for row in section.table]))
+        if section.lines:
+            parts.append("".join(f"- {escape(line)}\n" for line in section.lines))
+    return "\n".join(parts)
+
+
+def escape(text: str) -> str:
+    """Return text that Markdown shows as it is, on one line."""
+    return _MARKUP.sub(r"\\\g<0>", " ".join(text.split()))
+
+
+def code(text: str) -> str:
+    """Return text as inline code, on one line."""
+    text = " ".join(text.split())
+    ticks = _longer_ticks(text)
+    return f"`{text}`" if ticks == "`" else f"{ticks} {text} {ticks}"
+
+
+def _longer_ticks(text: str) -> str:
+    """Return more backticks than any that follow each other in the text."""
+    return max(re.findall("`+", text), key=len, default="") + "`"
