@@ -2,38 +2,54 @@
 
 from __future__ import annotations
 
+import shutil
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
+from msgspec.structs import replace
+
 from revstore.errors import RevstoreError, UsageError
-from revstore_bench import tables
-from revstore_bench.aged import AgedBenchmark
-from revstore_bench.disks import LOCAL, Disk, describe
-from revstore_bench.results import Run
+from revstore.plugin.descriptors import options_to_try
+from revstore.plugin.manager import PluginManager
+from revstore_bench import advice_size, tables
+from revstore_bench.advice_size import loading_s, space_bytes
+from revstore_bench.directories import choose_directory
+from revstore_bench.disks import LOCAL, Disk
+from revstore_bench.lineup import line_up, obstacle
+from revstore_bench.metrics import get_metric
+from revstore_bench.results import Result, Run
 from revstore_bench.runner import run_all
 from revstore_bench.subjects import (
-    CLUSTER,
     EMBEDDED,
-    SERVER,
+    LEVELS,
+    Subject,
     backends_on_disk,
-    parse_subject,
     parse_subjects,
 )
-from revstore_bench.verdict import COSTS, choose, find_winner, is_reference
+from revstore_bench.verdict import (
+    COSTS,
+    LEAD_MIN,
+    NOT_MEASURED,
+    choose,
+    find_winner,
+    is_reference,
+    lead_over,
+    rank_pairs,
+)
 from revstore_bench.volumes import Volumes
 from revstore_bench.workload import Workload
 
-LARGER_BATCHES = "backend-batch-limit=200000,backend-batch-interval=5s"
+LARGER_BATCHES = {"backend-batch-limit": "200000", "backend-batch-interval": "5s"}
 """Fewer, larger backend writes. The WAL is still synced."""
-DEFAULT_QUOTA_BYTES = 2 << 30
-SPACE_AMPLIFICATION = 4
-"""Bytes of quota needed per byte of user data."""
-STORES = {
-    EMBEDDED: "embedded stores",
-    SERVER: "servers",
-    CLUSTER: "three-member clusters",
-}
+QUICK_STORE_S = 15
+SLOW_STORE_S = 60
+"""The time for a store's rounds. On a server or a limited disk, they outlast a flush."""
+LOADING_SHARE = 1 / 3
+"""The most of a given time that loading the backends with their defaults may take."""
+OPTION_METRICS = ("rate", "p99_us", "cpu_us", "memory_mb", "disk_mb")
+REACH = 2.0
+"""A backend that is this many times behind is not expected to win with other options."""
 
 
 class NoEvidenceError(RevstoreError):
@@ -45,59 +61,178 @@ class NoEvidenceError(RevstoreError):
         """A table of what was measured all the same."""
 
 
-def recommend(
-    workload: Workload,
-    backends: Sequence[str],
-    level: str,
-    minutes: float,
-    directory: Path | None,
-    disk: Disk = LOCAL,
-    volumes: Volumes | None = None,
-) -> str:
-    """Benchmark the backends; return a recommendation and a matching configuration.
+class Advisor:
+    """Compares the backends as they are given, and then with other options.
+
+    ``run`` collects the samples of both comparisons, whatever their outcome.
+    """
+
+    def __init__(
+        self,
+        workload: Workload,
+        backends: Sequence[str],
+        level: str,
+        directory: Path | None = None,
+        disk: Disk = LOCAL,
+        volumes: Volumes | None = None,
+    ) -> None:
+        names = list(dict.fromkeys(backends)) or backends_on_disk()
+        if all(map(is_reference, names)):
+            raise UsageError(
+                f"{names[0]} is only for comparison; add another --backend"
+            )
+        self.workload = workload
+        """The workload at the size that is measured."""
+        self.run = Run({})
+        self._subjects = parse_subjects(names, level)
+        # Before any measuring, so that a plugin's mistake costs no time.
+        self._variants = {s.name: list(variants(s, workload)) for s in self._subjects}
+        self._level = level
+        self._directory = choose_directory(directory)
+        self._disk = disk
+        self._volumes = volumes
+        self._members = max(1, LEVELS[level])
+        self._end = 0.0
+        self._store_s = 0.0
+        """The time for loading and measuring one subject."""
+
+    def choose_size(self, minutes: float | None) -> None:
+        """Scale the workload down, if the time or the disk requires it."""
+        stores = len(self._subjects) * self._members
+        seconds = advice_size.LOADING_MAX_S / self._members
+        if minutes is not None:
+            seconds = 60 * minutes * LOADING_SHARE / stores
+        self.workload = advice_size.fit(
+            self.workload, seconds, self._free_bytes / stores
+        )
+
+    def usual_minutes(self) -> float:
+        """Return the time in which all backends and options can be measured."""
+        return self._store_count * (self._usual_rounds_s + self._loading_s) / 60
+
+    def choose_backend(self, minutes: float) -> tuple[Subject, str]:
+        """Return the best backend and the evidence; ``minutes`` includes ``tune``.
+
+        Raises:
+            NoEvidenceError: the measurements do not support a choice.
+        """
+        self._end = time.monotonic() + 60 * minutes
+        # Fewer options are tried, rather than all of them too briefly.
+        least_s = self._loading_s + self._usual_rounds_s / 2
+        self._store_s = max(60 * minutes / self._store_count, least_s)
+        # The backend matters most, so it may take the options' time too.
+        planned = min(minutes, len(self._subjects) * self._store_s / 60)
+        name, evidence = weigh(self._measure(self.workload, self._subjects, planned))
+        return next(s for s in self._subjects if s.name == name), evidence
+
+    def tune(self, best: Subject) -> tuple[Subject, str]:
+        """Return the subject that leads ``best``, or else ``best``; and the evidence."""
+        challengers, lines = self._find_challengers(best)
+        was_stopped = NOT_MEASURED in self.run.machine
+        left_s = 0 if was_stopped else self._end - time.monotonic()
+        by_space = self._free_bytes / space_bytes(self.workload) / self._members
+        room = max(0, int(min(left_s / self._store_s + 0.5, by_space)) - 1)
+        if skipped := challengers[room:]:
+            names = "; ".join(subject.name for subject in skipped)
+            lines.append(f"not tried, for lack of time (--minutes) or disk: {names}")
+        table = ""
+        if tried := challengers[:room]:
+            load = self.workload
+            title = f"{load.title or load.name}, with other options"
+            load = replace(load, name=f"{load.name} options", title=title)
+            planned_s = min(left_s, (1 + len(tried)) * self._store_s)
+            run = self._measure(load, [best, *tried], planned_s / 60)
+            name, reasons = weigh_options(run.results)
+            best = next(subject for subject in (best, *tried) if subject.name == name)
+            lines = reasons + lines
+            table = _options_table(run.results) + _warning(run)
+        return best, _indent(lines or ["there are none to try"]) + f"\n{table}"
+
+    def _find_challengers(self, best: Subject) -> tuple[list[Subject], list[str]]:
+        """Return the subjects that may beat ``best``, and why others are left out."""
+        challengers = list(self._variants[best.name])
+        remarks = []
+        results = {result.subject: result for result in self.run.results}
+        for other in self._subjects:
+            theirs = self._variants[other.name]
+            if other is best or other.durability != best.durability or not theirs:
+                continue
+            lead = lead_over(results[best.name], results[other.name])
+            if lead and lead.low > REACH:
+                remarks.append(
+                    f"not tried: the options of {other.name}, which is over "
+                    f"{REACH:g} times behind"
+                )
+            else:
+                challengers += theirs
+        if self.workload.writes and best.options.keys().isdisjoint(LARGER_BATCHES):
+            challengers.append(_with_options(best, LARGER_BATCHES))
+        # The user may have named some of them.
+        known = [(subject.backend, subject.options) for subject in self._subjects]
+        unique = {s.name: s for s in challengers if (s.backend, s.options) not in known}
+        return list(unique.values()), remarks
+
+    def _measure(
+        self, load: Workload, subjects: Sequence[Subject], minutes: float
+    ) -> Run:
+        if problem := obstacle(load, self._level):
+            raise UsageError(problem)
+        entries = line_up(
+            subjects, [load], self._level, (), [self._disk], self._volumes
+        )
+        left = max(minutes, (self._end - time.monotonic()) / 60)
+        run = run_all(entries, minutes, self._directory, limit_minutes=left)
+        self.run.machine |= run.machine
+        self.run.results += run.results
+        return run
+
+    @property
+    def _store_count(self) -> int:
+        """The most subjects that both comparisons can have together."""
+        options = sum(map(len, self._variants.values())) + self.workload.writes
+        # The winner is measured again, beside the options.
+        return len(self._subjects) + (options + 1 if options else 0)
+
+    @property
+    def _usual_rounds_s(self) -> float:
+        is_quick = self._level == EMBEDDED and not self._disk.is_limited
+        return QUICK_STORE_S if is_quick or not self.workload.writes else SLOW_STORE_S
+
+    @property
+    def _loading_s(self) -> float:
+        return loading_s(self.workload) * self._members
+
+    @property
+    def _free_bytes(self) -> int:
+        return shutil.disk_usage(self._directory).free
+
+
+def variants(subject: Subject, workload: Workload) -> Iterator[Subject]:
+    """Yield the subject with each set of options that its plugin declares.
+
+    Options that the user has chosen stay as they are.
 
     Raises:
-        NoEvidenceError: the measurements do not support a choice of backend.
+        PluginError: a declared option is invalid.
     """
-    end = time.monotonic() + 60 * minutes
-
-    def race(names: Sequence[str], left: float, share: float = 1) -> tuple[str, str]:
-        bench = AgedBenchmark(workload, level, disk, volumes)
-        subjects = parse_subjects(names, level)
-        if left <= 0:
-            raise NoEvidenceError("no time was left; increase --minutes")
-        run = run_all([(bench, subjects)], left * share, directory, limit_minutes=left)
-        winner, evidence = weigh(run)
-        # Results carry names without secrets; the next round needs the full text.
-        return names[[subject.name for subject in subjects].index(winner)], evidence
-
-    # The backend matters most, so it may take the settings' time too.
-    names = backends or backends_on_disk()
-    if all(map(is_reference, names)):
-        raise UsageError(f"{names[0]} is only for comparison; add another --backend")
-    winner, evidence = race(names, minutes, 0.5 if workload.writes else 1)
-    lines = [f"Backend: {parse_subject(winner).name}", evidence]
-    if workload.writes:
-        larger = f"{winner}{',' if ':' in winner else ':'}{LARGER_BATCHES}"
-        try:
-            winner, evidence = race([winner, larger], (end - time.monotonic()) / 60)
-            lines += ["Settings:", evidence]
-        except NoEvidenceError as exc:
-            lines += [f"Settings: unchanged, because {exc}", exc.measurements]
-    config = parse_subject(winner).to_toml()
-    size = workload.size_bytes
-    if (quota := size * SPACE_AMPLIFICATION) > DEFAULT_QUOTA_BYTES:
-        config = config.replace("[server]", f"[server]\nquota-backend-bytes = {quota}")
-    converts = "convert-backend = true  # converts an existing store at its next start"
-    config = config.replace("[server]", f"[server]\n{converts}")
-    return "\n".join([*lines, "Server configuration:", "", config])
+    if is_reference(subject.backend):
+        return
+    chosen = {name.replace("-", "_") for name in subject.options}
+    for options in options_to_try(PluginManager().find("backend", subject.backend)):
+        if workload.small_cache and any(n.endswith("cache_bytes") for n in options):
+            continue  # The workload sets the size of the caches.
+        if options and chosen.isdisjoint(options):
+            yield _with_options(subject, options)
 
 
-def describe_setting(level: str, disk: Disk) -> str:
-    """Say what the advice is measured on, since it holds only for that."""
-    line = f"Measuring {STORES[level]} (--as), on {describe(str(disk))} (--disk)."
-    hint = "\nFor a rented volume, add --disk cloud, or give a --directory on it."
-    return line if disk.is_limited else line + hint
+def _with_options(subject: Subject, options: Mapping[str, object]) -> Subject:
+    texts = {
+        name: str(value).lower() if isinstance(value, bool) else str(value)
+        for name, value in options.items()
+    }
+    added = ",".join(f"{name}={text}" for name, text in texts.items())
+    name = f"{subject.name}{',' if subject.options else ':'}{added}"
+    return replace(subject, name=name, options=subject.options | texts)
 
 
 def weigh(run: Run) -> tuple[str, str]:
@@ -107,11 +242,9 @@ def weigh(run: Run) -> tuple[str, str]:
         NoEvidenceError: a subject failed, or there is neither a lead nor a tie.
     """
     results = run.results
-    table = ""
+    table = _warning(run)
     if any(result.samples for result in results):
-        table = tables.plain(tables.details(results[0].comparison, results))
-    if warning := run.machine.get("warning"):
-        table += f"warning: {warning}\n"
+        table = tables.plain(tables.details(results[0].comparison, results)) + table
     if problems := [f"{r.subject}: {r.problem}" for r in results if r.problem]:
         raise NoEvidenceError(f"a candidate failed ({'; '.join(problems)})", table)
     results = [result for result in results if not is_reference(result.subject)]
@@ -120,6 +253,7 @@ def weigh(run: Run) -> tuple[str, str]:
         raise NoEvidenceError("no round was completed", table)
     if (choice := choose(results)) is None:
         rounds = min(len(result.samples) for result in results)
+        warning = run.machine.get("warning")
         raise NoEvidenceError(
             f"{rounds} rounds showed neither a lead nor a tie; increase --minutes"
             + (f", or use a quieter machine: {warning}" if warning else ""),
@@ -130,5 +264,44 @@ def weigh(run: Run) -> tuple[str, str]:
         reason += f"; {choice.subject} needs the least {COSTS[choice.cost]}"
     elif choice.is_tie:
         reason += "; any of them is a good choice"
-    reasons = "".join(f"    {line}\n" for line in [reason, *verdict.trade_offs])
-    return choice.subject, f"{reasons}\n{table}"
+    return (
+        choice.subject,
+        f"{_indent([reason, *verdict.notes, *verdict.trade_offs])}\n{table}",
+    )
+
+
+def weigh_options(results: Sequence[Result]) -> tuple[str, list[str]]:
+    """Return the subject to use and the reasons; the first stays unless one leads it."""
+    usual = results[0]
+    lines = [f"{r.subject} failed: {r.problem}" for r in results if r.problem]
+    leads = [
+        pair
+        for pair in rank_pairs(results)
+        if pair.behind is usual and pair.is_decided and pair.ratio.value >= LEAD_MIN
+    ]
+    if not leads:
+        verdict = find_winner(results)
+        is_sure = verdict and verdict.has_enough_rounds
+        doubt = "" if is_sure else ", but there were too few rounds; increase --minutes"
+        return usual.subject, [f"none leads {usual.subject}{doubt}", *lines]
+    # The pairs begin with the best subject.
+    best = leads[0]
+    verdict = find_winner([best.ahead, usual])
+    trade_offs = verdict.trade_offs if verdict else []
+    return best.ahead.subject, [str(best), *trade_offs, *lines]
+
+
+def _options_table(results: Sequence[Result]) -> str:
+    """Return a row for each subject, since their names are too long for columns."""
+    metrics = dict.fromkeys([results[0].comparison.decided_by, *OPTION_METRICS])
+    header = ["options", *(get_metric(metric).title for metric in metrics)]
+    rows = [[result.subject, *map(result.format, metrics)] for result in results]
+    return tables.plain([header, *rows])
+
+
+def _warning(run: Run) -> str:
+    return f"warning: {run.machine['warning']}\n" if "warning" in run.machine else ""
+
+
+def _indent(lines: Sequence[str]) -> str:
+    return "".join(f"    {line}\n" for line in lines)

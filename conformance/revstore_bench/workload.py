@@ -8,7 +8,7 @@ from collections.abc import Collection, Mapping, Sequence
 from difflib import get_close_matches
 from importlib import resources
 from pathlib import Path
-from typing import Any, Literal
+from typing import Any, Literal, get_args, get_origin
 
 import msgspec
 from msgspec.structs import replace
@@ -323,7 +323,10 @@ def _parse_text(name: str, text: str) -> object:
         return parse_by_name(name, text)
     if kind is float:
         return parse_weight(name, text) / (100 if "%" in text else 1)
-    return text if kind is str else text.strip().lower()
+    word = text.strip().lower()
+    if get_origin(kind) is Literal and word not in get_args(kind):
+        raise ValueError(_unknown(name, text, list(filter(None, get_args(kind)))))
+    return text if kind is str else word
 
 
 def _convert(fields: Mapping[str, Any], source: str) -> Workload:

@@ -3,22 +3,27 @@
 from __future__ import annotations
 
 from pathlib import Path
+from shlex import quote
 
 import click
 
-from revstore_bench.advise import NoEvidenceError, describe_setting, recommend
+from revstore_bench import advice_size, results
+from revstore_bench.advice_steps import describe_steps
+from revstore_bench.advise import Advisor, NoEvidenceError
 from revstore_bench.commands import options, record
-from revstore_bench.disks import parse_disk
-from revstore_bench.subjects import (
-    EMBEDDED,
-    SERVER,
-)
+from revstore_bench.commands.compare import fail_for_problems
+from revstore_bench.disks import describe, parse_disk
+from revstore_bench.lineup import parse_sizes
+from revstore_bench.subjects import CLUSTER, EMBEDDED, SERVER, Subject
 from revstore_bench.volumes import open_volumes
-from revstore_bench.workload import find_workload, to_toml
+from revstore_bench.workload import Workload, find_workload, to_toml
 
-ADVICE_MINUTES = 2.0
-LONG_ADVICE_MINUTES = 8.0
-"""Servers and limited disks need rounds that outlast a flush."""
+FULL = "full"
+STORES = {
+    EMBEDDED: "embedded stores",
+    SERVER: "servers",
+    CLUSTER: "three-member clusters",
+}
 
 
 @record.with_login
@@ -27,13 +32,20 @@ LONG_ADVICE_MINUTES = 8.0
 @click.option("--record", "endpoint", help="Derive the workload from a running server.")
 @record.seconds
 @click.option("--backend", "backends", multiple=True, help="Candidate (repeatable).")
-@options.level(None, "The default is server with --record, and otherwise embedded.")
+@options.level(
+    None,
+    "The default is the workload's runs_as, or server with --record, or else embedded.",
+)
+@click.option(
+    "--size",
+    help=f"Amount of data, such as 5GB, or {FULL}. The default is the workload's, or as "
+    "much of it as the time and the disk allow.",
+)
 @click.option("--disk", "disk_name", default="local", help=options.DISK_HELP)
 @options.minutes(
-    None,
-    f"Approximate total duration. The default is {ADVICE_MINUTES:g}, or "
-    f"{LONG_ADVICE_MINUTES:g} with servers or a limited disk.",
+    None, "Time limit. The default is enough for all backends and options."
 )
+@options.out("advice.parquet")
 @options.directory
 def advise(
     name: str | None,
@@ -41,8 +53,10 @@ def advise(
     seconds: float,
     backends: tuple[str, ...],
     level: str | None,
+    size: str | None,
     disk_name: str,
     minutes: float | None,
+    out: Path,
     directory: Path | None,
 ) -> None:
     """Recommend a backend and settings for a workload, and print the configuration.
@@ -52,23 +66,65 @@ def advise(
     """
     if (name is None) == (endpoint is None):
         raise click.UsageError("specify either --workload or --record")
-    level = level or (SERVER if endpoint else EMBEDDED)
     disk = parse_disk(disk_name)
-    if minutes is None:
-        is_quick = level == EMBEDDED and not disk.is_limited
-        minutes = ADVICE_MINUTES if is_quick else LONG_ADVICE_MINUTES
+    size_bytes = parse_sizes([size])[0] if size and size.lower() != FULL else 0
     with open_volumes([disk], directory) as volumes:
         if endpoint:
             workload = record.record_server(endpoint, seconds)
             click.echo(f"# recorded from {endpoint}\n{to_toml(workload)}")
         else:
             workload = find_workload(name or "")
-        click.echo(describe_setting(level, disk))
-        try:
-            text = recommend(
-                workload, backends, level, minutes, directory, disk, volumes
+        level = level or workload.runs_as or (SERVER if endpoint else EMBEDDED)
+        sized = advice_size.resize(workload, size_bytes) if size_bytes else workload
+        advisor = Advisor(sized, backends, level, directory, disk, volumes)
+        if not size:
+            advisor.choose_size(minutes)
+        minutes = minutes or advisor.usual_minutes()
+        click.echo(
+            f"Measuring {STORES[level]} (--as), on {describe(str(disk))} (--disk), "
+            f"for up to {round(minutes, 1):g} min."
+        )
+        click.echo(advice_size.describe_size(workload, advisor.workload))
+        if not disk.is_limited:
+            click.echo(
+                "For a rented volume, add --disk cloud, or give a --directory on it."
             )
-        except NoEvidenceError as exc:
-            click.echo(exc.measurements, nl=False)
-            raise click.ClickException(f"no recommendation: {exc}") from exc
-    click.echo(text, nl=False)
+        for note in () if endpoint else workload.notes:
+            click.echo(f"The workload notes: {note}")
+        try:
+            best = _choose(advisor, minutes)
+        finally:
+            _save(advisor, out)
+    _print_steps(best, workload, advisor.workload)
+    fail_for_problems(advisor.run)
+
+
+def _choose(advisor: Advisor, minutes: float) -> Subject:
+    try:
+        backend, evidence = advisor.choose_backend(minutes)
+    except NoEvidenceError as exc:
+        click.echo(exc.measurements, nl=False)
+        raise click.ClickException(f"no recommendation: {exc}") from exc
+    click.echo(f"\nBackend: {backend.name}\n{evidence}")
+    best, evidence = advisor.tune(backend)
+    click.echo(f"Settings: {'unchanged' if best is backend else best.name}\n{evidence}")
+    return best
+
+
+def _save(advisor: Advisor, out: Path) -> None:
+    if any(result.samples for result in advisor.run.results):
+        results.save(advisor.run, out)
+        click.echo(f"All samples: {out}")
+        click.echo(
+            f"HTML report: revstore bench report {quote(str(out))} --html page.html"
+        )
+
+
+def _print_steps(best: Subject, real: Workload, measured: Workload) -> None:
+    """Print the conclusion. The quota is for the larger of the two sizes."""
+    limits = ""
+    if measured.keys < real.keys:
+        limits = f", measured with only {measured.keys:,} of {real.keys:,} keys"
+    click.echo(f"\nRecommended: {best.name}{limits}\n")
+    larger = real if real.keys > measured.keys else measured
+    click.echo(describe_steps(best, larger), nl=False)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 
 from revstore_bench import tables
-from revstore_bench.workload import find_workload, find_workloads, to_toml
+from revstore_bench.workload import builtin_workloads, find_workload, to_toml
 
 
 @click.command()
@@ -15,5 +15,7 @@ def workloads(name: str | None) -> None:
     if name:
         click.echo(to_toml(find_workload(name)), nl=False)
     else:
-        rows = [[workload.name, workload.title] for workload in find_workloads(())]
+        rows = [
+            [workload.name, workload.title] for workload in builtin_workloads().values()
+        ]
         click.echo(tables.plain([["name", "workload"], *rows]), nl=False)

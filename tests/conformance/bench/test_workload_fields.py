@@ -291,6 +291,7 @@ def test_fields_as_people_type_them(text, name, value, tmp_path):
         ("value_bytes = {1KB = 1, 1000 = 2}", "1000 twice"),
         ("value_bytes = {1.5KB = 1}", "in quotes"),
         ("value_bytes = {1-1GB = 1}", "above 10,485,760"),
+        ("choice = 'zipf'", "did you mean 'zipfian'"),
         ("misses = 20", "share from 0 to 1"),
         ("mises = 0.2", "did you mean 'misses'"),
         ("leased = 0.5", "leases = N"),

@@ -1,0 +1,215 @@
+"""``revstore bench advise``: what it measures, what it chooses, and what it prints."""
+
+from __future__ import annotations
+
+import shlex
+import tomllib
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+import revstore
+from revstore.cli.main import main
+from revstore.plugin.manager import PluginManager
+from revstore_bench import advice_size, advise, commands, results
+from revstore_bench.advice_steps import describe_steps
+from revstore_bench.results import Result, Run
+from revstore_bench.subjects import parse_subject
+from revstore_bench.workload import Workload, parse_workload
+from tests.support.process import REVSTORE, run_command
+from tests.support.server import ServerProcess
+
+CACHE = "rocksdb:block_cache_bytes=512MiB"
+BOTH = "--backend lmdb --backend rocksdb"
+
+
+class Engine:
+    """Stands in for the measurements: each subject has its backend's rate, or its own."""
+
+    def __init__(self):
+        self.rates = {"lmdb": 1000, "rocksdb": 800}
+        self.calls = []
+
+    def run_all(self, entries, *_, **__):
+        ((bench, subjects),) = entries
+        self.calls.append((bench, [subject.name for subject in subjects]))
+        run = Run({"warning": "the machine is busy"})
+        for subject in subjects:
+            rate = self.rates.get(subject.name, self.rates[subject.backend])
+            samples = [{"rate": rate + n / 10} for n in range(16)] if rate else []
+            problem = "" if rate else "it broke"
+            result = Result(bench.comparison, subject.name, "synced", samples, problem)
+            run.results.append(result)
+        return run
+
+
+@pytest.fixture
+def engine(monkeypatch, tmp_path):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(advise, "run_all", (engine := Engine()).run_all)
+    monkeypatch.setattr(advise.Advisor, "_free_bytes", 10**11)
+    return engine
+
+
+@pytest.fixture
+def ask(engine, capsys):
+    def ask(arguments=BOTH, fields="", status=0):
+        Path("mine.toml").write_text(f"mix = {{get = 1, put = 1}}\n{fields}")
+        command = f"bench advise --workload mine.toml {arguments}"
+        assert main(command.split()) == status
+        return "".join(capsys.readouterr())
+
+    return ask
+
+
+def configuration(output):
+    return tomllib.loads(output.partition("Server configuration:")[2])
+
+
+@pytest.mark.parametrize(
+    ("rates", "best"),
+    [
+        ({}, "lmdb"),
+        ({CACHE: 1050}, "lmdb"),
+        ({CACHE: 1500}, CACHE),
+        ({CACHE: 1500, "lmdb:readahead=false": 2000}, "lmdb:readahead=false"),
+    ],
+)
+def test_options_must_lead_to_be_advised(rates, best, engine, ask):
+    """A losing backend can win with its options; a tie keeps the defaults."""
+    engine.rates |= rates
+    output = ask()
+    assert f"Recommended: {best}\n" in output
+    assert configuration(output)["server"]["backend"] == best.partition(":")[0]
+    saved = results.load([Path("advice.parquet")]).comparisons()
+    assert [[r.subject for r in rs] for _, rs in saved] == [n for _, n in engine.calls]
+
+
+def test_options_that_are_left_out_are_named(engine, ask):
+    """They are those of a backend that is far behind, or that there is no time for."""
+    assert f"lack of time (--minutes) or disk: {CACHE}" in ask(
+        f"{BOTH} --minutes 0.3", "keys = 100"
+    )
+    engine.rates["rocksdb"] = 300
+    assert "not tried: the options of rocksdb" in ask()
+    assert CACHE not in engine.calls[-1][1]
+
+
+def test_the_users_options_stay(engine, ask):
+    """Only the declared sets that do not touch them are added."""
+    ask("--backend rocksdb:compression=zstd")
+    names = engine.calls[-1][1]
+    assert "rocksdb:compression=zstd,block_cache_bytes=512MiB" in names
+    assert not any("none" in name for name in names)
+
+
+def test_failures_end_with_status_1(engine, ask):
+    """A failed option leaves the advice; a failed backend leaves only the samples."""
+    engine.rates[CACHE] = 0
+    output = ask(status=1)
+    assert f"{CACHE} failed: it broke" in output
+    assert "Recommended: lmdb" in output
+    engine.rates["rocksdb"] = 0
+    output = ask(f"{BOTH} --out other.parquet", status=1)
+    assert "[server]" not in output
+    assert "warning: the machine is busy" in output
+    assert results.load([Path("other.parquet")]).results
+
+
+def test_a_wrong_declaration_is_the_plugins(engine, ask, monkeypatch):
+    """It is found before anything is measured."""
+    plugin = replace(PluginManager().find("backend", "lmdb"), options_to_try=[{"x": 1}])
+    monkeypatch.setattr(PluginManager, "find", lambda *_: plugin)
+    output = ask("--backend lmdb", status=1)
+    assert "plugin 'lmdb' has a mistake in its options_to_try" in output
+    assert not engine.calls
+
+
+@pytest.mark.parametrize("arguments", ["", "--minutes 3", "--size 50MB"])
+def test_less_data_is_announced(arguments, engine, ask):
+    """The output and the samples say so, and the quota is for the real size."""
+    output = ask(f"{BOTH} {arguments}", "keys = 20_000_000\nleases = 2_000_000")
+    measured = parse_workload(engine.calls[0][0].comparison.workload)
+    assert measured.keys < 3_000_000
+    assert measured.leases == pytest.approx(measured.keys / 10, abs=1)
+    assert "Scaled from 20,000,000 keys" in measured.notes[0]
+    assert f"only {measured.keys:,} of 20,000,000 keys" in output
+    assert "The winner can change with the size" in output
+    assert configuration(output)["server"]["quota-backend-bytes"] > 20e6 * 288 * 4
+
+
+@pytest.mark.parametrize(("keys", "arguments"), [(10**6, ""), (10**7, "--size full")])
+def test_the_stated_size_is_measured(keys, arguments, engine, ask):
+    """The default time grows with it."""
+    assert "only" not in ask(f"{BOTH} {arguments}", f"keys = {keys}")
+    assert [bench.workload.keys for bench, _ in engine.calls] == [keys, keys]
+
+
+def test_the_data_fits_on_the_disk():
+    """However much time there is."""
+    load = advice_size.fit(Workload(mix={"get": 1}, keys=10**9), 1e9, 1e9)
+    assert advice_size.space_bytes(load) == pytest.approx(1e9, rel=0.01)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "fields", "level"),
+    [
+        ("", "", "embedded"),
+        ("", "runs_as = 'server'", "server"),
+        ("--as cluster", "runs_as = 'server'", "cluster"),
+    ],
+)
+def test_advice_names_its_conditions(arguments, fields, level, engine, ask):
+    """The stores run as the real one does, and the workload's notes are repeated."""
+    output = ask(f"{BOTH} {arguments}", f"{fields}\nnotes = ['A guess.']")
+    assert {bench.comparison.level for bench, _ in engine.calls} == {level}
+    assert f"Measuring {commands.advise.STORES[level]}" in output
+    assert "A guess." in output
+    assert "warning: the machine is busy" in output
+
+
+@pytest.fixture
+def steps(tmp_path, monkeypatch):
+    """The steps that convert an LMDB store with one key, in the current directory."""
+    monkeypatch.chdir(tmp_path)
+    with revstore.open("data", backend="lmdb") as store:
+        store.put("kept", "yes")
+    options = "block_cache_bytes=1MiB,wal.segment_bytes=1MiB,backend-batch-interval=5s"
+    subject = parse_subject(f"rocksdb:{options}")
+    return describe_steps(subject, Workload(mix={"get": 1}, keys=10**7))
+
+
+def line_with(start, text):
+    return next(line.strip() for line in text.splitlines() if start in line)
+
+
+@pytest.mark.slow
+def test_the_printed_call_converts(steps):
+    """It runs as printed, with all the options."""
+    call = line_with("revstore.open", steps)
+    for setting in (
+        "'block_cache_bytes': 1048576",
+        "segment_bytes",
+        "flush_interval_s",
+    ):
+        assert setting in call
+    with eval(call) as store:
+        assert store.get("kept").value == b"yes"
+    assert Path("data/member/rocksdb").is_dir()
+    assert not Path("data/member/lmdb").exists()
+
+
+@pytest.mark.slow
+def test_the_printed_command_converts(steps):
+    """It runs as printed, with the printed configuration."""
+    Path("revstore.toml").write_text(steps.partition("Server configuration:")[2])
+    _, *words = shlex.split(line_with("revstore serve", steps))
+    urls = ("listen-client-urls", "advertise-client-urls", "listen-peer-urls")
+    flags = [f"--{name}=http://127.0.0.1:0" for name in urls]
+    with ServerProcess([REVSTORE, *words, *flags], Path("log"), None) as server:
+        server.start()
+        get = run_command(REVSTORE, "ctl", "get", "kept", "--endpoints", server.url)
+    assert "yes" in get
+    assert Path("data/member/rocksdb").is_dir()
+    assert not Path("data/member/lmdb").exists()
