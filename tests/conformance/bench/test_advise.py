@@ -169,6 +169,16 @@ def test_advice_names_its_conditions(arguments, fields, level, engine, ask):
     assert "warning: the machine is busy" in output
 
 
+def test_a_recorded_server_is_measured_as_one(engine, monkeypatch, capsys):
+    """The recording is printed first, as a workload file."""
+    recorded = Workload(name="recorded", mix={"get": 1}, notes=("A guess.",))
+    monkeypatch.setattr(commands.record, "record_server", lambda *_: recorded)
+    assert main(f"bench advise {BOTH} --record http://127.0.0.1:1".split()) == 0
+    printed = capsys.readouterr().out.partition("Measuring servers")[0]
+    assert parse_workload(printed).notes == recorded.notes
+    assert {bench.comparison.level for bench, _ in engine.calls} == {"server"}
+
+
 @pytest.fixture
 def steps(tmp_path, monkeypatch):
     """The steps that convert an LMDB store with one key, in the current directory."""

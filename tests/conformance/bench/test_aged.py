@@ -5,12 +5,11 @@ from contextlib import closing
 import pytest
 
 import revstore
-from revstore.cli.main import main
-from revstore_bench import advise, commands, devices, measure
+from revstore_bench import devices, measure
 from revstore_bench.aged import AgedBenchmark
 from revstore_bench.measure import Task
 from revstore_bench.operations import Generator
-from revstore_bench.results import Result, Run
+from revstore_bench.results import Result
 from revstore_bench.servers import BenchCluster
 from revstore_bench.stores import OVERWRITES, age
 from revstore_bench.subjects import parse_subject
@@ -72,38 +71,3 @@ def test_disk_writes_are_per_key_or_absent(
     comparison = AgedBenchmark(load, "embedded").comparison
     rows = dict(details(comparison, [Result(comparison, "lmdb", "", [sample])]))
     assert [rows["disk writes per put"], rows["bytes written per put"]] == expected
-
-
-@pytest.mark.parametrize("rates", [(100, 200), (100, 100), (100, None)])
-@pytest.mark.parametrize(
-    ("arguments", "level"),
-    [
-        ("--record http://127.0.0.1:1", "server"),
-        ("--record http://127.0.0.1:1 --as embedded", "embedded"),
-        ("--record http://127.0.0.1:1 --as cluster", "cluster"),
-        ("--workload queue", "embedded"),
-    ],
-)
-def test_advice_names_its_conditions(arguments, level, rates, monkeypatch, capsys):
-    """A server's load runs on servers, and any outcome carries the machine's warning."""
-    measured = []
-
-    def run_all(entries, *_, **__):
-        ((bench, subjects),) = entries
-        measured.append((type(bench), bench.comparison.level))
-        results = [
-            Result(
-                bench.comparison, s.name, "synced", [{"rate": rate}] * 8 * bool(rate)
-            )
-            for s, rate in zip(subjects, rates, strict=True)
-        ]
-        return Run({"warning": "the machine is busy"}, results)
-
-    monkeypatch.setattr(advise, "run_all", run_all)
-    monkeypatch.setattr(commands.record, "record_server", lambda *_: QUEUE)
-    command = f"bench advise --backend lmdb --backend rocksdb {arguments}"
-    assert main(command.split()) == (0 if all(rates) else 1)
-    output = capsys.readouterr().out
-    assert set(measured) == {(AgedBenchmark, level)}
-    assert f"Measuring {advise.STORES[level]}" in output
-    assert "warning: the machine is busy" in output

@@ -99,7 +99,7 @@ def test_advise_without_time_recommends_nothing(tmp_path, capsys):
     """Three rounds are no evidence: no backend is printed, and the status is 1."""
     (tmp_path / "mine.toml").write_text("keys = 100\n[mix]\nget = 50\nput = 50\n")
     command = ["bench", "advise", f"--workload={tmp_path}/mine.toml", "--minutes=0.001"]
-    assert main(command) == 1
+    assert main([*command, f"--out={tmp_path}/advice.parquet"]) == 1
     output, errors = capsys.readouterr()
     assert "Backend:" not in output
     assert "[server]" not in output
