@@ -35,6 +35,9 @@ SHORTEST_S = 0.05
 LONGEST_READS_S = 1.0
 LONGEST_WRITES_S = 3.5
 """Outlasts the flush interval, so that the store flushes no more often than in use."""
+KEYS_PER_WEIGHT = 15_000
+"""Ageing this many keys takes about as long as measuring a workload of reads."""
+AGEING_WEIGHT_MAX = 4
 DISK_PER_BYTE = 4
 """The free space that each member needs for a byte of data."""
 DISK_MIN = 1_000_000_000
@@ -65,8 +68,7 @@ class AgedBenchmark(WorkloadBenchmark):
         self._disk = disk
         self._volumes = volumes
         self._stores = stores or Stores()
-        # The ageing and the writes each take about as long as a workload of reads.
-        self.weight = 1 + (not self._stores.users) + workload.writes
+        self.weight = _weight(workload, is_aged=bool(self._stores.users))
         self._stores.users += 1
         self.rounds_max = ROUNDS_MAX
         self.sample_max_s = LONGEST_WRITES_S if workload.writes else LONGEST_READS_S
@@ -168,3 +170,10 @@ class AgedBenchmark(WorkloadBenchmark):
 
     def clean_up(self, root: Path) -> None:
         self._stores.release()
+
+
+def _weight(workload: Workload, is_aged: bool) -> float:
+    """Return the time that a comparison needs, as a multiple of that for reads."""
+    ageing = 0 if is_aged else min(workload.keys / KEYS_PER_WEIGHT, AGEING_WEIGHT_MAX)
+    reopening = 2 if workload.cold or workload.crash else 0
+    return 1 + workload.writes + reopening + ageing

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 from tempfile import TemporaryDirectory
 
 import revstore
@@ -9,5 +10,9 @@ from revstore_bench import measure
 
 with TemporaryDirectory(prefix="revstore-bench-") as _path:
     revstore.open(_path, backend="memory").close()
+
+# Otherwise each new process would scan all these objects before its first sample.
+gc.collect()
+gc.freeze()
 
 __all__ = ["measure"]

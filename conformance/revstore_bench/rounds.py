@@ -47,19 +47,17 @@ def choose_round(
     # In turns, the flush timer would also run while a store is suspended.
     in_turns = can_take_turns and seconds < FLUSH_WAIT_S
     if number < 0:
-        seconds /= 2
+        # Paced writes end without a flush, and leave the first round a crash to recover.
+        return Round(seconds / 2, seconds / 2 if workload.crash else 0, in_turns)
+    counts_writes = workload.writes and (number % CYCLE == 1 or not in_turns)
     if workload.decided_by != "rate":
         minor_s = MINOR_SHARE * seconds
-        is_counted = workload.writes and (number % CYCLE == 1 or not in_turns)
-        return Round(
-            minor_s, seconds - minor_s, in_turns and not is_counted, is_counted
-        )
-    if number >= 0 and number % CYCLE == 0:
+        in_turns = in_turns and not counts_writes
+        return Round(minor_s, seconds - minor_s, in_turns, counts_writes)
+    if number % CYCLE == 0:
         # Paced puts share fewer syncs, so their disk writes would be another figure.
-        return Round(seconds, paced_s=min(seconds, FLUSH_WAIT_S), in_turns=in_turns)
-    if workload.writes and (number % CYCLE == 1 or not in_turns):
-        return Round(seconds, counts_writes=True)
-    return Round(seconds, in_turns=in_turns)
+        return Round(seconds, min(seconds, FLUSH_WAIT_S), in_turns)
+    return Round(seconds, 0, in_turns and not counts_writes, counts_writes)
 
 
 class Calls(msgspec.Struct, frozen=True):

@@ -25,9 +25,9 @@ from revstore_bench.verdict import NOT_MEASURED, find_winner
 
 DISTURBED = "disturbed by CPU steal time"
 """The key in ``Run.machine`` for the comparisons that counted disturbed rounds."""
-SUBJECT_MIN_S = 1.5
+SUBJECT_MIN_S = 1.25
 """Under a time limit, the least time for a subject, for each unit of weight."""
-RESERVED_SHARE = 0.7
+RESERVED_SHARE = 0.75
 """The share of their time that later comparisons keep while one lacks a verdict."""
 
 Entry = tuple[Benchmark, Sequence[Subject]]
@@ -94,7 +94,7 @@ def _budget(entries: Sequence[Entry], limit: TimeLimit) -> Budget:
         return Budget(share * left_s)
     # A few verdicts are worth more than many comparisons without one.
     seconds = max(share * left_s, min(_least_s(entries[0]), left_s))
-    reserved_s = RESERVED_SHARE * max(0.0, left_s - 2 * seconds)
+    reserved_s = RESERVED_SHARE * (left_s - seconds)
     # Stopping the stores takes time too.
     limit_s = 0.98 * (limit.end - time.monotonic())
     return Budget(seconds, limit_s, reserved_s)

@@ -10,6 +10,7 @@ from math import inf
 import msgspec
 
 from revstore_bench.results import Result
+from revstore_bench.rounds import CYCLE
 from revstore_bench.statistics import FIRST_LOOK, next_look
 from revstore_bench.verdict import rank_pairs
 
@@ -19,6 +20,8 @@ ROUNDS_MIN = 3
 """Rounds that run even when the time budget is exhausted."""
 PLANNED_SHARE = 0.8
 """The share of its time in which a comparison plans to reach its verdict."""
+STRETCH = 1.6
+"""The usual factor by which latencies and untimed work lengthen a round."""
 OVERTIME = 4
 """A verdict may take this many times as long as planned."""
 
@@ -106,13 +109,15 @@ class UntilVerdict(Schedule):
     def sample_s(self, number: int, results: Sequence[Result]) -> float | None:
         if self._is_over(number, results):
             return None
-        if number >= FIRST_LOOK:
+        # Rounds are of several kinds, so only whole cycles show how long they take.
+        if number > 0 and (number % CYCLE or number + CYCLE > FIRST_LOOK):
             return self._asked_s[-1]
+        if number == 0:
+            self._asked_s.clear()
+            self._took_s.clear()
+        stretch = sum(self._took_s) / sum(self._asked_s) if number > 0 else STRETCH
         left_s = PLANNED_SHARE * self._budget.seconds - self._elapsed_s
-        available_s = left_s / (FIRST_LOOK - number) / len(results)
-        # A round also has latencies, and work that is not timed.
-        stretch = sum(self._took_s) / sum(self._asked_s) if number > 0 else 1.5
-        return self._clamp(available_s / stretch)
+        return self._clamp(left_s / (FIRST_LOOK - number) / len(results) / stretch)
 
     def record(self, sample_s: float, took_s: float) -> None:
         self._asked_s.append(sample_s)

@@ -198,12 +198,12 @@ def _select(
 
 
 def _conclude(run: Run, out: Path) -> None:
-    results.save(run, out)
     click.echo("\n" + "\n".join(verdict.summary(run)))
     for line in verdict.omissions(run):
         click.echo(line)
     if "warning" in run.machine:
         click.echo(f"warning: {run.machine['warning']}", err=True)
+    results.save(run, out)
     click.echo(f"All samples: {out}")
     click.echo(f"HTML report: revstore bench report {out} --html page.html")
 
