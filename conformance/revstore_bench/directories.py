@@ -15,18 +15,23 @@ LARGE_TEMPORARY_FILES = Path("/var/tmp")
 
 
 def choose_directory(given: Path | None) -> Path:
-    """Return ``given``, or else the first of the usual places that is on a disk.
+    """Return ``given``, or else a place on a disk.
 
     Raises:
-        UsageError: none of them is.
+        UsageError: all the usual places are in memory.
     """
-    if given:
-        return given
-    temporary = Path(tempfile.gettempdir())
-    for place in (temporary, LARGE_TEMPORARY_FILES, Path.cwd()):
+    if place := given or place_on_disk():
+        return place
+    warning = memory_warning(Path(tempfile.gettempdir()))
+    raise UsageError(f"{warning}; give a --directory on a disk")
+
+
+def place_on_disk() -> Path | None:
+    """Return the first of the usual places for temporary files that is on a disk."""
+    for place in (Path(tempfile.gettempdir()), LARGE_TEMPORARY_FILES, Path.cwd()):
         if os.access(place, os.W_OK) and not memory_warning(place):
             return place
-    raise UsageError(f"{memory_warning(temporary)}; give a --directory on a disk")
+    return None
 
 
 def memory_warning(directory: Path) -> str:

@@ -107,7 +107,7 @@ class EmbeddedDriver:
         self._delays = task.subject.delays
         if task.workload.crash:
             # Import the driver first, so that it does not count as recovery time.
-            with TemporaryDirectory() as path:
+            with TemporaryDirectory(dir=task.directory.parent) as path:
                 open_engine(task.subject, Path(path)).close()
         start = time.perf_counter()
         settings = STEADY_SETTINGS if task.is_steady else {}
