@@ -118,10 +118,11 @@ def check(
         figures += _figures(before, now, threshold)
     outcome.compared = len(figures)
     for is_deciding in (True, False):
-        # The few figures that decide a workload get half of the risk.
+        # The few figures that decide a workload get a third of the risk, and so do all
+        # others. The rest is a reserve, because the intervals are approximate.
         group = [figure for figure in figures if figure.is_deciding is is_deciding]
         for figure in group:
-            if change := _change(figure, FALSE_POSITIVE_RATE / 2 / len(group)):
+            if change := _change(figure, FALSE_POSITIVE_RATE / 3 / len(group)):
                 outcome.changes.append(change)
     return outcome
 

@@ -23,7 +23,7 @@ class _Estimate(NamedTuple):
     """A run's logarithms, without the extremes."""
 
     mean: float
-    count: int
+    rounds: int
     squares: float
     """The sum of the squared deviations, with each extreme set to its nearest value."""
 
@@ -56,17 +56,17 @@ def _estimate(values: Sequence[float]) -> _Estimate:
 
 def _separate_error(runs: Sequence[_Estimate], risk: float) -> float:
     """Return Welch's margin of error, for which each run has its own variance."""
-    variances = [run.squares / run.count / (run.count - 1) for run in runs]
+    variances = [run.squares / run.rounds / (run.rounds - 1) for run in runs]
     if not (total := sum(variances)):
         return 0.0
     shares = zip(variances, runs, strict=True)
-    degrees = 1 / sum((part / total) ** 2 / (run.count - 1) for part, run in shares)
+    degrees = 1 / sum((part / total) ** 2 / (run.rounds - 1) for part, run in shares)
     return student_quantile(risk, max(1, floor(degrees))) * sqrt(total)
 
 
 def _pooled_error(runs: Sequence[_Estimate], risk: float) -> float:
     """Return Student's margin of error, for which the runs have the same variance."""
-    degrees = sum(run.count - 1 for run in runs)
+    degrees = sum(run.rounds - 1 for run in runs)
     variance = sum(run.squares for run in runs) / degrees
-    total = sum(variance / run.count for run in runs)
+    total = sum(variance / run.rounds for run in runs)
     return student_quantile(risk, degrees) * sqrt(total)
