@@ -65,7 +65,7 @@ def comparison_options(preset: Preset) -> options.Decorator:
     """Return the arguments and options of both commands, with a preset's defaults."""
     names = list(builtin_workloads())
     usual_level = preset.level or "embedded, or server for workloads with watchers"
-    decorators = [
+    decorators: list[options.Decorator] = [
         click.argument("names", nargs=-1, metavar="[BACKEND]..."),
         *(
             click.option(
