@@ -29,7 +29,6 @@ from revstore_bench.subjects import (
 )
 from revstore_bench.verdict import (
     COSTS,
-    LEAD_MIN,
     NOT_MEASURED,
     choose,
     find_winner,
@@ -88,7 +87,7 @@ class Advisor:
         # Before any measuring, so that a plugin's mistake costs no time.
         self._variants = {s.name: list(variants(s, workload)) for s in self._subjects}
         self._level = level
-        self._directory = choose_directory(directory)
+        self.directory = choose_directory(directory)
         self._disk = disk
         self._volumes = volumes
         self._members = max(1, LEVELS[level])
@@ -150,7 +149,7 @@ class Advisor:
 
     def _find_challengers(self, best: Subject) -> tuple[list[Subject], list[str]]:
         """Return the subjects that may beat ``best``, and why others are left out."""
-        challengers = list(self._variants[best.name])
+        challengers = []
         remarks = []
         results = {result.subject: result for result in self.run.results}
         for other in self._subjects:
@@ -165,6 +164,8 @@ class Advisor:
                 )
             else:
                 challengers += theirs
+        # Those come first, since a change of the backend matters most.
+        challengers += self._variants[best.name]
         if self.workload.writes and best.options.keys().isdisjoint(LARGER_BATCHES):
             challengers.append(_with_options(best, LARGER_BATCHES))
         # The user may have named some of them.
@@ -181,7 +182,7 @@ class Advisor:
             subjects, [load], self._level, (), [self._disk], self._volumes
         )
         left = max(minutes, (self._end - time.monotonic()) / 60)
-        run = run_all(entries, minutes, self._directory, limit_minutes=left)
+        run = run_all(entries, minutes, self.directory, limit_minutes=left)
         self.run.machine |= run.machine
         self.run.results += run.results
         return run
@@ -204,7 +205,7 @@ class Advisor:
 
     @property
     def _free_bytes(self) -> int:
-        return shutil.disk_usage(self._directory).free
+        return shutil.disk_usage(self.directory).free
 
 
 def variants(subject: Subject, workload: Workload) -> Iterator[Subject]:
@@ -275,9 +276,7 @@ def weigh_options(results: Sequence[Result]) -> tuple[str, list[str]]:
     usual = results[0]
     lines = [f"{r.subject} failed: {r.problem}" for r in results if r.problem]
     leads = [
-        pair
-        for pair in rank_pairs(results)
-        if pair.behind is usual and pair.is_decided and pair.ratio.value >= LEAD_MIN
+        pair for pair in rank_pairs(results) if pair.behind is usual and pair.is_lead
     ]
     if not leads:
         verdict = find_winner(results)

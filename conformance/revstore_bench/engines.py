@@ -78,7 +78,8 @@ class Revstore(Engine):
                 return partial(store.lease, LEASE_S, lease_id=number)
             case "revoke":
                 return partial(store.revoke, number)
-        return lambda: store.compact(store.revision)
+            case _:
+                return lambda: store.compact(store.revision)
 
     def _write(self, operation: Operation) -> Call:
         reads = operation.targets
@@ -132,7 +133,8 @@ class RawEngine(Engine):
                 return partial(self.delete, operation.targets)
             case "compact":
                 return lambda: None  # There is no history.
-        raise ValueError(f"a raw engine does not support {operation.kind!r}")
+            case _:
+                raise ValueError(f"a raw engine does not support {operation.kind!r}")
 
     def count(self, start: bytes, end: bytes) -> int:
         keys = self.keys_from(start)

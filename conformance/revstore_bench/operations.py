@@ -166,7 +166,8 @@ class Generator:
             case "revoke":
                 self._revoked += 1
                 return Operation(kind, number=self._revoked)
-        return Operation("compact", number=writes)
+            case _:
+                return Operation("compact", number=writes)
 
     def _choose(self) -> int:
         """Return the number of a live key."""

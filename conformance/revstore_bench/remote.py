@@ -68,8 +68,9 @@ def _message(operation: Operation, revision: int) -> tuple[str, Message]:
             return GRANT, rpc_pb2.LeaseGrantRequest(ID=number, TTL=LEASE_S)
         case "revoke":
             return REVOKE, rpc_pb2.LeaseRevokeRequest(ID=number)
-    # Calls may be reordered, but at least half of the earlier writes have finished.
-    return COMPACT, rpc_pb2.CompactionRequest(revision=revision + number // 2)
+        case _:
+            # Calls may be reordered, but at least half of the earlier writes are done.
+            return COMPACT, rpc_pb2.CompactionRequest(revision=revision + number // 2)
 
 
 def _transaction(operation: Operation) -> rpc_pb2.TxnRequest:

@@ -76,6 +76,10 @@ class Pair(msgspec.Struct, frozen=True):
     ratio: Ratio | None
 
     @property
+    def is_lead(self) -> bool:
+        return _is_lead(self.ratio)
+
+    @property
     def is_decided(self) -> bool:
         return _is_lead(self.ratio) or _is_tie(self.ratio)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 from shlex import quote
+from tempfile import gettempdir
 
 import click
 
@@ -12,6 +13,7 @@ from revstore_bench.advice_steps import describe_steps
 from revstore_bench.advise import Advisor, NoEvidenceError
 from revstore_bench.commands import options, record
 from revstore_bench.commands.compare import fail_for_problems
+from revstore_bench.directories import memory_warning
 from revstore_bench.disks import describe, parse_disk
 from revstore_bench.lineup import parse_sizes
 from revstore_bench.subjects import CLUSTER, EMBEDDED, SERVER, Subject
@@ -85,6 +87,7 @@ def advise(
             f"for up to {round(minutes, 1):g} min."
         )
         click.echo(advice_size.describe_size(workload, advisor.workload))
+        click.echo(_describe_directory(advisor.directory, directory))
         if not disk.is_limited:
             click.echo(
                 "For a rented volume, add --disk cloud, or give a --directory on it."
@@ -97,6 +100,14 @@ def advise(
             _save(advisor, out)
     _print_steps(best, workload, advisor.workload)
     fail_for_problems(advisor.run)
+
+
+def _describe_directory(chosen: Path, given: Path | None) -> str:
+    """Name the place of the stores, since the advice holds only for its disk."""
+    usual = Path(gettempdir())
+    is_avoided = given is None and memory_warning(usual)
+    reason = f", because {usual} is in memory" if is_avoided else ""
+    return f"The stores are in {chosen} (--directory){reason}."
 
 
 def _choose(advisor: Advisor, minutes: float) -> Subject:

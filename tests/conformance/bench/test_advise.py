@@ -88,9 +88,9 @@ def test_options_must_lead_to_be_advised(rates, best, engine, ask):
 
 def test_options_that_are_left_out_are_named(engine, ask):
     """They are those of a backend that is far behind, or that there is no time for."""
-    assert f"lack of time (--minutes) or disk: {CACHE}" in ask(
-        f"{BOTH} --minutes 0.3", "keys = 100"
-    )
+    output = ask(f"{BOTH} --minutes 0.3", "keys = 100")
+    assert engine.calls[-1][1] == ["lmdb", CACHE]
+    assert "lack of time (--minutes) or disk: rocksdb:write_buffer_bytes" in output
     engine.rates["rocksdb"] = 300
     assert "not tried: the options of rocksdb" in ask()
     assert CACHE not in engine.calls[-1][1]
@@ -166,6 +166,7 @@ def test_advice_names_its_conditions(arguments, fields, level, engine, ask):
     assert {bench.comparison.level for bench, _ in engine.calls} == {level}
     assert f"Measuring {commands.advise.STORES[level]}" in output
     assert "A guess." in output
+    assert "The stores are in /" in output
     assert "warning: the machine is busy" in output
 
 
