@@ -96,9 +96,8 @@ def engine_files(directory: Path) -> list[Path]:
 
 
 def _is_the_engines(path: Path) -> bool:
-    # A disk's root may have snapshots, or the files that a repair has set aside.
-    is_hidden_folder = path.name.startswith(".") and path.is_dir()
-    return path.name not in _NOT_THE_ENGINES and not is_hidden_folder
+    # A disk's root may have snapshots, the files that a repair has set aside, or .keep.
+    return path.name not in _NOT_THE_ENGINES and not path.name.startswith(".")
 
 
 def remove_engine_files(directory: Path) -> None:

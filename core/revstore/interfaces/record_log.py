@@ -200,17 +200,22 @@ class RecordLog(Wal):
         create = is_unfinished and not witnessed
         if create:
             self.__create_engine()
-        with self.__guard.translating("cannot be opened", _damage_at(None)):
+        damage = _damage_at(None)
+        if not (witnessed or create):
+            damage = f"is not empty, as a new log's directory must be, or {damage}"
+        with self.__guard.translating("cannot be opened", damage):
             self.open_engine(False)
             self.__lowest, highest = _bounds(self.record_numbers())
         if highest < witnessed or not (highest or create):
             problem = f"the log ends too early, because {files.LOSS_CAUSE}"
             raise self.__damaged(highest + 1, problem)
-        head = self.__load(highest).head if highest else Head(metadata)
+        last = self.__load(highest) if highest else Record(0, Head(metadata))
+        head = last.head
         fresh = Record(highest + 1, head)
         self.__contents = LogContents(fresh)
-        for number in range(head.oldest_record, fresh.number):
+        for number in range(head.oldest_record, highest):
             self.__contents.recover(self.__load(number))
+        self.__contents.recover(last)
         # A killed process may not have synced its last record; a new one does (W-06).
         self.__write(fresh)
         if is_unfinished:

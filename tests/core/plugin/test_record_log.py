@@ -175,6 +175,7 @@ def test_any_lost_or_misplaced_records_are_noticed(tmp_path):
 
 def test_only_an_unfinished_creation_starts_again(tmp_path):
     """Files that may have held data never pass for a new log, even without a witness."""
+    (tmp_path / ".keep").touch()
     with pytest.raises(StorageError, match="own error"):
         DictLog(tmp_path, {}, before={"write": fail})
     DictLog(tmp_path, {}).close()
@@ -182,6 +183,7 @@ def test_only_an_unfinished_creation_starts_again(tmp_path):
     with pytest.raises(CorruptionError, match="ends too early"):
         DictLog(tmp_path, {})
     assert (tmp_path / "file").exists()
+    assert (tmp_path / ".keep").exists()
 
 
 def test_new_files_are_synced(tmp_path, monkeypatch):
