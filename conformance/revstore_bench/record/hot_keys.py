@@ -36,6 +36,10 @@ BISECTIONS = 20
 def fit_popularity(seen: Observation, keys: int) -> dict[str, Any]:
     """Return the workload's ``choice`` and its parameters."""
     draws = list(filter(_is_draw, seen.samples))
+    if seen.of("range", "count"):
+        seen.note(
+            "Ranges are assumed to start at keys chosen like those of other calls."
+        )
     if len(draws) >= REPEATS_MIN and _prefers_latest(seen, keys):
         seen.note("New keys are the most popular; the skew towards them is assumed.")
         return {"choice": "latest"}

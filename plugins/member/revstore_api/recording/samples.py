@@ -153,7 +153,8 @@ class Describer:
         """Return the share of a value's size that is left after compression."""
         # A hot key is sampled again and again, but is not its own neighbor.
         others = [data for other, data in list(self._neighbors) if other != key]
-        before = b"".join(others)[-BLOCK_BYTES:]
+        # The value may be anywhere in its block, and only what precedes it helps.
+        before = b"".join(others)[-self.random.randint(1, BLOCK_BYTES) :]
         self._neighbors.append((key, value[-BLOCK_BYTES:]))
         if len(value) > BLOCKS_MAX * BLOCK_BYTES:
             step = len(value) // BLOCKS_MAX
