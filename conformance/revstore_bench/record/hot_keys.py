@@ -49,8 +49,8 @@ def fit_popularity(seen: Observation, keys: int) -> dict[str, Any]:
     if len(draws) - len(by_key) < REPEATS_MIN:
         if draws:
             seen.note(
-                f"Hardly a key came up twice in {len(draws):,} samples, so all keys are "
-                "assumed to be equally popular."
+                "Too few keys were sampled twice to find hot ones, so all are assumed "
+                "to be equally popular."
             )
         return {}
     pairs, triples = _chances_of_same_key(list(by_key.values()))

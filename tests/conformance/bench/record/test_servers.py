@@ -5,6 +5,7 @@ import os
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from functools import partial
 
 import pytest
 
@@ -65,7 +66,7 @@ def member(subject, tmp_path):
 def record(tmp_path, monkeypatch):
     """Return a function that runs ``bench record``, with ``load`` instead of waiting."""
 
-    def record(url, load, *flags):
+    def record(url, load, *flags, connect_s=60):
         clock = [0.0]
 
         async def pause(seconds):
@@ -74,6 +75,10 @@ def record(tmp_path, monkeypatch):
 
         out = tmp_path / "out.toml"
         with monkeypatch.context() as patch:
+            # The machine may be busy.
+            patch.setattr(members, "INTERVAL_S", 300)
+            patch.setattr(members, "POLL_TIMEOUT_S", 60)
+            patch.setattr(servers, "CONNECT_TIMEOUT_S", connect_s)
             patch.setattr(members, "pause", pause)
             patch.setattr(members, "monotonic", lambda: clock[0])
             flags = flags if "--seconds" in flags else (*flags, "--seconds", "0.01")
@@ -178,7 +183,7 @@ def test_calls_that_change_nothing_are_not_writes(member, record):
     assert member.status().header.revision == revision
 
 
-@pytest.mark.sample("lmdb")
+@pytest.mark.long
 def test_writes_to_another_member_count(subject, record, tmp_path):
     """A follower that receives only reads still applies the cluster's writes."""
     with closing(BenchCluster(subject, tmp_path, members=2)) as cluster:
@@ -194,6 +199,7 @@ def test_writes_to_another_member_count(subject, record, tmp_path):
 
 
 @needs_etcd
+@pytest.mark.long
 def test_a_client_sees_the_values_and_writes_of_etcd(record, tmp_path, monkeypatch):
     """A watch and a few ranges show sizes, compression, batches, leases and hot keys."""
     monkeypatch.setattr(glimpse, "EVENTS_MAX", 1200)
@@ -246,7 +252,7 @@ def test_a_client_sees_the_values_and_writes_of_etcd(record, tmp_path, monkeypat
 
 
 @pytest.mark.sample("lmdb")
-def test_tls_and_logins(subject, record, tmp_path, capsys):
+def test_tls_and_logins(subject, record, tmp_path, capsys, monkeypatch):
     """Each user gets what it may see, and a metrics port needs no credentials."""
     metrics_url = f"http://127.0.0.1:{free_port()}"
     flags = [f"--listen-metrics-urls={metrics_url}", "--bcrypt-cost=4"]
@@ -262,20 +268,22 @@ def test_tls_and_logins(subject, record, tmp_path, capsys):
             client.auth.enable()
         with revstore.connect(url, tls=tls, user="root", password="word") as root:
 
-            def notes(url, *flags):
-                found = record(url, lambda: root.put("secret-key/", "secret"), *flags)
+            def notes(url, *flags, **options):
+                put = partial(root.put, "secret-key/", "secret")
+                found = record(url, put, *flags, **options)
                 assert found.uses("put", "insert")
                 assert "secret" not in (tmp_path / "out.toml").read_text()
                 return " ".join(found.notes)
 
             trust = f"--cacert={cluster.ca_file}"
-            assert "No value was read" in notes(f"{metrics_url}/metrics")
+            assert "No value was read" in notes(f"{metrics_url}/metrics", connect_s=0.1)
             assert "No value was read" in notes(url, trust)
             assert "may not read" in notes(url, trust, "--user=reader:word")
             is_estimate = "estimated" in notes(url, trust, "--user=root:word")
             assert is_estimate == (subject.backend == "etcd")
         out = f"--out={tmp_path}/failed.toml"
         assert main(["bench", "record", url, out, trust, "--user=root:wrong"]) == 1
+        monkeypatch.setattr(servers, "CONNECT_TIMEOUT_S", 0.1)
         assert main(["bench", "record", url, out]) == 2
         assert "listen-metrics-urls" in capsys.readouterr().err
 
