@@ -117,6 +117,8 @@ class WalPlugin(_Descriptor, frozen=True, kw_only=True):
     flag_options: Mapping[str, str] = msgspec.field(
         default_factory=LOG_FLAG_OPTIONS.copy
     )
+    rewritten_files: Sequence[str] = ()
+    """Patterns for the files that the engine rewrites on every open; see W-07."""
 
 
 class ConsensusPlugin(_Descriptor, frozen=True, kw_only=True):

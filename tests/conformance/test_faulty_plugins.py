@@ -126,6 +126,7 @@ LOGS = {
     "FailedOpenLeaks": ("w14_failed_open_releases_resources", "W-14"),
     "OpenErrorStartsOver": ("w18_unopenable_files_are_kept", "W-18"),
     "ZerosEndTheLog": ("w07_overwritten_runs_are_reported", "W-07"),
+    "DropsWitnessOnDamage": ("w07_corruption_is_reported", "W-07"),
     "IndexNeverTrimmed": ("w12_purged_entries_use_no_memory", "W-12"),
     "CloseDeadlocks": ("w02_close_with_appends_in_flight", "W-15"),
     "SurvivesFailedReplacement": ("w08_full_disk_is_fatal", "W-08"),
@@ -287,3 +288,15 @@ def test_failure_report() -> None:
     assert b'failures="1"' in report.to_junit()
     assert b'"B-02": "fail"' in report.to_json()
     assert "failing" in report.to_badge()
+
+
+def test_a_log_may_name_the_files_that_it_rewrites(tmp_path: Path) -> None:
+    """The check that fails for a changed file passes if the descriptor names it."""
+    module, name = "tests.conformance.faulty.logs", "DropsWitnessOnDamage"
+    subject = Subject(kind="wal", module=module, name=name, quick=True)
+    check = subject.checks()["w07_corruption_is_reported"]
+    for patterns, verdict in ((["LOG*"], Verdict.FAIL), (["dur*"], Verdict.PASS)):
+        (directory := tmp_path / verdict.name).mkdir()
+        with subject.harness(directory) as harness:
+            harness.plugin = replace(harness.plugin, rewritten_files=patterns)
+            assert run_check(check, harness).verdict is verdict

@@ -91,15 +91,16 @@ def check_w07_corruption_is_reported(harness: LogDirectory) -> None:
                 wal.append(None, make_entries(1 + 5 * number, 5, size=100))
                 wal.sync()
         harness.corrupt(Random(seed))
-        # An engine may rewrite its lock, manifest or debug log on every open.
-        image = {p: c for p, c in harness.image().items() if b"." * 32 in c}
-        assert image, "no file has an entry"
+        before = harness.image()
         for _ in range(2):
             with pytest.raises(CorruptionError, match="offset"):
                 harness.open()
         after = harness.image()
-        changed = [path.name for path in image if after.get(path) != image[path]]
-        assert not changed, "files with entries were changed"
+        for path in sorted(before.keys() | after.keys()):
+            has_entries = b"." * 32 in before.get(path, b"")
+            if has_entries or not harness.is_rewritten(path):
+                is_unchanged = after.get(path) == before.get(path)
+                assert is_unchanged, f"{path.name} was changed; see rewritten_files"
 
 
 def check_w09_purge_keeps_later_entries(harness: LogDirectory) -> None:

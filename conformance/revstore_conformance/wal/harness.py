@@ -9,6 +9,7 @@ from typing import Protocol
 
 from msgspec.structs import replace
 
+from revstore.hookspecs import WalPlugin
 from revstore.interfaces.wal import Wal
 from revstore.types import Entry
 from revstore_conformance.failures import NotRun
@@ -35,6 +36,10 @@ class LogDirectory(Protocol):
         """Corrupt one of the oldest entries. The log must be closed."""
 
     def image(self) -> dict[Path, bytes]: ...
+
+    def is_rewritten(self, path: Path) -> bool:
+        """Return whether the engine may change this file on every open."""
+        return False
 
 
 class WalHarness(PluginUnderTest, LogDirectory):
@@ -78,6 +83,10 @@ class WalHarness(PluginUnderTest, LogDirectory):
             for match in re.finditer(re.escape(data), old):
                 new[match.end() : match.end() + len(damage)] = damage
             path.write_bytes(new[: len(old)])
+
+    def is_rewritten(self, path: Path) -> bool:
+        assert isinstance(self.plugin, WalPlugin)
+        return any(map(path.match, self.plugin.rewritten_files))
 
     def image(self) -> dict[Path, bytes]:
         assert self._directory is not None

@@ -30,9 +30,10 @@ W-06  A crash keeps a prefix of the appends that were not yet durable, and a tor
       interrupted its creation or a purge. Everything that ``recovery`` returns is
       durable, even if a killed process wrote it without syncing.
 W-07  Corruption before the tail raises CorruptionError, and nothing is truncated. Every
-      open finds a damaged entry, changes no file that has entries, and has the word
-      "offset" in its message, with the place if that is known. Damaged metadata, a run
-      of zeros in an entry, and damage after opening never yield wrong or fewer entries.
+      open finds a damaged entry, and has the word "offset" in its message, with the
+      place if that is known. It changes no file, except the descriptor's
+      ``rewritten_files`` that have no entries. Damaged metadata, a run of zeros in an
+      entry, and damage after opening never yield wrong or fewer entries.
 W-08  After a failed write or sync, including one in ``save_snapshot`` or ``purge_to``,
       the log rejects all changes. Each pending callback gets a StorageError once, and
       the failed call or the next ``sync`` raises one. From then on ``append``,

@@ -21,6 +21,7 @@ from tests.support.plugins.registration import make_hook
 
 from revstore.errors import CorruptionError, StorageError
 from revstore.hookspecs import WalPlugin
+from revstore.interfaces.plugin_tools import WITNESS_NAME
 from revstore.interfaces.wal import OnDurable
 from revstore.types import Entry, HardState, SnapshotMeta
 
@@ -365,6 +366,17 @@ class ZerosEndTheLog(SqliteWal):
                 raise
             self._end = self._end or int.from_bytes(key)
             return b""
+
+
+class DropsWitnessOnDamage(SqliteWal):
+    """Deletes a file without entries when it refuses to open."""
+
+    def __init__(self, directory, metadata, threaded):
+        try:
+            super().__init__(directory, metadata, threaded)
+        except CorruptionError:
+            (directory / WITNESS_NAME).unlink(missing_ok=True)
+            raise
 
 
 class IndexNeverTrimmed(SqliteWal):
