@@ -54,6 +54,8 @@ def choose_round(
         minor_s = MINOR_SHARE * seconds
         in_turns = in_turns and not counts_writes
         return Round(minor_s, seconds - minor_s, in_turns, counts_writes)
+    if not workload.writes:
+        return Round(seconds, seconds / CYCLE, in_turns)
     if number % CYCLE == 0:
         # Paced puts share fewer syncs, so their disk writes would be another figure.
         return Round(seconds, min(seconds, FLUSH_WAIT_S), in_turns)
