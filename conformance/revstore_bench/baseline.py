@@ -29,6 +29,8 @@ OFFERED_RATIO_MAX = 1.25
 """Latencies are compared only at about the same load."""
 ROUND_RATIO_MAX = 2.0
 ROUNDS_MIN = 2
+LOSS_IN_DOUBT_MIN = 2.0
+"""A deciding figure this many times beyond its margin fails even without proof."""
 
 
 class Change(msgspec.Struct, frozen=True):
@@ -64,7 +66,7 @@ class Check(msgspec.Struct):
     """The number of figures that were tested."""
     changes: list[Change] = []
     problems: list[Remark] = []
-    """The subjects that failed, are missing, or were measured in another way."""
+    """The subjects that failed, are missing, or could not be checked."""
     remarks: list[Remark] = []
     """The limits of the check; they do not fail it."""
 
@@ -101,6 +103,7 @@ def check(
     """
     outcome = Check(threshold)
     figures: list[_Figure] = []
+    alike = []
     for before, now in _match(old, new, outcome):
         machines = old.machine_of(before), new.machine_of(now)
         unlike = likeness.of_results(before, now) + likeness.of_machines(*machines)
@@ -116,6 +119,7 @@ def check(
             )
         outcome.remarks += [_remark(now, text) for text in texts]
         figures += _figures(before, now, threshold)
+        alike.append((before, now))
     outcome.compared = len(figures)
     for is_deciding in (True, False):
         # The few figures that decide a workload get a third of the risk, and so do all
@@ -124,7 +128,34 @@ def check(
         for figure in group:
             if change := _change(figure, FALSE_POSITIVE_RATE / 3 / len(group)):
                 outcome.changes.append(change)
+    outcome.problems += _losses_in_doubt(alike, outcome)
+    if not outcome.compared and outcome.passed:
+        outcome.problems.append(Remark("", "", "", "no figure had enough rounds"))
     return outcome
+
+
+def _losses_in_doubt(
+    pairs: Sequence[tuple[Result, Result]], outcome: Check
+) -> list[Remark]:
+    """Return the large losses that the rounds are too few or too uneven to prove."""
+    proven = {(c.workload, c.level, c.subject, c.metric) for c in outcome.changes}
+    loss_min = LOSS_IN_DOUBT_MIN * (1 + outcome.threshold)
+    remarks = []
+    for before, now in pairs:
+        comparison = now.comparison
+        metric = comparison.decided_by
+        earlier, later = before.overall(metric), now.overall(metric)
+        if (comparison.name, comparison.level, now.subject, metric) in proven:
+            continue
+        if not earlier or not later:
+            continue
+        loss = (
+            earlier / later if get_metric(metric).higher_is_better else later / earlier
+        )
+        if loss >= loss_min:
+            text = f"seems {loss:.1f} times worse; increase --minutes to be certain"
+            remarks.append(_remark(now, text))
+    return remarks
 
 
 def _match(old: Run, new: Run, outcome: Check) -> list[tuple[Result, Result]]:

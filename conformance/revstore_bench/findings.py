@@ -74,8 +74,6 @@ def changes(check: Check, old: Run, new: Run) -> Section:
 
 
 def _outcome(check: Check) -> str:
-    if check.passed and not check.compared:
-        return "Undecided: no figure had enough rounds"
     if check.passed:
         return "Passed: no significant change" + " for the worse" * bool(check.changes)
     counts = {

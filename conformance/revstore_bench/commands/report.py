@@ -74,7 +74,7 @@ def report(
     """Show the results of one or more runs as text, HTML, Markdown or JSON.
 
     With --baseline, it exits with 1 if a figure is worse, or if a contender failed, is
-    missing, or was measured in another way.
+    missing, or was measured in another way, or if the rounds are too few to tell.
     """
     if not earlier and (threshold or allow_unlike):
         raise click.UsageError("--threshold and --allow-unlike require --baseline")

@@ -184,11 +184,21 @@ def test_latencies_at_another_load_are_not_compared():
     assert "offered load" in outcome.remarks[0].text
 
 
-def test_one_round_is_said_to_show_nothing(report):
-    """It passes, but not in silence."""
-    status, output = report(simulated(Random(1), 1), simulated(Random(2), 1, rate=0.1))
-    assert status == 0
+def test_a_check_that_compares_nothing_fails(report):
+    """Otherwise CI would pass forever on a baseline of one round."""
+    status, output = report(simulated(Random(1), 1), simulated(Random(2)))
+    assert status == 1
     assert "one round cannot show a change" in output
+
+
+@pytest.mark.parametrize("rounds", [1, 2, 3])
+@pytest.mark.parametrize(("rate", "passes"), [(0.3, False), (1, True), (3, True)])
+def test_few_rounds_let_no_large_loss_pass(rounds, rate, passes):
+    """Their interval is too wide to prove it, while other figures are compared."""
+    old, new = simulated(Random(1)), simulated(Random(2), noise=0.15, rate=rate)
+    for run in old, new:
+        del run.results[0].samples[rounds:]
+    assert check(old, new).passed is passes
 
 
 @pytest.mark.parametrize("text", ["0.1", "-5", "nan", "inf", "ten"])
