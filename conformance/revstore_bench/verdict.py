@@ -18,7 +18,7 @@ from revstore_bench.statistics import (
     paired_ratio,
     risk_of_look,
 )
-from revstore_bench.subjects import DURABLE
+from revstore_bench.subjects import DURABLE, ETCD
 
 IN_MEMORY = "memory"
 ANY_BACKEND = "any"
@@ -44,7 +44,7 @@ BETTER = {
 
 def is_reference(subject: str) -> bool:
     """Return True for subjects that are shown for comparison only."""
-    return subject.startswith("raw-") or subject == "etcd"
+    return subject.startswith("raw-") or subject == ETCD
 
 
 class Verdict(msgspec.Struct, frozen=True):
@@ -280,14 +280,14 @@ def recommendations(comparisons: Comparisons) -> dict[str, list[Verdict]]:
 
 
 def summary(run: Run) -> list[str]:
-    """Summarize a run in one sentence per winner, ignoring reference subjects."""
+    """Summarize a run in one sentence per winner; reference subjects seldom compete."""
     wins: dict[str, list[str]] = defaultdict(list)
     ties: dict[str, list[str]] = defaultdict(list)
     remarks: dict[str, list[str]] = defaultdict(list)
     for comparison, results in run.comparisons():
         for remark in _remarks(results):
             remarks[remark].append(comparison.name)
-        choices = [result for result in results if not is_reference(result.subject)]
+        choices = _competitors(results)
         for durability in dict.fromkeys(result.durability for result in choices):
             verdict = find_winner([r for r in choices if r.durability == durability])
             if verdict and len(verdict.winners) > 1:
@@ -308,6 +308,12 @@ def summary(run: Run) -> list[str]:
     return lines
 
 
+def _competitors(results: Sequence[Result]) -> Sequence[Result]:
+    """Leave out the reference subjects, unless no comparison remains without them."""
+    backends = [result for result in results if not is_reference(result.subject)]
+    return backends if len(backends) > 1 else results
+
+
 def omissions(run: Run) -> list[str]:
     """Say which kinds of amplification a run does not report, and why."""
     reasons = (
@@ -324,9 +330,13 @@ def _remarks(results: Sequence[Result]) -> list[str]:
     if not (verdict := find_winner(results)):
         return []
     remarks = _unranked([r for r in results if not r.problem], _rank(results)[0])
-    if not verdict.has_enough_rounds:
-        leads = [pair for pair in rank_pairs(results) if _is_lead(pair.ratio)]
-        remarks += [f"{p.ahead.subject} leads {p.behind.subject}" for p in leads]
+    # etcd is a real alternative, so its leads matter even where it does not compete.
+    hides_etcd = ETCD not in (result.subject for result in _competitors(results))
+    for pair in rank_pairs(results):
+        ahead, behind = pair.ahead.subject, pair.behind.subject
+        is_hidden = not verdict.has_enough_rounds or (hides_etcd and ahead == ETCD)
+        if pair.is_lead and is_hidden:
+            remarks.append(f"{ahead} leads {behind}")
     return remarks
 
 

@@ -42,6 +42,30 @@ def test_summary() -> None:
     assert line == "Tied for first place: queue."
 
 
+@pytest.mark.parametrize(
+    ("rates", "lines"),
+    [
+        ({"etcd": 1, "lmdb": 2}, ["lmdb wins queue (2.00 x)."]),
+        ({"etcd": 1, "lmdb": 1}, ["Tied for first place: queue."]),
+        ({"raw_lmdb": 2, "raw_sqlite": 1}, ["raw-lmdb wins queue (2.00 x)."]),
+        (
+            {"etcd": 4, "lmdb": 2, "rocksdb": 1},
+            [
+                "lmdb wins queue (2.00 x).",
+                "etcd leads lmdb: queue.",
+                "etcd leads rocksdb: queue.",
+            ],
+        ),
+    ],
+)
+def test_summary_with_references(rates, lines):
+    """It is not empty, and a backend that wins does not hide that etcd is faster."""
+    run = queue_run(**rates)
+    for result in run.results:
+        result.samples *= 2  # Three pairs need more rounds than one.
+    assert summary(run) == lines
+
+
 @pytest.mark.parametrize("lead", [1.0, 1.05, 1.09, 1.11, 3.4])
 @pytest.mark.parametrize("rounds", range(1, 9))
 def test_advice_needs_evidence(lead, rounds):
