@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 from pathlib import Path
-from shlex import quote
 from tempfile import gettempdir
 
 import click
 
-from revstore_bench import advice_size, results
+from revstore_bench import advice_size
 from revstore_bench.advice_steps import describe_steps
 from revstore_bench.advise import Advisor, NoEvidenceError
 from revstore_bench.commands import options, record
-from revstore_bench.commands.compare import fail_for_problems
+from revstore_bench.commands.compare import fail_for_problems, save_samples
 from revstore_bench.directories import memory_warning
 from revstore_bench.disks import describe, parse_disk
 from revstore_bench.lineup import parse_sizes
@@ -124,11 +123,7 @@ def _choose(advisor: Advisor, minutes: float) -> Subject:
 
 def _save(advisor: Advisor, out: Path) -> None:
     if any(result.samples for result in advisor.run.results):
-        results.save(advisor.run, out)
-        click.echo(f"All samples: {out}")
-        click.echo(
-            f"HTML report: revstore bench report {quote(str(out))} --html page.html"
-        )
+        save_samples(advisor.run, out)
 
 
 def _print_steps(best: Subject, real: Workload, measured: Workload) -> None:

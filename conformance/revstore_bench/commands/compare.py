@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from math import inf
 from pathlib import Path
+from shlex import quote
 from typing import Any
 
 import click
@@ -203,9 +204,16 @@ def _conclude(run: Run, out: Path) -> None:
         click.echo(line)
     if "warning" in run.machine:
         click.echo(f"warning: {run.machine['warning']}", err=True)
+    save_samples(run, out)
+
+
+def save_samples(run: Run, out: Path) -> None:
+    """Save a run, unless that would replace earlier results with none."""
+    if out.exists() and not any(r.samples or r.problem for r in run.results):
+        raise click.ClickException(f"nothing was measured, so {out} is unchanged")
     results.save(run, out)
     click.echo(f"All samples: {out}")
-    click.echo(f"HTML report: revstore bench report {out} --html page.html")
+    click.echo(f"HTML report: revstore bench report {quote(str(out))} --html page.html")
 
 
 def fail_for_problems(run: Run) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -14,10 +15,25 @@ from revstore_bench.subjects import (
 
 DISK_HELP = """The disk's limits: local (none), cloud (3000iops,125MB/s) or your own in \
 that form. Limits need Linux and root."""
-NEW_FILE = click.Path(dir_okay=False, path_type=Path)
 DURATION = click.FloatRange(min=0)
 
 Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
+
+
+class NewFile(click.Path):
+    """A file that can be written. Finding out after a run would lose its results."""
+
+    def convert(self, value: Any, *args: Any, **kwargs: Any) -> Path:
+        path = Path(os.fsdecode(super().convert(value, *args, **kwargs)))
+        # Missing directories are created with the file.
+        nearest = next(filter(os.path.exists, (path, *path.absolute().parents)))
+        is_blocked = nearest != path and not nearest.is_dir()
+        if is_blocked or not os.access(nearest, os.W_OK):
+            self.fail(f"cannot write to {path}")
+        return path
+
+
+NEW_FILE = NewFile(dir_okay=False)
 
 directory = click.option(
     "--directory",

@@ -11,7 +11,7 @@ import click
 from click.core import ParameterSource
 
 from revstore_bench.commands import options
-from revstore_bench.record.program import observe_program
+from revstore_bench.record.program import PASSED_ON, observe_program
 from revstore_bench.record.servers import observe_server
 from revstore_bench.record.summary import summarize
 from revstore_bench.workload import Workload, to_toml
@@ -20,7 +20,7 @@ from revstore_ctl.commands.session import credentials_for, tls_for
 from revstore_embedded.settings import ENDPOINT
 
 LOGIN_FLAGS = ("--user", "--password", "--cacert", "--cert", "--key")
-STOPPED = (signal.SIGINT, signal.SIGTERM)
+STOPPED = (signal.SIGINT, *PASSED_ON)
 """The usual ways to end the recording of a program that runs forever."""
 
 seconds = click.option(

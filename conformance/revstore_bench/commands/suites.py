@@ -8,8 +8,9 @@ from typing import Any
 
 import click
 
-from revstore_bench import host, results, tables
+from revstore_bench import host, tables
 from revstore_bench.commands import options
+from revstore_bench.commands.compare import save_samples
 from revstore_bench.runner import Entry, print_comparison, run_all
 
 MOVED = (
@@ -82,8 +83,7 @@ def suite_command(
         for name, value in run.machine.items():
             click.echo(f"{name}: {value}")
         click.echo("\n" + tables.plain(tables.target_table(run.comparisons(), targets)))
-        results.save(run, out)
-        click.echo(f"All samples: {out}")
+        save_samples(run, out)
         if any(result.problem for result in run.results):
             raise click.exceptions.Exit(1)
 

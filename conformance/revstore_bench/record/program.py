@@ -17,6 +17,8 @@ from revstore_bench.record.observation import Observation
 from revstore_embedded.recording.sample_file import FILE_BYTES_MAX, SampleLine
 from revstore_embedded.settings import RECORD_VARIABLE
 
+PASSED_ON = (signal.SIGTERM, signal.SIGHUP)
+
 
 def observe_program(command: Sequence[str]) -> tuple[Observation, int]:
     """Run a program until it ends; return its calls, and its exit status.
@@ -86,11 +88,15 @@ def _run(command: Sequence[str], environment: dict[str, str]) -> int:
             f"cannot run {command[0]!r}: {exc.strerror}; give a server's URL, such as "
             "http://localhost:2379, or a program after --"
         ) from exc
-    earlier = signal.signal(signal.SIGTERM, lambda *_: process.terminate())
+    earlier = {
+        each: signal.signal(each, lambda number, _: process.send_signal(number))
+        for each in PASSED_ON
+    }
     try:
         while True:
             # The terminal sends a Ctrl-C to the program too.
             with suppress(KeyboardInterrupt):
                 return process.wait()
     finally:
-        signal.signal(signal.SIGTERM, earlier)
+        for number, handler in earlier.items():
+            signal.signal(number, handler)

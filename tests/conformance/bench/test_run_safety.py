@@ -4,6 +4,7 @@ import signal
 import subprocess
 import sys
 from pathlib import Path
+from unittest.mock import Mock
 
 import psutil
 import pytest
@@ -62,6 +63,36 @@ def test_a_failed_contender_fails_the_command(command, tmp_path, monkeypatch, ca
     assert main(["bench", command, "lmdb", "--workload=ranges", "--size=1MB"]) == 1
     assert "lmdb failed during ranges 1 MB: ZeroDivision" in capsys.readouterr().out
     assert load([Path("results.parquet")]).results[0].problem
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "compare lmdb --out",
+        "sweep lmdb --guide",
+        "advise --workload=queue --out",
+        "vs-etcd --out",
+    ],
+)
+def test_a_bad_output_is_refused_before_measuring(
+    command, tmp_path, monkeypatch, capsys
+):
+    """Afterwards, the results would be lost."""
+    monkeypatch.setattr("revstore_bench.host.describe", lambda directory: 1 / 0)
+    monkeypatch.chdir(tmp_path)
+    Path("file").touch()
+    assert main(["bench", *command.split(), "file/new/out"]) == 2
+    assert "cannot write to file/new/out" in capsys.readouterr().err
+
+
+def test_a_run_without_results_keeps_the_earlier_file(tmp_path, monkeypatch):
+    """Ctrl-C after starting the wrong command does not cost the last run."""
+    monkeypatch.setattr("revstore_bench.host.describe", lambda directory: {})
+    monkeypatch.setattr(AgedBenchmark, "set_up", Mock(side_effect=KeyboardInterrupt))
+    monkeypatch.chdir(tmp_path)
+    Path("results.parquet").write_bytes(b"earlier")
+    assert main(["bench", "compare", "lmdb", "--workload=queue"]) == 1
+    assert Path("results.parquet").read_bytes() == b"earlier"
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP])

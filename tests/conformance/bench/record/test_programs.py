@@ -1,5 +1,6 @@
 """``bench record`` records an unchanged program that embeds a store."""
 
+import signal
 import sys
 
 import pytest
@@ -63,14 +64,25 @@ def record(tmp_path, monkeypatch):
 
 
 @pytest.mark.sample("KILL-1")
-@pytest.mark.parametrize(("signal", "status"), [("TERM", 0), ("KILL", 1)])
-def test_program_that_is_killed(record, tmp_path, signal, status):
+@pytest.mark.parametrize(("name", "status"), [("TERM", 0), ("KILL", 1)])
+def test_program_that_is_killed(record, tmp_path, name, status):
     """All its calls are there, and none of its keys, values or paths."""
-    found = record(PLAIN.replace("{signal}", signal), status)
+    found = record(PLAIN.replace("{signal}", name), status)
     assert found.mix == {"get": 99.3, "range": 0.331, "insert": 0.331}
     assert (found.keys, found.batch, found.value_bytes) == (100, 100, 120)
     assert (found.misses, found.runs_as) == (0.333, "embedded")
     assert "secret" not in (tmp_path / "recorded.toml").read_text()
+
+
+def test_a_hangup_keeps_the_recording(record):
+    """A closed terminal ends the program, but its hours of samples are not lost."""
+    script = PLAIN.replace("getpid", "getppid").replace("{signal}", "HUP")
+    script = f"import signal; signal.signal(signal.SIGHUP, signal.SIG_DFL){script}"
+    previous = signal.signal(signal.SIGHUP, lambda *_: pytest.fail("not passed on"))
+    try:
+        assert record(script + "signal.alarm(60); signal.pause()").keys == 100
+    finally:
+        signal.signal(signal.SIGHUP, previous)
 
 
 def test_asyncio(record):
