@@ -9,6 +9,7 @@ from __future__ import annotations
 import inspect
 import re
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from itertools import chain
 from types import NoneType, UnionType
 from typing import Any, Union, get_args, get_origin
 
@@ -31,9 +32,12 @@ def check_fields(descriptor: object, expected: type[Any], where: str) -> None:
     if not isinstance(descriptor, expected):
         types = f"a {expected.__name__}, not a {type(descriptor).__name__}"
         raise PluginError(f"{where} must register {types}")
-    for find_mistakes in (_wrong_fields, _wrong_options_model, _wrong_names):
-        for mistake in find_mistakes(descriptor):
-            raise PluginError(f"{where}: {mistake}")
+    for mistake in chain(
+        _wrong_fields(descriptor, expected),
+        _wrong_options_model(descriptor),
+        _wrong_names(descriptor),
+    ):
+        raise PluginError(f"{where}: {mistake}")
 
 
 def small_options(plugin: Plugin) -> dict[str, Any]:
@@ -87,8 +91,9 @@ def _check_values(
     return values
 
 
-def _wrong_fields(struct: msgspec.Struct, prefix: str = "") -> Iterator[str]:
-    for field in msgspec.structs.fields(struct):
+def _wrong_fields(struct: object, model: type[Any], prefix: str = "") -> Iterator[str]:
+    """Check the model's fields; those that a subclass adds are the plugin's own."""
+    for field in msgspec.structs.fields(model):
         value = getattr(struct, field.name)
         yield from _wrong_types(value, field.type, prefix + field.name)
 
@@ -115,7 +120,7 @@ def _wrong_types(value: Any, expected: Any, path: str) -> Iterator[str]:
         for item in value:
             yield from _wrong_types(item, parts[0], f"each item of {path}")
     elif isinstance(value, msgspec.Struct) and match not in (Any, msgspec.Struct):
-        yield from _wrong_fields(value, f"{path}.")
+        yield from _wrong_fields(value, match, f"{path}.")
 
 
 def _has_type(value: object, expected: Any) -> bool:

@@ -1,8 +1,10 @@
 """A mistake in any field of any descriptor is reported as the plugin's."""
 
 import sys
+from collections.abc import Callable
 from functools import partial
 from types import ModuleType
+from typing import Literal
 
 import msgspec
 import pytest
@@ -161,3 +163,20 @@ def test_shipped_descriptors_are_valid_and_documented(manager):
     ):
         check_fields(plugin, type(plugin), plugin.name)
         assert [f for f in plugin.__struct_fields__ if f"`{f}`" not in tables] == []
+
+
+@pytest.mark.parametrize("annotation", ["Unimported", Literal["a"], Callable[..., int]])
+def test_fields_of_a_subclass_are_the_plugins_own(annotation, monkeypatch):
+    """That holds for a descriptor and for its capabilities."""
+
+    def extended(struct):
+        fields = [("more", annotation, "a")]
+        subclass = msgspec.defstruct(
+            "Mine", fields, bases=(type(struct),), kw_only=True
+        )
+        return subclass(**msgspec.structs.asdict(struct))
+
+    plugin = shipped("wal")
+    plugin = extended(replace(plugin, capabilities=extended(plugin.capabilities)))
+    assert load(monkeypatch, "wal", plugin) == ""
+    assert "summary must" in load(monkeypatch, "wal", replace(plugin, summary=1))
