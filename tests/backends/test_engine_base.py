@@ -17,6 +17,7 @@ from revstore.errors import (
     StorageError,
     UsageError,
 )
+from revstore.interfaces._engine_threads import OwnerThread
 from revstore_conformance.backend.harness import (
     KEYSPACES,
     contents,
@@ -209,3 +210,20 @@ def test_inclusive_upper_bound_is_an_error(tmp_path, monkeypatch):
         write(backend, numbered_rows(2))
         with pytest.raises(StorageError, match="outside lo <= key < hi"):
             read_all(backend.snapshot(), "alpha", reverse=True, chunk=1, limit=9)
+
+
+def test_interrupt_leaves_no_view_on_a_thread(tmp_path, monkeypatch):
+    """Ctrl-C ends only the wait; the view's thread still opens the view."""
+    call = OwnerThread.call
+
+    def interrupted(thread, *args):
+        monkeypatch.undo()
+        call(thread, *args)
+        raise KeyboardInterrupt
+
+    with closing(strict_engine.BoundEngine(tmp_path, ["rows"])) as backend:
+        monkeypatch.setattr(OwnerThread, "call", interrupted)
+        with pytest.raises(KeyboardInterrupt):
+            backend.snapshot()
+        assert not backend.views
+        backend.snapshot().close()

@@ -75,6 +75,10 @@ def finish_creation(directory: Path, owner: Owner) -> None:
     sync_directory(directory)
 
 
+def has_witness(directory: Path) -> bool:
+    return (directory / WITNESS_NAME).exists()
+
+
 def read_witness(directory: Path) -> int:
     """Return the number of the last write that is known to be durable, or 0."""
     with suppress(FileNotFoundError):

@@ -31,10 +31,11 @@ class OwnedView:
     ) -> None:
         self._threads = threads
         self._thread = threads.take()
+        self._view: EngineView | None = None
         try:
-            self._view = self._thread.call(open_view)
+            self._thread.call(self._open_view, open_view)
         except BaseException:
-            threads.give_back(self._thread)
+            self.close()  # An interrupt ends only the wait, so the view may still open.
             raise
 
     def read(self, work: Callable[..., T], *args: Any) -> T:
@@ -49,11 +50,14 @@ class OwnedView:
         finally:
             self._threads.give_back(self._thread)
 
+    def _open_view(self, open_view: Callable[[], EngineView]) -> None:
+        self._view = open_view()
+
     def _close_view(self) -> None:
-        try:
-            self._view.close()
-        finally:
-            del self._view  # Its destructor must run on this thread too.
+        # Its destructor must run on this thread too.
+        view, self._view = self._view, None
+        if view is not None:
+            view.close()
 
 
 class EngineSnapshot(Snapshot):

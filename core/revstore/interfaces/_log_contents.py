@@ -160,11 +160,12 @@ class LogContents:
             if entries and change.entries:
                 del entries[max(change.entries[0].index - entries[0].index, 0) :]
             entries += change.entries
+            has_dropped = change.head.first != head.first
             head = change.head
             count += 1
             size += _size(change.entries)
-            # A marker that drops all entries is last: its caller waits for the sync.
-            if size >= RECORD_BYTES:
+            # The entries after a marker need not continue those that it has dropped.
+            if has_dropped or size >= RECORD_BYTES:
                 break
         if not entries and head == self._written.head:
             return None, count

@@ -201,7 +201,8 @@ class RecordLog(Wal):
         if create:
             self.__create_engine()
         damage = _damage_at(None)
-        if not (witnessed or create):
+        # A power failure can leave the witness empty, so only its absence counts.
+        if not (create or files.has_witness(self.directory)):
             damage = f"is not empty, as a new log's directory must be, or {damage}"
         with self.__guard.translating("cannot be opened", damage):
             self.open_engine(False)

@@ -16,6 +16,7 @@ from revstore.errors import (
 )
 from revstore.interfaces import _log_contents
 from revstore.interfaces._engine_threads import OwnerThread
+from revstore.interfaces._log_records import decode_record
 from revstore.interfaces.record_log import RecordLog
 from revstore.interfaces.wal import WalCapabilities
 from revstore.types import ConfState, Entry, EntryType, HardState, SnapshotMeta
@@ -65,6 +66,11 @@ class DictLog(RecordLog):
     def close_engine(self):
         self.enter("close")
         self.thread = None
+
+
+class DamagedLog(DictLog):
+    def is_damage(self, error):
+        return True
 
 
 class EngineError(BaseException):
@@ -245,3 +251,35 @@ def test_first_format_still_opens(tmp_path):
             7, 2, ConfState((1,), (2,), (3,), (4,), True)
         )
         assert all_entries(log) == [Entry(3, 8, b"data", EntryType.CONF_CHANGE_V2)]
+
+
+@pytest.mark.parametrize("marker", [SnapshotMeta(10, 2), SnapshotMeta(2, 2)])
+def test_append_after_an_interrupted_marker(marker, tmp_path, monkeypatch):
+    """The entries that the marker drops must not share a record with later ones."""
+    records, later = {}, make_entries(marker.index + 1, 2, term=2)
+
+    def interrupt():
+        raise KeyboardInterrupt
+
+    with closing(DictLog(tmp_path, records)) as log:
+        log.append(None, make_entries(1, 3))
+        monkeypatch.setattr(log, "sync", interrupt)
+        with pytest.raises(KeyboardInterrupt):
+            log.save_snapshot(marker)
+        log.append(None, later)
+    with closing(DictLog(tmp_path, records)) as log:
+        assert decode_record(records[len(records) - 1]).entries[-2:] == later
+        assert all_entries(log) == later
+
+
+def test_used_log_is_never_called_a_new_one(tmp_path):
+    """A power failure can empty the witness; nobody may then be told to clear the log."""
+    records = {}
+    DictLog(tmp_path, records).close()
+    (tmp_path / "durable").write_bytes(b"")
+    with pytest.raises(CorruptionError) as caught:
+        DamagedLog(tmp_path, records, before={"list": fail})
+    assert "new log" not in str(caught.value)
+    (tmp_path / "durable").unlink()
+    with pytest.raises(CorruptionError, match="new log"):
+        DamagedLog(tmp_path, records, before={"list": fail})
