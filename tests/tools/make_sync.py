@@ -1,7 +1,7 @@
 """Generates the synchronous API from the asyncio modules.
 
 ``make fix`` runs ``python -m tests.tools.make_sync``, and a test checks that the
-generated modules are up to date. See docs/adr/0006-generate-the-synchronous-library.md.
+generated modules are up to date. See docs/design/library.md.
 """
 
 from __future__ import annotations

@@ -28,7 +28,7 @@ def parse(subject=name(ANN), serial=1, extension=b""):  # noqa: B008
     ],
 )
 def test_oddities_that_go_accepts(fields, common_name):
-    """A stricter parser would lock out their owners; see decision 54."""
+    """A stricter parser would lock out their owners (docs/design/certificates.md)."""
     assert parse(**fields).common_name == common_name
 
 

@@ -3,7 +3,7 @@
 A damaged or truncated file can make an engine that maps it fault or fail an assertion.
 The call cannot be unwound, and Python's own signal handlers would run too late, so the
 handler is a ctypes callback on the faulting thread. Any other crash goes to the previous
-handler. See docs/adr/0011-fail-closed-on-damaged-files.md.
+handler. See docs/design/backends.md.
 """
 
 from __future__ import annotations

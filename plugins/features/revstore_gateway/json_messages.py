@@ -5,7 +5,7 @@ and default values are omitted. As in etcd, unknown fields are ignored.
 
 Both directions run in short steps and work on the wire format. protobuf's own JSON code
 is slow and cannot pause. Its parser also limits nesting more than etcd does, rounds large
-integers and skips invalid base64 characters (``docs/adr/0014-gateway-json-in-steps.md``).
+integers and skips invalid base64 characters (``docs/design/api.md``).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The leases behind ``put(..., ttl_s=)``; see docs/adr/0044-deadlines-in-lease-ids.md.
+"""The leases behind ``put(..., ttl_s=)``; see docs/design/library.md.
 
 Stored data depends on the ID ranges and on ``TICKS_PER_S``.
 """

@@ -1,1 +1,1 @@
-"""Builds the manual as a website; see ``docs/adr/0034-sphinx-builds-the-site.md``."""
+"""Builds the manual as a website; see "The site" in ``CONTRIBUTING.md``."""

@@ -1,4 +1,4 @@
-"""Parses YAML as etcd does; see ``docs/adr/0008-read-yaml-as-etcd-does.md``.
+"""Parses YAML as etcd does; see ``docs/design/settings.md``.
 
 PyYAML supplies the events. Its own loader is not used, because it retypes scalars and
 treats merge keys and repeated anchors differently from Go's library.
