@@ -59,10 +59,20 @@ def run_in_fork(call: Callable[[], None]) -> None:
         os._exit(0)
     while os.WIFSTOPPED(status := os.waitpid(pid, os.WUNTRACED)[1]):
         if os.WSTOPSIG(status) == signal.SIGSTOP:
+            _wait_for_strace()
             os.kill(pid, signal.SIGKILL)  # See ``kill_between_calls``.
     code = os.waitstatus_to_exitcode(status)
     if code not in (0, -signal.SIGKILL, -signal.SIGXFSZ):
         sys.exit(code if code > 0 else f"the process died of {signal_name(-code)}")
+
+
+def _wait_for_strace() -> None:
+    """Return once strace, if it runs, has handled all stops that have happened so far.
+
+    strace fails if a thread is killed while it handles that thread's stop. It handles
+    all waiting events before it takes new ones, so these traced calls end after them.
+    """
+    os.close(os.open(os.devnull, os.O_RDONLY))
 
 
 def kill_self() -> None:
