@@ -2,6 +2,7 @@
 
 import os
 import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -29,9 +30,17 @@ def test_strace_survives_the_kills_of_busy_threads(tmp_path):
     """A kill must not overtake strace's handling of the stop that precedes it."""
     if reason := unavailable_reason():
         pytest.skip(reason)
-    trace = tmp_path / "trace"
-    run_under_strace(["--trace=openat,close,write"], [__name__], trace)
-    assert trace.read_text().count("O_WRONLY") >= KILLS
+
+    def count_lives(number):
+        trace = tmp_path / f"{number}.trace"
+        options = ["--trace=openat,close,write"]
+        run_under_strace(options, ["tests.conformance.test_traced_kills"], trace)
+        return trace.read_text().count("O_WRONLY")
+
+    # The race needs a strace that has to wait for a processor.
+    runs = 2 * os.cpu_count()
+    with ThreadPoolExecutor(runs) as pool:
+        assert min(pool.map(count_lives, range(runs))) >= KILLS
 
 
 if __name__ == "__main__":
