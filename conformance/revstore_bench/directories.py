@@ -9,7 +9,7 @@ from pathlib import Path
 from revstore.errors import UsageError
 from revstore_bench.mounts import mount_of
 
-IN_MEMORY = ("tmpfs", "ramfs", "devtmpfs")
+MEMORY_FILE_SYSTEMS = ("tmpfs", "ramfs", "devtmpfs")
 """File systems on which a sync costs nothing, so that the wrong store may win."""
 LARGE_TEMPORARY_FILES = Path("/var/tmp")
 
@@ -36,7 +36,7 @@ def place_on_disk() -> Path | None:
 
 def memory_warning(directory: Path) -> str:
     """Return a warning if the directory is not on a disk, and otherwise ""."""
-    if (mount := mount_of(directory)) and mount.kind in IN_MEMORY:
+    if (mount := mount_of(directory)) and mount.kind in MEMORY_FILE_SYSTEMS:
         return (
             f"{directory} is in memory ({mount.kind}), where a sync costs nothing, so "
             "results from there say nothing about a disk"

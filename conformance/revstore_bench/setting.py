@@ -53,9 +53,8 @@ def _contenders(run: Run) -> list[Row]:
     for result in run.results:
         rows = plugins.setdefault((result.subject, result.durability), {})
         for each in result.software:
-            rows[f"{each.role} {each.name}", each.version, each.options or "none"] = (
-                None
-            )
+            plugin = f"{each.role} {each.name}"
+            rows[plugin, each.version, each.options or "none"] = None
     table: list[Row] = [["contender", "durability", "plugin", "version", "options"]]
     for (subject, durability), rows in plugins.items():
         head = [subject, durability or NOT_RECORDED]

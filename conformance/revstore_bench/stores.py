@@ -60,10 +60,9 @@ class Stores:
 def changes_size(workload: Workload) -> bool:
     """Return True if a workload inserts more keys than it deletes, or fewer."""
     batch = mean(workload.batch)
-    weight = workload.mix.get
-    return batch * weight("insert", 0) != weight("take", 0) + batch * weight(
-        "delete", 0
-    )
+    inserted = batch * workload.mix.get("insert", 0)
+    deleted = workload.mix.get("take", 0) + batch * workload.mix.get("delete", 0)
+    return inserted != deleted
 
 
 def spoils_store(workload: Workload) -> bool:
