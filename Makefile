@@ -93,7 +93,7 @@ fix: $(STAMP) ## format the code, fix lint errors and regenerate the synchronous
 	$(BIN)/python -m tests.tools.make_stubs
 	$(BIN)/python -m tests.tools.reference
 	cp docs/prometheus-alerts.yaml examples/deploy/chart/files/alerts.yaml
-	$(BIN)/python -m revstore_conformance.reference docs/plugins/interfaces.md
+	$(BIN)/python -m revstore_conformance.reference docs/reference/interfaces.md
 
 docs: $(STAMP) ## build the site into site/; a broken link fails the build
 	$(BIN)/python -m tests.tools.site site
@@ -141,8 +141,8 @@ soak-tests: $(STAMP)
 	$(MAKE) test-install ARGS=
 	$(PYTEST) -m soak --ignore=tests/plugins/consensus/postgres --long --timeout=3600 $(ARGS)
 	for programs in $(or $(PGBINS),''); do PGBIN=$$programs $(PYTEST) tests/plugins/consensus/postgres --long --timeout=3600 $(ARGS) || exit; done
-	$(BIN)/python -m revstore_conformance.table docs/plugins/conformance.md
-	git diff --exit-code docs/plugins/conformance.md
+	$(BIN)/python -m revstore_conformance.table docs/reference/conformance.md
+	git diff --exit-code docs/reference/conformance.md
 
 FUZZ_S ?= 600
 

@@ -1,6 +1,6 @@
 """Generates the interface reference from the docstrings in ``revstore.interfaces``.
 
-Usage: python -m revstore_conformance.reference docs/plugins/interfaces.md
+Usage: python -m revstore_conformance.reference docs/reference/interfaces.md
 """
 
 from __future__ import annotations

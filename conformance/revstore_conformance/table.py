@@ -1,6 +1,6 @@
 """Runs the quick checks on every built-in plugin and tabulates the verdicts.
 
-Usage: python -m revstore_conformance.table docs/plugins/conformance.md
+Usage: python -m revstore_conformance.table docs/reference/conformance.md
 """
 
 from __future__ import annotations

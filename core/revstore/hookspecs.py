@@ -50,7 +50,7 @@ RENDERERS_GROUP = "revstore.renderers"
 """Entry point group for modules that show values as text."""
 
 API_VERSION = 2
-"""The current plugin API version; see ``docs/plugins/imports.md``."""
+"""The current plugin API version; see ``docs/reference/plugin-api.md``."""
 
 DEPLOYMENT = "deployment"
 """The key of the new member's ``Deployment`` in a ``Restorer``'s values, if it is known."""

@@ -20,7 +20,7 @@ from revstore_conformance.harness import (
 )
 from tests.support.repository import REPOSITORY
 
-PAGE = REPOSITORY / "docs/plugins/conformance.md"
+PAGE = REPOSITORY / "docs/reference/conformance.md"
 
 
 @pytest.mark.parametrize("kind", KINDS)

@@ -1,4 +1,4 @@
-"""Test folders share helpers only through ``tests/support`` (docs/testing.md)."""
+"""Test folders share helpers only through ``tests/support`` (docs/design/testing.md)."""
 
 import ast
 import re

@@ -43,7 +43,7 @@ def test_every_plugin_has_an_entry_point() -> None:
 
 def test_plugins_may_import_what_the_manual_lists() -> None:
     """The import contracts allow exactly the documented modules and helpers."""
-    page = (REPOSITORY / "docs/plugins/imports.md").read_text()
+    page = (REPOSITORY / "docs/reference/plugin-api.md").read_text()
     cells = "".join(re.findall(r"^\| `[^|]*", page, re.MULTILINE))
     allowed = {
         rule.partition(" -> ")[2]

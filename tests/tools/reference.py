@@ -66,14 +66,14 @@ Options that end in `_s` or `_ms` accept durations such as `1m30s`.
 
 
 def commands_page() -> str:
-    """Return ``docs/commands.md``."""
+    """Return ``docs/reference/commands.md``."""
     root = click.Context(cli, info_name="revstore", **cli.context_settings)
     root.terminal_width = root.max_content_width = WIDTH
     return "\n".join([_COMMANDS_HEAD, *_command_sections(root)])
 
 
 def options_page() -> str:
-    """Return ``docs/plugin-options.md``."""
+    """Return ``docs/reference/plugin-options.md``."""
     manager = PluginManager({RESTRICT_VARIABLE: ""})
     lines = [_OPTIONS_HEAD]
     for kind in KINDS:

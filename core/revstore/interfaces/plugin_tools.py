@@ -1,4 +1,4 @@
-"""Optional helpers for plugins of any kind; ``docs/plugins/imports.md`` lists them.
+"""Optional helpers for plugins of any kind; ``docs/reference/plugin-api.md`` lists them.
 
 Each is imported when it is first used. The rest of ``revstore.common`` is private.
 """

@@ -22,7 +22,7 @@ T = TypeVar("T")
 TRACE_VARIABLE = "REVSTORE_TRACE_PLUGINS"
 
 _PORT_ADVICE = (
-    "upgrade the plugin, or follow 'API versions' in docs/plugins/imports.md and "
+    "upgrade the plugin, or follow 'API versions' in docs/reference/plugin-api.md and "
     f"declare api_version={API_VERSION}"
 )
 

@@ -131,6 +131,6 @@ monitoring:
   podMonitor: false
   # The rules of docs/prometheus-alerts.yaml. They cover every release that is scraped.
   alerts: false
-  # Where your team can read docs/alerts.md, to which each alert links.
+  # Where your team can read docs/monitoring.md, to which each alert links.
   runbookUrl: ""
   labels: {}

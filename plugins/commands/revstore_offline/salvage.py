@@ -1,7 +1,7 @@
 """Builds a new single-member cluster from what is readable of a directory or backup.
 
 The new member has new IDs: its data may differ from the old cluster's, so the two must
-never meet. See docs/damage.md for what is kept.
+never meet. See docs/troubleshooting.md for what is kept.
 """
 
 from __future__ import annotations

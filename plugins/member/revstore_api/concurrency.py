@@ -4,7 +4,7 @@ Each client creates a key under a common prefix, attached to its lease. The key 
 lowest create revision wins, and the others wait for their predecessors to be deleted.
 etcd's Go ``concurrency`` package uses the same scheme, so the two interoperate.
 
-Nothing stops a client from acting on a lock it has lost; see ``docs/locks.md``.
+Nothing stops a client from acting on a lock it has lost; see ``docs/library.md``.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The profiles follow the published sweep, as docs/profiles.md says."""
+"""The profiles follow the published sweep, as docs/configuration.md says."""
 
 import pytest
 

@@ -153,7 +153,7 @@ def test_shipped_descriptors_are_valid_and_documented(manager):
     for plugin in parts:
         descriptors.check_option_uses(plugin)
     commands = [command.plugin for command in find_commands({})[0].values()]
-    page = (REPOSITORY / "docs/plugins/hooks.md").read_text()
+    page = (REPOSITORY / "docs/reference/plugin-api.md").read_text()
     tables = page.partition("## Descriptors")[2]
     for plugin in (
         *parts,

@@ -4,4 +4,4 @@ from __future__ import annotations
 
 from tests.support.repository import REPOSITORY
 
-PAGE = REPOSITORY / "docs" / "compatibility.md"
+PAGE = REPOSITORY / "docs/reference/compatibility.md"

@@ -1,4 +1,4 @@
-"""docs/compatibility.md stays in sync with the tests."""
+"""docs/reference/compatibility.md stays in sync with the tests."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Rules for the known differences from etcd 3.4.23; docs/compatibility.md has details.
+"""Rules for the known differences from etcd 3.4.23; docs/reference/compatibility.md has details.
 
 A rule maps an operation and etcd's response to the response expected from revstore. A
 run fails if a rule is never used: either the difference is gone, or the run does not

@@ -1,4 +1,4 @@
-"""The procedures of docs/restoring-with-helm.md work with the values that it shows."""
+"""The procedures of docs/backups.md work with the values that it shows."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ pytestmark = [pytest.mark.slow, needs_helm, pytest.mark.timeout(900)]
 
 def documented(heading, placeholder, replacement):
     """Return the YAML documents of a section of the manual."""
-    page = (REPOSITORY / "docs" / "restoring-with-helm.md").read_text()
+    page = (REPOSITORY / "docs" / "backups.md").read_text()
     section = page.partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
     assert placeholder in section
     section = section.replace(placeholder, replacement)

@@ -2,28 +2,17 @@
 
 import os
 import re
-import shlex
-import signal
-import subprocess
-import textwrap
-from contextlib import suppress
 from itertools import count
-from pathlib import Path
 
 import pytest
 
 import revstore
 from revstore.errors import ApiError
 from tests.support.cluster import free_host
-from tests.support.process import REVSTORE
+from tests.support.manual import follow, page, section
 from tests.support.repository import REPOSITORY, ROOTS
 from tests.support.server import start_server
 
-BLOCK = re.compile(r"^( *)```(console|python)\n(.*?)^\1```", re.MULTILINE | re.DOTALL)
-STEP = re.compile(
-    r"^\$ ((?:.*\n)(?:    .*\n|  [d}].*\n)*)((?:[^$].*\n)*)", re.MULTILINE
-)
-"""A command with its indented further lines, and then its output."""
 FROM_OTHER_LIBRARIES = {
     "does not look like a TLS handshake",
     "failed to verify certificate",
@@ -32,56 +21,10 @@ FROM_OTHER_LIBRARIES = {
 }
 
 
-def page(name):
-    return (REPOSITORY / "docs" / name).read_text()
-
-
-def steps(text):
-    """Yield each command of a page, and the output that the page shows."""
-    for _, language, body in BLOCK.findall(text):
-        if language == "python":
-            yield f"python -c {shlex.quote(body)}", ""
-        else:
-            yield from STEP.findall(textwrap.dedent(body))
-
-
-def follow(text, folder, **variables):
-    """Type a page's commands into one shell; only those that show an error may fail.
-
-    In the output that a page shows, "..." stands for any text.
-    """
-    typed = list(steps(text.replace("127.0.0.1", free_host())))
-    assert typed
-    lines = []
-    for number, (command, shown) in enumerate(typed):
-        status = "-ne" if shown.startswith("error:") else "-eq"
-        lines.append(f"{{ {command.strip()}\n}} >{number}.out 2>&1")
-        lines.append(f"[ $? {status} 0 ] || {{ tail {number}.out *.log; exit 1; }}")
-    patience = {"REVSTORECTL_DIAL_TIMEOUT": "60s", "REVSTORECTL_COMMAND_TIMEOUT": "60s"}
-    path = f"{Path(REVSTORE).parent}:{os.environ['PATH']}"
-    with subprocess.Popen(
-        ["bash", "-c", "\n".join(lines)],
-        cwd=folder,
-        env={**os.environ, **patience, **variables, "PATH": path},
-        start_new_session=True,
-    ) as shell:
-        try:
-            assert shell.wait() == 0
-        finally:
-            with suppress(ProcessLookupError):
-                os.killpg(shell.pid, signal.SIGKILL)
-    outputs = [(folder / f"{n}.out").read_text() for n in range(len(typed))]
-    for (command, shown), printed in zip(typed, outputs, strict=True):
-        pieces = (re.escape(" ".join(piece.split())) for piece in shown.split("..."))
-        pattern = ".*".join(pieces) or ".*"
-        assert re.fullmatch(pattern, " ".join(printed.split())), (command, printed)
-    return outputs
-
-
 @pytest.mark.slow
 def test_authentication(tmp_path):
     """Three members use TLS, and users log in with a password or a certificate."""
-    outputs = follow(page("authentication.md"), tmp_path)
+    outputs = follow(page("securing.md"), tmp_path)
     assert any("value=b'on'" in output for output in outputs)
 
 
@@ -115,7 +58,11 @@ def test_restore_drill(tmp_path):
         revstore.connect(server.url, timeout_s=60) as client,
     ):
         client.put_many([("a", "1"), ("b", "2"), ("c", "3")])
-        outputs = follow(page("production.md"), tmp_path, ETCDCTL_ENDPOINTS=server.url)
+        outputs = follow(
+            section("clusters.md", "Production checklist"),
+            tmp_path,
+            ETCDCTL_ENDPOINTS=server.url,
+        )
         assert outputs[-3].split() == ["3"]
         assert client.count() == 3
 

@@ -18,6 +18,6 @@ metadata:
   name: {{ include "revstore.name" . }}
   labels: {{ toJson .Values.monitoring.labels }}
 spec:
-  {{- $runbook := .Values.monitoring.runbookUrl | default "docs/alerts.md" }}
-  {{- .Files.Get "files/alerts.yaml" | replace "docs/alerts.md#" (print $runbook "#") | nindent 2 }}
+  {{- $runbook := .Values.monitoring.runbookUrl | default "docs/monitoring.md" }}
+  {{- .Files.Get "files/alerts.yaml" | replace "docs/monitoring.md#" (print $runbook "#") | nindent 2 }}
 {{- end }}

@@ -154,7 +154,7 @@ class RecordedConnection:
         return getattr(self._inner.shell, "owned_head", True) is None
 
     def _is_remembered(self, key: bytes) -> bool:
-        """Return True if a get will not reach the store; see docs/sharing.md."""
+        """Return True if a get will not reach the store; see docs/embedding.md."""
         shell: Any = self._inner.shell
         return self._is_attached and shell.local_copy.get(key) is not UNKNOWN
 

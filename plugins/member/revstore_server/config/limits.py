@@ -1,4 +1,4 @@
-"""Limits on what a configuration file expands to; see ``docs/limits.md``."""
+"""Limits on what a configuration file expands to; see ``docs/reference/limits.md``."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Workload profiles: named sets of defaults, explained in ``docs/profiles.md``."""
+"""Workload profiles: named sets of defaults, explained in ``docs/configuration.md``."""
 
 from __future__ import annotations
 

@@ -23,7 +23,7 @@ from tests.support.stores.kubernetes_values import (
 
 pytestmark = pytest.mark.slow
 
-PAGE = REPOSITORY / "docs" / "values.md"
+PAGE = REPOSITORY / "docs/inspecting.md"
 GROUP = "revstore.renderers"
 HEX = ("00000000  ff 00", "hex", False, False)
 PLUGIN = """

@@ -17,7 +17,7 @@ from revstore_server.config.parser import parse_flags
 from tests.support.plugins.distributions import site  # noqa: F401 - a fixture
 from tests.support.repository import REPOSITORY
 
-PAGE = REPOSITORY / "docs" / "plugins" / "listeners.md"
+PAGE = REPOSITORY / "docs/reference/plugin-api.md"
 
 
 @pytest.fixture

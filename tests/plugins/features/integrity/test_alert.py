@@ -22,7 +22,7 @@ def test_alert(tmp_path):
     name = 'revstore_member_diverged{job="etcd",instance="%s",member="3c",name="c"}'
     series = [{"series": name % host, "values": "0 1 0 1 0x20"} for host in "ab"]
     labels = {"job": "etcd", "member": "3c", "name": "c", "severity": "critical"}
-    runbook = "docs/alerts.md#revstorememberdiverged"
+    runbook = "docs/monitoring.md#revstorememberdiverged"
     annotations = {"summary": SUMMARY, "runbook_url": runbook}
     alert = {"exp_labels": labels, "exp_annotations": annotations}
     checks = [

@@ -162,7 +162,7 @@ def test_absent_metrics_are_those_documented(pages):
     )
     # Only one transport counts bytes, as the page says elsewhere.
     ours.update(fnmatch.filter(theirs, "etcd_network_client_grpc_*"))
-    text = (REPOSITORY / "docs" / "metrics.md").read_text()
+    text = (REPOSITORY / "docs/reference/metrics.md").read_text()
     listed = set()
     for pattern in re.findall("`(.+?)`", text.partition("### Not exported")[2]):
         matches = fnmatch.filter(theirs, pattern)

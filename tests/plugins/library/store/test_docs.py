@@ -105,7 +105,7 @@ def test_examples_run_twice(tmp_path: Path, page: str) -> None:
 
 
 def test_client_page(server_urls: dict[str, str]) -> None:
-    """Each example in docs/client.md runs twice, given a connected client."""
+    """Each example in docs/library.md runs twice, given a connected client."""
     assert len(examples("client")) >= 6
     for code in examples("client") * 2:
         with revstore.connect(server_urls["http"]) as client:
@@ -119,7 +119,7 @@ def test_client_page(server_urls: dict[str, str]) -> None:
 
 
 def test_client_page_names() -> None:
-    """Every name and method that docs/client.md mentions exists."""
+    """Every name and method that docs/library.md mentions exists."""
     text = read_page("client")
     for name in re.findall(r"`revstore\.client\.(\w+)`", text):
         assert name in revstore.client.__all__

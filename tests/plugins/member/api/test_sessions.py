@@ -3,7 +3,7 @@
 Each block has a request and its response in protobuf text format, without IDs or
 terms; streams may have several of each. A ``USER>`` prefix sends that user's latest
 token. Where newer etcd versions or revstore behave differently, ``differs`` refers to
-an entry in docs/compatibility.md.
+an entry in docs/reference/compatibility.md.
 """
 
 from __future__ import annotations
