@@ -1,4 +1,4 @@
-"""The guides for operators work as typed, on a loopback address of their own."""
+"""The troubleshooting guide works as typed, and quotes real messages."""
 
 import os
 import re
@@ -9,7 +9,7 @@ import pytest
 import revstore
 from revstore.errors import ApiError
 from tests.support.cluster import free_host
-from tests.support.manual import follow, page, section
+from tests.support.manual import follow, page
 from tests.support.repository import REPOSITORY, ROOTS
 from tests.support.server import start_server
 
@@ -19,13 +19,6 @@ FROM_OTHER_LIBRARIES = {
     "looked like an HTTP/1.1 header",
     "missing selected ALPN property",
 }
-
-
-@pytest.mark.slow
-def test_authentication(tmp_path):
-    """Three members use TLS, and users log in with a password or a certificate."""
-    outputs = follow(page("securing.md"), tmp_path)
-    assert any("value=b'on'" in output for output in outputs)
 
 
 def fill(url):
@@ -48,23 +41,6 @@ def test_way_out_of_a_full_database(backend, tmp_path):
         text = page("troubleshooting.md").replace("REVISION", f"{revision}")
         outputs = follow(text, tmp_path, ETCDCTL_ENDPOINTS=url)
     assert outputs[1].endswith(f"revision {revision}\n")
-
-
-@pytest.mark.slow
-def test_restore_drill(tmp_path):
-    """The copy has the keys, and the original keeps serving."""
-    with (
-        start_server("lmdb", tmp_path / "data") as server,
-        revstore.connect(server.url, timeout_s=60) as client,
-    ):
-        client.put_many([("a", "1"), ("b", "2"), ("c", "3")])
-        outputs = follow(
-            section("clusters.md", "Production checklist"),
-            tmp_path,
-            ETCDCTL_ENDPOINTS=server.url,
-        )
-        assert outputs[-3].split() == ["3"]
-        assert client.count() == 3
 
 
 def test_troubleshooting_quotes_real_messages():
