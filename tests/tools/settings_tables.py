@@ -1,50 +1,85 @@
-"""Generates the settings tables in ``docs/configuration.md``.
-
-Run ``python -m tests.tools.settings_tables docs/configuration.md`` to update them.
-"""
+"""Generates the tables of ``docs/reference/settings.md``."""
 
 from __future__ import annotations
 
-import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from itertools import groupby
-from pathlib import Path
 
+from revstore.plugin.listeners import listener_plugins
 from revstore_server.config import unsupported
 from revstore_server.config.flags import SETTINGS
 from revstore_server.config.formats import Format
 
-BEGIN = "<!-- settings: begin (generated) -->"
-END = "<!-- settings: end -->"
-
 _TYPES = {Format.RETENTION: "duration, hours or revisions"}
+_COMMAND_FLAGS = {
+    "config": "Read this TOML configuration file.",
+    "config-file": "Read this YAML or JSON configuration file of etcd.",
+    "set": "Set a [plugin option](plugin-options.md); can be repeated.",
+    "debug": "Enable debug logging and print tracebacks.",
+    "version": "Print version information and exit.",
+    "help": "Print the flags and exit.",
+}
 
 
-def _tables() -> Iterator[str]:
-    for group, names in groupby(SETTINGS, key=lambda name: SETTINGS[name].group):
-        yield _heading(group, "setting", "type", "default", "meaning")
-        for name in names:
-            setting = SETTINGS[name]
+def settings_tables() -> Iterator[str]:
+    """Yield the headings and rows of all tables."""
+    yield from _settings()
+    yield from _listener_flags()
+    yield _heading("Flags that are not settings", "flag", "meaning")
+    for name, meaning in _COMMAND_FLAGS.items():
+        yield _row(_flag(name), meaning)
+    yield from _gates()
+    yield from _ignored_flags()
+    yield from _old_flags()
+
+
+def _settings() -> Iterator[str]:
+    for group, items in groupby(SETTINGS.items(), key=lambda item: item[1].group):
+        yield _heading(group, "flag", "type", "default", "meaning")
+        for name, setting in items:
             kind = _TYPES.get(setting.syntax, setting.syntax)
             default = _code(setting.default_text())
-            yield _row(_code(name), kind, default, setting.help_text())
-    yield _heading("Ignored etcd flags", "flag", "ignored", "other values", "reason")
-    for name, flag in unsupported.FLAGS.items():
-        silent = ", ".join(map(_code, flag.silent))
-        severity = "error" if flag.fatal else "warning"
-        yield _row(_code(name), silent, severity, flag.reason)
+            # Markdown would take <name> for a tag, and hide it.
+            meaning = setting.help_text().replace("<", "\\<")
+            yield _row(_flag(name), kind, default, meaning)
+
+
+def _listener_flags() -> Iterator[str]:
+    for plugin in listener_plugins():
+        yield _heading(plugin.name.capitalize(), "flag", "type", "meaning")
+        for name, flag in plugin.flags.items():
+            yield _row(_flag(name), flag.metavar.lower() or "boolean", flag.description)
+
+
+def _gates() -> Iterator[str]:
     yield _heading("Feature gates", "feature", "effect")
     for name, reason in unsupported.GATES.items():
         yield _row(_code(name), f"no effect: {reason}" if reason else "supported")
-    yield _heading("Old names", "old flag", "new setting")
+
+
+def _ignored_flags() -> Iterator[str]:
+    columns = ("flag", "ignored silently", "other values", "reason")
+    yield _heading("Ignored etcd flags", *columns)
+    for name, flag in unsupported.FLAGS.items():
+        silent = ", ".join(map(_code, flag.silent))
+        severity = "error" if flag.fatal else "warning"
+        yield _row(_flag(name), silent, severity, flag.reason)
+
+
+def _old_flags() -> Iterator[str]:
+    yield _heading("Flags that etcd has renamed", "old name", "stands for")
     for old, new in unsupported.RENAMED.items():
-        yield _row(_code(old), _code(new))
+        yield _row(_flag(old), _flag(new))
     for old, gate in unsupported.GATED.items():
-        yield _row(_code(old), _code(f"feature-gates={gate}=true"))
+        yield _row(_flag(old), _flag(f"feature-gates={gate}=true"))
 
 
 def _heading(title: str, *columns: str) -> str:
-    return f"\n### {title}\n\n{_row(*columns)}{'|---' * len(columns)}|\n"
+    return f"\n## {title}\n\n{_row(*columns)}{'|---' * len(columns)}|\n"
+
+
+def _flag(name: str) -> str:
+    return _code(f"--{name}")
 
 
 def _code(text: str) -> str:
@@ -53,23 +88,3 @@ def _code(text: str) -> str:
 
 def _row(*cells: str) -> str:
     return "| " + " | ".join(cell.replace("|", "\\|") for cell in cells) + " |\n"
-
-
-def update_tables(page: str) -> str:
-    """Return the page with its tables regenerated."""
-    before, begin, rest = page.partition(BEGIN)
-    _, end, after = rest.partition(END)
-    if not begin or not end:
-        raise ValueError(f"the page needs the markers {BEGIN!r} and {END!r}")
-    return f"{before}{BEGIN}\n{''.join(_tables())}\n{END}{after}"
-
-
-def main(arguments: Sequence[str]) -> int:
-    """Update the page at the given path."""
-    path = Path(arguments[0])
-    path.write_text(update_tables(path.read_text("utf-8")), "utf-8")
-    return 0
-
-
-if __name__ == "__main__":
-    sys.exit(main(sys.argv[1:]))

@@ -1,7 +1,7 @@
 """The server's settings, with their types, defaults and descriptions.
 
-Flags, environment variables, file keys, help text and ``docs/configuration.md`` are all
-generated from ``ServerConfig`` and from the features' settings.
+Flags, environment variables, file keys, help text and ``docs/reference/settings.md``
+are all generated from ``ServerConfig`` and from the features' settings.
 
 Names match etcd's flags. Durations are in seconds,
 except for ``heartbeat_interval`` and ``election_timeout`` (milliseconds, as in etcd).
@@ -39,7 +39,7 @@ BUMP_MAX = 2**62
 
 @dataclass(frozen=True, kw_only=True)
 class ServerConfig:
-    """A server's effective settings; see ``docs/configuration.md``."""
+    """A server's effective settings; see ``docs/reference/settings.md``."""
 
     backend: str = PLUGINS(
         "lmdb",
