@@ -24,6 +24,11 @@ def page(name):
     return (REPOSITORY / "docs" / name).read_text()
 
 
+def opening(name):
+    """Return the text of a page before its first section."""
+    return page(name).partition("\n## ")[0]
+
+
 def section(name, title):
     """Return the section of a page with this title, including its subsections."""
     lines = page(name).splitlines(keepends=True)
