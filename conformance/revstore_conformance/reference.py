@@ -22,9 +22,6 @@ from revstore.interfaces import (
     wal,
 )
 
-BEGIN = "<!-- interfaces: begin (generated) -->"
-END = "<!-- interfaces: end -->"
-
 _SECTIONS = {
     "Backend": (backend, ["Backend", "Snapshot"]),
     "WAL": (wal, ["Wal"]),
@@ -80,13 +77,20 @@ def _markdown() -> str:
     return "\n".join(lines).strip()
 
 
+def with_section(page: str, name: str, generate: Callable[[], str]) -> str:
+    """Return the page with new text between the markers that have this name."""
+    begin = f"<!-- {name}: begin (generated) -->"
+    end = f"<!-- {name}: end -->"
+    before, _, rest = page.partition(begin)
+    _, found, after = rest.partition(end)
+    if not found:
+        raise ValueError(f"the page needs the markers {begin!r} and {end!r}")
+    return f"{before}{begin}\n\n{generate()}\n\n{end}{after}"
+
+
 def with_interfaces(page: str) -> str:
-    """Return the page with the section between the markers regenerated."""
-    before, begin, rest = page.partition(BEGIN)
-    _, end, after = rest.partition(END)
-    if not begin or not end:
-        raise ValueError(f"the page needs the markers {BEGIN!r} and {END!r}")
-    return f"{before}{BEGIN}\n\n{_markdown()}\n\n{END}{after}"
+    """Return the page with its contracts regenerated."""
+    return with_section(page, "interfaces", _markdown)
 
 
 if __name__ == "__main__":

@@ -11,15 +11,10 @@ from pathlib import Path
 from revstore.plugin.kinds import KINDS
 from revstore.plugin.sources import BUILTIN
 from revstore_conformance.harness import clause_texts, find
+from revstore_conformance.reference import with_section
 from revstore_conformance.runner import Runner
 from revstore_conformance.verdict import Verdict, clause_verdicts
 
-HEADER = """# Conformance of the built-in plugins
-
-These are the verdicts that `revstore conformance run NAME` reports for each clause.
-A dash means "unsupported": the plugin declares that it lacks the capability.
-For a plugin with an external log, C-20 to C-27 replace C-01 to C-04, which are about votes and local logs.
-"""
 CELLS = {Verdict.PASS: "pass", Verdict.UNSUPPORTED: "-"}
 
 
@@ -31,8 +26,16 @@ def section(kind: str) -> str:
         verdicts = clause_verdicts(clause_texts(kind), outcomes).values()
         columns.append([name, "---", *(CELLS.get(v, f"**{v}**") for v in verdicts)])
     table = "\n".join(f"| {' | '.join(row)} |" for row in zip(*columns, strict=True))
-    return f"\n## {'WAL' if kind == 'wal' else kind.capitalize()}\n\n{table}\n"
+    return f"### {'WAL' if kind == 'wal' else kind.capitalize()}\n\n{table}"
+
+
+def with_verdicts(page: str) -> str:
+    """Return the page with its tables regenerated."""
+    return with_section(
+        page, "verdicts", lambda: "\n\n".join(map(section, sorted(KINDS)))
+    )
 
 
 if __name__ == "__main__":
-    Path(sys.argv[1]).write_text(HEADER + "".join(map(section, sorted(KINDS))), "utf-8")
+    path = Path(sys.argv[1])
+    path.write_text(with_verdicts(path.read_text("utf-8")), "utf-8")

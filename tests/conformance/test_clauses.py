@@ -10,6 +10,7 @@ import pytest
 
 from revstore.plugin.kinds import KINDS
 from revstore.plugin.sources import BUILTIN
+from revstore_conformance import table
 from revstore_conformance.causes import CAUSES
 from revstore_conformance.checks import parse_docstring
 from revstore_conformance.harness import (
@@ -18,9 +19,9 @@ from revstore_conformance.harness import (
     load_suite,
     short_name,
 )
-from tests.support.repository import REPOSITORY
+from tests.support.manual import page, section
 
-PAGE = REPOSITORY / "docs/reference/conformance.md"
+PAGE = "reference/conformance.md"
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -49,9 +50,18 @@ def test_all_checks_are_run(kind: str) -> None:
 
 def test_verdict_table_is_complete() -> None:
     """The table is current; regenerate it with ``revstore_conformance.table``."""
-    text = PAGE.read_text("utf-8")
+    text = section(PAGE, "Verdicts of the built-in plugins")
     cells = re.findall(r"^\| ([A-Z]-\d\d) \| (.*) \|$", text, re.MULTILINE)
     kinds = [kind for kind, _ in BUILTIN.values()]
     expected = {n: kinds.count(kind) for kind in KINDS for n in clause_texts(kind)}
     assert {number: len(row.split(" | ")) for number, row in cells} == expected
     assert {cell for _, row in cells for cell in row.split(" | ")} == {"pass", "-"}
+
+
+def test_regenerating_the_verdicts_keeps_the_rest_of_the_page(monkeypatch) -> None:
+    """Only the tables are replaced."""
+    monkeypatch.setattr(table, "section", lambda kind: f"TABLE OF {kind}")
+    prose = page(PAGE).partition("### Backend")[0]
+    regenerated = table.with_verdicts(page(PAGE))
+    assert regenerated.startswith(f"{prose}TABLE OF backend\n\n")
+    assert "| pass |" not in regenerated

@@ -9,6 +9,7 @@ from typing import Any
 
 from revstore import public_names
 from revstore.interfaces import plugin_tools
+from tests.support.manual import section
 from tests.support.repository import REPOSITORY, ROOTS, packages, relative, tracked
 from tests.tools import make_stubs, make_sync
 
@@ -43,7 +44,7 @@ def test_every_plugin_has_an_entry_point() -> None:
 
 def test_plugins_may_import_what_the_manual_lists() -> None:
     """The import contracts allow exactly the documented modules and helpers."""
-    page = (REPOSITORY / "docs/reference/plugin-api.md").read_text()
+    page = section("reference/plugin-api.md", "What a plugin can rely on")
     cells = "".join(re.findall(r"^\| `[^|]*", page, re.MULTILINE))
     allowed = {
         rule.partition(" -> ")[2]

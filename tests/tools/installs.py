@@ -8,6 +8,8 @@ if they are named.
 """
 
 import os
+import re
+import shlex
 import shutil
 import signal
 import subprocess
@@ -75,14 +77,26 @@ def trials(wheel):
         f"python=pipx/venvs/revstore/bin/python\n{SMOKE_TEST}",
     )
     before, after = TUTORIAL.read_text("utf-8").split(f"{QUICK_RUN}\n{FULL_RUN}")
+    # The template has no options.
+    after = re.sub(r" --set \S+", "", after)
     tutorial = f"{before}{QUICK_RUN} --report{after}"
     yield "plugin tutorial", ".", NO_KERNELS + script(tutorial, check_output=False)
 
 
+def tutorial_on_leveldb():
+    """Return the tutorial's script, with the page's files in place of the template's."""
+    creation, rest = TUTORIAL.read_text("utf-8").split("## Use your own engine")
+    sources = re.findall(r"```python\n(.*?)```", rest, re.DOTALL)
+    lines = [script(creation, check_output=False), "pip install -q plyvel"]
+    for name, source in zip(("backend.py", "plugin.py"), sources, strict=True):
+        lines.append(f"printf %s {shlex.quote(source)} >src/revstore_mykv/{name}")
+    lines.append(script(rest, check_output=False))
+    return "\n".join(lines)
+
+
 def release_trials(wheel):
     """Yield the tutorial as typed, and each source with and without a C compiler."""
-    tutorial = script(TUTORIAL.read_text("utf-8"), check_output=False)
-    yield "pip: plugin tutorial, in full", ".", tutorial
+    yield "pip: plugin tutorial, in full", ".", tutorial_on_leveldb()
     [sdist] = wheel.parent.glob("*.tar.gz")
     sources = {"wheel": wheel, "sdist": sdist, "git URL": f"git+file://{REPOSITORY}"}
     hide_compiler = "mkdir bin; ln -s $(command -v git grep sed) bin; PATH=$PWD/bin"

@@ -14,24 +14,27 @@ import pytest
 from revstore import hookspecs
 from revstore.errors import PluginError
 from revstore.plugin import KINDS, PluginManager
+from revstore.plugin.commands import find_commands
 from revstore.plugin.kinds import HOOKS, TYPES
 from revstore_conformance.reference import clauses, methods, with_interfaces
-from tests.support.repository import REPOSITORY
+from tests.support.manual import page, section
 
-PAGES = REPOSITORY / "docs" / "plugins"
-
-
-def page(name: str) -> str:
-    return (PAGES / name).read_text(encoding="utf-8")
+API = "reference/plugin-api.md"
+INTERFACES = "reference/interfaces.md"
 
 
-def examples(name: str) -> list[str]:
-    return re.findall(r"```python\n(.*?)```", page(name), re.DOTALL)
+def examples(title: str) -> list[str]:
+    return re.findall(r"```python\n(.*?)```", section(API, title), re.DOTALL)
+
+
+def heading(hook: str) -> str:
+    signature = str(inspect.signature(getattr(hookspecs, hook))).replace("'", "")
+    return f"`{hook}{signature}`"
 
 
 def test_registration_example() -> None:
     """The page's example registers a plugin and opens a backend."""
-    _, example = examples("writing.md")
+    (example,) = examples("Without a distribution")
     exec(example, {})
 
 
@@ -46,24 +49,44 @@ ALL_HOOKS = {
 @pytest.mark.parametrize("hook", sorted(ALL_HOOKS))
 def test_each_hook_is_documented_with_its_signature(hook: str) -> None:
     """Each hook's heading is its exact signature, and there are no other hooks."""
-    signature = str(inspect.signature(getattr(hookspecs, hook))).replace("'", "")
-    assert f"## `{hook}{signature}`\n" in page("hooks.md")
+    assert f"### {heading(hook)}\n" in page(API)
     hooks = {name for name in vars(hookspecs) if name.startswith("revstore_register_")}
     assert hooks == ALL_HOOKS
 
 
-@pytest.mark.parametrize("index", range(len(KINDS)))
+CAPABILITIES = {
+    "wal": "persistent=False",
+    "consensus": "multi_member=False",
+    "transport": "clients=True",
+}
+
+
+def example_for(kind: str) -> str:
+    """Return the backend's example, changed as the section on this kind says."""
+    text = section(API, heading(HOOKS[kind]))
+    (parameters,) = re.findall(r"`factory\((.*?)\)`", text)
+    (prefix,) = re.findall(r"`(\w+)Capabilities`", text)
+    example = examples("Hooks")[0]
+    if kind == "backend":
+        assert f"def make({parameters}):" in example
+        return example
+    example = re.sub(r"def make\(.*\)", f"def make({parameters})", example)
+    example = re.sub(r"durability_max=.*", CAPABILITIES[kind], example)
+    example = example.replace(", Durability", "")
+    return example.replace("Backend", prefix).replace("backend", kind)
+
+
+@pytest.mark.parametrize("kind", KINDS)
 def test_hook_examples_register_and_report_missing_driver(
-    site: Any, index: int, tmp_path: Path
+    site: Any, kind: str, tmp_path: Path
 ) -> None:
-    """Each example is a valid plugin that reports its missing driver."""
-    example = examples("hooks.md")[index]
+    """The example is a valid plugin of each kind, and reports its missing driver."""
+    example = example_for(kind)
     site.distribution("mine-dist", {"mine": "fake_mine"})
     site.module("fake_mine", example)
     manager = PluginManager({})
     report = next(entry for entry in manager.all() if entry.name == "mine")
-    assert report.status == "ok"
-    assert f"revstore_register_{report.kind}(" in example
+    assert (report.kind, report.status) == (kind, "ok")
     assert "some_driver" not in sys.modules
     start: Any = None
     factories: dict[str, Callable[[], object]] = {
@@ -76,15 +99,24 @@ def test_hook_examples_register_and_report_missing_driver(
         factories[report.kind]()
 
 
+def test_command_example_registers(site: Any) -> None:
+    """The command is found in the group that the page names."""
+    (example,) = examples(heading("revstore_register_command"))
+    (group,) = re.findall(r"^\| command \| `(.*?)`", page(API), re.MULTILINE)
+    site.module("fake_command", example)
+    site.distribution("mine-dist", {"inspect": "fake_command"}, group)
+    assert "inspect" in find_commands({})[0]
+
+
 def test_interfaces_page_is_up_to_date() -> None:
     """The page is current; regenerate it with ``make fix``."""
-    text = page("interfaces.md")
+    text = page(INTERFACES)
     assert with_interfaces(text) == text
 
 
 def test_every_clause_and_method_is_on_the_page() -> None:
     """The generator covers every clause and method in the interfaces."""
-    text = page("interfaces.md")
+    text = page(INTERFACES)
     for kind in KINDS:
         module = sys.modules[TYPES[kind].interface.__module__]
         numbers = re.findall(r"^([A-Z]-\d\d)  ", module.__doc__ or "", re.MULTILINE)

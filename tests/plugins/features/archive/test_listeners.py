@@ -14,15 +14,14 @@ from revstore.types import Entry
 from revstore_replica.storage.listeners import Listeners
 from revstore_server.config.load import load_config
 from revstore_server.config.parser import parse_flags
+from tests.support.manual import section
 from tests.support.plugins.distributions import site  # noqa: F401 - a fixture
-from tests.support.repository import REPOSITORY
-
-PAGE = REPOSITORY / "docs/reference/plugin-api.md"
 
 
 @pytest.fixture
 def change_feed(site):  # noqa: F811 - the fixture
-    (example,) = re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL)
+    text = section("reference/plugin-api.md", "Listeners")
+    (example,) = re.findall(r"```python\n(.*?)```", text, re.DOTALL)
     site.module("fake_feed", example)
     site.module("fake_broken", "raise RuntimeError('broken')")
     entries = {"feed": "fake_feed", "broken": "fake_broken"}
