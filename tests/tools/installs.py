@@ -60,6 +60,8 @@ def trials(wheel):
     readme = (REPOSITORY / "README.md").read_text("utf-8")
     # CI runs the README's test commands itself.
     yield "README", "revstore", script(readme, check_output=True, skip=("make test",))
+    guide = (REPOSITORY / "docs/install.md").read_text("utf-8")
+    yield "install guide", "revstore", script(guide, check_output=True)
     start = "set -ex -o pipefail\nPATH=$PWD/bin:$PATH\n"
     yield (
         "wheel, with uv",

@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 import os
+import pkgutil
 import re
 import sys
 import tempfile
+from itertools import count
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 import revstore
+from revstore import errors
 from revstore_client import admin
-from tests.support.library import get_value
+from tests.support.manual import page, section
 from tests.support.programs import run_python
 from tests.support.repository import REPOSITORY
 
@@ -23,11 +27,7 @@ PYRIGHT = """{
   "reportMissingTypeStubs": false,
   "reportDuplicateImport": false
 }"""
-SETUP = {
-    "library": "store = revstore.open(':memory:')",
-    "embedding": "store = revstore.open(':memory:')",
-    "client": "client = revstore.connect('http://127.0.0.1:2379')",
-}
+CLIENT_SECTION = "Connect to a server or etcd"
 TYPED_PROGRAM = """
 import revstore
 from revstore import Compare, Delete, Get, Operation, Put, Txn
@@ -73,14 +73,35 @@ with TestClient(app) as web:
 """
 
 
-def read_page(name: str) -> str:
-    return (REPOSITORY / "docs" / f"{name}.md").read_text()
+def blocks(text: str) -> list[str]:
+    return re.findall(r"^```python\n(.*?)^```$", text, re.M | re.S)
 
 
-def examples(page: str) -> list[str]:
-    blocks = re.findall(r"^```python\n(.*?)^```$", read_page(page), re.M | re.S)
-    # After the first two, the examples in library.md form a single program.
-    return [*blocks[:2], "".join(blocks[2:])] if page == "library" else blocks
+def library_blocks(title: str) -> list[str]:
+    return blocks(section("library.md", title))
+
+
+def library_tour() -> str:
+    """Join the library's examples that use an open ``store`` into one program."""
+    text = page("library.md").replace(section("library.md", CLIENT_SECTION), "")
+    return "".join(blocks(text[text.index("## Read and write") :]))
+
+
+def programs(name: str) -> list[str]:
+    """Return the examples of a page that need no server, each a whole program."""
+    if name != "library":
+        return blocks(page(f"{name}.md"))
+    opening = blocks(page("library.md").partition("## Read and write")[0])
+    start = "import revstore\nstore = revstore.open('data')\n"
+    return [*opening, f"{start}{library_tour()}store.close()\n"]
+
+
+def define(title: str, function: str) -> Any:
+    """Return a function that an example defines."""
+    (code,) = (code for code in library_blocks(title) if f"def {function}" in code)
+    names = {"revstore": revstore, "Compare": revstore.Compare, "Put": revstore.Put}
+    exec(code, names)
+    return names[function]
 
 
 def run_example(folder: Path, *arguments: str, **env: str) -> str:
@@ -90,37 +111,69 @@ def run_example(folder: Path, *arguments: str, **env: str) -> str:
 
 @pytest.mark.slow
 @pytest.mark.sample("library", "../README")
-@pytest.mark.parametrize(
-    "page", ["library", "embedding", "locks", "sharing", "../README"]
-)
-def test_examples_run_twice(tmp_path: Path, page: str) -> None:
+@pytest.mark.parametrize("name", ["library", "embedding", "../README"])
+def test_examples_run_twice(tmp_path: Path, name: str) -> None:
     """Each example also runs on the directory that the page's examples have left."""
-    programs = examples(page)
-    assert programs
-    if page == "library":
-        opening = "import revstore\nstore = revstore.open('data')\n"
-        programs[-1] = f"{opening}{programs[-1]}store.close()"
-    for code in programs * 2:
+    assert programs(name)
+    for code in programs(name) * 2:
         run_python("-c", code, cwd=tmp_path)
 
 
-def test_client_page(server_urls: dict[str, str]) -> None:
-    """Each example in docs/library.md runs twice, given a connected client."""
-    assert len(examples("client")) >= 6
-    for code in examples("client") * 2:
+@pytest.mark.slow
+@pytest.mark.long
+@pytest.mark.parametrize("kind", ["shared", "http", "tcp", "etcd"])
+def test_examples_work_on_any_store(
+    kind: str, tmp_path: Path, request: pytest.FixtureRequest
+) -> None:
+    """Only the line that opens the store differs, as the guide says."""
+    if kind == "shared":
+        call = "open('data', shared='process')"
+    elif kind == "etcd":
+        call = f"connect({request.getfixturevalue('etcd_url')!r})"
+    else:
+        call = f"connect({request.getfixturevalue('server_urls')[kind]!r})"
+    start = f"import revstore\nstore = revstore.{call}\nstore.delete(prefix='')\n"
+    output = run_python("-c", f"{start}{library_tour()}store.close()", cwd=tmp_path)
+    assert "skipping b'typed/0'" in output
+    assert "b'to: ada'" in output
+    assert "attempt 2 failed" in output
+
+
+def test_client_examples(server_urls: dict[str, str]) -> None:
+    """The client's examples run twice, and so do a watch and the leases on it."""
+    watch, *_ = library_blocks("Watch for changes")
+    leases = library_blocks("Keep a key while your program runs")
+    examples = [*library_blocks(CLIENT_SECTION), watch, *leases]
+    assert len(examples) >= 7
+    for code in examples * 2:
         with revstore.connect(server_urls["http"]) as client:
-            names: dict[str, Any] = {"client": client, "revstore": revstore}
+            names = {"client": client, "store": client, "revstore": revstore}
             exec(code.replace("http://127.0.0.1:2379", server_urls["http"]), names)
-            if put_once := names.get("put_once"):
-                client.delete("once")
-                assert put_once(client, "once", b"v", 0)
-                assert not put_once(client, "once", b"w", 0)
-                assert get_value(client.get("once")) == b"v"
 
 
-def test_client_page_names() -> None:
-    """Every name and method that docs/library.md mentions exists."""
-    text = read_page("client")
+@pytest.mark.parametrize("fate", ["acknowledged", "dropped", "applied", "applied late"])
+def test_put_once(fate: str, revstore_store: revstore.Store) -> None:
+    """Whatever becomes of the first attempt, one write is made and reported."""
+    put_once = define("Retry a write safely", "put_once")
+    attempts = count()
+
+    def txn(**request: Any) -> Any:
+        attempt = next(attempts)
+        if (fate, attempt) in [("applied", 0), ("applied late", 1)]:
+            revstore_store.txn(**request)
+        if attempt == 0 and fate != "acknowledged":
+            raise errors.OutcomeUnknown(errors.Code.UNAVAILABLE, "no response")
+        return revstore_store.txn(**request)
+
+    client = SimpleNamespace(txn=txn, get=revstore_store.get)
+    assert put_once(client, "once", b"v", 0)
+    assert not put_once(client, "once", b"w", 0)
+    assert [event.value for event in revstore_store.history("once")] == [b"v"]
+
+
+def test_client_names() -> None:
+    """The client's names and administrative methods in the guide exist."""
+    text = page("library.md")
     for name in re.findall(r"`revstore\.client\.(\w+)`", text):
         assert name in revstore.client.__all__
     for service in (admin.Cluster, admin.Maintenance):
@@ -128,30 +181,42 @@ def test_client_page_names() -> None:
         assert set(re.findall(r"`(\w+)`", line)) <= set(dir(service))
 
 
-def test_locks_page() -> None:
+def test_error_names() -> None:
+    """Each error is where the guide says, and has the base class that it says."""
+    cells = re.findall(r"^\| (`.*?`) \|", section("library.md", "Handle errors"), re.M)
+    names = re.findall(r"`(.*?)`", " ".join(cells))
+    found = [
+        pkgutil.resolve_name(name if "." in name else f"revstore.errors.{name}")
+        for name in names
+    ]
+    assert all(issubclass(error, revstore.RevstoreError) for error in found)
+    api_errors = [error for error in found if issubclass(error, errors.ApiError)]
+    assert api_errors == found[names.index("LimitError") : names.index("ApiError") + 1]
+
+
+def test_election_and_fencing(revstore_store: revstore.Store) -> None:
     """The election runs, and a former holder's write fails whoever holds the lock."""
-    *_, example, election = examples("locks")
-    exec(election, {})
-    names: dict[str, Any] = {}
-    exec(example, names)
-    write = names["write_as_holder"]
-    with revstore.open(":memory:") as store:
-        created = store.put(b"job/1", b"").revision
-        assert write(store, b"job/1", created)
-        store.delete(b"job/1")
-        assert not write(store, b"job/1", created)
-        store.put(b"job/1", b"")
-        assert not write(store, b"job/1", created)
+    store = revstore_store
+    (election,) = library_blocks("Elect a leader")
+    exec(election, {"store": store, "Put": revstore.Put})
+    write = define("Share a lock with etcd's clients", "write_as_holder")
+    created = store.put(b"job/1", b"").revision
+    assert write(store, b"job/1", created)
+    store.delete(b"job/1")
+    assert not write(store, b"job/1", created)
+    store.put(b"job/1", b"")
+    assert not write(store, b"job/1", created)
 
 
 @pytest.mark.slow
 @pytest.mark.long
 def test_examples_type_check(tmp_path: Path) -> None:
     """The examples pass strict type checking."""
-    for name in ("library", "embedding", "client", "locks"):
-        shared = f"import revstore\n{SETUP[name]}\n" if name in SETUP else ""
-        for number, code in enumerate(examples(name)):
-            (tmp_path / f"{name}{number}.py").write_text(shared + code)
+    start = "import revstore\nclient = revstore.connect('http://127.0.0.1:2379')\n"
+    on_client = [start + code for code in library_blocks(CLIENT_SECTION)]
+    everything = [*programs("library"), *programs("embedding"), *on_client]
+    for number, code in enumerate(everything):
+        (tmp_path / f"example{number}.py").write_text(code)
     (tmp_path / "typed.py").write_text(TYPED_PROGRAM)
     (tmp_path / "pyrightconfig.json").write_text(PYRIGHT)
     mypy = ["mypy", "--strict", "--config-file=", "--follow-imports=silent"]
