@@ -81,7 +81,7 @@ FROM_FOLLOWERS = MessageType.PROP, MessageType.HEARTBEAT_RESP, MessageType.READ_
 LOST = (
     "the database has lost acknowledged writes, probably in an asynchronous failover "
     "or by being restored: {}; this member has {} entries; keep every member's data "
-    "directory, and see 'Lost writes' in docs/postgres.md"
+    "directory, and see 'Recover lost writes' in docs/postgres.md"
 )
 
 

@@ -53,7 +53,7 @@ def adopt(
                 f"match {origin.address}: {loss}; this member has {index} entries. If "
                 "one is a copy of the other, use an empty directory. If the database "
                 "was restored, it has lost acknowledged writes: keep every member's "
-                "data directory, and see 'Lost writes' in docs/postgres.md"
+                "data directory, and see 'Recover lost writes' in docs/postgres.md"
             )
     try:
         write_file(data_dir / FILE, msgspec.json.encode(origin) + b"\n")
