@@ -32,11 +32,6 @@ class BenchGroup(RecordedGroup):
         with formatter.section("Commands"):
             formatter.write_dl(rows)
 
-    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        if hint := suites.whereabouts(cmd_name):
-            ctx.fail(hint)
-        return super().get_command(ctx, cmd_name)
-
 
 @click.group(cls=BenchGroup, context_settings={"show_default": True})
 def bench() -> None:

@@ -13,32 +13,8 @@ from revstore_bench.commands import options
 from revstore_bench.commands.compare import save_samples
 from revstore_bench.runner import Entry, print_comparison, run_all
 
-MOVED = (
-    "growth",
-    "large",
-    "postgres",
-    "sharing",
-    "slow-volume",
-    "targets",
-    "transports",
-)
-"""The suites in the repository's ``tests/benchmarks``, which the package leaves out."""
-REMOVED = ("activity", "against-release", "archive", "budget", "console", "du")
-
 Suite = Callable[..., list[Entry]]
 """Builds benchmarks from extra server flags, ``--small``, and the suite's own options."""
-
-
-def whereabouts(name: str) -> str:
-    """Say what became of a former command; empty for any other name."""
-    if name in MOVED:
-        return (
-            f"the suite {name!r} is not part of the package; in a checkout of "
-            f"revstore, run: python -m tests.benchmarks {name}"
-        )
-    if name in REMOVED:
-        return f"the suite {name!r} has been removed; release 0.6.0 is the last with it"
-    return ""
 
 
 def suite_command(

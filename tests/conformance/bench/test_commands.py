@@ -190,13 +190,3 @@ def test_unknown_names_get_a_hint(capsys: pytest.CaptureFixture[str]) -> None:
     assert "did you mean 'queue'" in capsys.readouterr().err
     assert main(["bench", "compare", "etcd"]) == 2
     assert tempfile.gettempdir() not in capsys.readouterr().err
-
-
-@pytest.mark.parametrize(
-    ("name", "hint"),
-    [("large", "python -m tests.benchmarks large"), ("du", "has been removed")],
-)
-def test_former_suites_get_a_hint(name, hint, capsys):
-    """Whoever types a command of an earlier release learns what became of it."""
-    assert main(["bench", name, "--small"]) == 2
-    assert hint in capsys.readouterr().err
