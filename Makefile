@@ -118,16 +118,26 @@ large: $(STAMP) ## operate stores of 1 GB and 10 GB; needs 35 GB of disk (ARGS="
 slow-volume: $(STAMP) ## compare write latency with etcd on volumes with a delay; needs Linux and root
 	PATH="$(TOOLS):$$PATH" $(BIN)/python -m tests.benchmarks slow-volume $(ARGS)
 
-RUNS := docs/runs
-LONG ?= 105
+RUNS := docs/runs/backends
+SWEEP = $(BIN)/revstore bench sweep lmdb rocksdb $(ARGS)
 
-bench-docs: $(STAMP) ## rerun the benchmarks for docs/choosing-a-backend.md; needs root and an idle machine (LONG=minutes)
-	$(BIN)/revstore bench sweep lmdb rocksdb --minutes $(LONG) --out $(RUNS)/backends.parquet $(ARGS)
-	$(BIN)/revstore bench sweep lmdb rocksdb --disk cloud --size 200MB --workload writes-20 --workload writes-100 --workload kubernetes --minutes 4 --patience 0.5 --out $(RUNS)/backends-cloud.parquet $(ARGS)
+# The minutes allow ten rounds of full length. A sweep gives its first workload several
+# times the rounds of the others, so only the large stores are worth sharing.
+bench-docs: $(STAMP) ## rerun the benchmarks for docs/choosing-a-backend.md; needs root and 35 minutes on an idle machine
+	rm -f $(RUNS)*.parquet
+	$(SWEEP) --size 200MB --workload writes-0 --minutes 1 --out $(RUNS)-writes-0.parquet
+	$(SWEEP) --size 200MB --workload ranges --minutes 1 --out $(RUNS)-ranges.parquet
+	$(SWEEP) --size 200MB --workload cold --minutes 1 --out $(RUNS)-cold.parquet
+	$(SWEEP) --size 200MB --workload writes-20 --minutes 3.2 --out $(RUNS)-writes-20.parquet
+	$(SWEEP) --size 200MB --workload crash --minutes 3.2 --out $(RUNS)-crash.parquet
+	$(SWEEP) --size 200MB --workload kubernetes --minutes 3.2 --out $(RUNS)-kubernetes.parquet
+	$(SWEEP) --size 200MB --workload writes-20 --disk cloud --minutes 3.2 --out $(RUNS)-cloud-writes-20.parquet
+	$(SWEEP) --size 200MB --workload kubernetes --disk cloud --minutes 4.5 --out $(RUNS)-cloud-kubernetes.parquet
+	$(SWEEP) --size 2GB --workload writes-100 --workload small-cache --workload small-cache-writes --minutes 12.6 --out $(RUNS)-large.parquet
 	$(MAKE) choose
 
-choose: $(STAMP) ## generate docs/choosing-a-backend.md from the results in docs/runs
-	$(BIN)/revstore bench report $(RUNS)/backends.parquet $(RUNS)/backends-cloud.parquet --guide docs/choosing-a-backend.md
+choose: $(STAMP) ## fill in docs/choosing-a-backend.md from the results in docs/runs
+	$(BIN)/python -m tests.tools.backend_guide
 
 soak: $(STAMP) ## run every full sweep, the Kubernetes tests and the fuzzers
 	$(MAKE) -j2 soak-tests soak-fuzz

@@ -1,21 +1,18 @@
-"""Generates a guide such as ``docs/choosing-a-backend.md`` from results."""
+"""Writes results as a guide: the backend to choose, a table, and plots of stalls."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from importlib import resources
-from itertools import groupby
 from pathlib import Path
-from string import Template
 from urllib.parse import quote
 
 import click
 
 from revstore.errors import UsageError
 from revstore_bench import disks, findings, plots, setting
-from revstore_bench.answer import answer, release
-from revstore_bench.metrics import PER_PUT, get_metric
-from revstore_bench.results import Comparisons, Run
+from revstore_bench.answer import answer
+from revstore_bench.metrics import get_metric
+from revstore_bench.results import Comparison, Comparisons, Result, Run
 from revstore_bench.runner import DISTURBED
 from revstore_bench.sections import Section, code, escape, to_markdown
 from revstore_bench.tables import Row, markdown, plain, winner_table
@@ -23,11 +20,22 @@ from revstore_bench.verdict import COSTS, NOT_MEASURED, Choice, candidates, choo
 
 FLAWS = (DISTURBED, NOT_MEASURED)
 NO_VERDICT = "no verdict"
-FIGURES_OF_SPEED = ("rate", "cpu_us", "offered", "p50_us", "p99_us", "max_us")
-FIGURES_OF_COSTS = (*PER_PUT, *COSTS, "open_ms")
-MEDIAN_PERCENTILES = (
-    "These results have the median round's percentiles, and no plots over time."
-)
+COLUMNS = ("workload", "data", "backend", "speed", "lead", "disk space", "memory")
+LEGEND = """\
+The backend to choose is in bold.
+Its lead is a factor over the next best, with the 98 % confidence interval.
+A lead under 10 % is a tie, which disk space, disk wear or memory decides, in that order.
+A speed counts keys, or calls for ranges.
+Disk space includes the write-ahead log, and memory excludes mapped files.
+"""
+STALLS = """\
+### Stalls
+
+An average hides stalls, so here is the workload with the slowest call on each disk.
+A stall is a dip on the left, or a peak on the right.
+All backends make the same calls, so a faster one has a shorter line on the left.
+"""
+FULL_FIGURES = "`revstore bench report FILE --html page.html` shows all figures of a result file.\n"
 
 
 def write(
@@ -53,45 +61,37 @@ def write(
 
 def render(run: Run, folder: str, baseline: Sequence[Section] = ()) -> str:
     """Return the page. Raises UsageError if the run was disturbed or is incomplete."""
+    parts = [
+        "# Choose a backend\n",
+        "## The answer\n",
+        recommendation(run, folder),
+        to_markdown([findings.pairs(run), findings.warnings(run), *baseline]),
+        "## How it was measured\n",
+        FULL_FIGURES,
+        to_markdown(setting.sections(run)),
+    ]
+    return "\n".join(filter(None, parts))
+
+
+def recommendation(run: Run, folder: str) -> str:
+    """Return the answer, its table, and links to the plots in ``folder``.
+
+    Raises UsageError if the run was disturbed or is incomplete.
+    """
     if flaws := list(_flaws(run)):
         advice = "repeat the run on an idle machine, with enough --minutes"
         raise UsageError("\n  ".join([f"no guide was written; {advice}:", *flaws]))
-    decisions = []
-    changes = []
-    figures = []
-    for disk, each in run.by_disk().items():
-        heading = f"### On {disks.describe(disk)}{release(each)}\n\n"
-        comparisons = each.comparisons()
-        sizes = list(dict.fromkeys(comparison.size for comparison, _ in comparisons))
-        decisions.append(heading + _decisions(comparisons, sizes))
-        plan = plots.plan(each).items()
-        images = [f"![{escape(title)}]({folder}/{name})" for name, (title, _) in plan]
-        if parts := [*filter(None, ["\n".join(_turning_points(comparisons))]), *images]:
-            changes.append(heading + "\n\n".join(parts) + "\n")
-        tables = [_figures(comparisons, size) for size in sizes]
-        has_timelines = any(result.timelines for result in each.results)
-        notes = [] if has_timelines else [f"{MEDIAN_PERCENTILES}\n"]
-        figures.append(heading + "\n".join([*notes, *tables]))
-    remarks = [findings.pairs(run), findings.warnings(run), *baseline]
-    template = (resources.files(__package__) / "guide.md.in").read_text()
-    return Template(template).substitute(
-        answer=answer(run),
-        decisions="\n".join([*decisions, *filter(None, [to_markdown(remarks)])]),
-        changes="\n".join(changes) or "These workloads do not show that.\n",
-        figures="\n".join(figures),
-        setting=to_markdown(setting.sections(run)),
-    )
-
-
-def _decisions(comparisons: Comparisons, sizes: Sequence[str]) -> str:
-    decisions: dict[str, dict[str, str]] = {}
-    for comparison, results in comparisons:
-        cells = decisions.setdefault(escape(comparison.workload_title), {})
-        choice = choose(candidates(results))
-        cells[comparison.size] = _describe(choice) if choice else NO_VERDICT
-    table: list[Row] = [["workload", *(size or "choice" for size in sizes)]]
-    table += [[t, *(c.get(s, "-") for s in sizes)] for t, c in decisions.items()]
-    return markdown(table)
+    parts = [
+        f"{answer(run)}\n",
+        "### The measurements\n",
+        LEGEND,
+        markdown(_table(run)),
+    ]
+    if plan := plots.plan(run):
+        parts.append(STALLS)
+    for name, (title, _) in plan.items():
+        parts.append(f"![{escape(title)}]({folder}/{name})\n")
+    return "\n".join(parts)
 
 
 def _flaws(run: Run) -> Iterator[str]:
@@ -104,42 +104,48 @@ def _flaws(run: Run) -> Iterator[str]:
             yield f"{comparison.name}: {problems[0].problem or 'no samples'}"
 
 
+def _table(run: Run) -> list[Row]:
+    """Return a row for each subject of each comparison, under a row for its disk."""
+    table: list[Row] = [COLUMNS]
+    for disk, each in run.by_disk().items():
+        table.append([f"**On {disks.describe(disk)}**", *[""] * len(COLUMNS[1:])])
+        for comparison, results in _by_workload(each.comparisons()):
+            table += _rows(comparison, results)
+    return table
+
+
+def _by_workload(comparisons: Comparisons) -> Comparisons:
+    """Bring the sizes of each workload together."""
+    titles = [comparison.workload_title for comparison, _ in comparisons]
+    return sorted(comparisons, key=lambda each: titles.index(each[0].workload_title))
+
+
+def _rows(comparison: Comparison, results: Sequence[Result]) -> Iterator[Row]:
+    choice = choose(candidates(results))
+    head = [escape(comparison.workload_title), comparison.size]
+    for result in results:
+        name = code(result.subject)
+        lead = ""
+        if choice is None and result is results[0]:
+            lead = NO_VERDICT
+        elif choice and choice.subject == result.subject:
+            name = f"**{name}**"
+            lead = _describe(choice)
+        costs = [result.format("disk_mb"), result.format("memory_mb")]
+        yield [*head, name, _speed(result), lead, *costs]
+        head = ["", ""]
+
+
+def _speed(result: Result) -> str:
+    """Return the figure that decides, and its name unless it is the throughput."""
+    metric = result.comparison.decided_by
+    figure = result.format(metric)
+    return figure if metric == "rate" else f"{get_metric(metric).title}: {figure}"
+
+
 def _describe(choice: Choice) -> str:
-    name = f"**{code(choice.subject)}**"
     if not choice.is_tie:
-        return f"{name} {choice.ratio or ''}".rstrip()
+        return str(choice.ratio or "")
     if not choice.cost:
-        return f"tie, {choice.ratio}"
-    ratio = choice.cost_ratio
-    lead = ratio if ratio and ratio.low else f"{ratio.value if ratio else 0:.2f} x"
-    return f"tie, {choice.ratio}; {name} by {COSTS[choice.cost]}, {lead}"
-
-
-def _turning_points(comparisons: Comparisons) -> Iterator[str]:
-    """Name the leader for each range of write shares, in one line per size."""
-    for size, shares in plots.by_write_share(comparisons).items():
-        words = {}
-        for share, results in shares.items():
-            if choice := choose(candidates(results)):
-                words[share] = (
-                    "a tie" if choice.is_tie else f"{code(choice.subject)} leads"
-                )
-            else:
-                words[share] = NO_VERDICT
-        parts = []
-        for leader, group in groupby(words, words.__getitem__):
-            first, *rest = group
-            span = f"from {first} to {rest[-1]}" if rest else f"at {first}"
-            parts.append(f"{leader} {span} %")
-        yield f"- Share of writes, with {size}: {'; '.join(parts)}."
-
-
-def _figures(comparisons: Comparisons, size: str) -> str:
-    metrics = (*FIGURES_OF_SPEED, *FIGURES_OF_COSTS)
-    rows: list[Row] = [["workload", "backend", *(get_metric(m).title for m in metrics)]]
-    for comparison, results in comparisons:
-        for result in results if comparison.size == size else ():
-            title = escape(comparison.workload_title) if result is results[0] else ""
-            cells = [result.format(m) for m in metrics]
-            rows.append([title, code(result.subject), *cells])
-    return f"#### {size or 'All workloads'}\n\n{markdown(rows)}"
+        return f"a tie at {choice.ratio}"
+    return f"less {COSTS[choice.cost]}, in a tie at {choice.ratio}"

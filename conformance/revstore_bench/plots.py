@@ -50,11 +50,13 @@ def by_write_share(comparisons: Comparisons) -> dict[str, Series]:
 
 
 def plan(run: Run) -> dict[str, Plot]:
-    """Return the guide's plots, by file name."""
-    plots = summaries(run)
+    """Return the guide's plots by file name: each disk's comparison that stalls most."""
+    plots = {}
     for disk, each in run.by_disk().items():
-        for level, results in _longest_stalls(each.comparisons()).items():
-            plots[_file_name(disk, f"{level}-over-time.svg")] = over_time(results)
+        timed = [rs for _, rs in each.comparisons() if any(r.timelines for r in rs)]
+        if results := max(timed, key=_slowest_call_us, default=None):
+            name = f"{results[0].comparison.level}-over-time.svg"
+            plots[_file_name(disk, name)] = over_time(results)
     return plots
 
 
@@ -71,11 +73,8 @@ def _file_name(disk: str, name: str) -> str:
     return "-".join([*re.findall(r"\w+", disk.replace(",", "").lower()), name])
 
 
-def _longest_stalls(comparisons: Comparisons) -> Series:
-    """Return, for each level, the comparison with the slowest call."""
-    timed = [results for _, results in comparisons if any(r.timelines for r in results)]
-    timed.sort(key=lambda results: max(r.overall("max_us") or 0 for r in results))
-    return {results[0].comparison.level: results for results in timed}
+def _slowest_call_us(results: Sequence[Result]) -> float:
+    return max(result.overall("max_us") or 0 for result in results)
 
 
 def over_time(results: Sequence[Result]) -> Plot:

@@ -162,4 +162,4 @@ def _method(run: Run) -> Iterator[str]:
         yield LIMITED
     if any(result.subject.startswith("raw-") for result in run.results):
         yield RAW
-    yield "Details are in docs/benchmarks.md of the release that made the measurements."
+    yield "Details are in the manual of the release that made the measurements."

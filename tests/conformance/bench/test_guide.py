@@ -13,10 +13,11 @@ from revstore_bench.answer import answer
 from revstore_bench.disks import CLOUD
 from revstore_bench.guide import render, write
 from revstore_bench.page import render as render_html
-from revstore_bench.plots import plan
+from revstore_bench.plots import summaries, to_svg
 from revstore_bench.results import Comparison, Result, Run, load, save
 from revstore_bench.runner import DISTURBED
 from revstore_bench.statistics import mean_ratio
+from revstore_bench.timeline import Timeline
 from revstore_bench.verdict import NOT_MEASURED, choose, contradiction_report
 
 NOISE = (0.98, 1.0, 1.01, 0.99, 1.0, 1.02, 1.0, 0.99)
@@ -55,25 +56,54 @@ def sweep(**others):
     )
 
 
+def with_timelines(run, stalled="writes-50 2 GB"):
+    """Give the run what its plots need; one comparison has the slowest call."""
+    for result in run.results:
+        slowest_us = 9e5 if result.comparison.name.startswith(stalled) else 1e3
+        result.samples[0]["max_us"] = slowest_us
+        result.timelines = [Timeline([(1.0, 100.0)], [(1.0, slowest_us)])]
+    return run
+
+
+def table(page):
+    """Return the cells of the table that backs the answer, without its header."""
+    rows = next(part for part in page.split("\n\n") if part.startswith("| workload"))
+    cells = [row.split("|")[1:-1] for row in rows.splitlines()[2:]]
+    return [[cell.strip() for cell in row] for row in cells]
+
+
 def test_decisions_have_intervals_and_ties_are_broken():
-    """A lead has its interval; a tie is named, and decided by the next criterion."""
-    lines = render(sweep(), "plots").splitlines()
-    assert "| workload | 20 MB | 2 GB |" in lines
-    row = next(line for line in lines if line.startswith("| 5 % writes"))
-    lead, tie = row.strip("| ").split(" | ")[1:]
-    three = r"3\.00 x \(2\.9\d to 3\.0\d\)"
-    assert re.fullmatch(rf"\*\*`lmdb`\*\* {three}", lead)
+    """A lead has its interval; a tie is named, and decided by a cost in the table."""
+    rows = table(render(sweep(), "plots"))
+    lead, behind, tied, smaller = rows[5:9]
+    assert lead[:4] == ["5 % writes", "20 MB", "**`lmdb`**", "300/s"]
+    assert re.fullmatch(r"3\.00 x \(2\.9\d to 3\.0\d\)", lead[4])
+    assert behind == ["", "", "`rocksdb`", "99.9/s", "", "10 MB", "50 MB"]
+    assert tied == ["5 % writes", "2 GB", "`lmdb`", "99.9/s", "", "30 MB", "50 MB"]
+    assert smaller[2] == "**`rocksdb`**"
     one = r"1\.00 x \(0\.9\d to 1\.0\d\)"
-    assert re.fullmatch(rf"tie, {one}; \*\*`rocksdb`\*\* by disk space, {three}", tie)
+    assert re.fullmatch(f"less disk space, in a tie at {one}", smaller[4])
 
 
-def test_guide_says_where_the_winner_changes():
-    """Each size has the write shares at which each backend leads."""
+def test_guide_gives_each_result_once():
+    """One table has each comparison, and shows where the winner changes."""
     page = render(sweep(), "plots")
-    assert "20 MB: `lmdb` leads from 0 to 50 %; a tie at 100 %." in page
-    assert (
-        "`lmdb` leads at 0 %; a tie at 5 %; `rocksdb` leads from 50 to 100 %." in page
-    )
+    chosen = [row[2].strip("*`") for row in table(page) if row[4]]
+    assert chosen == ["lmdb", "lmdb"] + ["lmdb", "rocksdb"] * 2 + ["rocksdb"] * 2
+    assert len(re.findall(r"\d x \(", page)) == 8
+    assert page.count("300/s") == 1
+
+
+def test_a_figure_other_than_the_throughput_is_named():
+    """A time to open must not be taken for a latency."""
+    crash = Comparison("crash", "A crash", decided_by="open_ms")
+    results = [
+        Result(crash, name, "synced", [{"open_ms": ms * noise} for noise in NOISE])
+        for name, ms in (("lmdb", 300), ("rocksdb", 100))
+    ]
+    _, slow, fast = table(render(Run({}, results), "plots"))
+    assert slow[2:4] == ["`lmdb`", "time to open: 300 ms"]
+    assert fast[2:4] == ["**`rocksdb`**", "time to open: 100 ms"]
 
 
 @pytest.mark.parametrize(
@@ -106,10 +136,9 @@ def test_a_comparison_without_a_verdict_keeps_its_figures():
     """It is neither a lead nor a tie."""
     run = Run({}, steady(lmdb=300, rocksdb=100))
     del run.results[0].samples[3:]
-    page = render(run, "plots")
-    assert "| 0 % writes | no verdict |" in page
-    assert "no verdict at 0 %" in page
-    assert run.results[0].format("rate") in page
+    _, first, second = table(render(run, "plots"))
+    assert first[2:5] == ["`lmdb`", run.results[0].format("rate"), "no verdict"]
+    assert second[2:5] == ["`rocksdb`", run.results[1].format("rate"), ""]
 
 
 @pytest.mark.slow
@@ -122,7 +151,7 @@ def test_reports_open_with_the_verdict_and_sort_by_size():
     run = Run({"processor": "Pentium"}, results + undecided)
     leads = [f"x at {size}" for size in sizes]
     for page, parts in (
-        (render(run, "plots"), [*sizes, "![", "--backend", "All figures"]),
+        (render(run, "plots"), ["choose `lmdb`", *sizes, "--html", "Pentium"]),
         (render_html(run), ["Fastest", *leads, "<img", "Pentium", "<details"]),
     ):
         assert sorted(parts, key=page.index) == parts
@@ -141,25 +170,27 @@ def test_a_busy_start_spoils_only_unmonitored_rounds():
 @pytest.mark.parametrize("name", ["GUIDE", "my (new) guide.md"])
 def test_plots_are_found_under_any_name(name, tmp_path):
     """Every link is valid Markdown, and leads to a file."""
-    write(sweep(), tmp_path / name)
+    write(with_timelines(sweep()), tmp_path / name)
     links = re.findall(r"!\[.*\]\(([^ ()]*)\)$", (tmp_path / name).read_text(), re.M)
-    assert [(tmp_path / unquote(link)).is_file() for link in links] == [True] * 3
+    assert [(tmp_path / unquote(link)).is_file() for link in links] == [True]
 
 
 @pytest.mark.slow
 @pytest.mark.long
 def test_another_backend_is_in_every_table_and_plot(tmp_path):
-    """The page shows three plots, which are the same each time."""
-    save(sweep(mykv=10), tmp_path / "run.parquet")
+    """The page shows its plot, which is the same each time."""
+    save(with_timelines(sweep(mykv=10)), tmp_path / "run.parquet")
     command = ["bench", "report", f"{tmp_path}/run.parquet", f"--guide={tmp_path}/g.md"]
     assert main(command) == 0
     page = (tmp_path / "g.md").read_text()
     assert page.count("| `mykv` |") == 8
     images = {path.name: path.read_text() for path in (tmp_path / "g").iterdir()}
-    assert len(images) == 3
+    assert len(images) == 1
     for name, image in images.items():
         assert f"](g/{name})" in page
         assert "mykv" in ElementTree.fromstring(image).itertext()
+    for plot in summaries(sweep(mykv=10)).values():
+        assert "mykv" in ElementTree.fromstring(to_svg(plot)).itertext()
     assert main(command) == 0
     assert {n: (tmp_path / "g" / n).read_text() for n in images} == images
 
@@ -174,7 +205,7 @@ def test_every_axis_has_a_scale(low, spread):
 
     run = Run({}, steady(100, lmdb=low, rocksdb=low * spread))
     for name in ("writes.svg", "costs.svg"):
-        _, plot = plan(run)[name]
+        _, plot = summaries(run)[name]
         plot(figure := Figure())
         for axes in figure.axes:
             bottom, top = axes.get_ylim()
@@ -228,43 +259,35 @@ def on_cloud(**rates):
 
 
 @pytest.mark.parametrize(
-    ("lmdb", "rocksdb", "sentence"),
-    [
-        (
-            100,
-            400,
-            "choose `rocksdb`** (revstore 9.0).\nOf 2 comparisons, it leads in 2, by a factor of 4.0.",
-        ),
-        (
-            300,
-            100,
-            "choose `lmdb`** (revstore 9.0).\nOf 2 comparisons, it leads in 2, by a factor of 3.0.",
-        ),
-        (100, 100, "choose `rocksdb`** (revstore 9.0).\nOf 2 comparisons, it ties at"),
-    ],
+    ("lmdb", "rocksdb", "best"),
+    [(100, 400, "rocksdb"), (300, 100, "lmdb"), (100, 100, "rocksdb")],
 )
-def test_guide_opens_with_the_answer_for_each_disk(lmdb, rocksdb, sentence, tmp_path):
+def test_guide_opens_with_the_answer_for_each_disk(lmdb, rocksdb, best, tmp_path):
     """It follows the results, and each disk keeps its own release and machine."""
-    old = sweep()
+    old = with_timelines(sweep())
     old.machine["revstore"] = "1.0"
     files = [tmp_path / "cloud.parquet", tmp_path / "local.parquet"]
-    save(on_cloud(lmdb=lmdb, rocksdb=rocksdb), files[0])
+    save(with_timelines(on_cloud(lmdb=lmdb, rocksdb=rocksdb)), files[0])
     save(old, files[1])
     page = render(load(files), "plots")
-    _, local, cloud, heading, *_ = page.split("\n\n")
-    assert local.splitlines() == [
+    _, _, *local, cloud = page.partition("\n\n### ")[0].split("\n\n")
+    assert local == [
         "**On a disk without added limits, the workload decides** (revstore 1.0).",
-        'Choose `lmdb` for these workloads: "0 % writes"; "5 % writes" with 20 MB; '
-        '"50 % writes" with 20 MB.',
-        'Choose `rocksdb` for these workloads: "100 % writes"; "5 % writes" with 2 GB; '
-        '"50 % writes" with 2 GB.',
+        "Choose `lmdb` there for these workloads:",
+        "- 0 % writes\n- 5 % writes (at 20 MB)\n- 50 % writes (at 20 MB)",
+        "Choose `rocksdb` there for these workloads:",
+        "- 100 % writes\n- 5 % writes (at 2 GB)\n- 50 % writes (at 2 GB)",
     ]
-    assert cloud.startswith(f"**On a disk limited to {CLOUD}, {sentence}")
+    sentence = f"**On a disk limited to {CLOUD}, choose `{best}`** (revstore 9.0)."
+    assert cloud.splitlines()[0] == sentence
     assert ("`network-disk` selects it" in cloud) == (rocksdb >= lmdb)
-    assert heading.startswith("## ")
     assert "| processor | one | two |" in page
-    assert page.count("| 100 % writes | ") == 2 + 3
-    assert len(set(re.findall(r"\(plots/(.*)\)", page))) == 6
+    rows = table(page)
+    assert (len(rows), rows[17][0]) == (22, f"**On a disk limited to {CLOUD}**")
+    images = re.findall(r"!\[Over time: (.*)\]\((.*)\)", page)
+    titles, files = zip(*images, strict=True)
+    assert titles == ("50 % writes, 2 GB", f"50 % writes, 2 GB at {CLOUD}")
+    assert len(set(files)) == 2
 
 
 def test_guide_admits_what_it_does_not_know():
