@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import re
 
-from tests.etcd.differential.page import PAGE
 from tests.support.differential.differences import DIFFERENCES
+from tests.support.manual import section
 from tests.support.requests.sessions import SESSIONS
 
 
 def test_documented_differences() -> None:
     """The page lists exactly the differences that the tests allow."""
-    calls = PAGE.read_text().partition("## JSON gateway")[0]
+    titles = (
+        "Different from every etcd release",
+        "Same as etcd 3.7, different from 3.4.23",
+    )
+    calls = "".join(section("reference/compatibility.md", title) for title in titles)
     named = set()
     for row in re.findall(r"^\| (`.*?) \|", calls, re.M):
         named |= set(re.findall(r"`([^`]+)`", row))

@@ -34,7 +34,8 @@ def test_example_file_loads(tmp_path: Path) -> None:
     file.write_text(example, encoding="utf-8")
     loaded = load_config({}, {}, file)
     assert loaded.warnings == []
-    assert loaded.config.data_dir == "/var/lib/revstore/data"
+    assert loaded.config.data_dir == str(Path("data").absolute())
+    assert loaded.config.listen_client_urls == ("http://127.0.0.1:2379",)
     assert loaded.config.auto_compaction_retention == 3600
     assert loaded.plugin_options["backend"] == {"readers_max": 4096}
 
