@@ -148,8 +148,8 @@ def test_the_manual_lists_every_logger() -> None:
         for package in packages()
         if _grep(r"(logs\.get|get_logger|logger_name)\(__name__", package.rglob("*.py"))
     ]
-    page = (REPOSITORY / "docs/troubleshooting.md").read_text()
-    section = page.partition("## Loggers")[2].partition("\n## ")[0]
+    page = (REPOSITORY / "docs/monitoring.md").read_text()
+    section = page.partition("### Filter by logger")[2].partition("\n#")[0]
     listed = set(re.findall(r"`(revstore[\w.]*)`", section))
     assert listed == set(map(logger_name, users))
     assert not _grep(r"Logger\(__name__", source_files())

@@ -13,8 +13,8 @@ import revstore
 from revstore.errors import ApiError
 from tests.support.chart import needs_helm
 from tests.support.etcd import needs_etcd, start_etcd
+from tests.support.manual import section
 from tests.support.process import REVSTORE, run_command
-from tests.support.repository import REPOSITORY
 from tests.system.deploy.deployment import PASSWORD
 
 pytestmark = [pytest.mark.slow, needs_helm, pytest.mark.timeout(900)]
@@ -22,11 +22,10 @@ pytestmark = [pytest.mark.slow, needs_helm, pytest.mark.timeout(900)]
 
 def documented(heading, placeholder, replacement):
     """Return the YAML documents of a section of the manual."""
-    page = (REPOSITORY / "docs" / "backups.md").read_text()
-    section = page.partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
-    assert placeholder in section
-    section = section.replace(placeholder, replacement)
-    blocks = re.findall(r"```yaml\n(.*?) *```", section, re.DOTALL)
+    text = section("backups.md", heading)
+    assert placeholder in text
+    text = text.replace(placeholder, replacement)
+    blocks = re.findall(r"```yaml\n(.*?) *```", text, re.DOTALL)
     return [item for block in blocks for item in yaml.safe_load_all(dedent(block))]
 
 
@@ -41,7 +40,9 @@ def test_drill_beside_production(release, drill, source, long_run):
     archive = release.values["archive"] | {"restore": True}
     release.apply(replicas=3 if long_run else 1, archive=archive)
     if source == "restoreFrom":
-        (values,) = documented("A restore drill", "s3://bucket/prod", archive["url"])
+        (values,) = documented(
+            "Run a restore drill", "s3://bucket/prod", archive["url"]
+        )
         keys = {"AWS_ACCESS_KEY_ID": b"made-up"}
         drill.write_secret(values["restoreFrom"]["credentialsSecret"], keys)
     else:

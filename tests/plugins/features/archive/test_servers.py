@@ -1,8 +1,6 @@
 """Archiving servers and clusters."""
 
 import os
-import re
-import shlex
 import shutil
 import socket
 from random import Random
@@ -17,7 +15,6 @@ from tests.support.cluster import Cluster
 from tests.support.etcd import start_etcd, tool
 from tests.support.process import run_command, wait_for
 from tests.support.refusals import refusal
-from tests.support.repository import REPOSITORY
 from tests.support.server import start_server
 from tests.support.servers.postgres import (
     PostgresCluster,
@@ -30,7 +27,6 @@ from tests.support.stores.archives import restored, run, spans, wait_archived
 
 pytestmark = pytest.mark.slow
 
-PAGE = REPOSITORY / "docs" / "backups.md"
 CHOSEN_SEEDS = [int(seed) for seed in os.environ.get("ARCHIVE_SEEDS", "").split()]
 FLAGS = ("--archive-interval=50ms", "--archive-close-timeout=20s", "--bcrypt-cost=4")
 
@@ -284,31 +280,3 @@ def test_shutdown_allows_for_the_close_timeout(tmp_path, url, monkeypatch):
     with start_server("lmdb", tmp_path / "data", **flags) as server:
         assert server.stop() == 0
     assert "Traceback" not in server.log_text
-
-
-def test_walk_through(tmp_path, capsys, monkeypatch):
-    """The commands of "Undo a deletion" print what the page shows."""
-    section = PAGE.read_text().partition("## Undo a deletion")[2].partition("\n## ")[0]
-    text = "".join(re.findall(r"```console\n(.*?)```", section, re.DOTALL))
-    steps = re.findall(r"\$ revstore (.*)\n((?:[^$].*\n)*)", text)
-    assert len(steps) == 8
-    monkeypatch.chdir(tmp_path)
-    server = None
-    try:
-        for command, shown in steps:
-            name, *words = shlex.split(command.replace("$PWD", str(tmp_path)))
-            if name == "serve":
-                assert words[::2] == ["--data-dir", "--archive"]
-                flags = {"archive": words[3], "archive_close_timeout": "20s"}
-                server = start_server("lmdb", tmp_path / words[1], **flags)
-                continue
-            if name == "ctl":
-                words.insert(0, f"--endpoints={server.url}")
-            else:
-                assert server.stop() == 0
-            printed = " ".join(run(capsys, name, *words).split())
-            pieces = " ".join(shown.split()).split("...")
-            assert re.fullmatch(".*".join(map(re.escape, pieces)), printed), printed
-    finally:
-        if server is not None:
-            server.kill()

@@ -201,7 +201,8 @@ def test_each_incident_raises_its_alerts_and_no_others(tmp_path):
 def test_each_alert_links_to_its_section():
     """The manual has a section for each alert, and for no other."""
     manual = (REPOSITORY / "docs/monitoring.md").read_text()
-    assert re.findall(r"(?m)^### (.*)", manual) == list(ALERTS)
+    runbook = manual.partition("\n## Alerts about")[2]
+    assert re.findall(r"(?m)^### (.*)", runbook) == list(ALERTS)
     for name, rule in ALERTS.items():
         assert (
             rule["annotations"]["runbook_url"] == f"docs/monitoring.md#{name.lower()}"
