@@ -13,7 +13,7 @@ PAGE = "benchmarks.md"
 
 
 def follow_briefly(text, folder, flags=""):
-    return follow(re.sub(r"--minutes [\d.]+", f"--minutes 0.02 {flags}", text), folder)
+    return follow(re.sub(r"--minutes [\d.]+", f"--minutes 0.001 {flags}", text), folder)
 
 
 def measured(folder):
