@@ -18,7 +18,7 @@ class SegmentOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Size limit for the in-memory cache of recent entries."""
     sample_bytes: int = 64 * 1024
     """Interval, in bytes, at which entry offsets are recorded in the index."""
-    zero_bytes: int = 256 * 1024
+    zero_bytes: int = 512 * 1024
     """Size of the pieces of zeros that are written ahead of the records; 0 for none."""
     unsafe_no_fsync: bool = False
     """Skip all syncs. A power failure can then lose or corrupt acknowledged data."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-CHECKS_PER_PIECE = 4
+CHECKS_PER_PIECE = 8
 """The load is judged this often while the log grows by one piece."""
 SMALL_BATCH_BYTES = 8 << 10
 """Up to this size, a batch's zeros cost the disk less than the commit that they save."""
