@@ -21,6 +21,9 @@ from revstore.common import logs
 
 LOG = logs.get(__name__)
 
+SHARE_START = 1 / 32
+"""Smaller flushes take hardly less time, since each has its own syncs, and each delays
+the log. So they are only for a disk that has shown its limit."""
 SHARE_MIN = 1 / 128
 PAUSE_S = 1.0
 GROWTH, CAREFUL_GROWTH, CAREFUL_TIME_SHARE = 1.5, 1.1, 0.15
@@ -56,7 +59,7 @@ class FlushSizes:
     """The sizes for the next flush."""
 
     def __init__(self) -> None:
-        self.due = SHARE_MIN
+        self.due = SHARE_START
         """A flush is due at this size."""
         self.room = inf
         """Writes wait at this size."""
@@ -73,7 +76,7 @@ class FlushSizes:
     def on_idle(self, now: float) -> None:
         """Call this while nothing is unflushed (rule 1)."""
         if now >= self._ended_at + PAUSE_S:
-            self.due = SHARE_MIN
+            self.due = min(self.due, SHARE_START)
 
     def on_flushed(self, flush: FlushTimes) -> None:
         """Adapt the sizes."""
@@ -113,7 +116,8 @@ class FlushSizes:
             self._due_max = size / 2
         self._due_max = min(max(self._due_max, SHARE_MIN), 1.0)
         growth = GROWTH if time_share > CAREFUL_TIME_SHARE else CAREFUL_GROWTH
-        self.due = max(min(growth * size, self._due_max, self.room), SHARE_MIN)
+        grown = max(growth * size, SHARE_START)
+        self.due = max(min(grown, self._due_max, self.room), SHARE_MIN)
 
     def _record_held_back(self, stall_s: float) -> None:
         if self._ended_at >= self._period_ends_at:

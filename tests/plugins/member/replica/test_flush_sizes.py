@@ -99,7 +99,17 @@ def test_a_pause_starts_over():
     sizes.on_idle(10.5)
     assert sizes.due == 1
     sizes.on_idle(20)
-    assert sizes.due == flush_sizes.SHARE_MIN
+    assert sizes.due == flush_sizes.SHARE_START
+
+
+def test_only_a_limited_disk_gets_the_smallest_flushes():
+    """A flush that a trickle of writes has left small is no reason for smaller ones."""
+    fast, slow = FlushSizes(), FlushSizes()
+    run(fast, Disk(500_000), rate=1, time_s=10)
+    run(slow, Disk(1000), rate=100, time_s=10)
+    slow.on_idle(20)
+    assert fast.due == flush_sizes.SHARE_START
+    assert slow.due < flush_sizes.SHARE_START
 
 
 def propose(shell, count):
