@@ -45,6 +45,8 @@ Usage: revstore serve [FLAGS]
 Files and plugins:
   --config FILE
       TOML configuration file. The settings below go in its [server] table.
+  --config-file FILE
+      etcd's YAML or JSON file. As in etcd, most other flags are then ignored.
   --set PLUGIN.OPTION=VALUE
       Set a plugin option (see 'revstore plugins show NAME'); can be repeated.
   --debug
