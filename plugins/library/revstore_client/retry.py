@@ -70,6 +70,8 @@ def final_error(policy: RetryPolicy, error: ApiError) -> ApiError:
         return error
     if policy is RetryPolicy.NON_REPEATABLE and error in NOT_EXECUTED:
         return error
+    if error == errors.UNHEALTHY:
+        return error  # The leader checks this before it proposes a membership change.
     return OutcomeUnknown(error.code, error.message)
 
 

@@ -59,7 +59,10 @@ HINTS = {
     ),
     errors.LEARNER_NOT_READY.message: "retry once the learner has caught up",
     errors.MEMBER_NOT_ENOUGH_STARTED.message: f"start more members; {_SEE_HEALTH}",
-    errors.UNHEALTHY.message: f"the leader cannot reach a majority; {_SEE_HEALTH}",
+    errors.UNHEALTHY.message: (
+        "too few members have been connected to the leader for a while; retry if they "
+        f"have just started, or {_SEE_HEALTH}"
+    ),
     errors.NOT_LEADER.message: (
         "include the leader's endpoint: see 'revstore ctl endpoint status --cluster'"
     ),

@@ -91,6 +91,8 @@ def test_rejected_writes_have_a_known_outcome() -> None:
     for error in (errors.LEASE_NOT_FOUND, errors.TOO_MANY_REQUESTS, errors.NO_SPACE):
         assert final_error(NON_REPEATABLE, error) is error
     assert final_error(NON_REPEATABLE, NOT_SENT) is NOT_SENT
+    for policy in (NON_REPEATABLE, FORWARDED):
+        assert final_error(policy, errors.UNHEALTHY) is errors.UNHEALTHY
 
 
 def test_policies_match_etcd() -> None:
