@@ -53,7 +53,7 @@ def _relink(root, page, files):
     def replace(match):
         target = _resolve(page, match[1])
         if target in files and target.suffix == ".py":
-            if page.parent == REFERENCE:
+            if page.parent == REFERENCE and target.parts[0] != "tests":
                 shown = _write_module_page(root, target)
                 modules.append(shown)
             else:
