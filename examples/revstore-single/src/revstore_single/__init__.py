@@ -1,1 +1,1 @@
-"""A revstore consensus plugin for single-member clusters."""
+"""A revstore consensus plugin for clusters of one member."""

@@ -1,4 +1,4 @@
-"""Single-member consensus: an entry is committed as soon as it is durable.
+"""Consensus for one member: an entry is committed as soon as it is durable.
 
 The member becomes the leader of a new term when it starts, and appends an empty entry.
 Older entries in the log are durable, so they are committed together with that entry.

@@ -27,7 +27,7 @@ def revstore_register_consensus(register: Callable[[ConsensusPlugin], None]) -> 
     register(
         ConsensusPlugin(
             name="single",
-            summary="Consensus for single-member clusters.",
+            summary="Consensus for clusters of one member.",
             capabilities=CAPABILITIES,
             factory=make,
             api_version=2,
