@@ -60,14 +60,28 @@ async def test_responses_are_sent_during_a_batch() -> None:
     """A connection's responses are sent as soon as another one gets a response."""
     server = VirtualServer("grpc")
     clients = [await server.connect() for _ in range(2)]
-    responses = asyncio.gather(*(client.call(PARK, b"") for client in clients))
-    await server.wait_parked(2)
+    responses = asyncio.gather(*(client.call(PARK, b"") for client in 2 * clients))
+    await server.wait_parked(4)
     for link in server.impl.links:
         link.transport = Mock(wraps=link.transport)
-    for call in server.parked:
+    for call in sorted(server.parked, key=lambda call: id(call.link)):
         call.reply(b"done")
     assert {link.transport.write.call_count for link in server.impl.links} == {0, 1}
-    assert await responses == [b"done"] * 2
+    assert await responses == [b"done"] * 4
+
+
+@virtual
+async def test_response_to_the_only_call_is_sent_at_once() -> None:
+    """No other response could share its write."""
+    server = VirtualServer("grpc")
+    client = await server.connect()
+    response = asyncio.ensure_future(client.call(PARK, b""))
+    await server.wait_parked(1)
+    (link,) = server.impl.links
+    link.transport = Mock(wraps=link.transport)
+    server.parked[0].reply(b"done")
+    link.transport.write.assert_called_once()
+    assert await response == b"done"
 
 
 @virtual

@@ -110,11 +110,15 @@ class GrpcServer(LinkServer["ServerLink"]):
         """Schedule a connection's flush, and send the previous one's responses now.
 
         A batch completes in order of arrival, so that connection is probably done. Its
-        client can then work while we apply the rest of the batch.
+        client can then work while we apply the rest of the batch. A connection without
+        another call is certainly done, so its response does not wait either.
         """
         previous, self.last_replied = self.last_replied, link
         if previous and previous.flush_scheduled and not previous.closing:
             previous.write_output()
+        if not (link.calls or link.batches or link.closing):
+            link.write_output()
+            self.last_replied = None
         link.schedule_flush()
 
     def schedule_ping_ack(self, link: ServerLink) -> None:
