@@ -69,9 +69,7 @@ class BatchDelay:
     def begin(
         self, now: float, queued: int, pending: int, *, is_only_member: bool
     ) -> float | None:
-        """Return the initial delay for a batch."""
-        if not queued:
-            return None
+        """Return the initial delay for a batch, which must not be empty."""
         self._last_queued = 0
         self._quiet_iterations_left = QUIET_ITERATIONS
         self._uses_sleep = self._calls_arrive_singly and self._should_sleep(
@@ -172,13 +170,14 @@ class Pump:
 
     def _begin(self) -> None:
         replica = self.replica
-        if self._sleeping:
+        queued = replica.queued_proposals
+        if self._sleeping or not queued:
             self._run()
             return
         self._wait(
             self.delay.begin(
                 self._clock.now(),
-                replica.queued_proposals,
+                queued,
                 replica.pending_proposals,
                 is_only_member=replica.is_only_member,
             )

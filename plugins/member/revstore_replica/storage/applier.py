@@ -105,6 +105,8 @@ class Applier:
         self.entries: deque[Entry] = deque()
         self._decoded: dict[int, LoggedRequest] = {}
         """Upcoming entries that were not proposed here, by index."""
+        self._fetched_early = 0
+        """The index of the last entry in ``fetch_early``."""
         self._long_reads = long_reads
         self._watches = watches
         self._flush_priority = flush_priority
@@ -167,6 +169,7 @@ class Applier:
         if not requests and (run := maybe_decode_run([entry], AHEAD_KEYS, AHEAD_BYTES)):
             requests = run.requests
         self._replica.store.layers.prefetch(keys_to_fetch(requests))
+        self._fetched_early = entry.index
 
     def _batch_limit(self) -> int:
         """Return how many entries to apply; a flush or lagging watchers may go first."""
@@ -183,7 +186,8 @@ class Applier:
         store = self._replica.store
         entries = self.entries
         count = 0
-        fetched_until = 0
+        # Several entries are looked at again, since that also decodes them for a run.
+        fetched_until = self._fetched_early if len(entries) == 1 else 0
         may_continue = True
         now = self._replica.clock.now
         ends_at = now() + BATCH_S
