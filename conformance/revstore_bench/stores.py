@@ -96,6 +96,9 @@ def refresh(task: Task) -> None:
 
 def _put_to_rest(task: Task) -> None:
     """Keep the engine's backlog and its unsynced writes out of the first round."""
+    if task.port and task.volumes:
+        # A server looks quiet until its last flush, which the limits would slow down.
+        time.sleep(2 * task.subject.flush_interval_s)
     for _ in range(int(IDLE_TIMEOUT_S / QUIET_S)):
         usage = Usage(task.pids)
         time.sleep(QUIET_S)
