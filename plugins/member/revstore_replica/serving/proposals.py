@@ -34,6 +34,9 @@ from revstore_state.requests import GroupReplies, OnApplied, Tag
 
 FULL_BATCH = 64
 """Once this many proposals are queued, propose them even if a sync is in progress."""
+LIGHT_ARRIVALS = 2
+"""The load is light after this many lone proposals. One is not enough: the first of many
+clients that wait for their responses is alone too."""
 GROUP_BYTES_MAX = 1 << 20
 """Size limit for a ``ProposalGroup``, which is applied in one step."""
 APPLY_LAG_MAX = 5_000
@@ -59,6 +62,10 @@ class Proposer:
         """Proposals for the next batch."""
         self.queued_data: list[bytes] = []
         """Their entry payloads."""
+        self._lone_arrivals = 0
+        """How many proposals in a row have arrived while no other was pending."""
+        self._synced_before_light: int | None = None
+        """``LogAppender.synced`` when the last batch of a light load was proposed."""
         self.backlog = Backlog()
         self.pending = Proposals()
 
@@ -127,6 +134,8 @@ class Proposer:
     def _enqueue(
         self, proposal: Proposal | ProposalGroup, data: Sequence[bytes]
     ) -> None:
+        is_lone = not self.queue and len(data) == 1 and not self.pending
+        self._lone_arrivals = self._lone_arrivals + 1 if is_lone else 0
         if not self.queue and self._is_due():
             self._replica.shell.request_pump()
         self.queue.append(proposal)
@@ -180,11 +189,13 @@ class Proposer:
 
         During a sync it is better to wait: the log wakes the shell after the sync, and
         all proposals that were queued by then go into one batch, on both the leader and
-        the followers.
+        the followers. But under a light load, few arrive during a sync. They are better
+        off in the log's own queue, whose sync starts as soon as the running one ends.
         """
         log_appender = self._log_appender
         return (
             log_appender.idle
+            or log_appender.synced == self._synced_before_light
             or not self._replica.mode.wakes_shell
             or log_appender.is_late  # Queued proposals have no deadline yet.
             or len(self.queued_data) >= FULL_BATCH
@@ -197,6 +208,8 @@ class Proposer:
         replica = self._replica
         batch, self.queue = self.queue, []
         data, self.queued_data = self.queued_data, []
+        if self._lone_arrivals >= LIGHT_ARRIVALS and replica.is_only_member:
+            self._synced_before_light = self._log_appender.synced
         now = replica.clock.now()
         try:
             position = replica.consensus.propose(data)

@@ -53,6 +53,32 @@ def test_proposals_during_a_sync_form_one_batch(shell: VirtualShell) -> None:
         assert request_pump.call_count == 2
 
 
+@pytest.mark.parametrize(("lone_puts", "queued"), [(0, 3), (1, 0), (5, 0)])
+def test_proposals_go_to_the_log_at_once_under_a_light_load(shell, lone_puts, queued):
+    """That lasts for one sync, after which the load no longer counts as light."""
+    shell.serve(mode=Mode(wakes_shell=True))
+    replica = shell.replica
+    shell.put(b"a")
+    shell.put(b"b")
+    shell.settle()
+    for _ in range(lone_puts):
+        shell.put(b"c")
+        shell.settle()
+    results = []
+    for number in range(4):
+        results.append(shell.put(b"%d" % number))
+        replica.pump()
+    assert replica.queued_proposals == queued
+    shell.settle()
+    first = 4 + lone_puts
+    assert [result[0].revision for result in results] == list(range(first, first + 4))
+    for key in (b"d", b"e"):
+        shell.put(key)
+        replica.pump()
+    assert replica.queued_proposals == 1
+    shell.settle()
+
+
 def test_every_batch_requests_a_pump_without_a_log_thread(shell: VirtualShell) -> None:
     """Nothing wakes the shell after a sync, so each batch has to request a pump."""
     shell.serve()
