@@ -16,6 +16,8 @@ from revstore_bench.subjects import CLUSTER, ETCD, LEVELS, SERVER, Subject
 from revstore_bench.tables import Target
 from tests.benchmarks.delayed_volume import delayed_volume
 
+WRITES = 500
+"""The fewest that give a 99th percentile, which leaves time for more rounds."""
 SMALL_WRITES = 100
 TARGETS = tuple(
     Target(name, f"{metric} during {QUIET}", at_most=ratio)
@@ -49,6 +51,8 @@ class SlowVolumeBenchmark(FixedRateBenchmark):
     Members that share a volume share its journal, so their syncs wait for each other.
     """
 
+    rounds_max = 7
+
     def __init__(
         self,
         name: str,
@@ -67,6 +71,7 @@ class SlowVolumeBenchmark(FixedRateBenchmark):
             decided_by=f"p50_us during {QUIET}",
         )
         self.loads = [QUIET]
+        self.writes_min = WRITES
         self._file_system = file_system
         self._delay_s = delay_ms / 1000
         self._shares_volume = shares_volume
