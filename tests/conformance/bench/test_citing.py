@@ -19,6 +19,10 @@ from revstore_bench.subjects import CLUSTER, EMBEDDED, parse_subject
 from tests.support.repository import REPOSITORY
 
 WORKLOAD = 'keys = 2000\nkey_bytes = 20\nvalue_bytes = 480\nnotes = ["One field."]\n'
+RESULT_FILES = [
+    *sorted(REPOSITORY.glob("tests/conformance/bench/testdata/*.parquet")),
+    *sorted(REPOSITORY.glob("docs/runs/*.parquet")),
+]
 NOISE = (0.98, 1.0, 1.01, 0.99, 1.0, 1.02, 1.0, 0.99, 1.01, 1.0)
 
 
@@ -176,11 +180,9 @@ def test_a_run_records_its_command(tmp_path, monkeypatch, capsys):
 
 
 @pytest.mark.slow
-@pytest.mark.sample("profiles", "shapes")
-@pytest.mark.parametrize(
-    "path", sorted(REPOSITORY.glob("docs/runs/*.parquet")), ids=lambda p: p.stem
-)
-def test_files_of_earlier_releases_open(path, capsys):
+@pytest.mark.sample("0.5.0", "shapes")
+@pytest.mark.parametrize("path", RESULT_FILES, ids=lambda path: path.stem)
+def test_files_of_every_release_open(path, capsys):
     """Each is reported, and equal to itself as a baseline."""
     failed = any(result.problem for result in load([path]).results)
     assert main(["bench", "report", str(path), f"--baseline={path}"]) == failed
