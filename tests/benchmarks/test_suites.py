@@ -7,7 +7,6 @@ from pathlib import Path
 import pytest
 
 from revstore_bench import comparisons
-from revstore_bench.commands.suites import MOVED
 from revstore_bench.results import load
 from tests.benchmarks import growth, large, transports
 from tests.benchmarks.__main__ import main
@@ -26,9 +25,9 @@ def importable_suites(monkeypatch):
     monkeypatch.syspath_prepend(REPOSITORY)
 
 
-@pytest.mark.parametrize("name", MOVED)
+@pytest.mark.parametrize("name", sorted(main.commands))
 def test_each_suite_lists_its_benchmarks(name, capsys):
-    """``revstore bench`` refers only to suites that exist, and each can be built."""
+    """Each suite can be built, without running it."""
     main([name, "--list"], standalone_mode=False)
     assert capsys.readouterr().out.split()
 
