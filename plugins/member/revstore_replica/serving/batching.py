@@ -3,7 +3,8 @@
 A WAL sync costs as much CPU time as several requests, mostly in context switches, so
 proposals share syncs:
 
-- While a batch is being synced, ``Proposer`` queues the next one.
+- While a batch is being synced, ``Proposer`` queues the next one, unless a single member
+  has a light load.
 - After that, ``BatchDelay`` delays the next batch while proposals keep arriving.
 - A lone request is not delayed. ``LogAppender`` may sync it on the loop itself, and
   ``BusyWait`` keeps the loop awake for a client that sends its next request at once.
@@ -204,7 +205,7 @@ class Pump:
         self._pumped_at = self._clock.now()
         # Send the responses before the background work.
         replica.pump(background=False, propose=not self._sleeping)
-        self._give_way()  # The transport writes the responses in the next iteration.
+        self._give_way()  # The transport writes most responses in the next iteration.
         if replica.has_background_work:
             self._shell.schedule(replica.run_background_work)
             if replica.log_appender.synced_on_loop:

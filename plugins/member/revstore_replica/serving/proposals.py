@@ -1,8 +1,9 @@
 """Queues a member's requests and passes them to consensus; see also ``pending``.
 
-While the log syncs, new proposals are queued and become the next batch. Consensus drops
-proposals when there are too many unapplied entries, and while the leader changes.
-Both conditions are short-lived, so ``Backlog`` keeps these proposals and retries them.
+While the log syncs, new proposals are usually queued, and become the next batch.
+Consensus drops proposals when there are too many unapplied entries, and while the leader
+changes. Both conditions are short-lived, so ``Backlog`` keeps these proposals and retries
+them.
 
 Invariant: a proposal that never reached consensus fails with a retryable error.
 """
@@ -189,8 +190,8 @@ class Proposer:
 
         During a sync it is better to wait: the log wakes the shell after the sync, and
         all proposals that were queued by then go into one batch, on both the leader and
-        the followers. But under a light load, few arrive during a sync. They are better
-        off in the log's own queue, whose sync starts as soon as the running one ends.
+        the followers. But under a light load, few arrive during a sync. A single member
+        puts them in the log's own queue, whose sync starts when the running one ends.
         """
         log_appender = self._log_appender
         return (
