@@ -58,17 +58,8 @@ def test_size_covers_the_rows_in_any_shape_of_the_tree(tmp_path, seed):
 def test_stores_of_releases_are_recognized_once(archive, tmp_path):
     """After a start, only the real size counts."""
     directory = released_data.unpack(archive, tmp_path)
-    # Later releases counted the real size.
-    is_inherited = archive.parent.name in (
-        "0.4.0",
-        "0.5.0",
-        "2bec8c6d",
-        "8fb6e99",
-        "bc133227",
-        "c02c13a8",
-        "e396f682",
-        "format-3",
-    )
+    # These two counted the real size.
+    is_inherited = archive.parent.name not in ("f6a60307", "0.7.0")
     for expected in (is_inherited, False):
         path = directory / "member" / "rocksdb"
         with closing(open_backend("rocksdb", path)) as backend:
