@@ -75,7 +75,7 @@ READERS = {
 
 
 @pytest.mark.slow
-@pytest.mark.sample(every=3)
+@pytest.mark.sample(every=7)
 @pytest.mark.parametrize("reader", READERS)
 @pytest.mark.parametrize("order", KEY_ORDERS)
 def test_work_does_not_grow_with_age(tmp_path, monkeypatch, order, reader):

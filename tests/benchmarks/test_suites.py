@@ -44,7 +44,7 @@ def test_suite_saves_its_samples(tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.sample("0-*")
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("number", "names"), [(0, ["tcp", "grpc", "grpcio"]), (1, ["tcp", "grpc", "etcd"])]
 )
@@ -71,7 +71,7 @@ def test_growth_covers_its_targets(
 
 
 @pytest.mark.slow
-@pytest.mark.sample("256")
+@pytest.mark.long
 @pytest.mark.parametrize("value_bytes", [large.VALUE_BYTES, large.SMALL_VALUE_BYTES])
 def test_large_covers_its_targets(tmp_path, value_bytes):
     """A tiny store goes through every step, and its files are removed."""

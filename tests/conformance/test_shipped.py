@@ -60,6 +60,8 @@ SAMPLED = pytest.mark.sample(every=7)
 
 
 def is_long(subject: Subject, check: str) -> bool:
+    if subject.name == "rocksdb":
+        return check == "repeated_calls_leak_nothing"
     if subject.name == "grpc":
         return check == "t14_works_in_members_with_tls"
     if subject.name == "grpcio" and check in ("h04_random_schedules", "t01_many_calls"):

@@ -42,7 +42,7 @@ def test_one_cluster(first, long_run):
         assert counters["fault: one survivor, changing"]
 
 
-@pytest.mark.sample(every=3)
+@pytest.mark.long
 @pytest.mark.parametrize("name", CHECKERS)
 def test_each_rule_is_needed(name):
     """Breaking a rule leads to the harm that the rule prevents."""

@@ -33,6 +33,7 @@ CHECKERS = {
 
 
 @pytest.mark.timeout(0)
+@pytest.mark.long
 def test_overlapping_faults(long_run):
     """No seed violates a guarantee, and together they run both kinds of repair."""
     total = Counter()

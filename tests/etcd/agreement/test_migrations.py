@@ -28,7 +28,7 @@ def migrate(cluster, member):
     return main(["migrate", str(source), *member.command[2:]])
 
 
-@pytest.mark.sample("wrong")
+@pytest.mark.long
 @pytest.mark.parametrize("leaders_value", ["right", "wrong"])
 def test_lagging_member_waits_for_a_confirmed_leader(tmp_path, leaders_value):
     """A leader with other data cannot make itself a majority by sending a snapshot."""

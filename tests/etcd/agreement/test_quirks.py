@@ -129,6 +129,7 @@ def test_member_stops_at_a_key_that_it_cannot_store(tmp_path):
         assert "beyond revstore's limits" in learner.log_text
 
 
+@pytest.mark.long
 def test_etcd_joins_an_upgraded_cluster(tmp_path):
     """etcd gets the state that the legacy rules gave, instead of replaying their log."""
     with MixedCluster(tmp_path, ("lmdb",), *FLAGS) as cluster:

@@ -107,6 +107,7 @@ def test_members_agree_through_an_upgrade(tmp_path, tokens, peers, long_run):
             check_run(traffic, long_run)
 
 
+@pytest.mark.long
 def test_members_agree_after_a_stop_from_the_legacy_rules(tmp_path):
     """All members are killed, so each replays its log before etcd's rules take over."""
     old_program = release(LEGACY_RELEASE, tmp_path / "release")

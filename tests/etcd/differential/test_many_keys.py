@@ -97,7 +97,7 @@ def session(random: Random) -> Iterator[Op]:
 @pytest.mark.etcd
 @pytest.mark.slow
 @needs_etcd
-@pytest.mark.sample("lmdb")
+@pytest.mark.long
 @pytest.mark.parametrize("backend", ["memory", "lmdb", "rocksdb"])
 def test_many_keys_match_etcd(tmp_path: Path, backend: str) -> None:
     """Ranges, events and hashes over thousands of keys match etcd."""

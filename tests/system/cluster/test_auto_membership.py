@@ -24,6 +24,7 @@ def wait_for_text(member, text):
     member.wait_for_log(lambda log: text in log or None)
 
 
+@pytest.mark.long
 def test_founder_that_lists_only_itself_never_restores_alone(tmp_path):
     """A peer votes only once it is archived, so it counts even if it is unreachable."""
     archive = tmp_path / "archive"
@@ -90,6 +91,7 @@ def lose_directory(member):
     member.spawn()
 
 
+@pytest.mark.long
 def test_forcing_once(tmp_path):
     """A request that stays in the flags splits nothing, even on the wrong member."""
     with Cluster(tmp_path, ("lmdb", "lmdb"), ["--auto-membership"]) as cluster:

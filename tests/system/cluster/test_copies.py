@@ -51,6 +51,7 @@ def assert_undisturbed(original):
     assert original.ctl("member", "list").count("started") == 2
 
 
+@pytest.mark.long
 def test_copy_in_another_deployment(make_cluster):
     """It waits even while the original is down, and can become a cluster of its own."""
     original = make_cluster("live", "--auto-membership")

@@ -95,7 +95,7 @@ def test_unfinished_upgrade_is_refused(tmp_path):
         cluster.ctl("put", "kept", "1", on=[previous, old])
 
 
-@pytest.mark.sample(f"{LEGACY_RELEASE}-tcp")
+@pytest.mark.long
 @OLD
 def test_forgotten_member_is_ignored(tmp_path, commit, transport):
     """The others start without it and beside it, and an upgrade brings it back."""
@@ -136,7 +136,7 @@ def test_removal_of_an_old_member_ends_the_legacy_rules(tmp_path):
             member.wait_for_log(lambda log: SWITCHED in log or None)
 
 
-@pytest.mark.sample("tcp")
+@pytest.mark.long
 @pytest.mark.parametrize("transport", ["tcp", "etcd"])
 def test_member_that_went_back_is_ignored(tmp_path, transport):
     """The rules stay, and a second upgrade brings it back."""

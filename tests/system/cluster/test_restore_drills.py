@@ -80,6 +80,7 @@ def test_cluster_from_a_snapshot_of_etcd(tmp_path):
         assert cluster.ctl("get", "key", on=founder) == "key\nnewer\n"
 
 
+@pytest.mark.long
 def test_drill_beside_a_release_without_deployments(tmp_path):
     """Production upgrades while it loses its disk; its release reads the new headers."""
     flags = (*own_archive(tmp_path), "--restore-if-empty")

@@ -48,6 +48,7 @@ def test_returning_members_never_serve(tmp_path):
             survivor.kill()
 
 
+@pytest.mark.long
 def test_only_a_member_without_own_writes_starts_over(tmp_path):
     """With automatic membership, the other one keeps what the survivor has missed."""
     with Cluster(tmp_path, ("lmdb",) * 5, ["--auto-membership"]) as cluster:

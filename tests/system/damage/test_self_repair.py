@@ -117,6 +117,7 @@ def test_member_that_is_removed_while_it_is_empty_exits(tmp_path: Path) -> None:
         assert "was removed from the cluster" in c.run_log_text
 
 
+@pytest.mark.long
 def test_damage_does_not_spread(tmp_path: Path) -> None:
     """A damaged leader sends no snapshot; without a healthy quorum it keeps its files."""
     flags = (*FLAGS, "--set=segment.segment_bytes=65536")

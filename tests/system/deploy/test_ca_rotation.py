@@ -30,7 +30,7 @@ def admitted(release, server_ca, client_ca):
     return set(filter(admits, release.pods))
 
 
-@pytest.mark.sample("secrets")
+@pytest.mark.long
 @pytest.mark.parametrize("config_map", ["", "bundle"], ids=["secrets", "config-map"])
 def test_new_ca_needs_no_restart(release, config_map, long_run):
     """Clients, jobs and new members use the new CA, and the old one is refused."""

@@ -33,7 +33,7 @@ def files_in(directory):
     return {path: path.read_bytes() for path in directory.rglob("*") if path.is_file()}
 
 
-@pytest.mark.sample("restoreFrom")
+@pytest.mark.long
 @pytest.mark.parametrize("source", ["restoreFrom", "archive.restore"])
 def test_drill_beside_production(release, drill, source, long_run):
     """Production later restores its own data, even if the drill shared its archive."""

@@ -186,6 +186,7 @@ def has_exited(server: ServerProcess) -> bool:
 
 @needs_strace
 @pytest.mark.parametrize("stuck", ["loop", "close"])
+@pytest.mark.long
 def test_sigterm_ends_a_stuck_server(
     tmp_path: Path, stuck: str, long_run: bool
 ) -> None:

@@ -56,6 +56,7 @@ def test_deep_transactions(shared_target: Target, long_run: bool) -> None:
     assert succeeded == {False, True}
 
 
+@pytest.mark.long
 def test_lease_maintenance_and_cluster(target: Target, long_run: bool) -> None:
     """Lease and admin calls never crash the server, and have no effect if rejected."""
 

@@ -66,6 +66,7 @@ def test_outdated_kernels_are_not_used(tmp_path):
     assert status() == "compiled"
 
 
+@pytest.mark.long
 def test_cache_serves_only_the_same_inputs(tmp_path, long_run):
     """A copy of the sources compiles nothing, and any change to it compiles again."""
     compiler, calls = tmp_path / "cc", tmp_path / "calls"

@@ -20,6 +20,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(3600)]
 
 @needs_etcd
 @pytest.mark.etcd
+@pytest.mark.long
 def test_mixed_backends_match_etcd(
     cluster: PostgresCluster,
     tmp_path: Path,

@@ -172,7 +172,7 @@ def test_rolling_upgrade(cluster: PostgresCluster, tmp_path):
             assert set(acknowledged) <= once
 
 
-@pytest.mark.sample(LEGACY_RELEASE)
+@pytest.mark.long
 @pytest.mark.parametrize("commit", [BEFORE_ORIGINS, LEGACY_RELEASE])
 def test_release_before_the_previous_is_refused(
     cluster: PostgresCluster, commit, tmp_path
@@ -195,6 +195,7 @@ def test_release_before_the_previous_is_refused(
         assert client.get("kept").value == b"1"
 
 
+@pytest.mark.long
 def test_old_member_stays_with_tables_in_a_later_schema(tmp_path, old_program):
     """The last release used tables anywhere on the search path; its members keep them."""
     with (

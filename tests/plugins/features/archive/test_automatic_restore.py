@@ -84,6 +84,7 @@ def test_no_revision_is_used_twice(source, tmp_path, url):
 
 
 @pytest.mark.slow
+@pytest.mark.long
 def test_members_agree_on_the_new_revision(tmp_path, url):
     """Every backend takes the large number, and ends a watch from before the restore."""
     (tmp_path / "archive").mkdir(exist_ok=True)

@@ -28,7 +28,7 @@ def run_for(world, seconds):
 
 
 @pytest.mark.timeout(0)
-@pytest.mark.sample("1-True")
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("interval_s", "may_delete"), [(1, True), (60, True), (1, False)]
 )

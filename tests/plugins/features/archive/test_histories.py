@@ -311,6 +311,7 @@ def run_seed(seed, directory, monkeypatch):
 
 
 @pytest.mark.timeout(0)
+@pytest.mark.long
 def test_reported_revisions_restore(tmp_path_factory, long_run, caplog):
     """A reported revision restores exactly, and any other restore is right or says so."""
     chosen, total = os.environ.get("ARCHIVE_SEEDS", "").split(), Counter()

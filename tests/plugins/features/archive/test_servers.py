@@ -220,6 +220,7 @@ def test_postgres_restored_behind_its_archive(tmp_path, url):
             assert "revisions 3 to 4" in refusal(member)
 
 
+@pytest.mark.long
 def test_restore_if_empty_with_authentication(tmp_path, url):
     """A member that lost its disk comes back with its data and its permissions."""
     data = tmp_path / "data"

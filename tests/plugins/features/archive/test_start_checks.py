@@ -293,6 +293,7 @@ def test_lone_server_with_a_leftover_flag(tmp_path, url):
         assert "remove it for one start" in refusal(member)
 
 
+@pytest.mark.long
 def test_old_database_with_a_leftover_flag(tmp_path, url):
     """The flag only creates a store, so it accepts no loss in one that exists."""
     flags = [f"--archive={url}", *UPLOADS]

@@ -52,6 +52,7 @@ def dashboard_queries() -> list[str]:
     ]
 
 
+@pytest.mark.long
 def test_etcd_alert_rules(tmp_path: Path) -> None:
     """All rule and dashboard metrics exist, and alerts fire on quorum loss."""
     rules = mixin_rules()

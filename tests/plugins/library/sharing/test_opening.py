@@ -56,6 +56,7 @@ def test_conflicting_settings(tmp_path, options, text):
 
 
 @pytest.mark.slow
+@pytest.mark.long
 def test_release_before_the_previous_is_refused(tmp_path, monkeypatch):
     """Its processes go on, and the previous release can replace them one by one."""
     monkeypatch.delenv("REVSTORE_PREVIOUS", raising=False)

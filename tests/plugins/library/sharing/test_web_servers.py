@@ -41,7 +41,7 @@ VISITS = 200
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
-@pytest.mark.sample("gevent-preload-True", "gevent-preload-process", "uwsgi-process")
+@pytest.mark.sample("gevent-preload-True", "uwsgi-process")
 @pytest.mark.parametrize("shared", [True, "process"])
 @pytest.mark.parametrize("name", SERVERS)
 def test_counter_is_exact(name, shared, tmp_path, capfd):

@@ -247,7 +247,7 @@ def test_import_is_lazy() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.sample("embedded")
+@pytest.mark.long
 @pytest.mark.parametrize("remote", [False, True], ids=["embedded", "server"])
 def test_example_programs(
     tmp_path: Path, remote: bool, server_urls: dict[str, str]
