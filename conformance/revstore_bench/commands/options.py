@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 from collections.abc import Callable
 from pathlib import Path
@@ -15,9 +16,18 @@ from revstore_bench.subjects import (
 
 DISK_HELP = """The disk's limits: local (none), cloud (3000iops,125MB/s) or your own in \
 that form. Limits need Linux and root."""
-DURATION = click.FloatRange(min=0)
 
 Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
+
+
+class FiniteRange(click.FloatRange):
+    """A range without NaN, which passes every bound, and without infinity."""
+
+    def convert(self, value: Any, *args: Any, **kwargs: Any) -> float:
+        number: float = super().convert(value, *args, **kwargs)
+        if not math.isfinite(number):
+            self.fail(f"{value} is not a finite number")
+        return number
 
 
 class NewFile(click.Path):
@@ -33,6 +43,7 @@ class NewFile(click.Path):
         return path
 
 
+DURATION = FiniteRange(min=0)
 NEW_FILE = NewFile(dir_okay=False)
 
 directory = click.option(
@@ -55,7 +66,7 @@ def out(default: str = "results.parquet") -> Decorator:
 def minutes(
     default: float | None, text: str = "Approximate total duration."
 ) -> Decorator:
-    kind = click.FloatRange(min=0, min_open=True)
+    kind = FiniteRange(min=0, min_open=True)
     return click.option("--minutes", type=kind, default=default, help=text)
 
 

@@ -6,6 +6,7 @@ import sys
 from pathlib import Path
 from unittest.mock import Mock
 
+import click
 import psutil
 import pytest
 
@@ -13,6 +14,7 @@ from revstore.cli.main import main
 from revstore.errors import UsageError
 from revstore_bench import directories
 from revstore_bench.aged import AgedBenchmark
+from revstore_bench.commands import bench
 from revstore_bench.interrupts import signals_as_ctrl_c
 from revstore_bench.mounts import Mount
 from revstore_bench.results import load
@@ -83,6 +85,22 @@ def test_a_bad_output_is_refused_before_measuring(
     Path("file").touch()
     assert main(["bench", *command.split(), "file/new/out"]) == 2
     assert "cannot write to file/new/out" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("number", ["nan", "inf", "1e999"])
+def test_no_option_takes_a_number_that_is_not_finite(number):
+    """``--minutes nan`` passed the range check, as every comparison with it is false."""
+    kinds = [
+        option.type
+        for command in bench.commands.values()
+        for option in command.params
+        if isinstance(option.type, click.types.FloatParamType)
+    ]
+    assert kinds
+    for kind in kinds:
+        assert kind("0.5") == 0.5
+        with pytest.raises(click.BadParameter, match="is not a finite number"):
+            kind(number)
 
 
 def test_a_run_without_results_keeps_the_earlier_file(tmp_path, monkeypatch):
