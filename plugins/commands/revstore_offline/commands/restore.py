@@ -37,7 +37,7 @@ from revstore_replica.startup.manifest import has_data, read_manifest
 from revstore_replica.startup.stopped_member import NO_OPTIONS, SourceOptions
 from revstore_server.config.command import RAW_ARGUMENTS, ServerFlagsCommand
 from revstore_server.config.formats import Format, parse_value
-from revstore_server.config.load import load_config
+from revstore_server.config.load import LoadedConfig, load_config
 from revstore_server.config.parser import is_switch, parse_flags
 from revstore_server.member_settings import member_settings
 
@@ -85,7 +85,7 @@ def restore(arguments: tuple[str, ...]) -> None:
     path, options, flags = parse_arguments(
         arguments, (*command_flags, *url_flags()), "FILE", help_text
     )
-    settings = _load_settings(flags)
+    settings = member_settings(_load_target(flags))
     bump = _parse_bump_revision(options)
     path = backup_file(path, options, settings)
     passes = 1 if "skip-hash-check" in options else 2
@@ -119,7 +119,7 @@ def migrate(arguments: tuple[str, ...]) -> None:
     elif "from-config" in options:
         raise UsageError(f"--from-config needs a revstore directory, not {path}")
     else:
-        source, settings = NO_OPTIONS, _load_settings(flags)
+        source, settings = NO_OPTIONS, member_settings(_load_target(flags))
     wal_dir = options.get("from-wal-dir")
     with _progress(path / "member" / "snap" / "db", "Migrating", 1) as progress:
         result = migrate_directory(
@@ -146,8 +146,7 @@ def _plan_copy(
         old = member_settings(source_config(path, old_flags))
         # Its ``wal_dir`` is the copy's.
         source = SourceOptions(old.backend.options, old.wal.options)
-    loaded = load_config(new_flags)
-    output.warn(*loaded.warnings)
+    loaded = _load_target(new_flags)
     origin, old_backend = loaded.origins["backend"], read_manifest(path)["backend"]
     if origin.startswith("profile ") and loaded.config.backend != old_backend:
         output.warn(
@@ -157,10 +156,19 @@ def _plan_copy(
     return source, member_settings(loaded)
 
 
-def _load_settings(flags: Flags) -> MemberSettings:
+def _load_target(flags: Flags) -> LoadedConfig:
+    """Load the new member's settings; refuse a directory other than the one named."""
     loaded = load_config(flags)
+    actual = loaded.config.data_dir
+    given = flags.get("data-dir") or actual
+    named = given if isinstance(given, str) else given[-1]
+    if absolute_path(named).resolve() != absolute_path(actual).resolve():
+        raise UsageError(
+            f"config-file overrides --data-dir {named} with {actual}; set data-dir in "
+            "that file, or pass the file as --config, which lets flags override it"
+        )
     output.warn(*loaded.warnings)
-    return member_settings(loaded)
+    return loaded
 
 
 def parse_arguments(

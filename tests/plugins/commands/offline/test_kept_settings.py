@@ -185,3 +185,24 @@ def test_an_ignored_server_setting_is_reported_once(line, warning, cli):
     status, _, errors = cli.run(line)
     assert status == 0
     assert errors.count(warning) == 1
+
+
+@pytest.mark.parametrize("command", ["migrate old", "restore backup.db"])
+@pytest.mark.parametrize("in_file", ["data-dir: other", "name: other"])
+def test_a_copy_goes_only_to_the_directory_that_was_named(command, in_file, cli):
+    """etcd's file overrides flags, also with the default for a setting that it lacks."""
+    with revstore.open("old") as store:
+        store.put("key", "value")
+        store.backup("backup.db")
+    Path("etcd.yaml").write_text(in_file)
+    status, _, errors = cli.run(f"{command} --data-dir new --config-file etcd.yaml")
+    assert status == 2
+    assert "pass the file as --config" in errors
+    assert not [*Path().glob("new*"), *Path().glob("other*")]
+
+    assert cli.run(f"{command} --data-dir new --config etcd.yaml")[0] == 0
+    assert plugins_of_copy() == "lmdb segment"
+
+    Path("etcd.yaml").write_text("data-dir: same")
+    assert cli.run(f"{command} --data-dir ./same --config-file etcd.yaml")[0] == 0
+    assert plugins_of_copy("same") == "lmdb segment"
