@@ -123,7 +123,7 @@ SWEEP = $(BIN)/revstore bench sweep lmdb rocksdb $(ARGS)
 
 # The minutes allow ten rounds of full length. A sweep gives its first workload several
 # times the rounds of the others, so only the large stores are worth sharing.
-bench-docs: $(STAMP) ## rerun the benchmarks for docs/choosing-a-backend.md; needs root and 35 minutes on an idle machine
+bench-docs: $(STAMP) ## rerun the benchmarks for docs/choosing-a-backend.md; needs root and 45 minutes on an idle machine
 	rm -f $(RUNS)*.parquet
 	$(SWEEP) --size 200MB --workload writes-0 --minutes 1 --out $(RUNS)-writes-0.parquet
 	$(SWEEP) --size 200MB --workload ranges --minutes 1 --out $(RUNS)-ranges.parquet
