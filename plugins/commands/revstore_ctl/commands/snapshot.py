@@ -16,7 +16,10 @@ from revstore_ctl.commands.values import format_size
 
 @click.group()
 def snapshot() -> None:
-    """Save and inspect snapshots."""
+    """Save and inspect snapshots.
+
+    To create a data directory from one, run 'revstore restore'.
+    """
 
 
 @command(snapshot, "save", unbounded=True)

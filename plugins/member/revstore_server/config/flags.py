@@ -271,7 +271,7 @@ class ServerConfig:
         "Private key for cert-file (PEM).", protection=Protection.KEY_PAIR
     )
     trusted_ca_file: str = SECURITY.path(
-        "CA bundle used to verify client certificates (PEM).",
+        "CA bundle (PEM); every client then needs a certificate from it.",
         protection=Protection.RESTRICTION,
     )
     client_cert_auth: bool = SECURITY(
@@ -314,7 +314,7 @@ class ServerConfig:
         "Private key for peer-client-cert-file (PEM)."
     )
     peer_trusted_ca_file: str = SECURITY.path(
-        "CA bundle used to verify peer certificates (PEM).",
+        "CA bundle (PEM); every peer then needs a certificate from it.",
         protection=Protection.RESTRICTION,
     )
     peer_client_cert_auth: bool = SECURITY(
