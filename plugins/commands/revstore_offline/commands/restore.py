@@ -85,7 +85,7 @@ def restore(arguments: tuple[str, ...]) -> None:
     path, options, flags = parse_arguments(
         arguments, (*command_flags, *url_flags()), "FILE", help_text
     )
-    settings = member_settings(_load_target(flags))
+    settings = member_settings(_load_new_config(flags))
     bump = _parse_bump_revision(options)
     path = backup_file(path, options, settings)
     passes = 1 if "skip-hash-check" in options else 2
@@ -119,7 +119,7 @@ def migrate(arguments: tuple[str, ...]) -> None:
     elif "from-config" in options:
         raise UsageError(f"--from-config needs a revstore directory, not {path}")
     else:
-        source, settings = NO_OPTIONS, member_settings(_load_target(flags))
+        source, settings = NO_OPTIONS, member_settings(_load_new_config(flags))
     wal_dir = options.get("from-wal-dir")
     with _progress(path / "member" / "snap" / "db", "Migrating", 1) as progress:
         result = migrate_directory(
@@ -146,7 +146,7 @@ def _plan_copy(
         old = member_settings(source_config(path, old_flags))
         # Its ``wal_dir`` is the copy's.
         source = SourceOptions(old.backend.options, old.wal.options)
-    loaded = _load_target(new_flags)
+    loaded = _load_new_config(new_flags)
     origin, old_backend = loaded.origins["backend"], read_manifest(path)["backend"]
     if origin.startswith("profile ") and loaded.config.backend != old_backend:
         output.warn(
@@ -156,11 +156,12 @@ def _plan_copy(
     return source, member_settings(loaded)
 
 
-def _load_target(flags: Flags) -> LoadedConfig:
+def _load_new_config(flags: Flags) -> LoadedConfig:
     """Load the new member's settings; refuse a directory other than the one named."""
     loaded = load_config(flags)
     actual = loaded.config.data_dir
     given = flags.get("data-dir") or actual
+    # A repeated flag is a list, whose last value counts.
     named = given if isinstance(given, str) else given[-1]
     if absolute_path(named).resolve() != absolute_path(actual).resolve():
         raise UsageError(
