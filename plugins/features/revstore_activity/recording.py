@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Container
-from functools import partial
 from typing import Any
 
 import msgspec
@@ -37,10 +37,13 @@ class WorkloadSampler:
     def __init__(self, replica: ReplicaView) -> None:
         self._replica = replica
         self._describer = Describer()
+        self._undescribed: deque[tuple[Finished, bytes, float]] = deque()
         self._pending: dict[str, list[CallSample]] = {}
 
     def report(self, viewer: str) -> dict[str, Any]:
         """Return a viewer's ``MemberSamples``, and start collecting its next ones."""
+        # A poll can overtake the scheduled step, and it may be the viewer's last.
+        self._add_undescribed()
         samples = self._pending.get(viewer, [])
         self._pending[viewer] = []
         report = MemberSamples(samples=samples, store=store_facts(self._replica))
@@ -56,7 +59,12 @@ class WorkloadSampler:
         """Add a call that stands for ``weight`` calls."""
         if not call.error:
             # The caller may be applying entries, and the store must be read after that.
-            self._replica.shell.schedule(partial(self._add, call, response, weight))
+            self._undescribed.append((call, response, weight))
+            self._replica.shell.schedule(self._add_undescribed)
+
+    def _add_undescribed(self) -> None:
+        while self._undescribed:
+            self._add(*self._undescribed.popleft())
 
     def _add(self, call: Finished, response: bytes, weight: float) -> None:
         try:

@@ -30,6 +30,16 @@ def test_each_recorder_gets_each_call_once(member):
     assert member.poll("top").recorded is None
 
 
+def test_poll_includes_a_call_that_has_just_finished(member):
+    """A poll may arrive before the loop has had another turn."""
+    member.poll(records=True)
+    member.call("KV/Range", rpc_pb2.RangeRequest(key=b"k", serializable=True))
+    samples = member.poll(records=True).recorded["samples"]
+    assert [sample["kind"] for sample in samples] == ["get"]
+    member.run_due()
+    assert not member.poll(records=True).recorded["samples"]
+
+
 @pytest.mark.parametrize("says_goodbye", [True, False])
 def test_work_ends_with_the_recorder(member, monkeypatch, says_goodbye):
     """That holds also if it dies, and while another viewer stays."""
