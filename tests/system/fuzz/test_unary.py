@@ -65,6 +65,8 @@ def test_lease_maintenance_and_cluster(target: Target, long_run: bool) -> None:
         if target.fuzz(method, raw).ok and method == METHODS["MemberAdd"]:
             # There is no quorum until the new member starts, which never happens.
             target.restart("--force-new-cluster")
+            # A flag that the last start had too would be taken for a leftover.
+            target.check_recovery()
         target.disarm()
         target.clean()
 
