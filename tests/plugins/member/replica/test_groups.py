@@ -85,6 +85,9 @@ def run(path: Path, seed: int, *, grouped: bool) -> list[object]:
         for member in cluster.up:
             member.replica.stop()
             assert not member.replica.pending_proposals
+            # As at a server's shutdown, this ends the calls that wait for a leader.
+            member.table.leader_wait.close()
+            member.run_due()
         assert all(call.outcome is not None for call in calls)
         hashes = [member.replica.store.hash_kv() for member in cluster.up]
         failed = [member.replica.proposer.pending.failed for member in cluster.up]
