@@ -103,6 +103,8 @@ def test_old_cluster_moves_offline(tmp_path, way, old):
         new.start()
         with Api(new.members["b"].address) as api:
             after = dump_state(api.log_in())
+        if way == "restore":
+            before["alarms"] = []  # A restore leaves out the NOSPACE alarm.
         # etcd 3.4 has no AuthStatus.
         assert after == before | {"auth": before["auth"] or after["auth"]}
         assert_consistent(new)
