@@ -359,13 +359,15 @@ class RocksdbBackend(Backend):
         with self._view_lock:
             self._check_usable()
             try:
-                reader = self._db.snapshot()
-                cursors = Cursors(self._db, self._cleanup.gaps)
+                snapshot = RocksdbSnapshot(
+                    self,
+                    self._db.snapshot(),
+                    Cursors(self._db, self._cleanup.gaps),
+                    self._prefixes,
+                    self._writes,
+                )
             except Exception as exc:
                 raise storage_error(self.directory, "cannot be read", exc) from exc
-            snapshot = RocksdbSnapshot(
-                self, reader, cursors, self._prefixes, self._writes
-            )
             self._snapshots.add(snapshot)
             self._read_locks.add(snapshot.lock)
             return snapshot

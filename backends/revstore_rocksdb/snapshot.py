@@ -92,6 +92,7 @@ class RocksdbSnapshot(Snapshot):
         except Exception as exc:
             if is_not_found(exc):
                 return None
+            reader = None  # In the traceback, it would keep the database open.
             raise self._translate_error(keyspace, exc) from exc
 
     def _get_by_seek(self, row: bytes) -> bytes | None:

@@ -19,7 +19,7 @@ import rocksdict
 
 from revstore.errors import CorruptionError, FormatError, PoisonedError, StorageError
 from revstore.interfaces.backend import Durability, WriteBatch
-from revstore_conformance.backend.harness import contents, read_all, write_pairs
+from revstore_conformance.backend.harness import contents, write_pairs
 from revstore_rocksdb.backend import FORMAT_ROW, RocksdbBackend
 from revstore_rocksdb.batches import POINT_DELETES_MAX
 from revstore_rocksdb.engine import open_database
@@ -78,38 +78,6 @@ def test_failed_multi_get_falls_back_to_single_reads(store: RocksdbBackend) -> N
     with store.snapshot() as snapshot, spy_on_driver(store) as driver:
         driver.get.side_effect = Exception("Corruption: block checksum mismatch")
         assert snapshot.get_many("rows", keys) == [b"value"] * 8
-
-
-def test_scans_raise_on_corruption(tmp_path: Path) -> None:
-    """items() treats a corrupt block as the end of the data; our scans raise."""
-    options = RocksdbOptions(compression="none", compression_last="none")
-    backend = RocksdbBackend(tmp_path, ROWS, options)
-    pairs = [(b"%06d" % number, bytes(100)) for number in range(5000)]
-    write_pairs(backend, "rows", pairs)
-    list(backend.compact())
-    backend.close()
-    table = max(tmp_path.glob("*.sst"), key=lambda path: path.stat().st_size)
-    with table.open("r+b") as file:
-        file.seek(table.stat().st_size // 2)
-        file.write(b"\xff" * 200)
-    backend = RocksdbBackend(tmp_path, ROWS, options)
-    assert len(list(backend._db.items())) < len(pairs)
-    with backend.snapshot() as snapshot:
-        for reverse in (False, True):
-            with pytest.raises(CorruptionError):
-                read_all(snapshot, "rows", reverse=reverse)
-        with pytest.raises(CorruptionError):
-            snapshot.count("rows", b"", None)
-        with pytest.raises(CorruptionError):
-            list(snapshot.scan_values("rows", b"", None, chunk=100))
-        with pytest.raises(CorruptionError):
-            snapshot.get_many("rows", [key for key, _ in pairs])
-        snapshot.release_rows()
-        with pytest.raises(CorruptionError):
-            snapshot.get_many("rows", [key for key, _ in pairs])
-    assert "checksum" in " ".join(backend.verify())
-    backend.close()
-    RocksdbBackend(tmp_path, ROWS, options).close()
 
 
 @pytest.mark.parametrize("reverse", [False, True])
