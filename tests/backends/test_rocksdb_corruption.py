@@ -38,10 +38,12 @@ def assert_reopens(store, error):
 
 
 def test_driver_takes_a_corrupt_block_for_the_end(store):
+    """That is why our scans check the iterator's status."""
     assert len(list(store._db.items())) < len(KEYS)
 
 
 def test_verify_reports_the_block(store):
+    """It returns the problem instead of raising it."""
     assert "checksum" in " ".join(store.verify())
 
 
@@ -58,6 +60,7 @@ READS = {
 @pytest.mark.parametrize("holds_rows", [True, False])
 @pytest.mark.parametrize("read", READS)
 def test_failed_read(store, read, holds_rows):
+    """A view that has released its rows looks keys up through its iterator."""
     view = store.snapshot()
     if not holds_rows:
         view.release_rows()
@@ -83,9 +86,9 @@ def test_failed_deletion(store, way, monkeypatch):
 
 
 def test_failed_defragmentation(store):
+    """The driver drops a merge's error, and raises it when the store is closed."""
     with pytest.raises(StorageError, match="could not be defragmented"):
         list(store.compact())
-    # The driver drops a merge's error, and raises it when the store is closed.
     with pytest.raises(CorruptionError) as caught:
         store.close()
     assert_reopens(store, caught.value)
