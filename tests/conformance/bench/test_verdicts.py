@@ -41,6 +41,7 @@ def simulate(monkeypatch):
     return run
 
 
+@pytest.mark.sample("abc-*")
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("names", "metric", "runs"),

@@ -91,7 +91,7 @@ def compare_sessions(command: list[str], addresses: list[str]) -> int:
     return len(ours)
 
 
-@pytest.mark.sample("grpc-*etcd*")
+@pytest.mark.sample("grpc-etcd3-*")
 @pytest.mark.parametrize(
     ("client", "results_min"), [("etcd3", 45), ("aetcd", 40), ("npm", 55)]
 )
@@ -103,7 +103,7 @@ def test_grpc_clients(
     assert compare_sessions(prepare_session(client, cache), addresses) >= results_min
 
 
-@pytest.mark.sample("patroni")
+@pytest.mark.long
 @pytest.mark.parametrize("client", ["etcd3gw", "patroni"])
 def test_json_clients(client: str, tmp_path: Path, cache: pytest.Cache) -> None:
     """Every call through the JSON gateway gives the same result as on etcd 3.7."""

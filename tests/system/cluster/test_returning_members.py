@@ -71,6 +71,7 @@ def test_only_a_member_without_own_writes_starts_over(tmp_path):
         wait_for_text(behind, "joining the cluster")
 
 
+@pytest.mark.sample("tcp")
 @pytest.mark.parametrize("transport", ["tcp", "etcd"])
 def test_running_majority_doubts_a_survivor_without_a_record(tmp_path, transport):
     """Such is one that runs an older release."""

@@ -150,6 +150,7 @@ def test_pod_arguments_are_valid(number):
     assert (len(loaded.config.initial_cluster), loaded.warnings) == (3, [])
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_pods_form_a_cluster_and_pass_their_probes(tmp_path):
     """Three processes with the pods' arguments answer every probe."""

@@ -95,7 +95,8 @@ def test_slow_disk(tmp_path: Path, long_run: bool) -> None:
         asyncio.run(run_faults(cluster, [Nemesis.slow_disk], LONG_S / 2 * long_run))
 
 
-def test_full_disk(tmp_path: Path, long_run: bool) -> None:
+@pytest.mark.long
+def test_full_disk(tmp_path: Path) -> None:
     """A member with a full disk stops safely, and recovers once space is freed."""
     with ExitStack() as mounts, Cluster(tmp_path, BACKENDS) as cluster:
         for member in cluster.members.values():
@@ -104,4 +105,4 @@ def test_full_disk(tmp_path: Path, long_run: bool) -> None:
             unmount = ["umount", "-l", str(member.data_dir)]
             mounts.callback(subprocess.run, unmount, check=True)
         cluster.start()
-        asyncio.run(run_faults(cluster, [Nemesis.full_disk], LONG_S / 4 * long_run))
+        asyncio.run(run_faults(cluster, [Nemesis.full_disk], LONG_S / 4))

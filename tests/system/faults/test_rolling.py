@@ -98,9 +98,10 @@ async def convert_in_turn(cluster, backends):
         await load.close()
 
 
-def test_rolling_restarts_convert_the_backends(tmp_path, monkeypatch, long_run):
+@pytest.mark.long
+def test_rolling_restarts_convert_the_backends(tmp_path, monkeypatch):
     """No write is lost, and the members end with equal hashes."""
-    backends = ("rocksdb", "sqlite", "lmdb") if long_run else ("sqlite",)
+    backends = ("rocksdb", "sqlite", "lmdb")
     monkeypatch.setenv("PYTHONPATH", sqlite_python_path(tmp_path / "site"))
     with Cluster(tmp_path, ("lmdb",) * 3, ["--convert-backend"]) as cluster:
         cluster.start()

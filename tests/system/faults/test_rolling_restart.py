@@ -23,7 +23,8 @@ pytestmark = [
 MODULE = REPOSITORY / "tests" / "tools" / "etcd"
 
 
-def test_rolling_restart_fails_no_write(tmp_path: Path, long_run: bool) -> None:
+@pytest.mark.long
+def test_rolling_restart_fails_no_write(tmp_path: Path) -> None:
     """Every write succeeds and is stored while leaders and followers restart."""
     program, output = tmp_path / "writers", tmp_path / "output"
     run_command("go", "build", "-o", program, "./writers", cwd=MODULE)
@@ -40,7 +41,7 @@ def test_rolling_restart_fails_no_write(tmp_path: Path, long_run: bool) -> None:
         cluster.start()
         command = [program, *(member.client_url for member in cluster.running())]
         with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=file) as writers:
-            for _ in range(5 if long_run else 1):
+            for _ in range(5):
                 waiting = cluster.running()
                 while waiting:
                     wait_for_writes()

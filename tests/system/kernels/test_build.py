@@ -35,6 +35,7 @@ def make_clone(root):
     return common
 
 
+@pytest.mark.long
 def test_outdated_kernels_are_not_used(tmp_path):
     """After a pull, the old kernels once ran beside the new Python, unnoticed."""
     common = make_clone(tmp_path)

@@ -113,6 +113,7 @@ def test_copy_is_independent(kind, older, tmp_path, long_run):
         assert {leader, follower, newcomer} <= set(cluster.running())
 
 
+@pytest.mark.long
 def test_rolling_upgrade(cluster: PostgresCluster, tmp_path):
     """Both releases serve side by side, with a leader from either, and lose nothing."""
     old_program = release(RELEASE, tmp_path / "release")

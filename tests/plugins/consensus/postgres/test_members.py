@@ -42,6 +42,7 @@ def table_rows(database: LocalServer, store: str) -> tuple[int, int, int]:
     return row
 
 
+@pytest.mark.long
 def test_members_come_and_go(
     cluster: PostgresCluster, database: LocalServer, store_name: str
 ) -> None:

@@ -184,6 +184,7 @@ def etcd_state(tmp_path):
         return client_state(client)
 
 
+@pytest.mark.long
 def test_members_on_postgres(tmp_path, url, capsys):
     """Members without a local log hand the archive over without a gap."""
     random = Random(2)
