@@ -17,6 +17,8 @@ from tests.support.servers.postgres import connect
 @pytest.mark.long
 def test_leader_names_the_odd_member(cluster):
     """A value that was planted in a stopped follower is reported, and stops it."""
+    # Only the leader compares, and a busy machine must not elect another.
+    cluster.flags += ("--election-timeout=2000",)
     leader, odd, _ = (cluster.run(each, FREQUENT) for each in cluster.members.values())
     with connect(odd) as client:
         client.put("key", "right")
