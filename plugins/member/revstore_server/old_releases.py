@@ -201,13 +201,22 @@ class ReleaseCheck(Component):
         if message.type in REPLICATION_TYPES or message.sender == replica.leader:
             return False
         if message.sender in self._too_old:
-            return True
+            return not self._allows_question(message)
         # On an external log, a member can be called only after its first messages.
         if replica.has_external_log or replica.installing:
             return False
         # On etcd's protocol, any message may come in a request of its own, which counts
         # as a new connection. That must not delay clients, but may delay a vote.
         return self._has_connections or message.type in VOTE_TYPES
+
+    def _allows_question(self, message: Message) -> bool:
+        """An external log forgets an ignored member, and a heartbeat makes it callable.
+
+        Without that, nobody could find out that the member has been upgraded.
+        """
+        is_heartbeat = message.type is MessageType.HEARTBEAT_RESP
+        is_being_asked = message.sender in self._held
+        return self._replica.has_external_log and is_heartbeat and is_being_asked
 
     async def _check(self, member: int) -> None:
         program = await self._ask_patiently(member)

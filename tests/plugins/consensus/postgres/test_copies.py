@@ -178,7 +178,7 @@ def test_rolling_upgrade(cluster: PostgresCluster, tmp_path):
 def test_release_before_the_previous_is_refused(
     cluster: PostgresCluster, commit, tmp_path
 ):
-    """A new member does not follow it, and a new leader does not serve it."""
+    """A new member does not follow it, and a new leader serves it only once upgraded."""
     old_program = release(commit, tmp_path / "release")
     cluster.flags += PATIENT
     old, new, _ = cluster.members.values()
@@ -190,6 +190,8 @@ def test_release_before_the_previous_is_refused(
     cluster.run(new)
     old.spawn()
     new.wait_for_log(lambda log: "ignoring a member that runs a release" in log or None)
+    # An operator takes long enough for the leader to forget it.
+    wait_for(lambda: names(new) == {new.name}, "the old member's removal")
     old.kill()
     cluster.run(old)
     with connect(old) as client:
