@@ -201,7 +201,7 @@ class ReleaseCheck(Component):
         if message.type in REPLICATION_TYPES or message.sender == replica.leader:
             return False
         if message.sender in self._too_old:
-            return not self._allows_question(message)
+            return not self._makes_sender_callable(message)
         # On an external log, a member can be called only after its first messages.
         if replica.has_external_log or replica.installing:
             return False
@@ -209,7 +209,7 @@ class ReleaseCheck(Component):
         # as a new connection. That must not delay clients, but may delay a vote.
         return self._has_connections or message.type in VOTE_TYPES
 
-    def _allows_question(self, message: Message) -> bool:
+    def _makes_sender_callable(self, message: Message) -> bool:
         """An external log forgets an ignored member, and a heartbeat makes it callable.
 
         Without that, nobody could find out that the member has been upgraded.
