@@ -45,6 +45,8 @@ def test_driver_takes_a_corrupt_block_for_the_end(store):
 def test_verify_reports_the_block(store):
     """It returns the problem instead of raising it."""
     assert "checksum" in " ".join(store.verify())
+    store.close()
+    open_rocksdb(store.directory).close()
 
 
 READS = {
