@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-__version__ = "0.7.0"
+__version__ = "0.8.0"
 """The build reads the version from here. Package metadata is slow to look up."""
-PREVIOUS_RELEASE = "0.6.0"
+PREVIOUS_RELEASE = "0.7.0"
 """The oldest release that may run beside this one, in a cluster or a shared store."""
 ETCD_API_VERSION = "3.7.1"
 """The etcd release that revstore is tested against.

@@ -100,7 +100,7 @@ spec:
                     app.kubernetes.io/name: revstore
       containers:
         - name: revstore
-          image: registry.example/revstore:0.7.0  # Replace with the image that you pushed.
+          image: registry.example/revstore:0.8.0  # Replace with the image that you pushed.
           env:
             - name: POD
               valueFrom:

@@ -14,12 +14,15 @@ import pytest
 from tests.support.process import REVSTORE, run_command
 from tests.support.repository import REPOSITORY
 
-RELEASE = "f6a60307"
+RELEASE = "c8b658a0"
+"""The commit of ``PREVIOUS_RELEASE``."""
+OUTDATED_RELEASE = "f6a60307"
+"""0.6.0, the newest release that may not run beside this one."""
 BEFORE_DEPLOYMENTS = "e396f682"
 """0.5.0, the last release that records neither its deployment nor a forced recovery."""
 LEGACY_RELEASE = "c02c13a8"
 """0.4.0, the last release that applies log entries by the legacy rules."""
-ROOTS = ("core", "plugins", "backends", "transports")
+ROOTS = ("core", "plugins", "backends", "transports", "conformance")
 FIND_PACKAGES = (
     "import importlib.util, sys\n"
     "for name in sys.argv[1:]: print(importlib.util.find_spec(name).origin)"
@@ -29,20 +32,27 @@ FIND_PACKAGES = (
 def release(commit: str, source: Path) -> list[str]:
     """Unpack a release into ``source``, and return a command that runs it.
 
-    ``REVSTORE_PREVIOUS`` can name an installed program for the last release.
+    It runs without the kernels, which are not compiled there. ``REVSTORE_PREVIOUS`` can
+    name an installed program for the last release.
     """
     if commit == RELEASE and (program := os.environ.get("REVSTORE_PREVIOUS")):
         return [program]
     unpack(commit, source, *ROOTS)
-    path = os.pathsep.join(f"{source / root}" for root in ROOTS)
+    packages = _packages(source)
+    path = os.pathsep.join(sorted({f"{package.parents[1]}" for package in packages}))
     prefix = ["env", f"PYTHONPATH={path}"]
     # If the installed packages came first, a test would compare them with themselves.
-    packages = sorted(source.glob("*/*/__init__.py"))
     names = [package.parent.name for package in packages]
     found = run_command(*prefix, sys.executable, "-c", FIND_PACKAGES, *names)
     assert "revstore" in names
     assert found.splitlines() == list(map(str, packages))
     return [*prefix, REVSTORE]
+
+
+def _packages(source: Path) -> list[Path]:
+    """Return each top-level package's ``__init__.py``; ``plugins`` may have groups."""
+    markers = [*source.glob("*/*/__init__.py"), *source.glob("plugins/*/*/__init__.py")]
+    return sorted(m for m in markers if not (m.parents[1] / "__init__.py").exists())
 
 
 def unpack(commit: str, target: Path, *paths: str) -> None:

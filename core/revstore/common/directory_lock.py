@@ -44,17 +44,6 @@ class InUseLock:
                     return
                 native.sleep(_IN_USE_RETRY_S)
 
-    @staticmethod
-    def is_free(directory: Path) -> bool:
-        """Return True if it is certain that no process holds the lock."""
-        with suppress(OSError), no_fork:
-            handle = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
-            try:
-                return try_lock(handle)
-            finally:
-                os.close(handle)
-        return False
-
     def release(self) -> None:
         """Idempotent. In a forked child, the parent keeps the lock."""
         # ``pop`` is atomic, so only one thread closes the descriptor.

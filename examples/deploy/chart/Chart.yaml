@@ -1,5 +1,5 @@
 apiVersion: v2
 name: revstore
 description: An etcd-compatible key-value store
-version: 0.7.0
-appVersion: 0.7.0
+version: 0.8.0
+appVersion: 0.8.0

@@ -12,6 +12,7 @@ is too old, so the refusal has two sides (docs/design/identity.md):
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Iterable
 from enum import Enum
 
@@ -30,7 +31,9 @@ LOG = logs.get(__name__)
 PROGRAM = "Program"
 """The peer call. The response is a ``Program``'s value, or the member's release."""
 WANTS_RELEASE = b"release"
-"""The request. 0.6.0 sends an empty one, and must get ``Program.PREVIOUS`` for it."""
+"""The request. The previous release states its number only in response to this."""
+NO_NUMBER = b"current"
+"""The response of the releases that have the call, but state no number."""
 RETRY_S = 0.02
 """The link to a member that has just started opens soon after the one from it."""
 RECHECK_S = 4.0
@@ -42,22 +45,42 @@ class Program(Enum):
 
     ETCD = b"etcd"
     TOO_OLD = b"too old"
-    PREVIOUS = b"current"
-    """0.6.0. So does 0.5.0 respond, which only its ``PeerStatus`` tells apart."""
+    PREVIOUS = b"previous"
+    """It may run beside this release, and also beside one that may not."""
     RECENT = b"recent"
     """This release, or a later one."""
     UNKNOWN = b"unknown"
 
 
 def serve_program(replica: Replica) -> None:
-    """Respond to the call. 0.6.0 ignores a member that does not."""
+    """Respond to the call with this release's number."""
     release = revstore_version().encode()
     replica.calls.serve(
         PROGRAM,
-        lambda _, body, respond: respond(release if body else Program.PREVIOUS.value),
+        lambda _sender, _body, respond: respond(release),
         # A member that lags does not list its leader, and needs it to catch up.
         is_public=True,
     )
+
+
+def identify(response: bytes) -> Program:
+    """Return the program that a response to the call stands for."""
+    if response == NO_NUMBER:
+        return Program.TOO_OLD
+    release = _parse_release(response)
+    if not release:
+        return next((p for p in Program if p.value == response), Program.UNKNOWN)
+    if release >= _parse_release(revstore_version().encode()):
+        return Program.RECENT
+    if release >= _parse_release(PREVIOUS_RELEASE.encode()):
+        return Program.PREVIOUS
+    return Program.TOO_OLD
+
+
+def _parse_release(text: bytes) -> tuple[int, ...]:
+    """Return the major and minor number, or nothing. A patch changes no protocol."""
+    match = re.match(rb"(\d{1,9})\.(\d{1,9})\.\d", text)
+    return tuple(map(int, match.groups())) if match else ()
 
 
 class ReleaseCheck(Component):
@@ -98,13 +121,7 @@ class ReleaseCheck(Component):
         if isinstance(response, ApiError):
             lacks_call = response.code == Code.UNIMPLEMENTED
             return Program.TOO_OLD if lacks_call else Program.UNKNOWN
-        program = next((p for p in Program if p.value == response), Program.RECENT)
-        has_status = self._has_connections and not replica.has_external_log
-        if program is Program.PREVIOUS and has_status:
-            statuses = await self._ask_for_statuses([member])
-            if any(map(peer_status.lacks_standing, statuses)):
-                return Program.TOO_OLD
-        return program
+        return identify(response)
 
     # ----- side 1
 

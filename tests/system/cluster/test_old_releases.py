@@ -6,19 +6,25 @@ import shutil
 
 import pytest
 
+from revstore.version import PREVIOUS_RELEASE
 from tests.support.cluster import Cluster
 from tests.support.process import wait_for
-from tests.support.releases import BEFORE_DEPLOYMENTS, LEGACY_RELEASE, RELEASE, release
+from tests.support.releases import LEGACY_RELEASE, OUTDATED_RELEASE, RELEASE, release
 
 pytestmark = [pytest.mark.etcd, pytest.mark.slow]
 
 READY = "ready to serve"
-REFUSED = "must start from 0.6.0, but these members run an older release"
-IGNORED = "ignoring a member that runs a release before 0.6.0"
+REFUSED = f"must start from {PREVIOUS_RELEASE}, but these members run an older release"
+IGNORED = f"ignoring a member that runs a release before {PREVIOUS_RELEASE}"
 SWITCHED = "switched the apply rules"
 OLD = pytest.mark.parametrize(
     ("commit", "transport"),
-    [(LEGACY_RELEASE, "tcp"), (LEGACY_RELEASE, "etcd"), (BEFORE_DEPLOYMENTS, "tcp")],
+    [
+        (LEGACY_RELEASE, "tcp"),
+        (LEGACY_RELEASE, "etcd"),
+        (OUTDATED_RELEASE, "tcp"),
+        (OUTDATED_RELEASE, "etcd"),
+    ],
 )
 
 
@@ -53,10 +59,10 @@ def assert_refused(cluster, member, old):
     assert IGNORED not in member.run_log_text  # Its advice is to stop a second member.
 
 
-@pytest.mark.sample(f"{BEFORE_DEPLOYMENTS}-tcp")
+@pytest.mark.sample(f"{OUTDATED_RELEASE}-tcp")
 @OLD
 def test_rolling_upgrade_cannot_skip_a_release(tmp_path, commit, transport):
-    """The cluster goes on, and the member's directory opens in the previous release."""
+    """The cluster goes on, and the member's directory opens in the next release."""
     with make_cluster(tmp_path, transport) as cluster:
         first, *others = cluster.members.values()
         use(release(commit, tmp_path / "old"), cluster, first, *others)
@@ -64,7 +70,8 @@ def test_rolling_upgrade_cannot_skip_a_release(tmp_path, commit, transport):
         first.stop()
         assert_refused(cluster, first, others)
         cluster.ctl("put", "kept", "1", on=others)
-        use(release(RELEASE, tmp_path / "previous"), cluster, first)
+        successor = RELEASE if commit == OUTDATED_RELEASE else OUTDATED_RELEASE
+        use(release(successor, tmp_path / "next"), cluster, first)
         first.start()
         assert cluster.ctl("get", "kept", on=first) == "kept\n1\n"
 
@@ -74,7 +81,7 @@ def test_member_that_needs_an_old_vote_exits(tmp_path):
     """It would otherwise wait for a leader forever."""
     with make_cluster(tmp_path, size=2) as cluster:
         first, second = cluster.members.values()
-        use(release(BEFORE_DEPLOYMENTS, tmp_path / "old"), cluster, first, second)
+        use(release(OUTDATED_RELEASE, tmp_path / "old"), cluster, first, second)
         cluster.start()
         cluster.kill()
         second.spawn()
@@ -87,7 +94,7 @@ def test_unfinished_upgrade_is_refused(tmp_path):
     with make_cluster(tmp_path) as cluster:
         first, previous, old = cluster.members.values()
         use(release(RELEASE, tmp_path / "previous"), cluster, first, previous)
-        use(release(BEFORE_DEPLOYMENTS, tmp_path / "old"), cluster, old)
+        use(release(OUTDATED_RELEASE, tmp_path / "old"), cluster, old)
         cluster.start()
         cluster.ctl("move-leader", previous.member_id, on=cluster.leader())
         first.stop()

@@ -67,10 +67,9 @@ def test_cluster(tmp_path):
 @pytest.mark.long
 def test_program(tmp_path, monkeypatch):
     """The new release goes on with the old store, and the old one with the copy."""
-    find_removed_forms, copy = commands("Upgrade a program")
+    (copy,) = commands("Upgrade a program")
     monkeypatch.delenv("REVSTORE_PREVIOUS", raising=False)
     *in_old_release, _ = release(RELEASE, tmp_path / "release")
-    old_path = in_old_release[-1].removeprefix("PYTHONPATH=")
     monkeypatch.chdir(tmp_path)
     (tmp_path / "app.py").write_text(PROGRAM)
 
@@ -78,7 +77,7 @@ def test_program(tmp_path, monkeypatch):
         with revstore.open("data") as store:
             return store.count()
 
-    follow(find_removed_forms, tmp_path, PYTHONPATH=old_path)
+    run_command(*in_old_release, sys.executable, "app.py")
     follow(copy, tmp_path)
     for _ in range(2):
         run_command(sys.executable, "app.py")

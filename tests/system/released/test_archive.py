@@ -6,12 +6,13 @@ import subprocess
 
 import pytest
 
+from revstore.version import PREVIOUS_RELEASE
 from revstore_archive import catalog, merging
 from revstore_archive.objects import FORMAT
 from revstore_archive.plugin import open_history
 from revstore_archive.times import parse_time
 from revstore_offline.replay import ScratchStore
-from tests.support.releases import LEGACY_RELEASE, RELEASE, release
+from tests.support.releases import LEGACY_RELEASE, release
 from tests.support.stores.archives import (
     open_store,
     restored_state,
@@ -23,7 +24,7 @@ from tests.support.stores.released_data import unpack
 from tests.system.released.archived import ARCHIVES
 
 FILES = sorted(ARCHIVES.glob("*.json.gz"))
-NEWEST_OF_EACH_FORMAT = ("bc133227", LEGACY_RELEASE, RELEASE)
+NEWEST_OF_EACH_FORMAT = ("bc133227", LEGACY_RELEASE, PREVIOUS_RELEASE)
 """The last earlier releases that wrote the archive formats 1, 2 and 3."""
 
 
@@ -44,7 +45,7 @@ def test_every_format_has_a_plain_and_an_encrypted_archive():
 
 
 @pytest.mark.slow
-@pytest.mark.sample(*(f"{name}-*" for name in NEWEST_OF_EACH_FORMAT), "0.7.0-*")
+@pytest.mark.sample(*(f"{name}-*" for name in NEWEST_OF_EACH_FORMAT))
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.name)
 def test_stored_archive_replays_identically(path, tmp_path, monkeypatch):
     """After each kind of request, the hashes are those of the original store."""

@@ -25,7 +25,7 @@ from revstore_state.snapshot.install import Installation
 from tests.support.faults.damage import digest
 from tests.support.faults.tmpfs import mount_tmpfs
 from tests.support.process import run_command
-from tests.support.releases import RELEASE, ROOTS, unpack
+from tests.support.releases import release as run_release
 from tests.support.stores import released_data
 from tests.support.stores.backends import open_backend
 from tests.support.stores.migrating import use_small_batches
@@ -35,6 +35,7 @@ from tests.system.released.stored import check_embedded
 pytestmark = pytest.mark.slow
 
 FORMAT_1, FORMAT_2, FIRST_WITH_CHECKSUMS = "8fb6e99", "2bec8c6d", "bc133227"
+LAST_TO_CONVERT_IN_FLUSHES = "f6a60307"
 HALF_CONVERT = """
 import json, pathlib, sys
 import revstore
@@ -78,16 +79,15 @@ def old_data(release, backend="lmdb"):
     return DATA / release / f"embedded-{backend}-closed.tar.gz"
 
 
-@pytest.mark.sample(f"{RELEASE}-lmdb")
+@pytest.mark.sample(f"{LAST_TO_CONVERT_IN_FLUSHES}-lmdb")
 @pytest.mark.parametrize("backend", ["lmdb", "rocksdb"])
-@pytest.mark.parametrize("release", [FIRST_WITH_CHECKSUMS, RELEASE])
+@pytest.mark.parametrize("release", [FIRST_WITH_CHECKSUMS, LAST_TO_CONVERT_IN_FLUSHES])
 def test_store_that_a_release_left_half_converted(release, backend, tmp_path):
     """It, its snapshot and every tool's copy have what that release saw."""
     directory = released_data.unpack(old_data(FORMAT_2, backend), tmp_path)
     source, backup, snapshot = (tmp_path / name for name in ("src", "db", "snapshot"))
-    unpack(release, source, *ROOTS)
-    path = os.pathsep.join(f"{source / root}" for root in ROOTS)
-    python = ["env", f"PYTHONPATH={path}", sys.executable]
+    *environment, _ = run_release(release, source)
+    python = [*environment, sys.executable]
     run_command(*python, "-c", HALF_CONVERT, directory, backup, snapshot)
     revstore.restore(backup, tmp_path / "restored")
     with revstore.open(tmp_path / "restored") as store:

@@ -4,13 +4,15 @@ import pytest
 
 import revstore
 from tests.support.process import wait_for
-from tests.support.releases import RELEASE
 from tests.support.server import start_server
 from tests.support.servers.postgres import PostgresCluster, connect, running_server
 from tests.support.stores import released_data
 from tests.system.released import stored, stored_postgres
 
 pytestmark = pytest.mark.slow
+
+LAST_UNDER_LEGACY_RULES = "f6a60307"
+"""Embedded stores and those in PostgreSQL kept the legacy rules up to 0.6.0."""
 
 
 def grant_twice(client, role):
@@ -35,7 +37,9 @@ def test_embedded_store_switches(is_new, on_raft, tmp_path):
     """The first call already follows etcd's rules."""
     directory = tmp_path / "data"
     if not is_new:
-        archive = released_data.DATA / RELEASE / "embedded-lmdb-killed.tar.gz"
+        archive = (
+            released_data.DATA / LAST_UNDER_LEGACY_RULES / "embedded-lmdb-killed.tar.gz"
+        )
         directory = released_data.unpack(archive, tmp_path)
     with (
         revstore.open(directory, shared=True),
@@ -61,7 +65,7 @@ def test_old_store_in_postgres_switches(on_raft, tmp_path):
         running_server(fsync="off") as server,
         PostgresCluster(tmp_path, server.url, backends=["lmdb"]) as cluster,
     ):
-        stored_postgres.load(stored_postgres.DATA / RELEASE, server)
+        stored_postgres.load(stored_postgres.DATA / LAST_UNDER_LEGACY_RULES, server)
         cluster.run(member := cluster.members["a"], "--election-timeout=500")
         wait_for(lambda: "switched the apply rules" in member.log_text, "the switch")
         with stored.as_root(member) as client:

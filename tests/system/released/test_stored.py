@@ -5,7 +5,7 @@ import gzip
 import pytest
 
 import revstore
-from tests.support.releases import RELEASE
+from revstore.version import PREVIOUS_RELEASE
 from tests.support.stores import released_data
 from tests.support.stores.released_data import expected, files
 from tests.system.released import stored
@@ -26,7 +26,7 @@ def check_server(directory, backend, wanted):
             assert stored.accounts(client) == wanted["accounts"]
 
 
-@pytest.mark.sample("*-killed*", f"{RELEASE}/*")
+@pytest.mark.sample("*-killed*", f"{PREVIOUS_RELEASE}/*")
 @pytest.mark.parametrize("archive", files("embedded-*.tar.gz"))
 def test_embedded_directory_opens(archive, tmp_path):
     """An old embedded store has all its data, accepts writes, and opens again."""
@@ -44,7 +44,7 @@ def test_directory_changes_its_backend(archive, tmp_path):
     check_embedded(directory, expected(archive))
 
 
-@pytest.mark.sample(f"{RELEASE}/*-killed*", every=7)
+@pytest.mark.sample(f"{PREVIOUS_RELEASE}/*-killed*", every=7)
 @pytest.mark.parametrize("archive", files("server-*.tar.gz"))
 def test_server_directory_opens(archive, tmp_path):
     """An old member has all its data and accounts, and survives another crash."""

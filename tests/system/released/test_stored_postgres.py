@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tests.support.releases import RELEASE
+from revstore.version import PREVIOUS_RELEASE
 from tests.support.servers.postgres import PostgresCluster, query, running_server, wipe
 from tests.support.stores import released_data
 from tests.system.released import stored, stored_postgres
@@ -14,7 +14,7 @@ pytestmark = pytest.mark.slow
 FOLDERS = sorted(stored_postgres.DATA.iterdir())
 
 
-@pytest.mark.sample(f"{RELEASE}-*")
+@pytest.mark.sample(f"{PREVIOUS_RELEASE}-*")
 @pytest.mark.parametrize("directory", ["old", "empty"])
 @pytest.mark.parametrize("folder", FOLDERS, ids=lambda folder: folder.name)
 def test_store_opens(folder, directory, tmp_path):

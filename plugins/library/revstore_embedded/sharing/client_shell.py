@@ -102,7 +102,7 @@ class ClientShell(StandbyShell):
             self._blocked = None
             return
         if self._owner_answers():
-            # It had no room for a beacon, or is of a release that has none.
+            # It had no room for a beacon.
             self._blocked = None
             self._next_attempt = self.clock.now() + RETRY_S
             return

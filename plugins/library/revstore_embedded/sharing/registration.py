@@ -19,13 +19,15 @@ from revstore.common.directory_lock import InUseLock
 from revstore.common.fork import guard_forks, no_fork
 from revstore.common.platform import make_durable, try_lock
 from revstore.errors import ConfigError, LockedError, StorageError
-from revstore.version import PREVIOUS_RELEASE
+from revstore.version import PREVIOUS_RELEASE, revstore_version
 from revstore_client.shared_files import SharedFiles
 from revstore_replica.settings import MemberSettings, PluginChoice
 
 ATTEMPTS_MAX = 2000
 RETRY_S = 0.005
 DIGEST = "sha256:"
+RELEASE = "release"
+"""Stands beside the settings in their file, but may differ between the processes."""
 ONE_USER = (
     "all processes must run as the store's user, so open it only after changing users"
 )
@@ -50,8 +52,8 @@ class Registration:
                 handle = os.open(files.settings, os.O_RDWR | os.O_CREAT, 0o600)
                 self._file = os.fdopen(handle, "r+b", buffering=0)
                 guard_forks(self)
-            theirs = self._join(files, ours)
-            self._check_release(files, theirs)
+            theirs = self._join(files, {**ours, RELEASE: revstore_version()})
+            _check_release(files, theirs)
             _check_equal(files, ours, theirs)
         except BaseException as exc:
             self.close()
@@ -83,19 +85,6 @@ class Registration:
             f"{files.settings} is locked or damaged; close the store in all processes"
         )
 
-    def _check_release(self, files: SharedFiles, theirs: dict[str, Any]) -> None:
-        """Refuse to join the processes of 0.5.0, which lacks this setting and that lock."""
-        if "deployment" in theirs:
-            return
-        # The first process may be long gone, and its successors upgraded one by one.
-        self._in_use.release()
-        if InUseLock.is_free(files.directory):
-            raise ConfigError(
-                f"the processes that share {files.directory} run a release before "
-                f"{PREVIOUS_RELEASE}; close the store in all of them first"
-            )
-        self._in_use.acquire(files.directory)
-
     def check_in_place(self) -> None:
         """Raise StorageError if the path no longer leads to the store that we joined."""
         try:
@@ -119,6 +108,20 @@ class Registration:
             self._file.close()
 
     after_fork_in_child = __del__ = close
+
+
+def _check_release(files: SharedFiles, theirs: dict[str, Any]) -> None:
+    """Refuse to join a store that only releases before the previous one have served."""
+    if RELEASE in theirs:
+        return
+    # The previous release states no number here, but its owners leave a beacon. They
+    # create it before they delete ``reopened``, so that file is looked at first.
+    has_been_served = not files.reopened.exists()
+    if has_been_served and not files.beacon.exists():
+        raise ConfigError(
+            f"the processes that share {files.directory} run a release before "
+            f"{PREVIOUS_RELEASE}; close the store in all of them first"
+        )
 
 
 def _check_user(files: SharedFiles) -> None:

@@ -120,12 +120,6 @@ def decode_peer_status(response: bytes) -> PeerStatus | None:
         return None
 
 
-def lacks_standing(response: bytes) -> bool:
-    """Return whether a response is the status of a release before 0.6.0."""
-    is_status = decode_peer_status(response) is not None
-    return is_status and "standing" not in msgspec.msgpack.decode(response)
-
-
 def status_from_member_list(response: bytes, url: str) -> PeerStatus | None:
     """Decode the response of the member at ``url`` over etcd's peer protocol.
 

@@ -17,7 +17,7 @@ from revstore_replica.external import origin
 from tests.plugins.consensus.postgres.support import lost_marks
 from tests.support.cluster import MemberProcess
 from tests.support.process import REVSTORE, wait_for
-from tests.support.releases import LEGACY_RELEASE, RELEASE, release
+from tests.support.releases import LEGACY_RELEASE, OUTDATED_RELEASE, RELEASE, release
 from tests.support.servers.postgres import (
     PostgresCluster,
     connect,
@@ -174,7 +174,7 @@ def test_rolling_upgrade(cluster: PostgresCluster, tmp_path):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("commit", [BEFORE_ORIGINS, LEGACY_RELEASE])
+@pytest.mark.parametrize("commit", [BEFORE_ORIGINS, LEGACY_RELEASE, OUTDATED_RELEASE])
 def test_release_before_the_previous_is_refused(
     cluster: PostgresCluster, commit, tmp_path
 ):

@@ -187,12 +187,12 @@ def test_limits_reach_every_member_and_change_no_hash(tmp_path, cli):
         down.stop()
         code, _, warnings = ctl.run("limit set ann --requests 0")
         assert code == 0
-        assert "older revstore" in warnings
+        assert "older revstore" not in warnings
         down.start()
         first.restart(kill=True)
         wait_for(lambda: is_refused(down.url, **ann), "the limit")
         assert is_refused(first.url, **ann)
-        assert not is_refused(old.url, **ann)
+        wait_for(lambda: is_refused(old.url, **ann), "the limit")
         assert hashes() == before
         assert len(before) == 1
 

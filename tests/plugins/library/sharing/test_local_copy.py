@@ -286,7 +286,7 @@ def test_frozen_owner_is_noticed(tmp_path, monkeypatch):
 @pytest.mark.parametrize("end", [Sharer.exit, Sharer.kill])
 @pytest.mark.parametrize("is_shared", [True, False])
 def test_successor_that_does_not_publish(tmp_path, monkeypatch, end, is_shared):
-    """Like 0.6.0, it leaves the stamps alone. The attached process has not looked yet."""
+    """It leaves the stamps alone. The attached process has not looked yet."""
     with Sharer(tmp_path) as first, shared(tmp_path) as store:
         store.put("key", "old")
         assert store.get("key") is copied(store)

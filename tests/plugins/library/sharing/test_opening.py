@@ -19,7 +19,7 @@ from revstore_net import unix_paths
 from revstore_tcp.blocking import TcpBlockingLink
 from tests.plugins.library.sharing.opening import shared
 from tests.support.process import wait_for
-from tests.support.releases import BEFORE_DEPLOYMENTS, RELEASE, release
+from tests.support.releases import OUTDATED_RELEASE, RELEASE, release
 from tests.support.sharer import Sharer
 
 
@@ -61,7 +61,7 @@ def test_release_before_the_previous_is_refused(tmp_path, monkeypatch):
     """Its processes go on, and the previous release can replace them one by one."""
     monkeypatch.delenv("REVSTORE_PREVIOUS", raising=False)
     data = tmp_path / "data"
-    *too_old, _ = release(BEFORE_DEPLOYMENTS, tmp_path / "old")
+    *too_old, _ = release(OUTDATED_RELEASE, tmp_path / "old")
     *previous, _ = release(RELEASE, tmp_path / "previous")
     with Sharer(data, too_old) as first:
         with pytest.raises(errors.ConfigError, match="close the store in all of them"):
@@ -69,6 +69,7 @@ def test_release_before_the_previous_is_refused(tmp_path, monkeypatch):
         first.evaluate("store.put('key', 'old').revision")
         with Sharer(data, previous) as second:
             first.exit()
+            second.evaluate("store.count()")  # It has taken over.
             with shared(data) as store:
                 second.exit()
                 assert store.get("key").value == b"old"

@@ -69,7 +69,7 @@ def test_clients_never_lock_the_owners_file(tmp_path, monkeypatch):
 
 
 def test_an_owner_without_a_beacon_is_recognized(tmp_path, monkeypatch):
-    """Release 0.6 has none, and its neighbours must not start process after process."""
+    """It had no room for one, and its neighbours must not start process after process."""
     launches = []
     monkeypatch.setattr(client_shell, "launch", lambda *args: launches.append(args))
     with shared(tmp_path):

@@ -1,14 +1,39 @@
 """Which messages pass while a member is asked for its release."""
 
 import asyncio
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import Mock
+
+import pytest
 
 from revstore.interfaces.consensus import Message, MessageType
+from revstore.version import revstore_version
 from revstore_server import old_releases
 from revstore_server.etcd.calls import EtcdCalls
 from revstore_server.old_releases import PROGRAM, Program, ReleaseCheck
 
 PEER = 2
+
+
+@pytest.mark.parametrize(
+    ("response", "program"),
+    [
+        (b"current", "TOO_OLD"),
+        (b"0.8.12", "TOO_OLD"),
+        (b"0.9.0", "PREVIOUS"),
+        (b"0.9.3", "PREVIOUS"),
+        (b"0.10.0", "RECENT"),
+        (b"0.10.0rc1", "RECENT"),
+        (b"1.0.0", "RECENT"),
+        (b"etcd", "ETCD"),
+        (b"<html>", "UNKNOWN"),
+        (b"", "UNKNOWN"),
+    ],
+)
+def test_releases_are_compared_as_numbers(monkeypatch, response, program):
+    """A patch release counts as its minor release, and a proxy's page as no response."""
+    monkeypatch.setattr(old_releases, "PREVIOUS_RELEASE", "0.9.0")
+    monkeypatch.setattr(old_releases, "revstore_version", lambda: "0.10.1")
+    assert old_releases.identify(response) is Program[program]
 
 
 async def respond(questions, program):
@@ -24,9 +49,8 @@ async def test_repeated_question_holds_no_messages(monkeypatch):
     replica = Mock(installing=False, stopped=False, has_external_log=False, leader=0)
     replica.member_ids = [1, PEER]
     replica.clock.now.return_value = replica.settings.election_timeout_s = 1.0
-    replica.cluster.member.return_value.raft_attributes.peer_urls = ["http://b:2380"]
     replica.calls.call = lambda *arguments: questions.put_nowait(arguments[-1])
-    messenger = Mock(ask=AsyncMock(return_value={}))
+    messenger = Mock()
     messenger.peers.transport.capabilities.etcd_peers = True
     check = ReleaseCheck(replica, messenger)
     checking = asyncio.create_task(check.run())
@@ -35,7 +59,6 @@ async def test_repeated_question_holds_no_messages(monkeypatch):
 
     await respond(questions, Program.PREVIOUS)
     assert check.admits(vote)
-    messenger.ask.assert_not_called()  # This protocol has no status.
     await respond(questions, Program.TOO_OLD)
     assert not check.admits(vote)
     checking.cancel()
@@ -63,7 +86,7 @@ async def test_ignored_member_on_an_external_log_can_be_asked_again():
     assert check.admits(heartbeat)
     assert not check.admits(read)
 
-    (await questions.get())(b"0.7.0")
+    (await questions.get())(revstore_version().encode())
     await asyncio.sleep(0)
     replica.receive.assert_called_once_with([read])
     checking.cancel()
