@@ -30,7 +30,7 @@ def test_guide_is_for_this_release():
     """A new version fails here until the guide's commands and its table name it."""
     text, version = page("upgrading.md"), revstore_version()
     assert f"venv revstore-{version}\n" in text
-    assert f"image.tag={version}," in text
+    assert f"image.tag={version}\n" in text
     assert f"| {version} | this one |" in text
     assert f"All members must run {PREVIOUS_RELEASE};" in text
 
