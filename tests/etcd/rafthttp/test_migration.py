@@ -5,8 +5,6 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
-import pytest
-
 from tests.support.faults.load import Load
 from tests.support.faults.verify import verify_history
 from tests.support.servers.mixed_cluster import ETCD, NEEDS_ETCD, MixedCluster
@@ -31,12 +29,11 @@ async def replace(cluster: MixedCluster, load: Load, backend: str, names: str) -
         await load.wait_for_successes(RESPONSES)
 
 
-@pytest.mark.long
-def test_migration_and_rollback(tmp_path: Path) -> None:
+def test_migration_and_rollback(tmp_path: Path, long_run: bool) -> None:
     """A three-member etcd cluster migrates to revstore under load, then rolls back.
 
-    Every read is linearizable, no watcher misses an event, and all members have the
-    same HashKV.
+    The rollback replaces one member, or all three in a long run. Every read is
+    linearizable, no watcher misses an event, and all members have the same HashKV.
     """
 
     async def run(cluster: MixedCluster) -> None:
@@ -46,7 +43,7 @@ def test_migration_and_rollback(tmp_path: Path) -> None:
         await replace(cluster, load, "rocksdb", "e")
         await replace(cluster, load, "lmdb", "f")
         assert {m.backend for m in cluster.members.values()} == {"lmdb", "rocksdb"}
-        await replace(cluster, load, ETCD, "ghi")
+        await replace(cluster, load, ETCD, "ghi" if long_run else "g")
         load.unexpected = [
             error for error in load.unexpected if ETCD_STOPPED not in error
         ]

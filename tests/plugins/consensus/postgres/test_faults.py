@@ -203,6 +203,8 @@ FAULTS = (
     DatabaseNemesis.delay_standby,
     DatabaseNemesis.promote_standby,
     DatabaseNemesis.clone_database,
+)
+LONG_FAULTS = (
     DatabaseNemesis.transfer_leadership,
     DatabaseNemesis.crash_database,
     DatabaseNemesis.cut_connections,
@@ -215,26 +217,27 @@ FAULTS = (
 )
 
 
-async def run_faults(nemesis: DatabaseNemesis) -> None:
-    load = nemesis.load
+async def run_faults(nemesis: DatabaseNemesis, long_run: bool) -> None:
+    load, faults = nemesis.load, FAULTS + LONG_FAULTS * long_run
     load.start()
     try:
         await load.wait_for_successes(50)
-        deadline = time.monotonic() + LONG_S
-        for fault in FAULTS:
+        deadline = time.monotonic() + LONG_S * long_run
+        for fault in faults:
             await nemesis.inject(fault)
         while time.monotonic() < deadline:
-            await nemesis.inject(nemesis.random.choice(FAULTS))
+            await nemesis.inject(nemesis.random.choice(faults))
         await load.wait_for_successes(50)
         await verify_history(load)
     finally:
         await load.close()
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("way", ROUTES)
-def test_member_and_database_faults(way: str, tmp_path: Path) -> None:
+def test_member_and_database_faults(way: str, tmp_path: Path, long_run: bool) -> None:
     """Kills, pauses, wipes, cut connections, failovers and clones lose nothing."""
+    if way != "pgbouncer-transaction" and not long_run:
+        pytest.skip("needs --long")
     with ExitStack() as stack:
         primary = stack.enter_context(running_server())
         standby = stack.enter_context(running_server(primary))
@@ -249,7 +252,7 @@ def test_member_and_database_faults(way: str, tmp_path: Path) -> None:
         nemesis = DatabaseNemesis(
             cluster, load, Random(SEED), None, primary, standby, proxies, route, stack
         )
-        asyncio.run(run_faults(nemesis))
+        asyncio.run(run_faults(nemesis, long_run))
         assert cluster.running() == list(members)
         assert any("applied snapshot" in member.log_text for member in members)
         assert not lost_marks(nemesis.primary)
