@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import inspect
+import os
 import shutil
 import signal
 from collections.abc import Iterator
@@ -17,6 +18,7 @@ from uuid import uuid4
 import hypothesis
 import pytest
 
+from tests.support import skips
 from tests.support.sampling import mark_cases
 from tests.support.virtual_loop import VirtualLoop
 
@@ -72,6 +74,17 @@ def pytest_pycollect_makeitem(collector):
     if isinstance(cases, list) and cases:
         mark_cases(cases, collector.config.getoption("--long"))
     return cases
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_runtest_makereport():
+    """In CI, fail a test or a module that is skipped for a missing tool."""
+    report = yield
+    skips.fail_if_tool_is_missing(report, os.environ.get(skips.VARIABLE))
+    return report
+
+
+pytest_make_collect_report = pytest_runtest_makereport
 
 
 def pytest_sessionfinish():

@@ -11,7 +11,7 @@ import shutil
 import subprocess
 from typing import Self
 
-NO_NAMESPACES = "network namespaces need root, Linux and iproute2"
+NO_NAMESPACES = "network namespaces need root and Linux"
 
 
 def _run(command: str) -> None:

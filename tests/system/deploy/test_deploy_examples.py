@@ -17,10 +17,11 @@ import yaml
 
 from revstore_server.config.load import load_config
 from revstore_server.config.parser import parse_flags
-from tests.support.etcd import free_ports
+from tests.support.etcd import free_ports, tool
 from tests.support.process import run_command, wait_for
 from tests.support.repository import REPOSITORY
 
+VALIDATOR = tool("kubernetes-validate") or shutil.which("kubernetes-validate")
 DEPLOY = REPOSITORY / "examples" / "deploy"
 PORTS = ("2379", "2380", "2381")
 
@@ -179,9 +180,7 @@ def test_pods_form_a_cluster_and_pass_their_probes(tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(
-    not shutil.which("kubernetes-validate"), reason="needs kubernetes-validate"
-)
+@pytest.mark.skipif(VALIDATOR is None, reason="needs kubernetes-validate")
 def test_manifest_matches_the_schemas():
     """Every object is valid, with no unknown fields."""
-    run_command("kubernetes-validate", "--strict", DEPLOY / "statefulset.yaml")
+    run_command(VALIDATOR, "--strict", DEPLOY / "statefulset.yaml")

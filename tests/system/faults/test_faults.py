@@ -38,6 +38,8 @@ SEED = int(os.environ.get("REVSTORE_FAULT_SEED", "1"))
 @pytest.fixture
 def network() -> Iterator[Network]:
     """A network whose links can be cut."""
+    if shutil.which("ip") is None:
+        pytest.skip("needs iproute2")
     if not namespaces_supported():
         pytest.skip(NO_NAMESPACES)
     with Network() as network:
@@ -88,15 +90,16 @@ def test_network_faults(tmp_path: Path, long_run: bool, network: Network) -> Non
 
 def test_slow_disk(tmp_path: Path, long_run: bool) -> None:
     """The cluster keeps making progress when syncs are slow."""
-    if shutil.which("strace") is None or os.geteuid() != 0:
-        pytest.skip("slow syncs need strace and root")
+    if shutil.which("strace") is None:
+        pytest.skip("needs strace")
+    if os.geteuid() != 0:
+        pytest.skip("slow syncs need root")
     with Cluster(tmp_path, BACKENDS) as cluster:
         cluster.start()
         asyncio.run(run_faults(cluster, [Nemesis.slow_disk], LONG_S / 2 * long_run))
 
 
-@pytest.mark.long
-def test_full_disk(tmp_path: Path) -> None:
+def test_full_disk(tmp_path: Path, long_run: bool) -> None:
     """A member with a full disk stops safely, and recovers once space is freed."""
     with ExitStack() as mounts, Cluster(tmp_path, BACKENDS) as cluster:
         for member in cluster.members.values():
@@ -105,4 +108,4 @@ def test_full_disk(tmp_path: Path) -> None:
             unmount = ["umount", "-l", str(member.data_dir)]
             mounts.callback(subprocess.run, unmount, check=True)
         cluster.start()
-        asyncio.run(run_faults(cluster, [Nemesis.full_disk], LONG_S / 4))
+        asyncio.run(run_faults(cluster, [Nemesis.full_disk], LONG_S / 4 * long_run))

@@ -135,7 +135,9 @@ assert "pyarrow" not in sys.modules
 def test_processor_without_sse42(mode):
     """A store works, and each use of pyarrow is refused before it is imported."""
     emulator = ["qemu-x86_64", "-cpu", "kvm64"] if mode == "emulate" else []
-    if emulator and not (shutil.which(emulator[0]) and platform.machine() == "x86_64"):
-        pytest.skip("needs x86-64 and qemu-user")
+    if emulator and platform.machine() != "x86_64":
+        pytest.skip("needs x86-64")
+    if emulator and not shutil.which(emulator[0]):
+        pytest.skip("needs qemu-user")
     text = run_command(*emulator, sys.executable, "-c", OLD_PROCESSOR_SCRIPT, mode)
     assert text.count("needs SSE4.2") == 4
