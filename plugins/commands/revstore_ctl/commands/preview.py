@@ -14,18 +14,18 @@ from itertools import islice
 import click
 
 from revstore.cli import output
-from revstore.errors import RevstoreError
 from revstore.interfaces.plugin_tools import escape
 from revstore_ctl.changes.plan import Plan
 from revstore_ctl.changes.planning import select
 from revstore_ctl.changes.receipts import Identity, Receipts
 from revstore_ctl.changes.writing import ConflictError, Writer
 from revstore_ctl.commands import Flags
+from revstore_ctl.commands.consent import ask_to_write
 from revstore_ctl.commands.diff_view import diff_lines, print_lines
 from revstore_ctl.commands.lost_leases import warn_of_permanent
 from revstore_ctl.commands.progress import show_progress
 from revstore_ctl.commands.session import CommandFunction, Session, escaper
-from revstore_ctl.commands.signals import cancel_on_sigterm, interruptible
+from revstore_ctl.commands.signals import cancel_on_sigterm
 from revstore_ctl.commands.undo_command import undo_caveats, undo_command
 from revstore_ctl.commands.value_view import reveal_option
 from revstore_ctl.commands.values import count_keys
@@ -79,8 +79,8 @@ async def preview_and_write(session: Session, plan: Plan, request: Request) -> i
     with cancel_on_sigterm():
         await _check(writer, plan)
         if must_write:
-            if not (request.yes or _confirm()):
-                raise RevstoreError("nothing was written; answer y, or add --yes")
+            if not request.yes:
+                ask_to_write()
             if not writer.is_atomic:  # A kill would leave no chance to print it.
                 receipt.start()
                 click.echo(f"to undo it, whole or in part: {undo()}", err=True)
@@ -138,15 +138,6 @@ def _summary(plan: Plan) -> str:
     return ", ".join(
         f"{plan.counts[kind]:,} to {verb}" for kind, verb in _VERBS.items()
     )
-
-
-def _confirm() -> bool:
-    try:
-        with interruptible():
-            return click.confirm("Write this?", err=True)
-    except click.Abort:  # Ctrl-C, or the end of the input.
-        click.echo(err=True)
-        return False
 
 
 async def _write(writer: Writer, plan: Plan, undo: Callable[[], str]) -> None:

@@ -16,6 +16,7 @@ import msgspec
 from revstore.cli import output
 from revstore.errors import ConfigError, RevstoreError, UsageError
 from revstore.interfaces.plugin_tools import escape, unescape, wrong_kind
+from revstore_ctl.commands.consent import ask_to_write
 from revstore_ctl.commands.history import explain_revisions
 from revstore_ctl.commands.lost_leases import warn_of_permanent
 from revstore_ctl.commands.progress import show_progress
@@ -176,12 +177,14 @@ def _text_encoding(name: str) -> str:
     is_flag=True,
     help="Accept the output of 'get' although all its values are empty.",
 )
+@click.option("--yes", "-y", is_flag=True, help="Write keys despite objections.")
 @click.option("--dry-run", is_flag=True, help="Run the checks, but write no key.")
 def import_keys(
     file: IO[bytes],
     existing: str,
     leases: str,
     lease_ttl: int | None,
+    yes: bool,
     dry_run: bool,
     **reading: Any,
 ) -> int:
@@ -189,8 +192,8 @@ def import_keys(
 
     FILE is an export, 'get -w json' of etcdctl or revstore, 'consul kv export', JSON such
     as {"key": "a", "value": "1"}, or CSV with the columns key and value; gzip is unpacked.
-    The whole file is checked before any key is written. An interrupted import can safely
-    be run again.
+    The whole file is checked before any key is written, and a renderer's objection needs
+    your consent. An interrupted import can safely be run again.
     """
     policies = Existing(existing), Leases(leases)
     if lease_ttl is not None and policies[1] is not Leases.NEW:
@@ -209,9 +212,12 @@ def import_keys(
                 importer = Importer(session.client, staged, *policies, progress)
                 await importer.check(is_dry_run=dry_run)
             # A progress bar would run into these lines.
-            output.warn(*importer.objections.lines())
+            objections = list(importer.objections.lines())
+            output.warn(*objections)
             warn_of_permanent(importer.permanent_count)
             if not dry_run:
+                if objections and not yes:
+                    ask_to_write()
                 await _write(importer)
         counts = importer.counts
         text = (

@@ -1,5 +1,6 @@
 """Renderers' objections to writes, and the commands that show them."""
 
+import io
 import json
 
 import cbor2
@@ -88,13 +89,27 @@ def test_every_command_warns(
         f"copy {key} {key}.old --yes": checks.TIED,
         "move /registry/secrets/shop/ /registry/secrets/a/ --prefix --yes": checks.TIED,
         f"revert {key} --exact --to-revision {broken} --yes": checks.UNREADABLE,
-        "import in.csv": checks.TIED,
+        "import in.csv --yes": checks.TIED,
     }.items():
         before = revision()
         code, _, errors = ctl.run(line + " --dry-run" * is_dry_run)
         assert code == 0, errors
         assert f"{harm} at {before}." in errors, line
         assert (revision() == before) == is_dry_run
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("answer", ["", "n\n", "y\n"])
+def test_import_asks_after_an_objection(
+    answer, cli, revstore_url, own_store, tmp_path, monkeypatch
+):
+    """Without consent it writes no key, not even a harmless one."""
+    (tmp_path / "in.csv").write_text("key,value\na,1\n/registry/pods/shop/web,text")
+    monkeypatch.setattr("sys.stdin", io.StringIO(answer))
+    code, _, errors = cli.ctl(revstore_url).run("import in.csv")
+    is_agreed = answer == "y\n"
+    assert (code == 0, "--yes" in errors) == (is_agreed, not is_agreed)
+    assert (own_store.get("a") is not None) == is_agreed
 
 
 @pytest.mark.slow
@@ -107,7 +122,7 @@ def test_import_checks_what_it_would_change(cli, revstore_url, own_store, tmp_pa
     (tmp_path / "in.csv").write_bytes(rows)
     for existing in ("skip", "overwrite"):
         code, _, errors = cli.ctl(revstore_url).run(
-            f"import in.csv --existing={existing}"
+            f"import in.csv --existing={existing} --yes"
         )
         assert code == 0, errors
         assert (checks.UNREADABLE in errors) == (existing == "overwrite")
