@@ -36,6 +36,12 @@ def add_secret(value: object) -> None:
         _secrets.update(filter(str.strip, _spellings(str(text))))
 
 
+def add_passwords(text: str) -> None:
+    """Redact the passwords in a text's URLs and connection strings."""
+    for pattern in _PASSWORDS:
+        add_secret(re.findall(pattern, text))
+
+
 def add_argument_secrets(arguments: Sequence[str]) -> None:
     """Redact what may be a secret in a command line, however it is mistyped.
 
@@ -47,8 +53,7 @@ def add_argument_secrets(arguments: Sequence[str]) -> None:
         if lacks_value and not argument.startswith("-"):
             add_secret(argument)
         lacks_value = False
-        for pattern in _PASSWORDS:
-            add_secret(re.findall(pattern, argument))
+        add_passwords(argument)
         if is_set or argument.startswith("--set="):
             setting = argument if is_set else argument.removeprefix("--set=")
             lacks_value = "=" not in setting

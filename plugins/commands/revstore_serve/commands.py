@@ -16,7 +16,7 @@ from revstore.common import logs, native_faults
 from revstore.plugin.listeners import flags_help, listener_plugins
 from revstore.plugin.manager import PluginManager
 from revstore.plugin.option_spellings import field_name
-from revstore.redaction import REDACTED, redact
+from revstore.redaction import REDACTED, redact, redact_all
 from revstore_serve.server_log import log_problems, server_log
 from revstore_server import features
 from revstore_server.config import unsupported
@@ -184,6 +184,7 @@ def show(arguments: tuple[str, ...]) -> None:
     _check_servable(loaded, manager)
     document, rows = {}, []
     for name, value, text in _effective_values(loaded, manager):
+        value, text = redact_all(value), redact(text)  # A URL can have credentials.
         document[name] = {"value": value, "text": text, "origin": loaded.origins[name]}
         rows.append((name, text or "''", loaded.origins[name]))
     table = output.table(("SETTING", "VALUE", "FROM"), rows)
@@ -200,12 +201,10 @@ def _effective_values(
         if fmt is Format.RETENTION and loaded.config.auto_compaction_mode == "periodic":
             fmt = Format.DURATION
         if value and name in SECRETS:
-            value = "<redacted>"
-        elif isinstance(value, str):
-            value = redact(value)  # A URL can have credentials.
+            value = REDACTED
         yield name, value, format_value(fmt, value)
     for name, value in loaded.listener_flags.items():
-        yield name, redact(str(value)), redact(str(value))
+        yield name, str(value), str(value)
     for _, kind, plugin, options in loaded.selected_plugins():
         converted = manager.convert_options(kind, plugin, options)
         for option, value in manager.redact_options(kind, plugin, options).items():

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from revstore.errors import ConfigError
 from revstore_server.config.formats import Format
-from revstore_server.config.setting import LOGS
+from revstore_server.config.setting import LOGS, Protection
 from revstore_server.hookspecs import FeatureSettings, Setup, hookimpl
 
 if TYPE_CHECKING:
@@ -25,11 +25,16 @@ ROTATION = "audit-log-rotation-config-json"
 @hookimpl
 def add_settings() -> FeatureSettings:
     path = LOGS.setting(
-        "", "File for a log of who changed which key; none by default.", Format.PATH
+        "",
+        "File, stdout or stderr for a log of who changed which key; none by default.",
+        Format.OUTPUT,
+        protection=Protection.RESTRICTION,
+        applies_beside_file=True,
     )
     rotation = LOGS.setting(
         '{"maxsize":100,"maxbackups":10}',
         "Rotation of the audit log, with the keys of log-rotation-config-json.",
+        applies_beside_file=True,
     )
     return FeatureSettings({PATH: path, ROTATION: rotation}, _check)
 
@@ -53,12 +58,13 @@ def attach_member(replica: Replica, setup: Setup) -> Sequence[Component]:
     path = setup.flags.get(PATH)
     if not path:
         return []
-    from revstore.common.log_rotation import RotatingFile, parse_rotation
+    from revstore.common.log_rotation import parse_rotation
     from revstore_audit.auditor import Auditor
+    from revstore_audit.outputs import open_output
     from revstore_audit.writer import AuditWriter
 
     try:
-        output = RotatingFile(path, parse_rotation(setup.flags[ROTATION]))
+        output = open_output(path, parse_rotation(setup.flags[ROTATION]))
     except OSError as exc:
         raise ConfigError(f"{PATH}: cannot open {path}: {exc.strerror}") from exc
     auditor = Auditor(replica, AuditWriter(output))

@@ -133,7 +133,7 @@ def _parse_urls(replica: Replica, urls: Sequence[str]) -> tuple[str, ...]:
 
 
 def is_peer_url(url: str, own_schemes: Sequence[str] = ()) -> bool:
-    """Return True for ``http(s)://host:port`` with no path, or a Unix socket URL.
+    """Return True for ``http(s)://host:port`` with no path or password, or a socket URL.
 
     One of the transport's ``own_schemes`` may stand for ``http``.
     """
@@ -143,6 +143,9 @@ def is_peer_url(url: str, own_schemes: Sequence[str] = ()) -> bool:
         parts = urlsplit(url)
         port = parts.port
     except ValueError:
+        return False
+    # etcd accepts a password, and then shows it to every client in the member list.
+    if parts.password is not None:
         return False
     if parts.scheme in ("unix", "unixs"):
         return bool(parts.netloc or parts.path)

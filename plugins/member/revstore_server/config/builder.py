@@ -10,14 +10,16 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, NamedTuple
 
+from revstore.errors import ConfigError
 from revstore.plugin.kinds import KINDS, Kind
 from revstore.plugin.listeners import is_listener_flag
 from revstore.plugin.manager import PluginManager
 from revstore.plugin.options import OptionText
 from revstore_server.config import unsupported
-from revstore_server.config.flags import RESTRICTIONS, SETTINGS
+from revstore_server.config.flags import RESTRICTIONS, SECRETS, SETTINGS
 from revstore_server.config.formats import Format, format_value, parse_value
 from revstore_server.config.parser import suggest_flag
+from revstore_server.config.passwords import check_no_password, hide_passwords
 from revstore_server.config.profiles import PROFILES
 
 DEFAULT_ORIGIN = "default"
@@ -46,6 +48,17 @@ class IgnoredValue(NamedTuple):
     remedy: str
     is_reported: bool = False
     """True if ``message`` is not needed as a warning."""
+
+
+def no_settings(source: str) -> ConfigError:
+    """Return the error for an empty file, as a failed template or a full disk leaves.
+
+    With the defaults, a new store without users would take the place of the real one.
+    """
+    return ConfigError(
+        f"{source} contains no settings; restore its content, or name no file to use "
+        "the defaults"
+    )
 
 
 class ConfigBuilder:
@@ -135,8 +148,14 @@ class ConfigBuilder:
         if new_name := unsupported.RENAMED.get(name):
             self.warnings.append(f"{origin}: {name} has been renamed to {new_name}")
             name = new_name
+        hide_passwords(raw)
+        if name in SECRETS and not isinstance(raw, str):  # The parser would quote it.
+            self.problems.append(f"{origin}: {name} must be text; put it in quotes")
+            return
         try:
             if setting := SETTINGS.get(name):
+                if not setting.is_secret:
+                    check_no_password(name, setting.syntax, raw)
                 value = setting.validate(parse(setting.syntax, raw))
                 if name in RESTRICTIONS and value == () and raw != []:
                     value = ("",)  # As in etcd; see ``security.drop_empty_items``.
@@ -238,6 +257,7 @@ class ConfigBuilder:
         others = self.other_transports() if self.options else ()
         in_use = ", ".join(f"{kind} {self[kind]}" for kind in KINDS)
         for given_kind, plugin, name, value, origin in self.options:
+            hide_passwords(value)
             given_kind, plugin = given_kind.lower(), parse_value(Format.PLUGIN, plugin)
             kinds = [k for k in KINDS if self[k] == plugin and given_kind in ("", k)]
             field = name.replace("-", "_")

@@ -8,7 +8,7 @@ from revstore.common.text_files import lookalike_hint, paste_hint
 from revstore.errors import ConfigError
 from revstore.plugin.listeners import is_listener_flag
 from revstore_server.config import unsupported
-from revstore_server.config.builder import ConfigBuilder, IgnoredValue
+from revstore_server.config.builder import ConfigBuilder, IgnoredValue, no_settings
 from revstore_server.config.flags import SETTINGS
 from revstore_server.config.formats import (
     ALLOW_LIST_FORMATS,
@@ -83,6 +83,8 @@ _RETYPED = re.compile(r"(?i:y|n|yes|no|on|off)|0[\dxob]\w*|\d+\.\d*0|\d+_[\d_]+"
 def add_yaml(text: str, source: str, config: ConfigBuilder) -> None:
     """Add an etcd file to ``config``. Raises ConfigError if it cannot be parsed."""
     (root, *others), warnings = parse_yaml(text, source)
+    if not root.value:
+        raise no_settings(source)
     if not isinstance(root.value, dict):
         hint = paste_hint(text) or "; expected NAME: VALUE"
         raise ConfigError(f"{source} contains no settings{hint}")

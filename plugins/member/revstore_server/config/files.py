@@ -10,7 +10,7 @@ from revstore.common.suggest import did_you_mean
 from revstore.common.text_files import parse_toml, read_text
 from revstore.errors import ConfigError
 from revstore.plugin.kinds import KINDS
-from revstore_server.config.builder import ConfigBuilder, PluginOption
+from revstore_server.config.builder import ConfigBuilder, PluginOption, no_settings
 from revstore_server.config.formats import convert_toml
 from revstore_server.config.limits import FileSize
 
@@ -47,8 +47,8 @@ def _add_yaml(text: str, path: Path, config: ConfigBuilder) -> None:
 def _add_toml(text: str, path: Path, config: ConfigBuilder) -> None:
     document = parse_toml(text, str(path))
     FileSize(str(path)).add_parsed(document)
-    if not text.strip():
-        config.warnings.append(f"{path} is empty, so every setting has its default")
+    if not _has_values(document):
+        raise no_settings(str(path))
     lines = _toml_line_numbers(text)
 
     def origin(table: str, key: str) -> str:
@@ -81,6 +81,10 @@ def _add_toml(text: str, path: Path, config: ConfigBuilder) -> None:
             tables = ", ".join(f"[{kind}.NAME]" for kind in KINDS)
             hint = did_you_mean(table, ["server", *KINDS])
             reject(table, table, f"is not a known table{hint} ([server], {tables})")
+
+
+def _has_values(table: object) -> bool:
+    return not isinstance(table, dict) or any(map(_has_values, table.values()))
 
 
 def _toml_line_numbers(text: str) -> dict[tuple[str, str], int]:

@@ -34,6 +34,8 @@ class Format(StrEnum):
     PLUGIN = "plugin"
     PATH = "path"
     """Converted to an absolute path; may be empty."""
+    OUTPUT = "output"
+    """A path, "stdout" or "stderr"; may be empty."""
     INTEGER = "integer"
     SIZE = "size"
     MILLISECONDS = "milliseconds"
@@ -67,6 +69,8 @@ class Format(StrEnum):
             return Format.INTEGER
         if self in (Format.NAME, Format.PLUGIN, Format.TOKEN):
             return Format.TEXT
+        if self is Format.OUTPUT:
+            return Format.PATH
         return Format.LIST if self in ALLOW_LIST_FORMATS else self
 
 
@@ -171,6 +175,19 @@ def _path(text: str) -> str:
         raise ValueError(str(exc)) from exc
 
 
+def _output(text: str) -> str:
+    """Read a destination as ``log-outputs`` does; never take a word for a file's name."""
+    words = [_name(word) for word in text.split(",")]
+    if len(words) == 1 and words[0] in _STREAMS:
+        return _STREAMS[words[0]]
+    if any(word in (*_STREAMS, *_NO_FILES) for word in words):
+        raise ValueError(
+            f"{text!r} is not one file, stdout or stderr; systemd passes those two "
+            "streams to the journal, and an empty value means none"
+        )
+    return _path(text.removeprefix("file://"))
+
+
 def _list(text: str) -> tuple[str, ...]:
     return tuple(part.strip() for part in text.split(",") if part.strip())
 
@@ -224,8 +241,9 @@ def _url(url: str) -> str:
         raise ValueError(f"{url!r} has no host; try http://127.0.0.1:2379")
     if port is None:
         raise ValueError(f"{url!r} has no port; try {url.rstrip('/')}:2379")
-    if parts.path.strip("/") or parts.query or parts.fragment or parts.username:
-        raise ValueError(f"{url!r} must end after the port")
+    if parts.path.strip("/") or parts.query or parts.fragment:
+        shown = re.sub(r"(?s)([?#]).+", r"\1...", url)  # It may be a token.
+        raise ValueError(f"{shown!r} must end after the port")
     return url.rstrip("/")
 
 
@@ -265,6 +283,11 @@ def parse_retention(mode: str, text: str) -> float:
     return value
 
 
+_STREAMS = {
+    **dict.fromkeys(("stdout", "/dev/stdout", "-"), "stdout"),
+    **dict.fromkeys(("stderr", "/dev/stderr", "default"), "stderr"),
+}
+_NO_FILES = ("systemd/journal", "true", "false", "yes", "no", "on", "off", "none")
 _NUMBER_FORMATS = (
     Format.INTEGER,
     Format.SIZE,
@@ -286,6 +309,7 @@ _LIST_FORMATS = (
 _PARSERS: dict[Format, Callable[[str], Any]] = {
     Format.TEXT: str,
     Format.PATH: _path,
+    Format.OUTPUT: _output,
     Format.NAME: _name,
     Format.PLUGIN: _plugin,
     Format.TOKEN: _token,

@@ -24,7 +24,8 @@ from revstore_server.config import checks, ignored, unsupported
 from revstore_server.config.builder import ConfigBuilder, IgnoredValue, PluginOption
 from revstore_server.config.flags import SETTINGS, ServerConfig
 from revstore_server.config.parser import COMMAND_FLAGS, KNOWN_FLAGS
-from revstore_server.config.setting import PLUGINS, RESTORE, SECURITY
+from revstore_server.config.service_links import is_linked_service, is_service_link
+from revstore_server.config.setting import PLUGINS, RESTORE
 
 PREFIXES = ("ETCD_", "REVSTORE_")
 OPTION_PREFIX = "REVSTORE_SET_"
@@ -162,11 +163,7 @@ def _add_overrides(
     def applies(name: str, text: str, source: str, spelling: str) -> bool:
         if name in COMMAND_FLAGS:
             return False
-        # etcd ignores flags and environment variables when it is given a configuration
-        # file, and existing manifests may rely on that.
-        group = SETTINGS[name].group if name in SETTINGS else ""
-        revstore_only = group in (PLUGINS.title, RESTORE.title)
-        if has_etcd_file and not revstore_only and not is_listener_flag(name):
+        if has_etcd_file and not _applies_beside_file(name):
             beside_file.append(spelling)
             message = f"{source} {spelling}: ignored because config-file is set"
             remedy = f"set {name} in that file, or remove {spelling}"
@@ -178,8 +175,10 @@ def _add_overrides(
     for variable, text in sorted(environ.items()):  # ETCD_ sorts before REVSTORE_.
         if variable in RESERVED_VARIABLES or variable.startswith(OPTION_PREFIX):
             continue
+        if is_service_link(variable, text):
+            continue
         name = variable.partition("_")[2].lower().replace("_", "-")
-        is_security = name in SETTINGS and SETTINGS[name].group == SECURITY.title
+        is_security = name in SETTINGS and SETTINGS[name].guards
         # As in etcd, an empty variable is unset, but a blank security setting is not.
         is_set = text.strip() or (is_security and text.strip("\r\n"))
         if not is_set:
@@ -217,6 +216,15 @@ def _add_overrides(
         config.warnings.append(f"ignored because config-file is set: {names}")
 
 
+def _applies_beside_file(name: str) -> bool:
+    # etcd ignores flags and environment variables when it is given a configuration
+    # file, and existing manifests may rely on that.
+    if setting := SETTINGS.get(name):
+        is_revstore_only = setting.group in (PLUGINS.title, RESTORE.title)
+        return is_revstore_only or setting.applies_beside_file
+    return is_listener_flag(name)
+
+
 def _resembles_prefix(word: str) -> bool:
     """Return True for ECTD or etcd, but not for another program's ETCDCTL."""
     word = word.upper()
@@ -235,8 +243,7 @@ def _add_unknown_variable(
     if ignored.is_protection(meant := ignored.meant_setting(name)):
         _ignore_misspelled(config, variable, meant, text)
     else:
-        # Not an error: obsolete variables linger, and Kubernetes injects
-        # REVSTORE_PORT and the like whenever a service is named "revstore".
+        # Not an error, because obsolete variables linger.
         config.warn_unknown(name, f"environment {variable}")
 
 
@@ -269,6 +276,8 @@ def _add_option_variables(config: ConfigBuilder, environ: Mapping[str, str]) -> 
     plugins = {name.upper().replace("-", "_"): name for name in names}
     for variable, text in sorted(environ.items()):
         if not variable.startswith(OPTION_PREFIX):
+            continue
+        if is_linked_service(variable, environ):
             continue
         rest, origin = variable.removeprefix(OPTION_PREFIX), f"environment {variable}"
         if matches := [prefix for prefix in plugins if rest.startswith(f"{prefix}_")]:

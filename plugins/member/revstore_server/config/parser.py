@@ -15,7 +15,6 @@ from revstore.plugin.listeners import is_listener_flag, listener_flags
 from revstore_server.config import unsupported
 from revstore_server.config.flags import RESTRICTIONS, SETTINGS
 from revstore_server.config.formats import Format
-from revstore_server.config.setting import SECURITY
 
 _LONG_DASHES = ("\u2013", "\u2014", "\u2212")
 COMMAND_SWITCHES = ("debug", "version", "help")
@@ -91,7 +90,7 @@ def _check_not_swallowed(name: str, value: str) -> None:
     """After an empty shell variable, a flag takes the next flag for its value."""
     following = value.partition("=")[0]
     setting = SETTINGS.get(following.lstrip("-")) if value.startswith("-") else None
-    if setting and setting.group == SECURITY.title:
+    if setting and setting.guards:
         raise UsageError(f"--{name} needs a value before {following}: --{name}=VALUE")
 
 

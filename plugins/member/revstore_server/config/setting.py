@@ -59,6 +59,13 @@ class Setting:
     protection: Protection | None = None
     is_secret: bool = False
     """True if the value may contain a password, and must never be printed or logged."""
+    applies_beside_file: bool = False
+    """True if its flag and variable count beside ``--config-file``, unlike etcd's."""
+
+    @property
+    def guards(self) -> bool:
+        """True if a slip that loses the value must stop the start."""
+        return self.group == SECURITY.title or self.protection is not None
 
     @property
     def format(self) -> Format:
@@ -87,7 +94,7 @@ class Setting:
 
     def doubt(self, value: Any) -> str:
         """Return the reason why a valid value is probably a mistake, if any."""
-        if self.syntax in (Format.TEXT, Format.PATH):
+        if self.syntax in (Format.TEXT, Format.PATH, Format.OUTPUT):
             if value != value.strip():
                 return "begins or ends with white space, which is part of the value"
             if value.endswith(_QUOTES):

@@ -5,6 +5,8 @@ import json
 import threading
 from datetime import UTC, datetime
 from random import Random
+from select import PIPE_BUF
+from types import SimpleNamespace
 
 import pytest
 
@@ -13,6 +15,7 @@ from revstore import errors
 from revstore.proto import rpc_pb2, v3lock_pb2
 from revstore_audit import auditor, writer
 from revstore_audit.auditor import Auditor
+from revstore_audit.outputs import SharedStream
 from revstore_audit.writer import AuditWriter
 from tests.support.cli import cli
 from tests.support.members.featured import ADDRESS, FeaturedMember
@@ -255,6 +258,26 @@ def test_server(tmp_path):
     assert lines[2]["remote"].startswith("127.0.0.1:")
     assert datetime.fromisoformat(lines[2]["time"]).tzinfo == UTC
     assert path.stat().st_mode & 0o777 == 0o600
+
+
+@pytest.mark.slow
+def test_server_writes_to_a_stream(tmp_path):
+    """The lines go to standard output, between those of the server's log."""
+    with start_server("memory", tmp_path / "data", audit_log="stdout") as server:
+        with revstore.connect(server.url, timeout_s=60) as client:
+            client.put("/a/1", SECRET)
+        assert server.stop() == 0
+    lines = map(json.loads, server.log_text.splitlines())
+    assert [line["key"] for line in lines if "op" in line] == ["/a/1"]
+
+
+def test_shared_stream_gets_whole_lines():
+    """A write ends with a line, and only a single line is longer than a pipe keeps whole."""
+    writes = []
+    lines = [b"x" * size + b"\n" for size in (0, 9, PIPE_BUF, *[PIPE_BUF // 3] * 7)]
+    SharedStream(SimpleNamespace(write=writes.append)).write(b"".join(lines))
+    assert "".join(writes).encode() == b"".join(lines)
+    assert [text.count("\n") for text in writes] == [2, 1, 2, 2, 2, 1]
 
 
 @pytest.mark.parametrize("rotation", ["{", '{"maxsize":-1}', '{"max_size":1}'])

@@ -114,6 +114,8 @@ def test_changes_reach_the_replica(member: FakeMember) -> None:
         ("http://:2380", False),
         ("http://host:notaport", False),
         ("ftp://host:1", False),
+        ("http://:secret@host:1", False),
+        ("unix://ann:secret@m0", False),
         (" http://host:1", False),
     ],
 )

@@ -153,12 +153,6 @@ def test_option_units_in_show(capsys):
     assert "'1G' is ambiguous" in capsys.readouterr().err
 
 
-def test_empty_file_warns(tmp_path):
-    """A failed export does not silently start a server with the defaults."""
-    (tmp_path / "a.toml").touch()
-    assert "is empty" in load_config({}, {}, tmp_path / "a.toml").warnings[0]
-
-
 SAMPLES = {
     "a.toml": '# Z\u00fcrich\n[server]\nname = "a" # \u00e9\ncors = [\n  "x",\n]\n',
     "a.yml": "# Z\u00fcrich\nname: >-\n  a\ncors: x # \u00e9\n",

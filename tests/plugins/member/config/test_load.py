@@ -320,8 +320,8 @@ def test_config_file_from_variable_and_flag(tmp_path: Path) -> None:
 
 
 def test_unknown_variables_only_warn() -> None:
-    """Kubernetes injects variables with our prefix into every pod."""
-    environ = {"REVSTORE_PORT": "tcp://10.0.0.1", "ETCD_NMAE": "x", "ETCDCTL_API": "3"}
+    """Images and old scripts leave variables with our prefix."""
+    environ = {"REVSTORE_PORT": "2379", "ETCD_NMAE": "x", "ETCDCTL_API": "3"}
     warnings = load(environ=environ).warnings
     assert len(warnings) == 2
     assert "did you mean name?" in warnings[0]

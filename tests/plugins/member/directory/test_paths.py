@@ -23,7 +23,7 @@ from tests.support.process import run_command
 from tests.support.repository import REPOSITORY
 
 PATH_SETTINGS = [
-    name for name, setting in SETTINGS.items() if setting.syntax is Format.PATH
+    name for name, setting in SETTINGS.items() if setting.format is Format.PATH
 ]
 
 
