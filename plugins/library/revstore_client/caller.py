@@ -17,8 +17,15 @@ from revstore.errors import ApiError, Unavailable
 from revstore.interfaces.channel import ChannelStream, NotSent
 from revstore.proto import rpc_pb2
 from revstore.version import ETCD_API_VERSION
+from revstore_client.balancer import Health
 from revstore_client.pool import Pool
-from revstore_client.retry import RetryAction, backoff_s, decide_retry, final_error
+from revstore_client.retry import (
+    RetryAction,
+    backoff_s,
+    decide_retry,
+    final_error,
+    health_after_call,
+)
 from revstore_library.arguments import deadline_after
 from revstore_library.methods import AUTHENTICATE, Method, Response, RetryPolicy
 
@@ -61,6 +68,7 @@ class Caller:
         self.has_credentials = self._needs_login = bool(user)
         self._credentials = rpc_pb2.AuthenticateRequest(name=user, password=password)
         self._login_lock = asyncio.Lock()
+        self._login_error: ApiError | None = None
         self._metadata = _build_metadata("")
         self._random = random
 
@@ -170,6 +178,10 @@ class Caller:
     async def log_in(self, deadline: float | None) -> None:
         """Fetch the first token, if one is needed. Raises: ApiError, Unavailable."""
         if self._needs_login and not await self._renew_token("", deadline):
+            error = self._login_error
+            if error is not None and health_after_call(error) is not Health.DOWN:
+                # A member has responded, for example that it has no leader.
+                raise Unavailable(f"authentication timed out: {error}") from error
             failures = self.pool.describe_failures()
             raise Unavailable(f"authentication timed out; {failures}")
 
@@ -230,6 +242,7 @@ class Caller:
             except ApiError as error:
                 if error == errors.AUTH_NOT_ENABLED:
                     return ""
+                self._login_error = error
                 self.pool.report(url, error)
                 action = self._decide_retry(AUTHENTICATE.policy, error)
                 if action is not RetryAction.RETRY:

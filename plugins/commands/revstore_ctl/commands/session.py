@@ -281,6 +281,9 @@ def hint(error: RevstoreError) -> str:
             "may still be; check before retrying"
         )
     if isinstance(error, Unavailable):
+        cause = error.__cause__
+        if isinstance(cause, ApiError) and cause.message in HINTS:
+            return HINTS[cause.message]
         for part, text in CONNECTION_HINTS.items():
             if part in str(error):
                 return text

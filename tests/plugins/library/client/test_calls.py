@@ -167,6 +167,15 @@ async def test_wrong_password(cluster: FakeCluster) -> None:
             await client.put("k", "v")
 
 
+async def test_login_without_a_leader() -> None:
+    """A member that responds is not called unreachable."""
+    cluster = FakeCluster(1)
+    cluster.respond("Authenticate", errors.NO_LEADER)
+    with pytest.raises(Unavailable, match="timed out: etcdserver: no leader"):
+        async with cluster.connect(user="u", password="p") as client:
+            await client.get("k")
+
+
 async def test_call_metadata() -> None:
     """Calls carry the API version and leader flag, but no token if auth is disabled."""
     cluster = FakeCluster(1)
