@@ -1,1 +1,1 @@
-"""The security log: changes to users and roles, failed logins and refused calls."""
+"""The security log: changes of access, operations, failed logins and refused calls."""

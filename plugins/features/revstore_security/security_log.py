@@ -4,15 +4,15 @@ Invariants:
 
 1. No line has a password, a hash or a token. A name that belongs to no user may be a
    password in the wrong field, so it is left out too.
-2. Every change that succeeds gets its own line, before the client gets its response.
+2. Every change, operation and download that succeeds gets its own line, before the
+   client gets its response.
 3. Failures take a bounded number of lines (``repeats``).
-4. Only logins and changes pass a proxy. Other calls cost nothing unless they fail.
+4. Only those and logins pass a proxy. Other calls cost nothing unless they fail.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
@@ -25,31 +25,41 @@ from revstore.interfaces.transport import (
     HTTP_CLIENT_NAME,
     Call,
     Method,
-    OnRoom,
+    Stream,
+    StreamFunction,
+    StreamHandler,
     UnaryFunction,
 )
 from revstore_api.auth import SERVICE
 from revstore_api.messages import message_types
 from revstore_replica.components import Component
-from revstore_replica.serving.request_text import show_name
+from revstore_replica.serving.request_text import show, show_name
 from revstore_replica.shared_state import ReplicaView
 from revstore_security.changes import CHANGES, role_fields
+from revstore_security.operations import (
+    DOWNLOAD,
+    OPERATIONS,
+    SNAPSHOT,
+    operation_fields,
+)
+from revstore_security.proxies import ObservedCall, ObservedDownload
 from revstore_security.repeats import RepeatedWarnings
-from revstore_state.auth.store import CERTIFICATE_NAME, AuthStore
+from revstore_state.auth.denial import DenialError
+from revstore_state.auth.store import CERTIFICATE_NAME
 from revstore_state.requests import parse
 
 LOG = logs.get(__name__)
 
 LOGIN = "Authenticate"
 UNKNOWN_USER = "(unknown)"
-_OBSERVED = frozenset(SERVICE + name for name in (LOGIN, *CHANGES))
+_OBSERVED = frozenset([*(SERVICE + name for name in (LOGIN, *CHANGES)), *OPERATIONS])
 _REFUSALS = (errors.PERMISSION_DENIED, errors.INVALID_AUTH_TOKEN, errors.USER_EMPTY)
 _IN_DOUBT = (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELLED, Code.INTERNAL)
 """After these, a change may be in the cluster's log all the same."""
 
 
 class SecurityLog(Component):
-    """Observes logins, changes to users and roles, and calls that are refused."""
+    """Observes logins, changes of access, operations, and calls that are refused."""
 
     def __init__(self, replica: ReplicaView) -> None:
         self._auth = replica.auth
@@ -59,9 +69,12 @@ class SecurityLog(Component):
         replica.events.call_failed.add(self._on_call_failed)
 
     def wrap(self, method: Method) -> Method:
+        if method.path == SNAPSHOT and method.stream is not None:
+            download = partial(self._open_download, method.stream)
+            return msgspec.structs.replace(method, stream=download)
         if method.path not in _OBSERVED or method.unary is None:
             return method
-        observed = partial(self._serve, _method_name(method.path), method.unary)
+        observed = partial(self._serve, method.path, method.unary)
         return msgspec.structs.replace(method, unary=observed)
 
     def tick(self, now: float) -> None:
@@ -76,18 +89,46 @@ class SecurityLog(Component):
             self._refused.end_window()
             self._in_doubt.end_window()
 
-    def _serve(self, name: str, serve: UnaryFunction, call: Call, data: bytes) -> None:
-        def report(user: str, error: ApiError | None) -> None:
+    def _serve(self, path: str, serve: UnaryFunction, call: Call, data: bytes) -> None:
+        name = _method_name(path)
+
+        def report(user: str, outcome: bytes | ApiError) -> None:
             try:
-                request: Any = parse(message_types(SERVICE + name)[0].FromString, data)
+                request: Any = parse(message_types(path)[0].FromString, data)
             except ApiError:
                 return  # The service has rejected it for the same reason.
-            if name == LOGIN:
+            error = outcome if isinstance(outcome, ApiError) else None
+            if path in OPERATIONS:
+                self._log_operation(call, user, path, request, outcome)
+            elif name == LOGIN:
                 self._log_login(call, request.name, error)
             else:
                 self._log_change(call, user, name, request, error)
 
-        serve(_ObservedCall(call, self._auth, report), data)
+        serve(ObservedCall(call, self._auth, report), data)
+
+    def _open_download(self, serve: StreamFunction, stream: Stream) -> StreamHandler:
+        def report(user: str, outcome: bytes | ApiError) -> None:
+            if isinstance(outcome, bytes):  # ``call_failed`` reports a refusal.
+                LOG.info(DOWNLOAD, remote=_remote(stream), **_caller(stream, user))
+
+        return serve(ObservedDownload(stream, self._auth, report))
+
+    def _log_operation(
+        self, call: Call, user: str, path: str, request: Any, outcome: bytes | ApiError
+    ) -> None:
+        method, fields = _method_name(path), _caller(call, user)
+        if isinstance(outcome, bytes):
+            fields |= operation_fields(method, request, outcome)
+            LOG.info(OPERATIONS[path], remote=_remote(call), **fields)
+            return
+        fields |= {"method": method, "error": show_name(outcome.message)}
+        subject = operation_fields(method, request, None)
+        if outcome in _REFUSALS:
+            self._refused.add("refused a call", _remote(call), fields, subject)
+        elif outcome.code in _IN_DOUBT:
+            message = "an operation has an unknown outcome"
+            self._in_doubt.add(message, _remote(call), fields, subject)
 
     def _log_login(self, call: Call, name: str, error: ApiError | None) -> None:
         if error is None or error == errors.AUTH_NOT_ENABLED or error.code in _IN_DOUBT:
@@ -123,53 +164,17 @@ class SecurityLog(Component):
             return
         is_invalid = error == errors.INVALID_AUTH_TOKEN
         user = "" if is_invalid else self._auth.peek_user(call.metadata())
+        keys = {}
+        if isinstance(error, DenialError):
+            user = error.user or user
+            named = {"key": error.key, "range-end": error.range_end}
+            keys = {field: show(key) for field, key in named.items() if key}
         fields = _caller(call, user)
         fields |= {"method": _method_name(path), "error": error.message}
-        self._refused.add("refused a call", _remote(call), fields)
+        self._refused.add("refused a call", _remote(call), fields, keys)
 
     def _if_known(self, name: str) -> str:
         return name if name in self._auth.state.users else UNKNOWN_USER
-
-
-class _ObservedCall(Call):
-    """Reports a call's user and outcome."""
-
-    __slots__ = ("_auth", "_call", "_report", "_user")
-
-    def __init__(
-        self,
-        call: Call,
-        auth: AuthStore,
-        report: Callable[[str, ApiError | None], None],
-    ) -> None:
-        self._call = call
-        self._auth = auth
-        self._report = report
-        self._user = ""
-
-    def metadata(self) -> Mapping[str, str]:
-        metadata = self._call.metadata()
-        # Look when the service does. Earlier, this member may not know the token yet;
-        # later, the change itself may have revoked it.
-        self._user = self._user or self._auth.peek_user(metadata)
-        return metadata
-
-    def peer(self) -> str:
-        return self._call.peer()
-
-    def reply(self, message: bytes) -> None:
-        self._report(self._user, None)
-        self._call.reply(message)
-
-    def fail(self, error: ApiError) -> None:
-        self._report(self._user, error)
-        self._call.fail(error)
-
-    def cancelled(self) -> bool:
-        return self._call.cancelled()
-
-    def claim_room(self, size: int, on_room: OnRoom) -> bool:
-        return self._call.claim_room(size, on_room)
 
 
 def _caller(call: Call, user: str) -> dict[str, str]:

@@ -180,7 +180,8 @@ def _compact(context: RequestContext, request: rpc_pb2.CompactionRequest) -> Non
     info = context.require_admin()
 
     def reply(result: ApplyResult) -> None:
-        if not request.physical:
+        # A client that has left needs no wait, but the security log needs the outcome.
+        if not request.physical or call.cancelled():
             reply_with(replica, call, result)
         elif replica.stopped:
             call.fail(errors.STOPPED)
@@ -188,7 +189,7 @@ def _compact(context: RequestContext, request: rpc_pb2.CompactionRequest) -> Non
             replica.reclaim_space(
                 context.then(partial(reply_with, replica, call, result))
             )
-        elif not call.cancelled():
+        else:
             replica.schedule(partial(reply, result), PHYSICAL_POLL_S)
 
     done = on_success(call, reply)

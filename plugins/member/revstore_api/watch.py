@@ -20,6 +20,7 @@ from revstore_api.gate import outvoted_error
 from revstore_api.messages import stream_method
 from revstore_api.stream_access import LOGIN_REQUIRED, StreamAccess
 from revstore_replica.replica import Replica
+from revstore_state.auth.denial import DenialError
 from revstore_state.auth.info import AuthInfo
 from revstore_state.auth.permissions import UserPermissions
 from revstore_state.requests import parse
@@ -140,8 +141,11 @@ class WatchHandler(StreamHandler):
             if was_anonymous:
                 # Its certificate's user is denied, but the client may have a password.
                 self._fail(LOGIN_REQUIRED)
-            else:
-                self._watch.cancel(watcher.watch_id, status_text(exc))
+                return
+            if isinstance(exc, DenialError):
+                exc.user = self._access.user
+            self._replica.events.call_failed.notify(WATCH, self._stream, exc)
+            self._watch.cancel(watcher.watch_id, status_text(exc))
 
     def _check_watcher(self, spec: Spec, info: AuthInfo | None) -> None:
         range_end = b"\0" if spec.end is None else spec.end

@@ -16,8 +16,9 @@ from typing import Any
 
 from revstore import errors
 from revstore.proto import rpc_pb2
+from revstore_state.auth.denial import DenialError, deny
 from revstore_state.auth.info import AuthInfo
-from revstore_state.auth.lease_keys import has_lease_key_outside
+from revstore_state.auth.lease_keys import find_lease_key_outside
 from revstore_state.auth.permissions import RangeSet, UserPermissions
 from revstore_state.auth.state import AuthState
 from revstore_state.mvcc.reads.query import RangeQuery
@@ -78,14 +79,17 @@ class AuthChecks:
         """See ``AuthState.is_legacy``."""
         return self._state.is_legacy
 
-    def _permissions(self, info: AuthInfo | None) -> UserPermissions:
+    def _permissions(
+        self, info: AuthInfo | None, key: bytes = b"", range_end: bytes = b""
+    ) -> UserPermissions:
+        """The range is only for the error, if there is no such user."""
         if info is None or not info.username or not info.revision:
             raise errors.USER_EMPTY.fresh()
         if info.revision < self._state.revision:
             raise errors.AUTH_OLD_REVISION.fresh()
         permissions = self._state.permissions(info.username)
         if permissions is None:
-            raise errors.PERMISSION_DENIED.fresh()
+            raise deny(key, range_end)
         return permissions
 
     def may_write_anything(self, info: AuthInfo | None) -> bool:
@@ -126,14 +130,17 @@ class AuthChecks:
     def check_range(self, info: AuthInfo | None, key: bytes, range_end: bytes) -> None:
         """Require read access to the whole range."""
         if self._state.enabled:
-            _require_read(self._permissions(info), key, range_end)
+            _require_read(self._permissions(info, key, range_end), key, range_end)
 
     def check_put(self, info: AuthInfo | None, request: PutPlan) -> None:
         """Require write access to the key and to every key attached to its lease.
 
         ``prev_kv`` also requires read access.
         """
-        if self._state.enabled and not (permissions := self._permissions(info)).is_root:
+        if not self._state.enabled:
+            return
+        permissions = self._permissions(info, request.key)
+        if not permissions.is_root:
             _require_put(permissions, request)
             if request.lease:
                 # Attaching a key to a lease requires the right to revoke that lease.
@@ -144,7 +151,8 @@ class AuthChecks:
     ) -> None:
         """Require write access to the range, plus read access for ``prev_kv``."""
         if self._state.enabled:
-            _require_delete(self._permissions(info), request)
+            permissions = self._permissions(info, request.key, request.range_end)
+            _require_delete(permissions, request)
 
     def check_txn(self, info: AuthInfo | None, request: AnyTxn) -> None:
         """Check every comparison and operation, in both branches and at every depth.
@@ -152,7 +160,12 @@ class AuthChecks:
         Checking only the branch taken would leak the result of the comparisons.
         """
         if self._state.enabled and _touches_keys(request):
-            permissions = self._permissions(info)
+            try:
+                permissions = self._permissions(info)
+            except DenialError:  # There is no such user; name the first key.
+                for plan in levels(request):
+                    _require_txn(UserPermissions(False, ()), plan, set())
+                raise
             if not permissions.is_root:
                 leases: set[int] = set()
                 for plan in levels(request):
@@ -161,8 +174,9 @@ class AuthChecks:
                     self._require_lease(permissions.write, lease_id)
 
     def _require_lease(self, allowed: RangeSet, lease_id: int) -> None:
-        if has_lease_key_outside(self._state.store, lease_id, allowed.next_gap):
-            raise errors.PERMISSION_DENIED.fresh()
+        key = find_lease_key_outside(self._state.store, lease_id, allowed.next_gap)
+        if key is not None:
+            raise deny(key)
 
     def check_lease_revoke(self, info: AuthInfo | None, lease_id: int) -> None:
         """Require root, or write access to all the lease's keys."""
@@ -195,7 +209,8 @@ class AuthChecks:
         if tag == Tag.LEASE_REVOKE:
             # etcd checks the user once for each of the lease's keys, and it may have none.
             store = self._state.store
-            return has_lease_key_outside(store, request.ID, RangeSet().next_gap)
+            key = find_lease_key_outside(store, request.ID, RangeSet().next_gap)
+            return key is not None
         # Only the proposer checks these. An automatic compaction names no user at all.
         return tag not in (Tag.LEASE_GRANT, Tag.COMPACTION)
 
@@ -239,16 +254,16 @@ def _require_txn(permissions: UserPermissions, plan: TxnPlan, leases: set[int]) 
 
 def _require_put(permissions: UserPermissions, request: PutPlan) -> None:
     if not permissions.write.covers_key(request.key):
-        raise errors.PERMISSION_DENIED.fresh()
+        raise deny(request.key)
     if request.prev_kv and not permissions.read.covers_key(request.key):
-        raise errors.PERMISSION_DENIED.fresh()
+        raise deny(request.key)
 
 
 def _require_read(permissions: UserPermissions, key: bytes, range_end: bytes) -> None:
     if permissions.is_root:
         return
     if not permissions.read.allows(key, range_end):
-        raise errors.PERMISSION_DENIED.fresh()
+        raise deny(key, range_end)
 
 
 def _require_delete(
@@ -257,6 +272,6 @@ def _require_delete(
     if permissions.is_root:
         return
     if not permissions.write.allows(request.key, request.range_end):
-        raise errors.PERMISSION_DENIED.fresh()
+        raise deny(request.key, request.range_end)
     if request.prev_kv and not permissions.read.allows(request.key, request.range_end):
-        raise errors.PERMISSION_DENIED.fresh()
+        raise deny(request.key, request.range_end)

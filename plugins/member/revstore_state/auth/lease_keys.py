@@ -10,10 +10,10 @@ from revstore_state.mvcc.tables import LEASE_KEY, lease_key_bounds
 from revstore_state.mvcc.writes.layers import Layers
 
 
-def has_lease_key_outside(
+def find_lease_key_outside(
     store: Store, lease: int, next_gap: Callable[[bytes], bytes | None]
-) -> bool:
-    """Return whether a lease has a key outside a set of ranges.
+) -> bytes | None:
+    """Return a lease's first key outside a set of ranges, if it has one.
 
     ``next_gap`` returns the first key from its argument onward that is outside the
     ranges, or None. Keys inside a range are skipped with one seek, so a permission
@@ -28,10 +28,10 @@ def has_lease_key_outside(
                 break
             # Keys hidden by a range tombstone are still listed under their lease.
             if store.system_get(LEASE_KEY, row_key) is not None and store.get(key):
-                return True
+                return key
         else:
             break
-    return False
+    return None
 
 
 def _stored_keys(layers: Layers, lo: bytes, hi: bytes | None) -> Iterator[bytes]:

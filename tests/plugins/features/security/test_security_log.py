@@ -12,17 +12,29 @@ import pytest
 import revstore
 from revstore import errors
 from revstore.errors import ApiError
+from revstore.interfaces.transport import Method, MethodKind
 from revstore.proto import rpc_pb2, v3election_pb2, v3lock_pb2
-from revstore_api.inprocess import open_stream
+from revstore_api.inprocess import invoke, open_stream
 from revstore_api.messages import message_types
 from revstore_api.service import build_table
+from revstore_replica.serving.request_text import show
 from revstore_security import repeats
 from revstore_security.changes import CHANGES
+from revstore_security.operations import DOWNLOAD, OPERATIONS, SNAPSHOT
 from revstore_security.security_log import SecurityLog
+from revstore_state.auth.checks import RANGE as RANGE_TAG
+from revstore_state.auth.denial import DenialError
+from revstore_state.auth.info import AuthInfo
+from revstore_state.requests import Tag
+from tests.support.cli import cli
+from tests.support.members.featured import full_path
 from tests.support.members.observed import ADDRESS, ObservedMember
 from tests.support.server import ANY_PORT, start_server
 
+__all__ = ["cli"]
+
 SECRET = "s3cret"
+DENIAL = "etcdserver: permission denied"
 KEYS = {"key": b"/a", "range_end": b"/b"}
 RANGE = {"role-name": "r", "key": "/a", "range-end": "/b"}
 ROLE = {"user-name": "u", "role-name": "r"}
@@ -175,6 +187,172 @@ def test_refused_streams(member, lines):
         open_stream(member.table, path, {}).push(request.SerializeToString())
         member.settle()
         assert [line["method"] for line in lines()] == [name]
+
+
+def grant(member, key):
+    """Let guest read and write a key."""
+    member.auth("RoleAdd", member.root, name="r")
+    perm = {"permType": "READWRITE", "key": key}
+    member.auth("RoleGrantPermission", member.root, name="r", perm=perm)
+    member.auth("UserGrantRole", member.root, user="guest", role="r")
+
+
+ODD = b'/b\n"\x1b\xff'
+SPAN = {"key": ODD, "range_end": b"/c"}
+DENIED = {
+    "KV/Range": SPAN,
+    "KV/RangeStream": SPAN,
+    "KV/DeleteRange": SPAN,
+    "KV/Put": {"key": ODD, "value": SECRET.encode()},
+    "KV/Txn": {
+        "compare": [{"key": b"/a"}],
+        "failure": [{"request_txn": {"success": [{"request_range": SPAN}]}}],
+    },
+    "Watch/Watch": {"create_request": SPAN},
+    "Lease/LeaseRevoke": {"ID": 1},
+    "Lease/LeaseKeepAlive": {"ID": 1},
+    "Lease/LeaseTimeToLive": {"ID": 1, "keys": True},
+    "Lease/LeaseLeases": {},
+    "/v3lockpb.Lock/Unlock": {"key": ODD},
+    "/v3electionpb.Election/Resign": {"leader": {"key": ODD}},
+}
+
+
+@pytest.mark.parametrize("path", DENIED)
+def test_denial_names_its_user_and_key(member, lines, path):
+    """The line has the key that was denied, as text; the client's error is etcd's."""
+    grant(member, b"/a")
+    member.call(
+        "Lease/LeaseGrant", rpc_pb2.LeaseGrantRequest(ID=1, TTL=60), token=member.root
+    )
+    member.call("KV/Put", rpc_pb2.PutRequest(key=ODD, lease=1), token=member.root)
+    lines()
+    full = full_path(path)
+    request = message_types(full)[0](**DENIED[path])
+    if member.table[full].unary:
+        assert f"{member.call(path, request, token=member.guest)}" == DENIAL
+    else:
+        stream = open_stream(member.table, full, {"token": member.guest})
+        stream.push(request.SerializeToString())
+        member.settle()
+        assert stream.error is None or f"{stream.error}" == DENIAL
+    (line,) = lines()
+    assert (line["user"], line["key"]) == ("guest", show(ODD))
+    assert line["key"].isprintable()
+    assert line.get("range-end") == ("/c" if "/c" in f"{DENIED[path]}" else None)
+
+
+@pytest.mark.parametrize("path", ["KV/Range", "KV/Put", "KV/DeleteRange", "KV/Txn"])
+def test_denial_of_a_name_that_is_no_user(member, path):
+    """A certificate can have such a name."""
+    stranger = AuthInfo("stranger", member.replica.auth.revision)
+    tags = {
+        "KV/Range": RANGE_TAG,
+        "KV/Put": Tag.PUT,
+        "KV/DeleteRange": Tag.DELETE_RANGE,
+    }
+    request = message_types(full_path(path))[0](**DENIED[path])
+    with pytest.raises(DenialError) as denial:
+        member.replica.auth.check_call(stranger, tags.get(path, Tag.TXN), request)
+    assert denial.value.key == (b"/a" if path == "KV/Txn" else ODD)
+
+
+def test_watcher_that_loses_its_permission(member, lines):
+    """It is logged with its user, although the token has gone with the user."""
+    grant(member, b"/a")
+    stream = open_stream(
+        member.table, full_path("Watch/Watch"), {"token": member.guest}
+    )
+    stream.push(rpc_pb2.WatchRequest(create_request={"key": b"/a"}).SerializeToString())
+    member.auth("UserDelete", member.root, name="guest")
+    member.settle()
+    (line,) = [line for line in lines() if line["msg"] == "refused a call"]
+    assert (line["user"], line["key"]) == ("guest", "/a")
+
+
+def test_scan_of_keys_is_counted_and_hides_nothing(member, lines, monkeypatch):
+    """Its first keys are named, and another user on its host keeps its line."""
+    for number in range(100):
+        key = b"%d" % (number // 4)
+        member.call("KV/Range", rpc_pb2.RangeRequest(key=key), token=member.guest)
+    member.auth("Authenticate", name="root")
+    *scan, login = lines()
+    assert [line["key"] for line in scan] == ["0", "0", *map(str, range(18))]
+    assert login["user"] == "root"
+    member.end_window()
+    assert [line["repeated"] for line in lines()] == [80]
+    monkeypatch.setattr(repeats, "SUBJECT_LINES_MAX", 2)
+    for key in b"abcdefgh":
+        member.call("KV/Put", rpc_pb2.PutRequest(key=bytes([key])), token=member.guest)
+    assert len(lines()) == repeats.LINES_PER_KIND + 2
+
+
+@pytest.mark.parametrize("path", OPERATIONS)
+def test_operation_that_is_refused_or_in_doubt(member, lines, path, monkeypatch):
+    """Each is logged with its caller, and without URLs, which nothing has checked."""
+    request = message_types(path)[0]()
+    if hasattr(request, "peerURLs"):
+        request.peerURLs.append("http://host:1")
+    member.call(path.removeprefix("/etcdserverpb."), request, token=member.guest)
+    service = Method(path, MethodKind.UNARY, lambda call, _: call.fail(errors.TIMEOUT))
+    invoke({path: member.log.wrap(service)}, path, request.SerializeToString())
+    refused, in_doubt = lines()
+    assert (refused["msg"], refused["user"]) == ("refused a call", "guest")
+    assert in_doubt["msg"] == "an operation has an unknown outcome"
+    assert "host" not in f"{refused} {in_doubt}"
+
+
+def test_operations_of_a_client_that_has_left(member, lines):
+    """A part of a snapshot is a download, and a compaction goes on without its client."""
+    member.call("KV/Put", rpc_pb2.PutRequest(key=b"k"), token=member.root)
+    request = rpc_pb2.CompactionRequest(revision=2, physical=True)
+    member.begin("KV/Compact", request, token=member.root).cancel()
+    member.settle()
+    download = open_stream(member.table, SNAPSHOT, {"token": member.root}, 1, ADDRESS)
+    download.push(b"")
+    member.settle()
+    assert download.queue
+    download.cancel()
+    caller = {"user": "root", "remote": ADDRESS}
+    assert lines() == [
+        {"msg": "requested a compaction", "revision": "2", **caller},
+        {"msg": DOWNLOAD, **caller},
+    ]
+
+
+@pytest.mark.slow
+def test_operations_on_a_server(tmp_path, cli):
+    """A server logs each operation that succeeds, with its caller and its subject."""
+    with start_server(
+        "memory", tmp_path / "data", bcrypt_cost=4, consensus="raft"
+    ) as server:
+        ctl = cli.ctl(server.url)
+        for line in ("user add root:p", "user grant-role root root", "auth enable"):
+            ctl.out(line)
+        with revstore.connect(server.url, user="root", password="p") as client:
+            client.compact(client.put("k", "v").revision)
+            client.maintenance.defragment(server.url)
+            client.backup(tmp_path / "copy.db")
+            (own,) = client.cluster.members()
+        ctl = cli.ctl(f"{server.url} --user root:p")
+        ctl.out("member add two --learner --peer-urls=unix://two:1")
+        with revstore.connect(server.url, user="root", password="p") as client:
+            (added,) = {each.id for each in client.cluster.members()} - {own.id}
+        ctl.out(f"member update {added:x} --peer-urls=unix://two:2")
+        ctl.out(f"member remove {added:x}")
+    logged = map(json.loads, server.log_text.splitlines())
+    ours = [line for line in logged if line["logger"] == "revstore.security"][3:]
+    assert {line["user"] for line in ours} == {"root"}
+    assert [
+        (line["msg"], line.get("member"), line.get("peer-urls")) for line in ours
+    ] == [
+        ("requested a compaction", None, None),
+        ("requested a defragmentation", None, None),
+        (DOWNLOAD, None, None),
+        ("requested a new member", f"{added:x}", "unix://two:1"),
+        ("requested new peer URLs for a member", f"{added:x}", "unix://two:2"),
+        ("requested the removal of a member", f"{added:x}", None),
+    ]
 
 
 def test_change_of_a_client_that_has_left(member, lines):

@@ -7,7 +7,7 @@ from unittest.mock import Mock, patch
 
 import pytest
 
-from revstore_state.auth.lease_keys import has_lease_key_outside
+from revstore_state.auth.lease_keys import find_lease_key_outside
 from revstore_state.auth.permissions import RangeSet
 from revstore_state.mvcc.history.log_pages import LogReader
 from revstore_state.mvcc.rows import changes
@@ -83,7 +83,7 @@ def test_lease_check_matches_a_full_listing(store: Store, seed: int) -> None:
         a, b, c, d = sorted(random.sample(keys, 4))
         allowed = RangeSet([(a, b), (c, random.choice([d, None]))])
         expected = not all(map(allowed.covers_key, lease_keys(store, 1)))
-        assert has_lease_key_outside(store, 1, allowed.next_gap) == expected
+        assert bool(find_lease_key_outside(store, 1, allowed.next_gap)) == expected
 
 
 def test_lease_check_skips_permitted_keys(store: Store) -> None:
@@ -92,7 +92,7 @@ def test_lease_check_skips_permitted_keys(store: Store) -> None:
     store.flush()
     put_together(store, KEYS[1::2], lease=1)
     next_gap = Mock(wraps=RangeSet([(b"0", b"9")]).next_gap)
-    assert not has_lease_key_outside(store, 1, next_gap)
+    assert not find_lease_key_outside(store, 1, next_gap)
     assert next_gap.call_count == 2
 
 
@@ -101,7 +101,7 @@ def test_lease_check_ignores_uncommitted_deletions(store: Store) -> None:
     put(store, b"secret", lease=1)
     store.begin().delete_key(b"secret")
     store.half_applied = True
-    assert has_lease_key_outside(store, 1, RangeSet([(b"a", b"b")]).next_gap)
+    assert find_lease_key_outside(store, 1, RangeSet([(b"a", b"b")]).next_gap)
 
 
 def test_counts_skip_unflushed_updates(store: Store, monkeypatch) -> None:
