@@ -100,6 +100,26 @@ def test_systemd_accepts_the_unit(tmp_path):
     assert "revstore.service" not in result.stderr
 
 
+def test_unit_can_write_the_manuals_paths():
+    """ProtectSystem=strict leaves writable only what the unit lists."""
+    unit = (DEPLOY / "revstore.service").read_text()
+    roots = {
+        "StateDirectory": "/var/lib",
+        "LogsDirectory": "/var/log",
+        "ReadWritePaths": "/",
+    }
+    writable = [
+        Path(root, name)
+        for setting, root in roots.items()
+        for name in re.findall(rf"(?m)^{setting}=-?(\S+)$", unit)
+    ]
+    pages = [*(DEPLOY.parents[1] / "docs").glob("*.md"), DEPLOY / "server.toml"]
+    text = "".join(page.read_text() for page in pages)
+    paths = set(re.findall(r"/var/\w+/revstore\b[\w./]*", text))
+    assert "/var/log/revstore/audit.log" in paths
+    assert {p for p in paths if not any(map(Path(p).is_relative_to, writable))} == set()
+
+
 @pytest.mark.slow
 def test_image_command_passes_its_health_check(tmp_path):
     """The Dockerfile's command starts a server that its health check accepts."""
