@@ -1,7 +1,8 @@
 # Three members, without TLS or authentication. Clients connect to http://revstore:2379.
 # Their pods need the label revstore-client=true; add it before you apply this file.
+# The StatefulSet is refused until you replace its label network-policies-enforced.
 ---
-# A pod that can connect has full access. The network plugin must enforce policies.
+# A pod that can connect has full access, so this is the store's only protection.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -64,6 +65,12 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: revstore
+  labels:
+    # This is no valid label, so the API server creates or changes no pod, and quotes it.
+    network-policies-enforced: >-
+      Every pod has full access to this store unless the cluster enforces network policies,
+      which EKS and AKS do not by default. If yours does, replace this text with 'checked'.
+      Otherwise, install the Helm chart with TLS
 spec:
   serviceName: revstore-peers
   # Must match --initial-cluster. Before lowering it, run 'revstore scale-down' in a pod

@@ -25,7 +25,12 @@ needs_helm = pytest.mark.skipif(HELM is None, reason="needs helm")
 
 
 def helm(*arguments, values, namespace="test", status=0):
-    """Run helm on the chart, without any cluster's configuration."""
+    """Run helm on the chart, without any cluster's configuration.
+
+    Unless the values mention TLS or the network policy, they choose the policy.
+    """
+    if not values.keys() & {"tls", "networkPolicy"}:
+        values = values | {"networkPolicy": {"enabled": True}}
     command = [HELM, *arguments, CHART, f"--namespace={namespace}", "--values=-"]
     env = {"KUBECONFIG": "/dev/null"}
     return run_command(*command, input=json.dumps(values), env=env, status=status)

@@ -39,11 +39,12 @@ jobs:
   # For example, to keep out a sidecar that never exits.
   podAnnotations: {}
 
-# Without TLS, a pod that can connect has full access, so a network policy admits only the
-# pods of this namespace that have the label NAME-client=true, such as revstore-client=true.
+# Without TLS, a pod that can connect has full access, so the chart needs either tls.enabled
+# or one of these values. The policy admits only the pods of this namespace that have the
+# label NAME-client=true, such as revstore-client=true. It protects nothing unless the
+# cluster enforces network policies, which EKS and AKS do not by default.
 networkPolicy:
-  # true or false. Unset means true, unless the release has TLS and lists no clients.
-  # An upgrade of a release that admits more pods is refused until you choose.
+  # true or false. Unset means true if clients are listed, and false otherwise.
   enabled: null
   # More clients, each like an item of a NetworkPolicy's 'from'. For example,
   # {namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: shop}}}.

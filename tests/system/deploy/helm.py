@@ -51,10 +51,15 @@ class Helm:
             lengths.append(members.count("="))
         return *lengths, self.get("statefulsets/revstore")["spec"]["replicas"]
 
-    def run(self, verb, *arguments, error="", jobs_succeed=True):
-        """Return helm's output. With ``error``, helm must fail with that text."""
+    def run(self, verb, *arguments, error="", jobs_succeed=True, chooses=True):
+        """Return helm's output. With ``error``, helm must fail with that text.
+
+        With ``chooses``, an installation or an upgrade asks for the network policy.
+        """
         self.jobs = []
         command = [HELM, verb, "revstore", *map(str, arguments)]
+        if chooses and verb in ("install", "upgrade"):
+            command.append("--set=networkPolicy.enabled=true")
         command.append(f"--kubeconfig={self.api.kubeconfig}")
         command.append(f"--namespace={self.namespace}")
 

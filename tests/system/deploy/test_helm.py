@@ -6,6 +6,7 @@ import json
 import re
 import shlex
 import shutil
+from functools import partial
 
 import pytest
 
@@ -77,30 +78,29 @@ def test_no_member_is_forgotten(helm):
     helm.run("install", CHART)
 
 
-def test_upgrade_never_closes_a_release_unasked(helm, first_chart):
-    """Once it is closed, it stays so without the value."""
+def test_upgrade_neither_opens_nor_closes_unasked(helm, first_chart):
+    """A refusal runs no hook, and --reuse-values keeps a choice."""
+    run = partial(helm.run, chooses=False)
+    refusal = "choose who can connect"
 
     def is_closed():
         return bool(helm.get("networkpolicies")["items"])
 
+    run("install", CHART, error=refusal)
+    assert helm.get("statefulsets")["items"] == []
     is_current = first_chart == CHART
-    helm.run(
-        "install", first_chart, *["--set=networkPolicy.enabled=false"] * is_current
-    )
+    run("install", first_chart, chooses=is_current)
     modes = ["--reset-values"]
     if not is_current:
         modes += ["--reuse-values", "--reset-then-reuse-values"]
     for mode in modes:
-        helm.run("upgrade", CHART, mode, error="could cut off your clients")
-        assert (helm.jobs, is_closed()) == ([], False)
-    notes = helm.run(
-        "upgrade", CHART, "--reuse-values", "--set=networkPolicy.enabled=false"
-    )
-    assert "WARNING" in notes
-    assert not is_closed()
-    helm.run("upgrade", CHART, "--set=networkPolicy.enabled=true")
-    helm.run("upgrade", CHART, "--reset-values")
-    assert is_closed()
+        run("upgrade", CHART, mode, error=refusal)
+        assert (helm.jobs, is_closed()) == ([], True)
+    for wanted in (True, False):
+        choice = f"--set=networkPolicy.enabled={json.dumps(wanted)}"
+        run("upgrade", CHART, "--reuse-values", choice)
+        notes = run("upgrade", CHART, "--reuse-values")
+        assert (is_closed(), "WARNING" in notes) == (wanted, not wanted)
 
 
 def test_fixed_values(helm):
@@ -117,12 +117,12 @@ def test_rejected_upgrade_changes_nothing(helm, first_chart, tmp_path):
     """No job runs, and no list shrinks, until the API server accepts all values."""
     helm.run("install", first_chart)
     file = tmp_path / "values.json"
-    common = {"replicas": 1, "networkPolicy": {"enabled": True}}
+    common = {"replicas": 1}
     for values, error in REJECTED:
         file.write_text(json.dumps(values | common))
         helm.run("upgrade", CHART, f"--values={file}", error=error)
         assert (helm.jobs, helm.sizes()) == ([], (3, 3, 3)), values
-    changes = "--set=replicas=1,backend=rocksdb,networkPolicy.enabled=true"
+    changes = "--set=replicas=1,backend=rocksdb"
     helm.run("upgrade", CHART, "--reuse-values", changes)
     assert helm.sizes() == (1, 1, 1)
     assert helm.get("deployments")["items"] == []

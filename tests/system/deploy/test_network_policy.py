@@ -1,15 +1,17 @@
-"""A new release is closed to other pods, and no upgrade closes one unasked."""
+"""Nothing is installed or upgraded until the user has chosen who can connect."""
 
 from __future__ import annotations
 
+import re
 import shutil
 import subprocess
-import sys
 
 import pytest
 import yaml
 
-from tests.support.chart import CHART, HELM, helm, hook_annotation, needs_helm, render
+from tests.support.chart import CHART, HELM, needs_helm, render
+from tests.support.chart import helm as run_helm
+from tests.support.kubernetes import needs_apiserver
 from tests.support.process import run_command
 
 pytestmark = [pytest.mark.slow, needs_helm]
@@ -20,7 +22,6 @@ MEMBER = {
 }
 CLIENT = {"revstore-client": "true"}
 LISTED = {"clients": [{"podSelector": {"matchLabels": {"app": "shop"}}}]}
-CHOICE = "networkPolicy.enabled=false"
 
 
 def of_kind(objects, kind):
@@ -47,7 +48,7 @@ def open_ports(objects, labels):
 
 
 @pytest.mark.parametrize("example", ["chart", "statefulset.yaml"])
-def test_new_install_is_closed(example):
+def test_policy_keeps_strangers_out(example):
     """Its own pods reach every port, and a stranger only the metrics."""
     if example == "chart":
         objects = render({})
@@ -77,58 +78,40 @@ def test_listed_clients_and_other_releases():
         ({"tls": {"enabled": True}, "networkPolicy": {"enabled": True}}, True),
     ],
 )
-def test_upgrade_with_a_choice(values, has_policy):
-    """It needs no check, and neither does a release that requires certificates."""
-    text = helm("template", "revstore", "--is-upgrade", values=values)
-    assert ("kind: NetworkPolicy" in text) == has_policy
-    assert "revstore-clients" not in {i["metadata"]["name"] for i in render(values)}
+def test_each_choice(values, has_policy):
+    """An installation and an upgrade render the same policy."""
+    for flags in ((), ("--is-upgrade",)):
+        text = run_helm("template", "revstore", *flags, values=values)
+        assert ("kind: NetworkPolicy" in text) == has_policy
 
 
+@pytest.mark.parametrize("flags", [(), ("--is-upgrade",), ("--no-hooks",)])
 @pytest.mark.parametrize("reuses_values", [False, True])
-def test_upgrade_without_a_choice_is_refused(tmp_path, reuses_values):
-    """With --reuse-values, the chart sees an older chart's defaults."""
+def test_nothing_renders_without_a_choice(tmp_path, reuses_values, flags):
+    """Each choice that the error names works, also over an older chart's defaults."""
     chart = shutil.copytree(CHART, tmp_path / "chart")
     if reuses_values:
         values = yaml.safe_load((chart / "values.yaml").read_text())
         del values["networkPolicy"]
         (chart / "values.yaml").write_text(yaml.safe_dump(values))
-    command = [HELM, "template", "revstore", chart, "--is-upgrade"]
+    command = [HELM, "template", "revstore", chart, *flags]
     env = {"KUBECONFIG": "/dev/null"}
     result = subprocess.run(command, env=env, capture_output=True, text=True)
-    assert result.returncode == 1
-    assert CHOICE in result.stderr
-    assert run_command(*command, "--set=networkPolicy.enabled=true", env=env)
+    assert (result.returncode, result.stdout) == (1, "")
+    choices = re.findall(r"(?m)^ +(\S+=\w+):", result.stderr)
+    assert len(choices) == 3
+    for choice in choices:
+        assert "kind: StatefulSet" in run_command(*command, f"--set={choice}", env=env)
 
 
-@pytest.mark.parametrize("postgres", [{}, {"url": "host=127.0.0.1 port=9"}])
-@pytest.mark.parametrize(
-    ("installed", "is_refused"),
-    [
-        (None, False),
-        ({}, False),
-        ({"enabled": True}, False),
-        ({"enabled": False}, True),
-        (LISTED, True),
-    ],
-)
-def test_sync_of_rendered_manifests(postgres, installed, is_refused):
-    """Argo CD runs the upgrade hooks at every sync, and the first one checks."""
-    objects = render({"postgres": postgres}, name="my-db")
-    hooks = [item for item in objects if "pre-upgrade" in hook_annotation(item)]
-    first = min(hooks, key=lambda item: int(hook_annotation(item, "-weight")))
-    pod = first["spec"]["template"]["spec"]
-    (container,) = pod["containers"]
-    assert pod["enableServiceLinks"]
-    env = {}
-    if installed is not None:
-        existing = render(
-            {"postgres": postgres, "networkPolicy": installed}, name="my-db"
-        )
-        env["MY_DB_REVSTORE_SERVICE_HOST"] = "10.0.0.1"
-        (source,) = container["envFrom"]
-        for item in of_kind(existing, "ConfigMap"):
-            if item["metadata"]["name"] == source["configMapRef"]["name"]:
-                env |= item["data"]
-    command = [sys.executable, *container["command"][1:], *container["args"]]
-    result = subprocess.run(command, env=env, capture_output=True, text=True)
-    assert (result.returncode, CHOICE in result.stderr) == (is_refused, is_refused)
+@pytest.mark.long
+@needs_apiserver
+@pytest.mark.timeout(600)
+def test_plain_statefulset_needs_a_choice(helm):
+    """The API server refuses it with the advice, and accepts it once that is followed."""
+    text = (CHART.parent / "statefulset.yaml").read_text()
+    (stateful,) = of_kind(yaml.safe_load_all(text), "StatefulSet")
+    refusal = helm.api.call("POST", helm.url("statefulsets"), stateful, 422)
+    assert "replace this text with 'checked'" in refusal["message"]
+    stateful["metadata"]["labels"]["network-policies-enforced"] = "checked"
+    helm.api.call("POST", helm.url("statefulsets"), stateful, 201)

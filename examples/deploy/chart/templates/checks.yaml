@@ -9,6 +9,10 @@
 {{- if and $network.clients (not $network.isEnabled) }}
 {{- fail "networkPolicy.clients would restrict nothing, because networkPolicy.enabled is false; remove one of them" }}
 {{- end }}
+{{- /* Nothing shows whether a cluster enforces policies, so no default is safe on all. */}}
+{{- if not (or .Values.tls.enabled $network.isChosen) }}
+{{- fail (include "revstore.networkChoice" .) }}
+{{- end }}
 {{- range .Values.extraArgs }}
 {{- if regexMatch "^--(force-new-cluster(-once)?|(initial|previous)-cluster)(=|$)" . }}
 {{- fail (printf "%s in extraArgs could split the cluster; use 'replicas', or one pod's annotation force-new-cluster" .) }}
