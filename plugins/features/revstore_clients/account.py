@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from math import inf
 from weakref import WeakSet
 
+from revstore_clients.idle_streams import IdleStreams
 from revstore_clients.refusals import Refusals
 from revstore_clients.registry import OpenWatch
 from revstore_clients.roles import REQUESTS, WATCHERS
@@ -15,12 +16,13 @@ RECOUNT_S = 0.1
 
 
 class Account:
-    """A token bucket that holds a second's requests, and a count of open watchers."""
+    """A token bucket that holds a second's requests, and the open watchers and streams."""
 
     def __init__(self, refusals: Refusals, now: float) -> None:
         self.refusals = refusals
         self.limits: Mapping[str, int] = {}
         self.watches = WeakSet[OpenWatch]()
+        self.streams = IdleStreams(refusals)
         self._tokens = inf
         self._filled_at = now
         self._watchers = 0

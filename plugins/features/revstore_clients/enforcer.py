@@ -5,11 +5,12 @@ Invariants:
 1. A call counts against both its user and its certificate's name.
 2. A refused call has no effect. Nothing is checked when an entry is applied.
 3. The calls that a lock makes for its client are never refused, so it can clean up.
+4. Neither is a release of what a client holds (``releases``), because others wait for it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Protocol
 
@@ -22,23 +23,30 @@ from revstore.interfaces.transport import (
     Call,
     CallBatch,
     Method,
+    MethodKind,
     Stream,
     StreamFunction,
     StreamHandler,
     UnaryFunction,
 )
+from revstore_api.gate import RequestFirstHandler
 from revstore_api.procedures import NESTED
 from revstore_api.watch import WATCH
 from revstore_clients.account import Account
 from revstore_clients.costs import PROBES, TXN, UNLIMITED, UNLIMITED_FOR_ROOT, txn_cost
+from revstore_clients.idle_streams import IdleStreams
 from revstore_clients.paced_watch import PacedWatch
+from revstore_clients.refusals import Refusals
 from revstore_clients.registry import ClientRegistry, OpenWatch
-from revstore_clients.roles import REQUESTS
-from revstore_replica.shared_state import ReplicaView
+from revstore_clients.releases import RESIGN, UNLOCK, Releases, read_release
+from revstore_clients.roles import REQUESTS, STREAMS
+from revstore_replica.replica import Replica
 from revstore_state.auth.info import AuthInfo
 from revstore_state.auth.store import certificate_name
 from revstore_state.auth.tokens import get_token
+from revstore_state.requests import OnFinished
 
+HEALTH_WATCH = "/grpc.health.v1.Health/Watch"
 TOKENS_MAX = 4096
 
 
@@ -58,23 +66,39 @@ class Enforcer:
     """The interceptor of a member that has limits."""
 
     def __init__(
-        self, replica: ReplicaView, registry: ClientRegistry, ledger: Ledger
+        self, replica: Replica, registry: ClientRegistry, ledger: Ledger
     ) -> None:
         self._replica = replica
         self._registry = registry
         self._ledger = ledger
+        self._releases = Releases(replica)
+        self._nameless_streams = IdleStreams(Refusals(replica.shell, registry))
         self._users: dict[str, str] = {}
         """By token. Verifying a signed token twice would slow down every user."""
 
     def forget_tokens(self) -> None:
         self._users.clear()
 
-    def enroll(self, watch: OpenWatch) -> None:
-        """Put a stream under its client's limits, if there are any."""
-        certificate = certificate_name(watch.stream.metadata())
-        accounts = partial(
-            self._ledger.accounts_of, self._registry.user_of(watch), certificate
-        )
+    def enroll(self, handler: StreamHandler, stream: Stream) -> None:
+        """Put an endless stream under its client's limits, if there are any."""
+        metadata = stream.metadata()
+        watch = handler if isinstance(handler, OpenWatch) else None
+        user = self._registry.user_of(watch) if watch else self._find_user(metadata)
+        accounts = partial(self._ledger.accounts_of, user, certificate_name(metadata))
+        if watch is not None:
+            self._enroll_watch(watch, accounts)
+        if NESTED in metadata:
+            return  # It ends with its lock or its election.
+        pools = [account.streams for account in accounts()]
+        if not pools and not user and self._replica.auth.enabled:
+            # A client that leaks streams goes on when its token has expired.
+            pools = [self._nameless_streams]
+        for pool in pools:
+            self._ledger.refused[STREAMS] += pool.add(handler, stream)
+
+    def _enroll_watch(
+        self, watch: OpenWatch, accounts: Callable[[], Sequence[Account]]
+    ) -> None:
         for account in accounts():
             account.add_watch(watch)
         if accounts() and not watch.is_diverted and not watch.is_closed:
@@ -90,8 +114,12 @@ class Enforcer:
             method.batch,
             method.stream,
         )
-        if path.startswith(UNLIMITED):
-            return method
+        if stream and (method.kind is MethodKind.BIDI_STREAM or path == HEALTH_WATCH):
+            stream = partial(self._open_endless, stream)
+        # Refusing a Watch stream would end all watchers that its client is resuming.
+        # Its requests count instead.
+        if path.startswith(UNLIMITED) or path == WATCH:
+            return replace(method, stream=stream)
         return replace(
             method,
             unary=unary and partial(self._serve_call, path, unary),
@@ -102,8 +130,18 @@ class Enforcer:
     def _serve_call(
         self, path: str, serve: UnaryFunction, call: Call, message: bytes
     ) -> None:
-        if self._admit(path, call, message):
+        exhausted = self._charge(path, call, message)
+        if exhausted is None:
             serve(call, message)
+            return
+
+        def finish(error: ApiError | None) -> None:
+            if error is None:
+                serve(call, message)
+            else:
+                call.fail(error)
+
+        self._serve_excess(exhausted, path, call, message, finish)
 
     def _serve_batch(
         self, serve: BatchFunction, calls: CallBatch, messages: Sequence[bytes]
@@ -114,32 +152,66 @@ class Enforcer:
     def _open_stream(
         self, path: str, open_stream: StreamFunction, stream: Stream
     ) -> StreamHandler:
-        # Refusing a Watch stream would end all watchers that its client is resuming.
-        # Its requests count instead.
-        if path != WATCH and not self._admit(path, stream, b""):
-            return StreamHandler()
+        exhausted = self._charge(path, stream, b"")
+        if exhausted is None:
+            return open_stream(stream)
+        if path in (UNLOCK, RESIGN):  # Only the request shows what they release.
+            on_request = partial(self._serve_excess, exhausted, path, stream)
+            return RequestFirstHandler(stream, open_stream, on_request)
+        exhausted.refusals.refuse(stream.peer(), partial(self._refuse, stream.fail), 0)
+        return StreamHandler()
+
+    def _open_endless(
+        self, open_stream: StreamFunction, stream: Stream
+    ) -> StreamHandler:
         handler = open_stream(stream)
-        if isinstance(handler, OpenWatch):
-            self.enroll(handler)
+        self._ledger.refresh()
+        self.enroll(handler, stream)
         return handler
 
-    def _admit(self, path: str, call: Call, message: bytes) -> bool:
-        """Count a call and return True, or refuse it."""
+    def _charge(self, path: str, call: Call, message: bytes) -> Account | None:
+        """Count a call and return None, or return an account that has no token."""
         metadata = call.metadata()
         accounts = self._find_accounts(metadata)
         if not accounts or self._is_exempt(path, metadata, message):
-            return True
+            return None
         now = self._replica.clock.now()
         for account in accounts:
             if not account.has_token(now):
-                self._ledger.refused[REQUESTS] += 1
-                refusal = partial(call.fail, errors.TOO_MANY_REQUESTS)
-                account.refusals.refuse(call.peer(), refusal)
-                return False
+                return account
         cost = txn_cost(message) if path == TXN else 1
         for account in accounts:
             account.spend(cost)
-        return True
+        return None
+
+    def _serve_excess(
+        self, account: Account, path: str, call: Call, message: bytes, done: OnFinished
+    ) -> None:
+        """Pass None to ``done`` for a release, and a delayed refusal for another call."""
+        user = self._find_user(call.metadata())
+        release = read_release(path, message)
+
+        def may_pass() -> bool:
+            return release is not None and self._releases.maybe_pass(user, release)
+
+        def decide(error: ApiError | None = None) -> None:
+            if error is None and may_pass():
+                done(None)
+            else:
+                self._refuse(done)
+
+        if may_pass():
+            done(None)
+        elif release is not None and self._replica.multi_member:
+            # The client may have taken its lock through a member that is ahead of us.
+            catch_up = partial(self._replica.read, decide)
+            account.refusals.refuse(call.peer(), catch_up, len(message))
+        else:
+            account.refusals.refuse(call.peer(), decide, len(message))
+
+    def _refuse(self, fail: Callable[[ApiError], None]) -> None:
+        self._ledger.refused[REQUESTS] += 1
+        fail(errors.TOO_MANY_REQUESTS)
 
     def _find_accounts(self, metadata: Mapping[str, str]) -> Sequence[Account]:
         self._ledger.refresh()

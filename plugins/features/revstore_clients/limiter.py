@@ -12,10 +12,16 @@ from typing import TYPE_CHECKING
 from revstore.common import logs
 from revstore.interfaces.transport import Method
 from revstore_clients.registry import ClientRegistry
-from revstore_clients.roles import REQUESTS, WATCHERS, LimitsByName, effective_limits
+from revstore_clients.roles import (
+    REQUESTS,
+    STREAMS,
+    WATCHERS,
+    LimitsByName,
+    effective_limits,
+)
 from revstore_replica.components import Component
+from revstore_replica.replica import Replica
 from revstore_replica.serving.request_text import show_name
-from revstore_replica.shared_state import ReplicaView
 
 if TYPE_CHECKING:
     from revstore_clients.account import Account
@@ -27,11 +33,11 @@ LOG = logs.get(__name__)
 class Limiter(Component):
     """Intercepts calls if and only if some name has a limit."""
 
-    def __init__(self, replica: ReplicaView, registry: ClientRegistry) -> None:
+    def __init__(self, replica: Replica, registry: ClientRegistry) -> None:
         self._replica = replica
         self._registry = registry
         self.accounts: dict[str, Account] = {}
-        self.refused = {REQUESTS: 0, WATCHERS: 0}
+        self.refused = {REQUESTS: 0, WATCHERS: 0, STREAMS: 0}
         self._limits: LimitsByName = {}
         self._auth_revision = 0
         self._was_auth_enabled = False
@@ -62,8 +68,8 @@ class Limiter(Component):
         if limits:
             self._enforcer.forget_tokens()
         if has_new_name or (limits and is_toggled):
-            for watch in list(self._registry.watches):
-                self._enforcer.enroll(watch)
+            for handler in (*self._registry.watches, *self._registry.renewals):
+                self._enforcer.enroll(handler, handler.stream)
 
     @cached_property
     def _enforcer(self) -> Enforcer:

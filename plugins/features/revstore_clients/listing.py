@@ -99,7 +99,7 @@ class Listing:
 
     def _add_renewals(self, renewals: KeepAliveHandler) -> None:
         if not renewals.is_closed:
-            self._stream_row(renewals).leases += renewals.count_leases()
+            self._stream_row(renewals).leases += len(renewals.find_leases())
 
     def _stream_row(self, each: OpenWatch | KeepAliveHandler) -> ConnectionRow:
         row = self._row(each.stream.peer(), each.stream.metadata())

@@ -1,7 +1,8 @@
 """Applies limits to the requests on a Watch stream.
 
 Clients match responses to requests by their order. So while a refusal is delayed, the
-stream's later requests wait behind it. Events are never delayed.
+stream's later requests wait behind it. Events are never delayed, and neither is the
+cancellation of a watcher, whose response has its ID.
 
 After a lost connection, a client resumes all its watchers at once, and gives up those
 that are refused. So a watcher with a start revision waits until the rate allows it.
@@ -20,6 +21,7 @@ from revstore.proto.rpc_pb2 import WatchRequest
 from revstore_api.procedures import NESTED
 from revstore_api.watch import status_text
 from revstore_clients.account import Account
+from revstore_clients.idle_streams import TOO_MANY_STREAMS
 from revstore_clients.registry import OpenWatch
 from revstore_clients.roles import REQUESTS, WATCHERS
 
@@ -28,6 +30,10 @@ REQUESTS_PER_TURN = 256
 PAUSE_BYTES = 64 * 1024
 """While more than this waits, the client's connection is paused."""
 WAITING_BYTES_MAX = 8 * 1024 * 1024
+NAME_WAITING_BYTES_MAX = 32 * 1024 * 1024
+"""Like ``WAITING_BYTES_MAX``, over all streams of a name."""
+STREAM_OVERHEAD_BYTES = 4096
+"""Counted while requests wait, because even a closed stream is kept until its turn."""
 MESSAGE_OVERHEAD_BYTES = 32
 """Added to the size of each waiting request, so that empty ones count too."""
 
@@ -58,16 +64,27 @@ class PacedWatch:
     def on_message(self, message: bytes) -> None:
         if self._watch.is_closed:
             return
+        request = _parse(message)
+        may_go_first = not self._waiting or self._is_release(request)
+        if may_go_first and not self._try(message, request):
+            return
+        if self._refusals.watch_bytes > NAME_WAITING_BYTES_MAX:
+            self._refusals.maybe_pause(self._watch.stream.peer())
+            self._watch.end(TOO_MANY_STREAMS)
+            return
         if not self._waiting:
-            if not self._try(message, _parse(message)):
-                return
+            self._count_bytes(STREAM_OVERHEAD_BYTES)
             self._refusals.delay(self._take_turn)
         self._waiting.append(message)
-        self._waiting_bytes += len(message) + MESSAGE_OVERHEAD_BYTES
+        self._count_bytes(len(message) + MESSAGE_OVERHEAD_BYTES)
         if self._waiting_bytes > WAITING_BYTES_MAX:
             self._watch.end(errors.TOO_MANY_REQUESTS)
         elif self._waiting_bytes > PAUSE_BYTES:
             self._refusals.maybe_pause(self._watch.stream.peer())
+
+    def _count_bytes(self, change: int) -> None:
+        self._waiting_bytes += change
+        self._refusals.watch_bytes += change
 
     def _take_turn(self) -> None:
         """Serve or refuse some of the waiting requests."""
@@ -84,23 +101,31 @@ class PacedWatch:
             if limit == REQUESTS and self._may_wait(request):
                 break
             waiting.popleft()
-            self._waiting_bytes -= len(message) + MESSAGE_OVERHEAD_BYTES
+            self._count_bytes(-len(message) - MESSAGE_OVERHEAD_BYTES)
             if limit:
                 excess += 1
                 self._refuse(message, request, limit)
         if waiting and not watch.is_closed:
             self._refusals.delay(self._take_turn)
+        else:
+            waiting.clear()
+            self._count_bytes(-self._waiting_bytes)
 
     def _may_wait(self, request: WatchRequest) -> bool:
         is_blocked = any(each.is_blocked for each in self._accounts())
         return request.create_request.start_revision > 0 and not is_blocked
 
     def _refuse(self, message: bytes, request: WatchRequest, limit: str) -> None:
-        if request.HasField("create_request"):
-            self._refused[limit] += 1
-            self._watch.handler.watch.reject(_REASON)
-        else:
+        watch = self._watch
+        if not request.HasField("create_request"):
             self._serve(message)  # The protocol cannot refuse it, so it is only late.
+            return
+        self._refused[limit] += 1
+        if watch.is_half_closed and not watch.watchers and not self._waiting:
+            # Nothing more can happen on it. The gateway makes a status of the error.
+            watch.end(errors.TOO_MANY_REQUESTS)
+        else:
+            watch.handler.watch.reject(_REASON)
 
     def _try(self, message: bytes, request: WatchRequest) -> str:
         """Serve a request and return "", or return the kind of limit that it exceeds."""
@@ -108,7 +133,7 @@ class PacedWatch:
         is_create = request.HasField("create_request")
         if is_create and not all(each.has_room_for_watcher(now) for each in accounts):
             return WATCHERS
-        if not self._is_free(request):
+        if not (self._is_nested or self._is_release(request)):
             if not all(each.has_token(now) for each in accounts):
                 return REQUESTS
             for account in accounts:
@@ -116,10 +141,10 @@ class PacedWatch:
         self._serve(message)
         return ""
 
-    def _is_free(self, request: WatchRequest) -> bool:
-        if request.HasField("cancel_request"):
-            return request.cancel_request.watch_id in self._watch.handler.watch.watchers
-        return self._is_nested
+    def _is_release(self, request: WatchRequest) -> bool:
+        if not request.HasField("cancel_request"):
+            return False
+        return request.cancel_request.watch_id in self._watch.handler.watch.watchers
 
     def _serve(self, message: bytes) -> None:
         before = self._watch.watchers

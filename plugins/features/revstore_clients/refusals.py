@@ -8,6 +8,7 @@ Invariants:
    connections that caused them are not read for ``PAUSE_S``.
 3. A connection that renews a lease is always read, or the lease would expire. To slow
    it down anyway, its refusals wait until there are ``RENEWER_WAITING_MAX``.
+4. A call keeps its request while it waits, so a large one counts as several.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ DELAY_MAX_S = 2.0
 WAITING_MAX = 2048
 RENEWER_WAITING_MAX = 32_768
 PAUSE_S = 0.5
+BYTES_PER_REFUSAL = 2048
 
 
 class Refusals:
@@ -34,20 +36,23 @@ class Refusals:
         self._registry = registry
         self._random = Random(0)
         self._waiting = 0
+        self.watch_bytes = 0
+        """The memory that waits behind refusals on all Watch streams."""
         self._last_due = 0.0
         self._is_paused: dict[str, bool] = {}
         """By address, the outcome of each attempt within the last ``PAUSE_S``."""
 
-    def refuse(self, address: str, send: Callable[[], None]) -> None:
-        """Call ``send``, later if possible."""
+    def refuse(self, address: str, send: Callable[[], None], size: int) -> None:
+        """Call ``send``, later if possible. ``size`` is the request's, in bytes."""
+        weight = 1 + size // BYTES_PER_REFUSAL
         if self._waiting < WAITING_MAX:
-            self.delay(send)
+            self.delay(send, weight)
         elif self.maybe_pause(address) or self._waiting >= RENEWER_WAITING_MAX:
             send()
         else:
-            self.delay(send)
+            self.delay(send, weight)
 
-    def delay(self, work: Callable[[], None]) -> None:
+    def delay(self, work: Callable[[], None], weight: int = 1) -> None:
         """Run ``work`` at the name's next turn."""
         now = self._shell.clock.now()
         delay_s = max(self._last_due - now, 0) + GAP_S
@@ -58,10 +63,10 @@ class Refusals:
             delay_s = self._random.uniform(DELAY_MAX_S / 2, DELAY_MAX_S)
 
         def run() -> None:
-            self._waiting -= 1
+            self._waiting -= weight
             work()
 
-        self._waiting += 1
+        self._waiting += weight
         self._shell.schedule(run, delay_s)
 
     def maybe_pause(self, address: str) -> bool:

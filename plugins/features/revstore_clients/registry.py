@@ -32,6 +32,7 @@ class OpenWatch(StreamHandler):
         self.stream = stream
         self.handler = handler
         self.requests = 0
+        self.is_half_closed = False
         self._diversion: Callable[[bytes], None] | None = None
 
     @property
@@ -53,6 +54,9 @@ class OpenWatch(StreamHandler):
     def on_message(self, message: bytes) -> None:
         self.requests += 1
         (self._diversion or self.handler.on_message)(message)
+
+    def on_half_close(self) -> None:
+        self.is_half_closed = True
 
     def on_writable(self) -> None:
         self.handler.on_writable()

@@ -14,6 +14,8 @@ from typing import NamedTuple
 LIMIT_MAX = 999_999_999
 REQUESTS = "requests"
 WATCHERS = "watchers"
+STREAMS = "streams"
+"""Idle streams have a fixed limit, which comes with any other."""
 
 _ROLE = re.compile(
     r"revstore-limit/(requests|watchers)=(0|[1-9][0-9]{0,8})/(.+)", re.DOTALL

@@ -22,7 +22,7 @@ from google.protobuf.message import Message
 from msgspec.structs import replace
 
 from revstore.common.steps import Steps, finish
-from revstore.errors import STOPPED, ApiError, Code
+from revstore.errors import STOPPED, TOO_MANY_REQUESTS, ApiError, Code
 from revstore.interfaces.transport import (
     HTTP_CLIENT_NAME,
     CallCounts,
@@ -325,4 +325,8 @@ def _response_steps(message_type: type[Message], message: bytes) -> Steps[bytes]
 
 
 def _http_status(error: ApiError) -> int:
+    # etcd's code for this is UNKNOWN, and a lock wraps the message. Proxies would count
+    # a status of 500 as a failure of the member.
+    if error.message.endswith(TOO_MANY_REQUESTS.message):
+        return HTTP_STATUS[Code.RESOURCE_EXHAUSTED]
     return HTTP_STATUS.get(Code(error.code), 500)

@@ -7,7 +7,7 @@ Grants and revocations go through the log. Only the leader tracks expiry times
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Sequence, Set
 from functools import partial
 from itertools import islice
 from typing import Any
@@ -192,10 +192,10 @@ class KeepAliveHandler(StreamHandler):
     def is_closed(self) -> bool:
         return self._closed
 
-    def count_leases(self) -> int:
-        """Return the number of existing leases that were renewed on this stream."""
+    def find_leases(self) -> Set[int]:
+        """Return the existing leases that were renewed on this stream."""
         self._forget_ended()
-        return len(self._renewed)
+        return self._renewed
 
     def on_message(self, message: bytes) -> None:
         if self._closed:

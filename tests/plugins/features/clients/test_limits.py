@@ -195,11 +195,13 @@ def test_responses_keep_their_order(member):
     """Requests wait behind a delayed refusal, so that clients can match the responses."""
     limit(member, "ann", watchers=1)
     cancel = rpc_pb2.WatchRequest(cancel_request={"watch_id": 0})
-    requests = [CREATE, *[CREATE] * 20, cancel, CREATE]
-    stream = member.stream("Watch/Watch", *requests, metadata=member.login("ann"))
+    stream = member.stream("Watch/Watch", *[CREATE] * 21, metadata=member.login("ann"))
     assert reasons(stream) == [""]
+    stream.push(cancel.SerializeToString())
+    stream.push(CREATE.SerializeToString())
+    assert reasons(stream) == []
     member.advance(1)
-    assert reasons(stream) == [REFUSED] * 20 + [""]
+    assert reasons(stream) == ["", *[REFUSED] * 20]
 
 
 def test_requests_on_a_stream_count(member):

@@ -12,6 +12,9 @@ from revstore.errors import ApiError
 from revstore.interfaces.channel import ChannelOptions
 from revstore.interfaces.transport import Method, MethodKind, ServeOptions
 from revstore.plugin.manager import PluginManager
+from revstore.proto import rpc_pb2
+from revstore_clients.idle_streams import IDLE_MAX, TOO_MANY_STREAMS
+from revstore_clients.registry import KEEP_ALIVE
 from tests.support.cluster import Cluster
 from tests.support.etcd import needs_tools
 from tests.support.process import wait_for
@@ -91,6 +94,67 @@ def test_incident(tmp_path, cli):
         assert "no limit" in ctl.error("limit remove ann --requests")
         assert "--requests" in ctl.error("limit set ann", 2)
         assert "no user anne" in ctl.run("limit set anne --watchers 1")[2]
+
+
+def test_gateway_responds_to_a_limit_with_429(tmp_path, cli):
+    """That holds for a call, a lock, an observer and a watcher, but not for a release."""
+    with start_server("memory", tmp_path / "data", bcrypt_cost=4) as server:
+        add_users(server.url)
+        ctl = cli.ctl(f"{server.url} --user root:p")
+        with httpx.Client(base_url=server.url, trust_env=False, timeout=60) as http:
+            login = http.post(
+                "/v3/auth/authenticate", json={"name": "ann", "password": "p"}
+            )
+            http.headers["authorization"] = login.json()["token"]
+            key = http.post("/v3/lock/lock", json={"name": "aw=="}).json()["key"]
+            waiting = {
+                "lock/lock": {"name": "aw=="},
+                "election/observe": {"name": "ZQ=="},
+                "watch": {"create_request": {"key": "aw=="}},
+            }
+            for option, requests in (
+                ("--watchers", waiting),
+                ("--requests", waiting | {"kv/range": {"key": "aw=="}}),
+            ):
+                ctl.out(f"limit set ann {option} 0")
+                for path, request in requests.items():
+                    response = http.post(f"/v3/{path}", json=request)
+                    assert response.status_code == 429, (option, path)
+                    assert "etcdserver: too many requests" in response.text
+            assert http.post("/v3/lock/unlock", json={"key": key}).status_code == 200
+
+
+@pytest.mark.parametrize(
+    "name", ["grpc", "tcp", pytest.param("grpcio", marks=pytest.mark.long)]
+)
+def test_leaked_streams_end_on_every_transport(tmp_path, cli, name):
+    """The client of the oldest stream gets an error, and the newest stream works."""
+    url = ANY_PORT.replace("http", "tcp") if name == "tcp" else ANY_PORT
+    flags = {"listen_client_urls": url, "transport": name, "bcrypt_cost": 4}
+
+    async def leak(url):
+        channel = (
+            PluginManager().make_transport(name, {}).open_channel(url, ChannelOptions())
+        )
+        login = rpc_pb2.AuthenticateRequest(
+            name="ann", password="p"
+        ).SerializeToString()
+        body = await channel.unary("/etcdserverpb.Auth/Authenticate", login)
+        metadata = {"token": rpc_pb2.AuthenticateResponse.FromString(body).token}
+        streams = []
+        for _ in range(2 * IDLE_MAX):
+            streams.append(await channel.bidi_stream(KEEP_ALIVE, metadata))
+            await streams[-1].send(b"")
+            assert await streams[-1].receive()
+        with pytest.raises(ApiError) as ended:
+            await streams[0].receive()
+        await channel.close()
+        return ended.value
+
+    with start_server("memory", tmp_path / "data", **flags) as server:
+        add_users(server.url)
+        cli.ctl(f"{server.url} --user root:p").out("limit set ann --requests 0")
+        assert asyncio.run(leak(server.url)) == TOO_MANY_STREAMS
 
 
 @pytest.mark.parametrize("name", ["grpc", "tcp"])
