@@ -47,6 +47,11 @@ class KernelsHook(BuildHookInterface[Any]):
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         self._scratch = TemporaryDirectory()
+        if sysconfig.get_config_var("Py_GIL_DISABLED"):
+            # rocksdict has no wheel for a free-threaded Python, and no marker says that.
+            required = self.metadata.core.dependencies
+            required[:] = [r for r in required if not r.startswith("rocksdict")]
+            build_data["infer_tag"] = True
         mode = os.environ.get("REVSTORE_KERNELS", "").lower()
         if mode in ("0", "off", "false", "no"):
             return
