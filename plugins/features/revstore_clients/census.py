@@ -107,7 +107,7 @@ class Census(Component):
 
         replica = self._replica
         self._limiter.refresh()
-        listing = Listing(replica, self._registry, self._limiter, request)
+        listing = Listing(replica, self._registry, self._limiter, request, call.peer())
 
         def run(steps: Steps[T], then: Callable[[T], None]) -> None:
             replica.long_reads.run(steps, on_success(call, then), call.cancelled)

@@ -45,11 +45,13 @@ class Listing:
         registry: ClientRegistry,
         limiter: Limiter,
         request: ListConnections,
+        caller_address: str,
     ) -> None:
         self._replica = replica
         self._registry = registry
         self._limiter = limiter
         self._request = request
+        self._caller_address = caller_address
         self._calls = Counter[str]()
         self._metadata: dict[str, Mapping[str, str]] = {}
         """That of the latest counted call from each address."""
@@ -121,6 +123,7 @@ class Listing:
     def _publish(self, report: MemberConnections, row: ConnectionRow) -> None:
         if self._request.address in ("", row.address):
             row.is_limited = bool(self._limiter.accounts_of(row.user, row.certificate))
+            row.is_caller = row.address == self._caller_address
             row.address = show_name(row.address)
             row.user = show_name(row.user)
             row.certificate = show_name(row.certificate)

@@ -47,6 +47,8 @@ class ConnectionRow(msgspec.Struct, kw_only=True):
     rate: float = 0.0
     """Requests per second, including those on streams and those that were refused."""
     is_limited: bool = False
+    is_caller: bool = False
+    """True for the connection on which the list was asked for."""
     member: str = ""
 
 
