@@ -158,6 +158,21 @@ async def dismiss(context: Context, query: OutcomeQuery) -> Json:
     return {}
 
 
+def describe_need(action: Action) -> str:
+    """Name the permissions that an action needs; see ``permissions``."""
+    names, is_prefix = _targets(action)
+
+    def describe(name: str) -> str:
+        if not is_prefix:
+            return f"'{name}'"
+        return f"all keys that start with '{name}'" if name else "all keys"
+
+    need = f"permission to read and write {' and '.join(map(describe, names))}"
+    if isinstance(action, Copy) and not action.move:
+        return f"{need}, and to read {describe(action.source)}"
+    return need
+
+
 async def _preview(context: Context, query: PreviewQuery, progress: Progress) -> Json:
     client, (names, is_prefix) = context.client, _targets(query.action)
     span = select(unescape(names[0]), is_prefix)
@@ -208,7 +223,8 @@ async def _apply(context: Context, query: ApplyQuery, run: Run) -> Json:
         if isinstance(query.action, Undo):
             context.runs.forget(context.runs.receipts.read(query.action.receipt))
     except RevstoreError as error:
-        return {"failure": describe_error(error)[1]}
+        needs = describe_need(query.action)
+        return {"failure": describe_error(error, needs)[1]}
     return {"failure": None}
 
 

@@ -13,6 +13,7 @@ from revstore.interfaces.plugin_tools import escape, unescape
 from revstore_console.context import Context
 from revstore_console.listing import list_children
 from revstore_console.names import make_reader
+from revstore_console.own_connections import own_addresses
 from revstore_console.tracking import Tracker
 from revstore_console.wire import Json, Query, RejectedError
 from revstore_ctl.progress import Progress
@@ -57,13 +58,18 @@ def activity(context: Context, query: ActivityQuery) -> AsyncGenerator[Json]:
     return _relay(watch_activity(context.client, depth=query.depth))
 
 
-def clients(context: Context, _: Query) -> AsyncGenerator[Json]:
-    """Yield lists of the heaviest connections."""
-    return _relay(
-        connections.watch_connections(
-            context.client, interval_s=CONNECTIONS_INTERVAL_S, limit=CONNECTIONS_SHOWN
-        )
+async def clients(context: Context, _: Query) -> AsyncGenerator[Json]:
+    """Yield lists of the heaviest connections, with the console's own ones marked."""
+    reports = connections.watch_connections(
+        context.client, interval_s=CONNECTIONS_INTERVAL_S, limit=CONNECTIONS_SHOWN
     )
+    async with aclosing(_relay(reports)) as documents:
+        async for document in documents:
+            own = own_addresses()
+            for row in document["connections"]:
+                # Behind a tunnel, only the member knows the console's address.
+                row["is_own"] = row["is_caller"] or row["address"] in own
+            yield document
 
 
 async def disconnect(context: Context, query: DisconnectQuery) -> Json:

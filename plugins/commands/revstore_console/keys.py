@@ -12,7 +12,7 @@ from revstore_console import listing, live, values
 from revstore_console.context import Context
 from revstore_console.names import make_reader
 from revstore_console.wire import Json, Query, Revision, describe_pair
-from revstore_ctl.queries.diff import diff_prefix
+from revstore_ctl.queries.diff import diff_span
 from revstore_ctl.queries.history import key_history
 from revstore_ctl.queries.reading import (
     current_revision,
@@ -33,6 +33,11 @@ class PrefixQuery(Query, frozen=True):
 class PageQuery(PrefixQuery, frozen=True):
     start: str = ""
     """The ``next`` of the previous page."""
+
+
+class ChildrenQuery(PageQuery, frozen=True):
+    within: str | None = None
+    """The folder of a search for ``prefix``. Only its denial is an error."""
 
 
 class SearchQuery(PageQuery, frozen=True):
@@ -60,9 +65,10 @@ class ChangeQuery(Query, frozen=True):
     reveal: bool = False
 
 
-async def children(context: Context, query: PageQuery) -> Json:
+async def children(context: Context, query: ChildrenQuery) -> Json:
     prefix, start = unescape(query.prefix), unescape(query.start)
-    read = await make_reader(context.client, prefix)
+    folder = prefix if query.within is None else unescape(query.within)
+    read = await make_reader(context.client, folder)
     return await listing.list_children(read, prefix, start, query.revision)
 
 
@@ -117,16 +123,15 @@ async def change(context: Context, query: ChangeQuery) -> Json:
 
 
 async def differences(context: Context, query: PrefixQuery) -> Json:
-    """Return the keys under a prefix that differ between a revision and now."""
+    """Return the readable keys under a prefix that differ between a revision and now."""
     client, prefix = context.client, unescape(query.prefix)
     spans = await readable_spans(client, make_span(None, prefix, None, None))
     current = await current_revision(client, spans[0])
     found: list[Json] = []
-    async with aclosing(diff_prefix(client, prefix, query.revision, current)) as stream:
-        async for each in stream:
-            found.append({"key": escape(each.key), "kind": each.kind})
-            if len(found) > DIFFERENCES_MAX:
-                break
+    for span in spans:
+        async with aclosing(diff_span(client, span, query.revision, current)) as stream:
+            while len(found) <= DIFFERENCES_MAX and (each := await anext(stream, None)):
+                found.append({"key": escape(each.key), "kind": each.kind})
     more = len(found) > DIFFERENCES_MAX
     return {"keys": found[:DIFFERENCES_MAX], "more": more, "current": str(current)}
 

@@ -132,7 +132,9 @@ def _describe_member(probe: Probe, leader: int, index: int) -> Json:
         "name": member.name,
         "url": probe.url,
         "role": "learner" if member.is_learner else role,
-        "error": describe_error(probe.error)[1] if probe.error else None,
+        "error": describe_error(probe.error, "the root role")[1]
+        if probe.error
+        else None,
     }
     if status is None:
         return described

@@ -19,7 +19,7 @@ from aiohttp.http import HttpProcessingError
 from revstore.errors import ApiError, Code, ConfigError, RevstoreError, UsageError
 from revstore_console import api, guard
 from revstore_console.context import Context, open_context
-from revstore_console.wire import Json, RejectedError, describe_error
+from revstore_console.wire import Json, Query, RejectedError, describe_error
 from revstore_ctl.commands import Flags
 
 HOST = "127.0.0.1"
@@ -111,8 +111,7 @@ async def _guard(request: web.Request, handler: Handler) -> web.StreamResponse:
         guard.check_site(request)
         return await handler(request)
     except RevstoreError as error:
-        status, body = describe_error(error)
-        return _json_response({"error": body}, status)
+        return _error_response(error)
 
 
 async def _add_headers(request: web.Request, response: web.StreamResponse) -> None:
@@ -137,25 +136,35 @@ async def _call(
     except (msgspec.DecodeError, UnicodeError) as exc:
         raise UsageError(f"invalid request: {exc}") from exc
     try:
-        return await _respond(request, route.function(context, query))
+        return await _answer(context, route, query, request)
+    except RevstoreError as error:
+        return _error_response(error, route.needs(query))
+
+
+async def _answer(
+    context: Context, route: api.Route, query: Query, request: web.Request
+) -> web.StreamResponse:
+    needs = route.needs(query)
+    try:
+        return await _respond(request, route.function(context, query), needs)
     except ApiError as error:
         has_others = len(context.client.endpoints) > 1
         if route.writes or error.code != Code.DEADLINE_EXCEEDED or not has_others:
             raise
     # A member did not respond, and the client now prefers the others.
-    return await _respond(request, route.function(context, query))
+    return await _respond(request, route.function(context, query), needs)
 
 
 async def _respond(
-    request: web.Request, result: Awaitable[Json] | AsyncGenerator[Json]
+    request: web.Request, result: Awaitable[Json] | AsyncGenerator[Json], needs: str
 ) -> web.StreamResponse:
     if isinstance(result, AsyncGenerator):
-        return await _stream(request, result)
+        return await _stream(request, result, needs)
     return _json_response(await result)
 
 
 async def _stream(
-    request: web.Request, items: AsyncGenerator[Json]
+    request: web.Request, items: AsyncGenerator[Json], needs: str
 ) -> web.StreamResponse:
     """Send one JSON document per line. An error is the last of them."""
     response = web.StreamResponse(headers={"Content-Type": "application/x-ndjson"})
@@ -166,9 +175,14 @@ async def _stream(
                 async for item in items:
                     await response.write(msgspec.json.encode(item) + b"\n")
             except RevstoreError as error:
-                last = {"error": describe_error(error)[1]}
+                last = {"error": describe_error(error, needs)[1]}
                 await response.write(msgspec.json.encode(last) + b"\n")
     return response
+
+
+def _error_response(error: RevstoreError, needs: str = "") -> web.Response:
+    status, body = describe_error(error, needs)
+    return _json_response({"error": body}, status)
 
 
 def _json_response(document: Any, status: int = 200) -> web.Response:

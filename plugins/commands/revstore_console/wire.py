@@ -35,6 +35,11 @@ _STATUS_BY_MESSAGE = {
     errors.COMPACTED.message: (410, "compacted"),
     errors.FUTURE_REV.message: (400, "future"),
 }
+_PLAIN_MESSAGES = {
+    errors.USER_EMPTY.message: "The console has not logged in.",
+    errors.AUTH_FAILED.message: "The console's login was refused.",
+}
+GRANT_HINT = "Ask an administrator for it, or start the console with another --user."
 
 
 class Query(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -49,8 +54,14 @@ class RejectedError(RevstoreError):
         self.status, self.kind = status, kind
 
 
-def describe_error(error: RevstoreError) -> tuple[int, Json]:
-    """Return the HTTP status and the body for an error."""
+def describe_error(error: RevstoreError, needs: str = "") -> tuple[int, Json]:
+    """Return the HTTP status and the body for an error.
+
+    ``needs`` names the permission that the request needs, for a denial.
+    """
+    if _is_denial(error):
+        message = f"This user needs {needs or 'another permission for this'}."
+        return 403, {"kind": "denied", "message": message, "hint": GRANT_HINT}
     if isinstance(error, RejectedError):
         status, kind = error.status, error.kind
     elif isinstance(error, ConflictError):
@@ -64,8 +75,6 @@ def describe_error(error: RevstoreError) -> tuple[int, Json]:
         status, kind = _STATUS_BY_MESSAGE.get(error.message, by_code)
     elif isinstance(error, WatchCanceled) and error.compact_revision:
         status, kind = 410, "compacted"
-    elif isinstance(error, WatchCanceled) and "permission denied" in str(error):
-        status, kind = 403, "denied"
     elif isinstance(error, Unavailable):
         status, kind = 503, "unreachable"
     else:
@@ -73,7 +82,14 @@ def describe_error(error: RevstoreError) -> tuple[int, Json]:
             (400, "invalid") if isinstance(error, UsageError) else (502, "failed")
         )
     message = str(getattr(error, "message", error))
+    message = _PLAIN_MESSAGES.get(message, message)
     return status, {"kind": kind, "message": message, "hint": hint(error)}
+
+
+def _is_denial(error: RevstoreError) -> bool:
+    # A watch's reason quotes the error, and etcd 3.4 sends some with another code.
+    is_from_server = isinstance(error, ApiError | WatchCanceled)
+    return is_from_server and errors.PERMISSION_DENIED.message in str(error)
 
 
 def describe_pair(pair: KeyValue) -> Json:

@@ -1,6 +1,7 @@
 // Builds elements. A string always becomes a text node; nothing here parses markup.
 
 const SVG = "http://www.w3.org/2000/svg";
+const listeners = new WeakMap();
 
 // Attributes named on* are listeners, and `style` is an object. Children may be nested
 // arrays; null, undefined, false and "" are left out.
@@ -16,17 +17,11 @@ export function fill(parent, ...children) {
   parent.replaceChildren(...flatten(children));
 }
 
-// Like `fill`, for content that a timer refreshes. It keeps the focus and the scroll
-// position of tables, and waits while the user is clicking or has selected text in it.
-export function refresh(parent, ...children) {
-  if (parent.querySelector("a:active, button:active") || hasSelection(parent)) return;
-  const stops = () => [...parent.querySelectorAll("a, button, [tabindex]")];
-  const tables = () => [...parent.querySelectorAll(".scroll")];
-  const focused = stops().indexOf(document.activeElement);
-  const offsets = tables().map((table) => table.scrollLeft);
-  fill(parent, ...children);
-  stops()[focused]?.focus({ preventScroll: true });
-  tables().forEach((table, index) => (table.scrollLeft = offsets[index] ?? 0));
+// Give an element the listeners that another one was built with, instead of its own.
+export function takeListeners(element, other) {
+  for (const each of listeners.get(element) ?? []) element.removeEventListener(...each);
+  for (const each of listeners.get(other) ?? []) element.addEventListener(...each);
+  listeners.set(element, listeners.get(other));
 }
 
 export function hasSelection(element) {
@@ -48,7 +43,7 @@ export function onResize(element, draw, signal) {
 
 function build(element, attributes, children) {
   for (const [name, value] of Object.entries(attributes ?? {})) {
-    if (name.startsWith("on")) element.addEventListener(name.slice(2), value);
+    if (name.startsWith("on")) listen(element, name.slice(2), value);
     else if (name === "style") Object.assign(element.style, value);
     else if (isPresent(value)) element.setAttribute(name, value === true ? "" : value);
   }
@@ -56,7 +51,12 @@ function build(element, attributes, children) {
   return element;
 }
 
-function flatten(children) {
+function listen(element, type, listener) {
+  element.addEventListener(type, listener);
+  listeners.set(element, [...(listeners.get(element) ?? []), [type, listener]]);
+}
+
+export function flatten(children) {
   return children.flat(Infinity).filter(isPresent);
 }
 

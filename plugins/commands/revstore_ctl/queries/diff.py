@@ -28,15 +28,22 @@ class Difference(msgspec.Struct, frozen=True):
         return "removed" if self.new is None else "changed"
 
 
-async def diff_prefix(
+def diff_prefix(
     client: AsyncClient, prefix: bytes, from_revision: int, to_revision: int
+) -> AsyncGenerator[Difference, None]:
+    """Like ``diff_span``, for the keys under a prefix."""
+    span = make_span(None, prefix, None, None)
+    return diff_span(client, span, from_revision, to_revision)
+
+
+async def diff_span(
+    client: AsyncClient, span: Span, from_revision: int, to_revision: int
 ) -> AsyncGenerator[Difference, None]:
     """Yield the differences in key order.
 
     Raises:
         CompactedError, FutureRevisionError: a revision cannot be read.
     """
-    span = make_span(None, prefix, None, None)
     joined = join_pairs(
         each_pair(client, span, to_number(from_revision, "from_revision", 1)),
         each_pair(client, span, to_number(to_revision, "to_revision", 1)),

@@ -1,15 +1,16 @@
-"""Runs a console in a thread, and holds back its writes."""
+"""Runs a console in a thread or a process, and holds back its writes."""
 
 from __future__ import annotations
 
 import asyncio
+import re
 import threading
 from contextlib import AsyncExitStack, contextmanager
 
 from revstore_console.server import open_console
 from revstore_ctl.changes.writing import Writer
 from revstore_ctl.commands import Flags
-from tests.support.process import READY_S
+from tests.support.process import READY_S, REVSTORE, LoggingProcess
 
 
 @contextmanager
@@ -32,6 +33,18 @@ def console_thread(endpoints, *, allow_writes=False):
         loop.call_soon_threadsafe(loop.stop)
         thread.join()
         loop.close()
+
+
+@contextmanager
+def console_process(endpoints, log, *flags):
+    """Yield the address of ``revstore ui --allow-writes``, which must log no error."""
+    command = [REVSTORE, "ui", "--port=0", "--allow-writes", f"--endpoints={endpoints}"]
+    command += ["--command-timeout=60s", "--dial-timeout=60s", *flags]
+    with LoggingProcess(command, log, None) as process:
+        process.spawn()
+        yield process.wait_for_log(lambda text: re.search(r"(http://\S+)\n", text))[1]
+        assert process.stop() == 0
+        assert "Traceback" not in process.log_text
 
 
 class WriteGate:

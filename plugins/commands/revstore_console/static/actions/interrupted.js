@@ -1,7 +1,8 @@
 // Banners for the actions that stopped before their end.
 
 import { call } from "../api.js";
-import { fill, h } from "../dom.js";
+import { h } from "../dom.js";
+import { refresh } from "../refresh.js";
 import { repeat } from "../tasks.js";
 import { button } from "../widgets/parts.js";
 import { notice } from "../widgets/states.js";
@@ -11,13 +12,9 @@ import { amountOf, titleOf } from "./views.js";
 const POLL_MS = 5000;
 
 export function watchInterrupted(element, signal) {
-  let shown = "";
-
   async function poll() {
     const { outcomes } = await call("interrupted", {}, signal);
-    const latest = JSON.stringify(outcomes);
-    if (latest !== shown) fill(element, outcomes.map(banner));
-    shown = latest;
+    refresh(element, outcomes.map(banner));
   }
 
   function banner(outcome) {
@@ -30,7 +27,9 @@ export function watchInterrupted(element, signal) {
       outcome.undo && button("Undo", () => startAction(outcome.undo)),
       button("Dismiss", dismiss, { class: "quiet" }),
     );
-    return notice("warn", ["Interrupted: ", titleOf(outcome.action)], h("p", {}, `${amountOf(outcome.action, outcome)}.`), controls);
+    const result = notice("warn", ["Interrupted: ", titleOf(outcome.action)], h("p", {}, `${amountOf(outcome.action, outcome)}.`), controls);
+    result.dataset.id = outcome.id;
+    return result;
   }
 
   // The pages report the same errors.

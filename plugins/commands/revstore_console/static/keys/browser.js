@@ -1,7 +1,8 @@
 // The left pane of the Keys page: the search field, and the tree or the search results.
 
 import { folderButtons } from "../actions/buttons.js";
-import { fill, h, refresh } from "../dom.js";
+import { fill, h } from "../dom.js";
+import { refresh } from "../refresh.js";
 import { debounce, latestOnly } from "../tasks.js";
 import { breadcrumbs, choice } from "../widgets/parts.js";
 import { arrowKeys } from "./arrows.js";
@@ -62,7 +63,8 @@ export function browser(place, session, signal) {
   function update() {
     const { prefix = "", q = "", rev = "" } = place.get();
     const within = place.get().in === "values" ? "values" : "names";
-    if (document.activeElement !== input) input.value = q;
+    // The field may have text that is not in the address yet.
+    if (q !== shown.q && document.activeElement !== input) input.value = q;
     input.ariaLabel = within === "values" ? "Search values" : "Search key names";
     input.placeholder = `${input.ariaLabel}  ( / )`;
     if (within !== shown.within) refresh(scope, choice("Search in", SCOPES, within, setScope));

@@ -2,8 +2,9 @@
 
 import { WRITTEN } from "../actions/action.js";
 import { call, stream } from "../api.js";
-import { h, refresh } from "../dom.js";
+import { h } from "../dom.js";
 import { clock, count, plural, size } from "../format.js";
+import { refresh } from "../refresh.js";
 import { isTransient, repeat } from "../tasks.js";
 import { name } from "../text.js";
 import { badge, button, card, table } from "../widgets/parts.js";
@@ -17,7 +18,7 @@ const POLL_MS = 5000;
 // `hasMissed` means that some have.
 export function liveChanges(place, signal, onReport) {
   const content = h("div", { class: "feed" }, loading("Starting a watch"));
-  let [rows, isPaused] = [[], false];
+  let [rows, rowCount, isPaused, isPartial] = [[], 0, false, false];
   const pause = button("Pause", () => {
     isPaused = !isPaused;
     pause.textContent = isPaused ? "Resume" : "Pause";
@@ -35,7 +36,7 @@ export function liveChanges(place, signal, onReport) {
 
   function draw() {
     const none = empty("No changes yet", "Writes appear here as they happen. Select a key to see its value and history.");
-    refresh(content, rows.length ? table(columns, rows) : none);
+    refresh(content, isPartial && partial(), rows.length ? table(columns, rows, ({ id }) => id, { isLog: true }) : none);
   }
 
   async function follow(round) {
@@ -48,7 +49,8 @@ export function liveChanges(place, signal, onReport) {
         isFirst && rows.length > 0 && !rows[0].gap && { gap: "The watch was interrupted" },
       ].filter(Boolean);
       const time = Date.now() / 1000;
-      rows = joinRepeats([...added.map((row) => ({ ...row, time, times: 1 })), ...rows]).slice(0, ROWS_MAX);
+      rows = joinRepeats([...added.map((row) => ({ ...row, id: ++rowCount, time, times: 1 })), ...rows]).slice(0, ROWS_MAX);
+      isPartial = report.is_partial ?? isPartial;
       if (isFirst || (added.length && !isPaused)) draw();
       const hasMissed = report.flooded || report.omitted > 0;
       onReport({ events: report.events, hasGap: isFirst || hasMissed, hasMissed });
@@ -58,7 +60,7 @@ export function liveChanges(place, signal, onReport) {
 
   function onError(error) {
     refresh(content, failure(error));
-    // A user who may read only a part of the prefix gets no watch, so the lists are polled.
+    // Without a watch, the lists are polled.
     if (!isTransient(error)) repeat(signal, POLL_MS, () => onReport({ events: [], hasGap: true }));
   }
 
@@ -92,6 +94,10 @@ export function differences(place, signal) {
   return card("Changed since this revision", button("Refresh", reload), content);
 }
 
+function partial() {
+  return h("p", { class: "muted padded" }, "Only the keys that this user may read are shown.");
+}
+
 function revisionBefore({ version, mod_revision: revision }) {
   return version === "1" ? "0" : String(BigInt(revision) - 1n);
 }
@@ -102,7 +108,7 @@ function joinRepeats(rows) {
   for (const row of rows) {
     const newer = joined.at(-1);
     const isRepeat = row.type === "put" && newer?.type === "put" && newer.key === row.key;
-    if (isRepeat) Object.assign(newer, { times: newer.times + row.times, since: row.since });
+    if (isRepeat) Object.assign(newer, { id: row.id, times: newer.times + row.times, since: row.since });
     else joined.push(row);
   }
   return joined;

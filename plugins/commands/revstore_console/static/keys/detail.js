@@ -6,7 +6,8 @@ import { call } from "../api.js";
 import { fromBase64 } from "../bytes.js";
 import { fill, h, hasSelection } from "../dom.js";
 import { count, size } from "../format.js";
-import { href } from "../router.js";
+import { href, mayLeave } from "../router.js";
+import { latestOnly } from "../tasks.js";
 import { name } from "../text.js";
 import { button } from "../widgets/parts.js";
 import { announce, empty, failure, notice, objection, show } from "../widgets/states.js";
@@ -21,6 +22,8 @@ export function keyDetail({ place, session, signal, onWrite }) {
   const { key, rev: revision = "0", tab } = place.get();
   const [message, body] = [h("div"), h("div", { class: "body" })];
   const viewing = { reveal: false };
+  // A later load, or the editor, keeps a slow one from filling the body.
+  const nextLoad = latestOnly(signal);
   let [pair, isEditing, isReading] = [null, false, false];
 
   const read = async () => (await call("key", { key, revision, reveal: viewing.reveal }, signal)).pair;
@@ -28,9 +31,12 @@ export function keyDetail({ place, session, signal, onWrite }) {
   function load() {
     isEditing = false;
     fill(message);
-    return show(body, signal, async () => {
+    const current = nextLoad();
+    return show(body, current, async () => {
       if (tab === "history") return history(key, { place, session, signal });
-      pair = await read();
+      const found = await read();
+      current.throwIfAborted();
+      pair = found;
       return describe();
     });
   }
@@ -60,7 +66,7 @@ export function keyDetail({ place, session, signal, onWrite }) {
   async function fetchWhole() {
     try {
       const whole = (await call("key", { key, revision, reveal: true }, signal)).pair;
-      if (!whole) load();
+      if (!whole && !isEditing) load();
       return whole;
     } catch (error) {
       if (!signal.aborted) announce(message, failure(error));
@@ -68,10 +74,7 @@ export function keyDetail({ place, session, signal, onWrite }) {
     }
   }
 
-  function written() {
-    onWrite();
-    closeEditor();
-  }
+  const reloadButton = () => button("Reload", () => mayLeave() && load());
 
   async function closeEditor() {
     await load();
@@ -88,12 +91,13 @@ export function keyDetail({ place, session, signal, onWrite }) {
 
   // The editor gets the stored bytes, and never the rendered text.
   function openEditor(stored) {
-    if (!stored) return;
+    if (!stored || isEditing) return;
+    nextLoad();
     isEditing = true;
     fill(message);
     const bytes = fromBase64(stored.value);
     const { mod_revision: modRevision, lease } = stored;
-    fill(body, editor({ key, bytes, modRevision, lease, signal, onSaved: written, onCancel: closeEditor }));
+    fill(body, editor({ key, bytes, modRevision, lease, signal, onWrite, onSaved: closeEditor, onCancel: closeEditor }));
     body.querySelector("textarea")?.focus();
   }
 
@@ -105,10 +109,12 @@ export function keyDetail({ place, session, signal, onWrite }) {
   async function sendDeletion(query) {
     try {
       await call("delete", query, signal);
-      written();
+      onWrite();
+      if (!isEditing) return closeEditor();
+      announce(message, notice("info", "The key has been deleted", h("p", {}, "Your text is kept.")));
     } catch (error) {
       if (signal.aborted) return;
-      if (error.kind !== "objection") return announce(message, failure(error), button("Reload", load));
+      if (error.kind !== "objection") return announce(message, failure(error), reloadButton());
       const proceed = button("Delete anyway", () => sendDeletion({ ...query, check: false }));
       announce(message, objection(`${error.message}\nNothing was deleted.`, proceed));
     }
@@ -118,11 +124,12 @@ export function keyDetail({ place, session, signal, onWrite }) {
     const isNews = (event) => BigInt(event.mod_revision) > BigInt(pair?.mod_revision ?? 0);
     let isChanged = report.events.some((event) => event.key === key && isNews(event));
     if (isEditing || isReading || !(isChanged || report.hasGap)) return;
-    const isInUse = hasSelection(body) || body.matches(":has(:focus-visible)") || body.querySelector("pre")?.scrollTop;
-    if (tab === "history" || pair?.size > FOLLOW_BYTES_MAX || isInUse) {
+    const isInUse = () => hasSelection(body) || body.matches(":has(:focus-visible)") || body.querySelector("pre")?.scrollTop;
+    const offerReload = () => message.firstChild || fill(message, notice("info", "This key has changed", reloadButton()));
+    if (tab === "history" || pair?.size > FOLLOW_BYTES_MAX || isInUse()) {
       // A gap may hide the key's deletion.
       if (!isChanged && pair) isChanged = (await call("missing", { keys: [key] }, signal).catch(() => null))?.keys.length > 0;
-      if (isChanged && !isEditing && !message.firstChild) fill(message, notice("info", "This key has changed", button("Reload", load)));
+      if (isChanged && !isEditing) offerReload();
       return;
     }
     isReading = true;
@@ -130,6 +137,7 @@ export function keyDetail({ place, session, signal, onWrite }) {
     const latest = await read().catch(() => pair);
     isReading = false;
     if (isEditing || latest?.mod_revision === pair?.mod_revision) return;
+    if (isInUse()) return offerReload();
     pair = latest;
     fill(message);
     fill(body, describe());
@@ -151,10 +159,8 @@ export function newKey({ place, signal, onWrite }) {
     modRevision: "0",
     signal,
     onCancel: () => place.go({}),
-    onSaved(created) {
-      onWrite();
-      place.go({ key: created, tab: "" });
-    },
+    onWrite,
+    onSaved: (created) => place.go({ key: created, tab: "" }),
   });
   return { element: frame("New key", place, h("div", { class: "body" }, form)), isEditing: () => true };
 }

@@ -16,18 +16,24 @@ import { valueViewer } from "./value.js";
 const EDIT_BYTES_MAX = 256 * 1024;
 
 // A `modRevision` of "0" creates a key, and `key` is then only a suggestion.
-export function editor({ key, bytes, modRevision, lease = "", signal, onSaved, onCancel }) {
+// `onWrite()` follows each save, and `onSaved(key)` only one that leaves nothing unsaved.
+export function editor({ key, bytes, modRevision, lease = "", signal, onWrite, onSaved, onCancel }) {
   const keyField = h("input", { id: "new-key", value: key, required: true, spellcheck: "false", autocomplete: "off" });
   const message = h("div", { class: "message" });
   const value = valueField(bytes, (text) => announce(message, notice("warn", text)));
   // A basis is the state that a save replaces: {revision, bytes}, and for a deleted key its `lease`.
   const opened = { revision: modRevision, bytes };
-  // The last conflict: {basis, refused}, with the value that was not saved.
+  // The bases that this form's own saves have left, by key.
+  const saved = new Map();
+  // The last conflict: {basis, refused}, with the value that the form had when it was shown.
   let conflict = null;
   let [isDirty, isSaving] = [false, false];
+  const submit = h("button", { class: "primary" }, "Save");
+  const typedKey = () => (modRevision === "0" ? keyField.value : key);
+  const typedValue = () => toBase64(value.bytes());
   keyField.setSelectionRange(key.length, key.length);
   keyField.addEventListener("input", forgetConflict);
-  guardLeaving(() => isDirty && !signal.aborted);
+  guardLeaving(() => isDirty && form.isConnected && !signal.aborted);
 
   function forgetConflict() {
     [conflict, lease] = [null, ""];
@@ -43,42 +49,55 @@ export function editor({ key, bytes, modRevision, lease = "", signal, onSaved, o
     announce(message, notice("warn", "This is not valid JSON", detail, button("Save anyway", () => save(basis))));
   }
 
+  // The user can go on typing meanwhile, so the response may be about another key or value.
   async function save(basis, check = true) {
     if (isSaving) return;
-    const target = modRevision === "0" ? keyField.value : key;
-    const query = { key: target, value: toBase64(value.bytes()), mod_revision: basis.revision, lease: basis.lease, check };
-    isSaving = true;
+    const query = { key: typedKey(), value: typedValue(), mod_revision: basis.revision, lease: basis.lease, check };
+    const isOutdated = () => typedKey() !== query.key || typedValue() !== query.value;
+    submit.ariaBusy = isSaving = true;
     try {
-      await call("put", query, signal);
+      const { revision } = await call("put", query, signal);
+      onWrite();
+      if (!form.isConnected) return;
+      if (isOutdated()) return keepEditing(query, revision);
       isDirty = false;
-      onSaved(target);
+      onSaved(query.key);
     } catch (error) {
       if (signal.aborted) return;
-      if (error.kind === "objection") return showObjection(error.message, basis);
+      if (error.kind === "objection") return showObjection(error.message, basis, isOutdated());
       conflict = null;
       announce(message, failure(error));
-      if (error.kind === "conflict") await showConflict(target, query.value).catch(() => null);
+      if (error.kind === "conflict") await showConflict(query.key).catch(() => null);
     } finally {
-      isSaving = false;
+      submit.ariaBusy = isSaving = false;
     }
   }
 
-  function showObjection(text, basis) {
-    announce(message, objection(`${text}\nNothing was saved.`, button("Save anyway", () => save(basis, false))));
+  function keepEditing(query, revision) {
+    saved.set(query.key, { revision, bytes: fromBase64(query.value) });
+    [conflict, isDirty] = [null, true];
+    const detail = h("p", {}, "What you have changed since you pressed Save is kept here, and is not saved yet.");
+    announce(message, notice("info", `Saved at revision ${count(revision)}`, detail));
+  }
+
+  function showObjection(text, basis, isOutdated) {
     // The consent is only for the key and the value that were checked.
+    announce(message, objection(`${text}\nNothing was saved.`, !isOutdated && button("Save anyway", () => save(basis, false))));
     form.addEventListener("input", () => fill(message), { once: true });
   }
 
-  async function showConflict(target, refused, viewing = { reveal: false }) {
+  async function showConflict(target, viewing = { reveal: false }) {
     const read = async (reveal) => (await call("key", { key: target, reveal }, signal)).pair;
     const pair = await read(viewing.reveal);
-    if (!pair) return showDeletion(refused);
+    if (target !== typedKey()) return;
+    if (!pair) return showDeletion();
     const basis = { revision: pair.mod_revision, bytes: pair.value ? fromBase64(pair.value) : bytes };
-    const onReveal = (reveal) => showConflict(target, refused, { ...viewing, reveal }).catch(() => null);
+    const onReveal = (reveal) => showConflict(target, { ...viewing, reveal }).catch(() => null);
     const state = `The key was written at revision ${count(pair.mod_revision)}, with the value below.`;
     const expiry = pair.lease !== lease && (pair.lease ? ` It has the lease ${pair.lease}.` : " It has lost its lease, and will never expire.");
     const advice = h("p", {}, state, expiry, " Your text is kept: merge the two, and save again.");
-    [conflict, lease] = [{ basis, refused }, pair.lease];
+    // What was typed before the other value appeared is no merge with it.
+    [conflict, lease] = [{ basis, refused: typedValue() }, pair.lease];
     announce(
       message,
       notice("bad", "Not saved", advice, button("Overwrite it", () => checkAndSave(basis))),
@@ -86,21 +105,21 @@ export function editor({ key, bytes, modRevision, lease = "", signal, onSaved, o
     );
   }
 
-  async function showDeletion(refused) {
+  async function showDeletion() {
     const hasEnded = Boolean(lease) && (await call("lease", { id: lease }, signal)).ttl_s < 0;
     const basis = { revision: "0", bytes, lease: lease && !hasEnded ? lease : undefined };
     const expiry = hasEnded ? ` Its lease ${lease} has ended, so a new key would never expire.` : lease && ` A new key gets its lease ${lease}.`;
     const create = button(hasEnded ? "Create it without a lease" : "Create it again", () => checkAndSave(basis));
     // Only that button makes the key permanent, and never Save.
-    conflict = hasEnded ? null : { basis, refused };
+    conflict = hasEnded ? null : { basis, refused: typedValue() };
     announce(message, notice("bad", "Not saved", h("p", {}, "The key has been deleted.", expiry, " Your text is kept."), create));
   }
 
   function onsubmit(event) {
     event.preventDefault();
     // A second click on Save is no merge, and must not replace the other value.
-    const isMerged = conflict && conflict.refused !== toBase64(value.bytes());
-    checkAndSave(isMerged ? conflict.basis : opened);
+    const isMerged = conflict && conflict.refused !== typedValue();
+    checkAndSave(isMerged ? conflict.basis : (saved.get(typedKey()) ?? opened));
   }
 
   const form = h(
@@ -109,7 +128,7 @@ export function editor({ key, bytes, modRevision, lease = "", signal, onSaved, o
     message,
     modRevision === "0" && [h("label", { for: "new-key" }, "Key"), keyField],
     value.element,
-    h("div", { class: "controls submit" }, h("button", { class: "primary" }, "Save"), button("Cancel", () => mayLeave() && onCancel())),
+    h("div", { class: "controls submit" }, submit, button("Cancel", () => mayLeave() && onCancel())),
   );
   return form;
 }

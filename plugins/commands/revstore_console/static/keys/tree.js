@@ -90,7 +90,7 @@ export class Level {
     const signal = this.nextSignal();
     const wanted = start ? 1 : Math.max(this.#wanted, this.#items.size);
     this.#isReplacing = !start;
-    const query = { prefix: this.prefix, revision: this.place.get().rev ?? "0" };
+    const query = { prefix: this.prefix, within: this.base, revision: this.place.get().rev ?? "0" };
     let [entries, next] = [[], start];
     try {
       do {

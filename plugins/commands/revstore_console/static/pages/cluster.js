@@ -1,8 +1,9 @@
 // The Cluster page: health, members and live plots.
 
 import { call } from "../api.js";
-import { fill, h, refresh } from "../dom.js";
+import { fill, h } from "../dom.js";
 import { ago, count, duration, percent, plural, rate, size } from "../format.js";
+import { refresh } from "../refresh.js";
 import { repeat } from "../tasks.js";
 import { name, visible } from "../text.js";
 import { badge, card, heading, meter, table, tiles } from "../widgets/parts.js";
@@ -121,7 +122,7 @@ function members(all) {
     ["Scrub", ifUp(revstoreOnly(scrub))],
     ["Archive", ifUp(revstoreOnly(archive))],
   ];
-  const element = card("Members", "", table(columns, all));
+  const element = card("Members", "", table(columns, all, ({ id }) => id));
   element.classList.add("members");
   return element;
 }

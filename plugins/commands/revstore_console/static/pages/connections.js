@@ -1,8 +1,9 @@
 // The Load page's list of connections: `ctl clients`.
 
 import { call, stream } from "../api.js";
-import { fill, h, refresh } from "../dom.js";
+import { fill, h } from "../dom.js";
 import { count, plural, rate, wholeSeconds } from "../format.js";
+import { refresh } from "../refresh.js";
 import { repeat } from "../tasks.js";
 import { name, visible } from "../text.js";
 import { openDialog } from "../widgets/dialog.js";
@@ -39,19 +40,27 @@ function listing(report, session) {
   const summary = `${shown < report.count ? `the heaviest ${shown} of ` : ""}${total}, ${plural(report.watchers, "watcher")}`;
   const missing = (member) =>
     member.error && notice("warn", [name(member.name), " is not included"], h("p", {}, visible(member.error)));
-  return card("Connections", summary, report.members.map(missing), table(columns.filter(Boolean), report.connections));
+  const rows = table(columns.filter(Boolean), report.connections, (row) => [row.member, row.address]);
+  return card("Connections", summary, report.members.map(missing), rows);
 }
 
 function user(row) {
   const hasOtherName = row.certificate && row.certificate !== row.user;
   return [
     row.user ? name(row.user) : !hasOtherName && "\u2013",
+    row.is_own && [" ", badge("this console", "accent")],
     row.is_limited && [" ", badge("limited", "warn")],
     hasOtherName && h("small", {}, "certificate ", name(row.certificate)),
   ];
 }
 
-function confirm({ address, member, watchers }) {
+function owner({ user: login, certificate }) {
+  if (login) return ["the user ", h("b", {}, name(login))];
+  return certificate ? ["the certificate ", h("b", {}, name(certificate))] : "an unnamed client";
+}
+
+function confirm(row) {
+  const { address, member, watchers } = row;
   const dialog = openDialog("Disconnect");
   const problem = h("div");
 
@@ -66,8 +75,9 @@ function confirm({ address, member, watchers }) {
 
   fill(
     dialog.body,
-    h("p", {}, "Close the connection from ", name(address), " to ", name(member), "?"),
+    h("p", {}, "Close the connection of ", owner(row), " from ", name(address), " to ", name(member), "?"),
     h("p", {}, `That ends its calls and ${plural(watchers, "watcher")}. The client can connect again.`),
+    row.is_own && notice("warn", "This is one of the console's own connections"),
     problem,
   );
   fill(dialog.footer, button("Disconnect", disconnect, { class: "danger" }));

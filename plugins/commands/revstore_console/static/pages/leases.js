@@ -1,8 +1,9 @@
 // The Leases page: all leases, or one with its keys.
 
 import { call } from "../api.js";
-import { fill, h, refresh } from "../dom.js";
+import { fill, h } from "../dom.js";
 import { count, dateAndClock, plural, wholeSeconds } from "../format.js";
+import { refresh } from "../refresh.js";
 import { href } from "../router.js";
 import { repeat } from "../tasks.js";
 import { name } from "../text.js";
@@ -34,7 +35,7 @@ function list({ leases, count: total, next }, { source }) {
     ["Keys", (lease) => keys(lease), "wide"],
   ];
   const more = next && h("a", { href: href("leases", { start: next }) }, "Next page");
-  return card(plural(total, "lease"), more, table(columns.filter(Boolean), leases));
+  return card(plural(total, "lease"), more, table(columns.filter(Boolean), leases, ({ id }) => id));
 }
 
 function details(lease, { source }) {
@@ -52,7 +53,7 @@ function timeLeft({ ttl_s: left, granted_s: granted }) {
 }
 
 function keys({ keys: listed, count: total }) {
-  if (!total) return h("span", { class: "muted" }, total === 0 ? "none" : "permission denied");
+  if (!total) return h("span", { class: "muted" }, total === 0 ? "none" : "needs permission to read all its keys");
   const rest = total > listed.length && h("small", {}, `and ${count(total - listed.length)} more`);
   return h("div", {}, listed.map((key) => h("div", {}, keyLink(key))), rest);
 }

@@ -1,8 +1,9 @@
 // The Load page: `ctl top` and `ctl clients`.
 
 import { stream } from "../api.js";
-import { fill, h, refresh } from "../dom.js";
+import { fill, h } from "../dom.js";
 import { count, duration, rate, size } from "../format.js";
+import { refresh } from "../refresh.js";
 import { go, href } from "../router.js";
 import { latestOnly, repeat } from "../tasks.js";
 import { name, visible } from "../text.js";
@@ -122,7 +123,7 @@ function heaviest(report, by, order) {
   ];
   const measure = MEASURES[order];
   const sorted = measure ? report[by].toSorted((a, b) => measure(b) - measure(a)) : report[by];
-  return table(columns.filter(Boolean), sorted);
+  return table(columns.filter(Boolean), sorted, (row) => [row.label, row.method]);
 }
 
 function watchers(lagging) {
@@ -133,7 +134,7 @@ function watchers(lagging) {
     ["Member", (row) => name(row.member), "whole"],
     ["Revisions behind", (row) => count(row.revisions_behind), "number"],
   ];
-  return lagging.length > 0 && card("Lagging watchers", "furthest behind first", table(columns, lagging));
+  return lagging.length > 0 && card("Lagging watchers", "furthest behind first", table(columns, lagging, (row) => [row.member, row.address, row.label]));
 }
 
 function slowest(requests) {
@@ -145,7 +146,7 @@ function slowest(requests) {
     ["Bytes", (row) => size(MEASURES.bytes(row)), "number"],
     ["When", (row) => `${Math.round(row.age_s)} s ago`, "number"],
   ];
-  const content = requests.length ? table(columns, requests.slice(0, 10)) : empty("None yet");
+  const content = requests.length ? table(columns, requests.slice(0, 10), (row) => [row.address, row.label, row.seconds]) : empty("None yet");
   return card("Slowest requests", "of the last minute", content);
 }
 

@@ -41,14 +41,17 @@ export function meter(...parts) {
   return h("span", { class: "meter", "aria-hidden": "true" }, parts.map(part));
 }
 
-// Each column is [title, function of a row, class].
-export function table(columns, rows) {
+// Each column is [title, function of a row, class]. A table that is refreshed needs `idOf(row)`,
+// which tells its rows apart. Their order then stays while one is in use, unless it `isLog`.
+export function table(columns, rows, idOf = null, { isLog = false } = {}) {
   const title = ([text, , kind]) => h("th", { scope: "col", class: kind }, text);
   const cells = (row) =>
     columns.map(([text, cell, kind]) => h("td", { class: kind, "data-label": text }, cell(row)));
   const head = h("thead", {}, h("tr", {}, columns.map(title)));
-  const body = h("tbody", {}, rows.map((row) => h("tr", {}, cells(row))));
-  return h("div", { class: "scroll" }, h("table", {}, head, body));
+  const line = (row) => h("tr", { "data-id": idOf && JSON.stringify(idOf(row)) }, cells(row));
+  const body = h("tbody", { class: idOf && !isLog && "ranked" }, rows.map(line));
+  // With other columns, it is another table.
+  return h("div", { class: "scroll" }, h("table", { "data-id": head.textContent }, head, body));
 }
 
 // A row of exclusive buttons; `choices` maps each value to its label.
@@ -56,7 +59,7 @@ export function choice(label, choices, selected, onSelect) {
   const group = h("div", { class: "choice", role: "group", "aria-label": label });
   for (const [value, text] of Object.entries(choices)) {
     const select = ({ currentTarget }) => {
-      for (const each of group.children) each.ariaPressed = each === currentTarget;
+      for (const each of currentTarget.parentElement.children) each.ariaPressed = each === currentTarget;
       onSelect(value);
     };
     group.append(button(text, select, { "aria-pressed": String(value === selected) }));
