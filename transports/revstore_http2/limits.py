@@ -84,6 +84,8 @@ class Limits(msgspec.Struct, frozen=True):
 
     stall_timeout_s: float = 120.0
     """Maximum time a finished response may stay blocked on flow control."""
+    blocked_ends_max: int = 1024
+    """With more such responses, further errors and streamed bodies are reset instead."""
 
     delay_ping_acks: bool = False
     """Report pings with ``PingReceived`` instead of responding immediately."""

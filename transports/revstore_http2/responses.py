@@ -39,6 +39,8 @@ STATUS_CHARS_MAX = 2048
 COPIED_BYTES_MAX = 128 * 1024
 """A larger response skips the kernel, which would copy it."""
 
+_HTTP_ERROR_MIN = 400
+
 CONTENT_TYPE = (b"content-type", b"application/grpc")
 _HEAD = ((b":status", b"200"), CONTENT_TYPE)
 _OK = ((b"grpc-status", b"0"),)
@@ -153,6 +155,7 @@ class Responder:
     ) -> None:
         """Finish a call with an error, after any queued messages."""
         self._end(stream_id, _status(code, message, details) + encode_pairs(pairs))
+        self._drop_if_piling_up(stream_id)
 
     def respond(
         self,
@@ -176,7 +179,9 @@ class Responder:
         self._write_block(stream_id, encode_plain(fields), end=False)
         if body is not None:
             self.send_body(stream_id, body)
-            self.end_body(stream_id)
+            self._end(stream_id, NO_TRAILERS)
+            if status >= _HTTP_ERROR_MIN:
+                self._drop_if_piling_up(stream_id)
 
     def send_body(self, stream_id: int, chunk: bytes) -> int:
         """Send part of a response body. Returns the same values as ``send``."""
@@ -189,6 +194,7 @@ class Responder:
 
     def end_body(self, stream_id: int) -> None:
         self._end(stream_id, NO_TRAILERS)
+        self._drop_if_piling_up(stream_id)
 
     def reject(self, stream_id: int, rejection: Rejection, end: bool) -> None:
         """Respond to a request without opening a stream."""
@@ -237,6 +243,17 @@ class Responder:
     def _end(self, stream_id: int, trailers: Trailers) -> None:
         if stream := self._unfinished_stream(stream_id):
             self._sender.end(stream, trailers)
+
+    def _drop_if_piling_up(self, stream_id: int) -> None:
+        """Free a stream that has been ended, although its client gives no credit.
+
+        Otherwise a service could not get rid of a flood of streams by ending them.
+        """
+        blocked = self._sender.finishing
+        if len(blocked) > self._sender.limits.blocked_ends_max and stream_id in blocked:
+            # After this code, as after UNAVAILABLE, etcd's clients resume their watches.
+            self._streams.write_reset(stream_id, ErrorCode.INTERNAL_ERROR)
+            self._streams.remove(stream_id)
 
     def _send_end(self, stream: Stream) -> None:
         stream_id = stream.stream_id

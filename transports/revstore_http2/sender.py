@@ -59,6 +59,8 @@ class Sender:
     send_end: Callable[[Stream], None] = field(init=False)
     """Writes END_STREAM once a stream's queue has drained. Set by client or server."""
     _ready: deque[Stream] = field(default_factory=deque)
+    _removed: int = 0
+    """At least the number of closed streams in ``_ready``."""
 
     def take(self) -> list[bytes | memoryview]:
         """Return and clear the pending output."""
@@ -159,6 +161,12 @@ class Sender:
             self.retained_bytes -= stream.exempt_bytes - stream.queued
         stream.queue = EMPTY
         stream.queued = 0
+        if stream.ready:
+            self._removed += 1
+            # ``pump`` would skip them, but it does not run without credit.
+            if 2 * self._removed > len(self._ready):
+                self._ready = deque(each for each in self._ready if each.queue)
+                self._removed = 0
 
     def drop_writable(self, stream_id: int) -> None:
         """Drop any pending ``Writable`` for a stream that the shell has finished."""

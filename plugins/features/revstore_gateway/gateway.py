@@ -214,8 +214,7 @@ class Exchange:
         """Start a streaming call whose requests are still arriving."""
         stream = self._open_stream()
         reader = UploadReader(upload, stream, self._rule, self._gateway.reader)
-        upload.start(reader.wake)
-        reader.wake()
+        reader.start()
         self._await_response(stream)
 
     def _peer(self) -> str:

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import re
 
-from revstore.common.steps import Steps
+from revstore.common.steps import Steps, finish
 from revstore.errors import ApiError
 from revstore.interfaces.transport import HttpUpload
 from revstore_api.inprocess import DirectStream
@@ -84,6 +84,13 @@ class UploadReader:
         self._scanned = 0
         """The length of the scanned part of the upload's buffer."""
         self._is_busy = False
+
+    def start(self) -> None:
+        """Read the first piece at once, so that a flood of streams does not queue."""
+        self._upload.start(self.wake)
+        if not self._stream.closed:
+            self._is_busy = True
+            self._read(finish(self._scan()))
 
     def wake(self) -> None:
         """Read what has arrived, unless that is in progress."""

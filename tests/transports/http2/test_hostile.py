@@ -443,3 +443,18 @@ def test_trickled_frame_is_not_recopied(wire: ServerWire) -> None:
         assert wire.feed(byte) == []
     assert len(wire.connection._reader.pieces) > 16_000
     wire.expect(Request, sent[-1:])
+
+
+def test_failed_streams_do_not_pile_up() -> None:
+    """Without credit, they are reset and freed; successful responses keep waiting."""
+    wire = ServerWire(blocked_ends_max=3)
+    connection = wire.connection
+    connection.reply(wire.request(), bytes(100_000))  # Uses up the connection's window.
+    failed = [wire.start(STREAM) for _ in range(50)]
+    for stream_id in failed:
+        connection.send(stream_id, b"x")
+        connection.fail(stream_id, 14, "ended")
+    connection.reply(wire.request(), b"x")
+    assert wire.resets() == dict.fromkeys(failed[2:], ErrorCode.INTERNAL_ERROR)
+    assert connection.open_streams == 4
+    assert len(connection._sender._ready) <= 2 * 4
