@@ -68,8 +68,10 @@ class Limiter(Component):
         if limits:
             self._enforcer.forget_tokens()
         if has_new_name or (limits and is_toggled):
-            for handler in (*self._registry.watches, *self._registry.renewals):
-                self._enforcer.enroll(handler, handler.stream)
+            for watch in list(self._registry.watches):
+                self._enforcer.enroll(watch, watch.stream)
+            for renewals in list(self._registry.renewals):
+                self._enforcer.enroll(renewals, renewals.stream)
 
     @cached_property
     def _enforcer(self) -> Enforcer:

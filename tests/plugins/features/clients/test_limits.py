@@ -11,32 +11,16 @@ from revstore.proto import health_pb2, rpc_pb2, v3election_pb2, v3lock_pb2
 from revstore_clients import refusals
 from revstore_clients.limiter import Limiter
 from revstore_clients.roles import LIMIT_MAX, LimitRole, effective_limits, limit_roles
+from tests.plugins.features.clients.limits import CREATE, PUT, limit, served
 from tests.support.members.featured import ADDRESS
 
-PUT = rpc_pb2.PutRequest(key=b"k")
 GET = rpc_pb2.RangeRequest(key=b"k")
-CREATE = rpc_pb2.WatchRequest(create_request={"key": b"k"})
 REFUSED = "rpc error: code = Unknown desc = etcdserver: too many requests"
-
-
-def limit(member, name, **amounts):
-    for kind, amount in amounts.items():
-        role = LimitRole(name, kind, amount).role
-        member.ok("Auth/RoleAdd", rpc_pb2.AuthRoleAddRequest(name=role))
-    member.advance(0.1)
 
 
 def lift(member, name, kind, amount):
     role = LimitRole(name, kind, amount).role
     member.ok("Auth/RoleDelete", rpc_pb2.AuthRoleDeleteRequest(role=role))
-
-
-def served(member, calls):
-    """Return how many calls succeed; the others must get etcd's error."""
-    member.advance(refusals.DELAY_MAX_S + 0.1)
-    failures = [call.outcome for call in calls if not isinstance(call.outcome, bytes)]
-    assert set(failures) <= {errors.TOO_MANY_REQUESTS}
-    return len(calls) - len(failures)
 
 
 def reasons(stream):

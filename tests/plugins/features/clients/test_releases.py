@@ -12,7 +12,7 @@ from revstore_api.service import build_table
 from revstore_clients import refusals, releases
 from revstore_clients.plugin import attach_member
 from revstore_clients.roles import LimitRole
-from tests.plugins.features.clients.test_limits import CREATE, limit, served
+from tests.plugins.features.clients.limits import CREATE, limit, served
 from tests.support.members.featured import full_path
 from tests.support.members.virtual_cluster import VirtualCluster
 

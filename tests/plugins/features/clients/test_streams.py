@@ -7,7 +7,7 @@ from revstore.proto import health_pb2, rpc_pb2
 from revstore_clients import idle_streams, paced_watch, refusals
 from revstore_clients.idle_streams import IDLE_PER_CONNECTION, TOO_MANY_STREAMS
 from revstore_clients.limiter import Limiter
-from tests.plugins.features.clients.test_limits import CREATE, PUT, limit
+from tests.plugins.features.clients.limits import CREATE, PUT, limit
 
 IDLE_MAX = 8
 OPEN_MAX = 2 * IDLE_MAX + IDLE_PER_CONNECTION
