@@ -27,7 +27,7 @@ from revstore.client.raw import (
 )
 from revstore.errors import ApiError, RevstoreError, Unavailable, UsageError
 from revstore.interfaces.channel import ChannelTls
-from revstore.interfaces.plugin_tools import escape
+from revstore.interfaces.plugin_tools import escape, split_url
 from revstore_ctl.commands import CONNECTION_OPTIONS, DEFAULT_ENDPOINT, Flags
 from revstore_ctl.commands.stored import SHARED_OPTION, STORED_OPTIONS, flags_for_stored
 
@@ -237,6 +237,9 @@ def execute(
     ``wait`` first waits for an endpoint to respond. ``unbounded`` disables the timeout.
     """
     flags = flags or click.get_current_context().ensure_object(Flags)
+    for url in flags.endpoints.split(","):
+        if "@" in url:
+            split_url(url)  # This keeps its password out of the error.
     tls = tls_for(flags)
     user, password = credentials_for(flags)
     limit = None if unbounded else CALLS_PER_COMMAND_MAX * flags.command_timeout

@@ -13,7 +13,7 @@ from revstore.common.suggest import close_matches
 from revstore.errors import UsageError
 from revstore.plugin.listeners import is_listener_flag, listener_flags
 from revstore_server.config import unsupported
-from revstore_server.config.flags import RESTRICTIONS, SETTINGS
+from revstore_server.config.flags import RESTRICTIONS, SECRETS, SETTINGS
 from revstore_server.config.formats import Format
 
 _LONG_DASHES = ("\u2013", "\u2014", "\u2212")
@@ -40,8 +40,11 @@ def parse_flags(arguments: Iterable[str]) -> dict[str, str | list[str]]:
     """
     flags: dict[str, str | list[str]] = {}
     remaining = list(arguments)
+    name = ""
     while remaining and remaining != ["--"]:
         arg = remaining.pop(0)
+        if name in SECRETS and not arg.startswith("-"):  # It may be part of the secret.
+            raise UsageError(f"--{name} has a stray word after it; quote its value")
         if arg.startswith(_LONG_DASHES):
             raise UsageError(f"{arg!r} starts with a long dash; type two hyphens")
         if not arg.startswith("-") or arg in ("-", "--"):

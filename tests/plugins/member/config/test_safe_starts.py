@@ -143,6 +143,21 @@ def test_secret_of_the_wrong_type_is_not_quoted(tmp_path, name):
     assert "73914628" not in text
 
 
+@pytest.mark.parametrize("name", SECRETS)
+def test_secret_with_a_space_is_not_quoted(name):
+    """A shell splits it into two arguments."""
+    with pytest.raises(UsageError, match="quote its value") as refusal:
+        load(f"--{name}", "first", SECRET)
+    assert SECRET not in str(refusal.value)
+
+
+@pytest.mark.slow
+def test_ctl_redacts_an_endpoint(cli, monkeypatch):
+    """A variable's password stays out of the error, as a flag's does."""
+    monkeypatch.setenv("ETCDCTL_ENDPOINTS", f"http://ann:{SECRET}@127.0.0.1:1")
+    assert "ann:<redacted>@" in cli.error("ctl get a")
+
+
 @pytest.mark.slow
 def test_config_show_redacts_an_option(cli, monkeypatch, tmp_path):
     """An option that is not declared as a secret may have a password all the same."""
