@@ -40,7 +40,7 @@ class _MemberOptions(TypedDict, total=False):
     flush_interval_s: float
     progress_notify_s: float
     auto_compaction_mode: str
-    auto_compaction_retention: float
+    auto_compaction_retention: str | float
     initial_corrupt_check: bool
     corrupt_check_s: float
     compact_hash_check_s: float

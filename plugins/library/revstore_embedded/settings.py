@@ -11,6 +11,7 @@ import msgspec
 
 from revstore.common import logs
 from revstore.common.closing import caller_location
+from revstore.common.durations import parse_seconds
 from revstore.common.paths import AnyPath, absolute_path
 from revstore.errors import UsageError
 from revstore.plugin.kinds import Kind
@@ -45,6 +46,9 @@ CHOICES = {
     "auto_compaction_mode": ("periodic", "revision"),
     "initial_cluster_state": ("new", "existing"),
 }
+RETENTION = "auto_compaction_retention"
+BARE_RETENTION_MIN_S = 60
+"""A smaller number was probably meant as hours, which is its unit in a file."""
 
 
 def make_shell(
@@ -183,9 +187,31 @@ def make_settings(
     fields["listener_flags"] = {**fields.get("listener_flags", {}), **flags}
     if fields.get("wal_dir") is not None:
         fields["wal_dir"] = absolute_path(fields["wal_dir"])
-    if "auto_compaction_mode" in settings and "auto_compaction_retention" not in fields:
-        LOG.warn("auto_compaction_mode has no effect without auto_compaction_retention")
+    if RETENTION in settings:
+        by_revision = fields.get("auto_compaction_mode") == "revision"
+        fields[RETENTION] = _retention(settings[RETENTION], by_revision)
+    elif "auto_compaction_mode" in settings and RETENTION not in fields:
+        LOG.warn(f"auto_compaction_mode has no effect without {RETENTION}")
     return MemberSettings(**fields)
+
+
+def _retention(given: str | float, by_revision: bool) -> float:
+    """Convert the argument to seconds or revisions. Raises: UsageError."""
+    invalid = f"{RETENTION}={given!r} is invalid"
+    if isinstance(given, str) and by_revision:
+        raise UsageError(f"{invalid}: revision mode expects a number of revisions")
+    try:
+        amount = parse_seconds(given) if isinstance(given, str) else given
+        msgspec.convert(amount, TUNABLE[RETENTION])
+    except (ValueError, msgspec.ValidationError) as exc:
+        raise UsageError(f"{invalid}: {exc}") from None
+    is_bare_time = not by_revision and not isinstance(given, str)
+    if is_bare_time and 0 < amount < BARE_RETENTION_MIN_S:
+        raise UsageError(
+            f"{RETENTION}={given!r} would be seconds here, but hours in a configuration "
+            f'file; write "{amount:g}h" or "{amount:g}s"'
+        )
+    return amount
 
 
 def _take_listener_flags(settings: dict[str, Any]) -> dict[str, Any]:
@@ -223,8 +249,8 @@ def _check(settings: Mapping[str, Any]) -> None:
             f"valid settings: {', '.join(sorted(TUNABLE))}"
         )
     for setting, value in settings.items():
-        if setting == "wal_dir":
-            continue  # ``absolute_path`` checks it.
+        if setting in ("wal_dir", RETENTION):
+            continue  # ``absolute_path`` and ``_retention`` check them.
         if setting in CHOICES and value not in CHOICES[setting]:
             choices = " or ".join(map(repr, CHOICES[setting]))
             raise UsageError(f"{setting}={value!r} is invalid: expected {choices}")

@@ -2,6 +2,7 @@
 
 import json
 import sys
+from functools import partial
 
 import msgspec
 import pytest
@@ -67,10 +68,11 @@ def test_file_sets_limits(name, tmp_path, monkeypatch):
         store.put_many(dict.fromkeys("abc", "v"))
 
 
-def test_empty_file_changes_nothing(tmp_path):
+def test_a_file_changes_only_what_it_sets(tmp_path):
     """A server's defaults do not replace those of the embedded store."""
-    assert make_settings(tmp_path, config=write(tmp_path, "")) == make_settings(
-        tmp_path
+    file = write(tmp_path, "max-txn-ops = 2")
+    assert make_settings(tmp_path, config=file) == make_settings(
+        tmp_path, max_txn_ops=2
     )
 
 
@@ -163,3 +165,36 @@ def test_a_directory_name_that_is_not_utf_8_is_no_bug(tmp_path):
     with pytest.raises(ConfigError, match="in UTF-8; rename the directory"):
         revstore.open(tmp_path / "caf\udce9")
     assert not any(tmp_path.iterdir())
+
+
+@pytest.mark.parametrize(
+    ("given", "mode", "expected"),
+    [
+        ("1h", None, 3600),
+        ("500ms", "periodic", 0.5),
+        (60, None, 60),
+        (0, None, 0),
+        (1, "revision", 1),
+        (1, None, 'write "1h" or "1s"'),
+        (59.5, "periodic", 'write "59.5h" or "59.5s"'),
+        ("1", None, "with a unit"),
+        ("1h", "revision", "number of revisions"),
+        ("-1h", None, "invalid"),
+        (float("nan"), None, "invalid"),
+        (True, None, "invalid"),
+        (None, None, "invalid"),
+    ],
+)
+def test_the_retention_has_a_clear_unit(tmp_path, given, mode, expected):
+    """The mode may be an argument, or come from the file."""
+    line = f'auto-compaction-mode = "{mode}"'
+    sources = [{"auto_compaction_mode": mode}, {"config": write(tmp_path, line)}]
+    for source in sources if mode else [{}]:
+        make = partial(
+            make_settings, tmp_path, auto_compaction_retention=given, **source
+        )
+        if isinstance(expected, str):
+            with pytest.raises(UsageError, match=expected):
+                make()
+        else:
+            assert make().auto_compaction_retention == expected
