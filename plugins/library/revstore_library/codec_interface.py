@@ -23,8 +23,12 @@ class Codec(Protocol[T]):
 
 def check_codec(codec: object) -> None:
     """Raise UsageError unless the object is a codec."""
-    if isinstance(codec, type):
-        raise UsageError(f"expected a codec instance, such as {codec.__name__}()")
     for name in ("encode", "decode"):
         if not callable(getattr(codec, name, None)):
-            raise UsageError(f"{codec!r} is not a codec: it has no {name}() method")
+            kind = codec.__name__ if isinstance(codec, type) else "YourType"
+            raise UsageError(
+                f"{codec!r} is not a codec: it has no {name}() method; to store values "
+                f"of a type, pass revstore.codecs.Json({kind})"
+            )
+    if isinstance(codec, type):
+        raise UsageError(f"expected a codec instance, such as {codec.__name__}()")

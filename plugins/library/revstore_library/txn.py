@@ -152,6 +152,11 @@ def fill_request(
     """
     # Fill messages in place, because protobuf constructors copy their arguments.
     for compare in txn.compare:
+        if not isinstance(compare, Compare):
+            raise UsageError(
+                f"{compare!r} is not a Compare; a transaction's conditions come first, "
+                "so pass its operations as success=[...]"
+            )
         operand, field = compare.operand, compare.field
         operand = (
             converter.dump(operand) if field == "value" else to_number(operand, field)
