@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from random import Random
 from typing import NamedTuple
@@ -12,7 +12,7 @@ import msgspec
 from google.protobuf.message import Message
 
 from revstore import errors
-from revstore.common.call_metadata import FAIL_FAST
+from revstore.common.call_metadata import FAIL_FAST, LAST_PROGRESS
 from revstore.errors import ApiError, Unavailable
 from revstore.interfaces.channel import ChannelStream, NotSent
 from revstore.proto import rpc_pb2
@@ -27,7 +27,7 @@ from revstore_client.retry import (
     health_after_call,
 )
 from revstore_library.arguments import deadline_after
-from revstore_library.methods import AUTHENTICATE, Method, Response, RetryPolicy
+from revstore_library.methods import AUTHENTICATE, WATCH, Method, Response, RetryPolicy
 
 TOKEN_RENEWALS_MAX = 3
 """Number of times a single call may renew the token before giving up."""
@@ -59,7 +59,9 @@ class Caller:
         self.pool = pool
         self.clock = asyncio.get_running_loop().time
         self.revision = 0
-        """The highest revision seen in a response header."""
+        """The highest revision seen in a response header, unless the store went back."""
+        self.on_gone_back: list[Callable[[int], None]] = []
+        """Called with the store's revision if that is below one that it has had."""
         self.token = ""
         """Empty if authentication is disabled."""
         self.user = user
@@ -96,6 +98,7 @@ class Caller:
         avoid: set[str] = set()
         attempts = renewals = 0
         maybe_executed = False
+        known = self.revision  # Later responses may be newer than ours.
         while True:
             url = (
                 await self.pool.pick(avoid, deadline) if endpoint is None else endpoint
@@ -133,9 +136,19 @@ class Caller:
                 avoid.add(url)
         response = method.response.FromString(body)
         header = getattr(response, "header", None)
-        if header is not None and header.revision > self.revision:
+        if header is None:
+            return response
+        if header.revision > self.revision:
             self.revision = header.revision
+        elif 0 < header.revision < known and _is_linearizable(request, response):
+            self._handle_gone_back(header.revision)
         return response
+
+    def _handle_gone_back(self, revision: int) -> None:
+        """This cannot wait for the watches: by then, our writes may have hidden it."""
+        self.revision = revision
+        for callback in self.on_gone_back:
+            callback(revision)
 
     async def open_stream(
         self,
@@ -155,6 +168,8 @@ class Caller:
         url = url or await self.pool.pick((), deadline)
         channel = self.pool.channel(url)
         token, metadata = self.token, self._metadata[options.require_leader]
+        if path == WATCH:
+            metadata = {**metadata, LAST_PROGRESS: "true"}
         try:
             if request is None:
                 stream = await channel.bidi_stream(path, metadata)
@@ -249,6 +264,16 @@ class Caller:
                     raise
                 attempts += 1
                 await self.back_off(attempts)
+
+
+def _is_linearizable(request: Message, response: Message) -> bool:
+    """Return True if no lagging member can have sent the response."""
+    if isinstance(request, rpc_pb2.RangeRequest):
+        return not request.serializable
+    if isinstance(response, rpc_pb2.TxnResponse):
+        # A follower may answer a transaction by itself if that has no write.
+        return any(op.HasField("response_put") for op in response.responses)
+    return isinstance(request, rpc_pb2.PutRequest | rpc_pb2.DeleteRangeRequest)
 
 
 def _build_metadata(token: str) -> dict[bool, Mapping[str, str]]:

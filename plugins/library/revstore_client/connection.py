@@ -7,6 +7,8 @@ from contextlib import suppress
 from random import SystemRandom
 from typing import Any, TypeVar
 
+from msgspec.structs import replace
+
 from revstore.common.closing import caller_location, warn_unclosed
 from revstore.common.paths import AnyPath
 from revstore.errors import ApiError, ClosedError, Unavailable
@@ -21,6 +23,7 @@ from revstore_client.watch import StreamFeed, WatchStream
 from revstore_library.aio.connection import AsyncConnection, AsyncFeed, AsyncRenewal
 from revstore_library.api_errors import typed_error
 from revstore_library.calls import Call
+from revstore_library.known_leases import KnownLeases
 from revstore_library.methods import RANGE
 
 T = TypeVar("T")
@@ -55,9 +58,10 @@ class ResourceOwner:
         self._is_copy = False
         """True if another process has opened the client."""
         self.is_closed = False
+        self.known_leases = KnownLeases()
 
     def adopt(self, caller: Caller) -> ClientResources:
-        self._resources = ClientResources(caller, LeaseRenewer(caller, self._options))
+        self._resources = ClientResources(caller, self._options)
         return self._resources
 
     @property
@@ -113,11 +117,21 @@ class ResourceOwner:
 class ClientResources:
     """The channels and streams that a client has to close."""
 
-    def __init__(self, caller: Caller, renewer: LeaseRenewer) -> None:
+    def __init__(
+        self, caller: Caller, options: CallOptions, *, outages_count: bool = True
+    ) -> None:
         self.caller = caller
         self.pool = caller.pool
-        self.renewer = renewer
-        self.streams: dict[bool, WatchStream] = {}
+        self.streams = {
+            required: WatchStream(caller, replace(options, require_leader=required))
+            for required in (False, True)
+        }
+        """By ``require_leader``. Each is open only while it has watches."""
+        # A member that is cut off would never report that a claim's key was deleted.
+        claims = self.streams[True]
+        self.renewer = LeaseRenewer(
+            caller, options, claims, outages_count=outages_count
+        )
         self._closing: asyncio.Task[None] | None = None
 
     async def close(self) -> None:
@@ -141,7 +155,7 @@ class ClientResources:
         return self._closing
 
     async def _close(self) -> None:
-        for stream in (*self.streams.values(), self.renewer):
+        for stream in (self.renewer, *self.streams.values()):
             await stream.close()
         await self.pool.close()
 
@@ -173,6 +187,14 @@ class AsyncClusterConnection(AsyncConnection):
     def keeps_deadlines(self) -> bool:
         return any(url.startswith(SHARED_SCHEME) for url in self.owner.urls)
 
+    @property
+    def known_leases(self) -> KnownLeases:
+        return self.owner.known_leases
+
+    @property
+    def is_closed(self) -> bool:
+        return self.owner.is_closed
+
     def clock(self) -> float:
         return self.caller.clock()
 
@@ -185,12 +207,9 @@ class AsyncClusterConnection(AsyncConnection):
             raise typed_error(error) from None
         return call.decode(response)
 
-    def watch(self, request: rpc_pb2.WatchCreateRequest) -> AsyncFeed:
-        streams = self.owner.resources.streams
-        require_leader = self.options.require_leader
-        if require_leader not in streams:
-            streams[require_leader] = WatchStream(self.caller, self.options)
-        return StreamFeed(streams[require_leader], request, self.options.timeout_s)
+    def watch(self, request: rpc_pb2.WatchCreateRequest, seen: int = 0) -> AsyncFeed:
+        stream = self.owner.resources.streams[bool(self.options.require_leader)]
+        return StreamFeed(stream, request, seen, self.options.timeout_s)
 
     async def renew(self, lease_id: int) -> int:
         return await self.owner.resources.renewer.renew_once(lease_id, self.options)

@@ -12,6 +12,7 @@ from revstore.common.fork import guard_forks, make_immortal, notice_fork
 from revstore.errors import ApiError, ClosedError, Unavailable, UsageError
 from revstore.interfaces.channel import Channel
 from revstore_client.balancer import Balancer, Health
+from revstore_client.outage_log import OutageLog
 from revstore_client.retry import health_after_call, health_after_probe
 from revstore_client.shared_files import SHARED_SCHEME, SharedFiles
 from revstore_library.methods import HEALTH
@@ -43,6 +44,7 @@ class Pool:
         self._closing: set[asyncio.Task[None]] = set()
         self._probes: set[asyncio.Task[None]] = set()
         self._failures: dict[str, str] = {}
+        self._log = OutageLog()
         self._endpoint_up = asyncio.Event()
         self._reschedule = asyncio.Event()
         self._spawn(self._probes, self._probe_loop())
@@ -144,6 +146,7 @@ class Pool:
 
     async def _probe(self, url: str) -> None:
         health = Health.DOWN
+        is_cancelled = False
         try:
             if (channel := self._channels.get(url)) is not None:
                 await channel.connect()
@@ -156,20 +159,36 @@ class Pool:
             health = health_after_probe(error)
             if health is Health.DOWN:
                 self._failures[url] = error.message
+        except asyncio.CancelledError:
+            is_cancelled = True  # The program is ending, which is no outage.
+            raise
         finally:
-            self._update(self._balancer.finish_probe, url, health)
+            if not is_cancelled:
+                self._update(self._balancer.finish_probe, url, health)
             if health is not Health.DOWN:
                 self._endpoint_up.set()
 
     def _update(
         self, record: Callable[[str, Health, float], None], url: str, health: Health
     ) -> None:
-        was_up = self._balancer.health(url) is not Health.DOWN
+        before = self._balancer.health(url)
         record(url, health, self.loop.time())
         self._reschedule.set()
-        if was_up and health is Health.DOWN:
+        self._log_change(url, before)
+        if before is not Health.DOWN and health is Health.DOWN:
             for callback in tuple(self.on_down):
                 callback(url)
+
+    def _log_change(self, url: str, before: Health) -> None:
+        # A shared store changes its owner as a matter of course.
+        if self._closed or url.startswith(SHARED_SCHEME):
+            return
+        health = self._balancer.health(url)
+        if health > before:
+            self._log.note_better(url, health)
+        elif health < before:
+            best = max(map(self._balancer.health, self.urls))
+            self._log.note_worse(url, health, best, self.describe_failures())
 
 
 async def wait_for_signal(event: asyncio.Event, deadline: float | None) -> bool:

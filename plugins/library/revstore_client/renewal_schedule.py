@@ -17,8 +17,10 @@ RESEND_INTERVAL_S = 1.0
 
 
 @dataclass(slots=True)
-class _LeaseState:
+class LeaseTimes:
     ttl_s: float
+    alive_at: float
+    """The time at which the last acknowledged renewal was sent."""
     alive_until: float
     send_at: float
     sent_at: list[float] = field(default_factory=list)
@@ -28,13 +30,16 @@ class _LeaseState:
 class RenewalSchedule:
     def __init__(self, outages_count: bool = True) -> None:
         self._outages_count = outages_count
-        self._leases: dict[int, _LeaseState] = {}
+        self._leases: dict[int, LeaseTimes] = {}
 
-    def add(self, lease_id: int, ttl_s: float, alive_at: float) -> None:
+    def add(self, lease_id: int, ttl_s: float, alive_at: float) -> LeaseTimes:
         """Add a lease that was granted or last renewed at ``alive_at``."""
         send_at = alive_at + ttl_s * RENEWAL_FRACTION
         alive_until = alive_at + ttl_s if self._outages_count else inf
-        self._leases[lease_id] = _LeaseState(ttl_s, alive_until, send_at)
+        times = self._leases[lease_id] = LeaseTimes(
+            ttl_s, alive_at, alive_until, send_at
+        )
+        return times
 
     def remove(self, lease_id: int) -> None:
         self._leases.pop(lease_id, None)
@@ -57,6 +62,7 @@ class RenewalSchedule:
             # Responses arrive in order, so this one is for the oldest renewal.
             sent_at = lease.sent_at.pop(0)
             lease.ttl_s = ttl_s
+            lease.alive_at = max(lease.alive_at, sent_at)
             lease.alive_until = max(lease.alive_until, sent_at + ttl_s)
             if not lease.sent_at:
                 lease.send_at = sent_at + ttl_s * RENEWAL_FRACTION

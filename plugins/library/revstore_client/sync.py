@@ -15,7 +15,7 @@ from typing import Any, TypeVar, overload
 
 from revstore.common import native
 from revstore.common.paths import AnyPath
-from revstore.errors import Unavailable
+from revstore.errors import ClosedError, Unavailable
 from revstore.interfaces.channel import ChannelTls
 from revstore.proto import rpc_pb2
 from revstore_client.aio import AsyncClient, open_client
@@ -26,6 +26,7 @@ from revstore_client.process_thread import ProcessThread
 from revstore_library.aio.connection import AsyncFeed, AsyncRenewal
 from revstore_library.calls import Call
 from revstore_library.codec_interface import Codec, check_codec
+from revstore_library.known_leases import Claim, KnownLeases
 from revstore_library.sync.connection import Connection, Feed, Renewal
 from revstore_library.sync.store import Store, TypedStore
 from revstore_library.watch_cursor import WatchItem
@@ -72,15 +73,23 @@ class ClusterConnection(Connection):
     def keeps_deadlines(self) -> bool:
         return self.inner.keeps_deadlines
 
+    @property
+    def known_leases(self) -> KnownLeases:
+        return self.inner.known_leases
+
+    @property
+    def is_closed(self) -> bool:
+        return self.inner.is_closed
+
     def clock(self) -> float:
         return native.monotonic()
 
     def call(self, call: Call[T]) -> T:
         return self.thread.get().run(self.inner.call, call)
 
-    def watch(self, request: rpc_pb2.WatchCreateRequest) -> Feed:
+    def watch(self, request: rpc_pb2.WatchCreateRequest, seen: int = 0) -> Feed:
         async def start() -> AsyncFeed:
-            feed = self.inner.watch(request)
+            feed = self.inner.watch(request, seen)
             try:
                 await feed.started()
             except BaseException:
@@ -117,6 +126,9 @@ class ThreadFeed(Feed):
     def started(self) -> None:
         """Do nothing, since ``ClusterConnection.watch`` has already waited."""
 
+    def start_revision(self) -> int:
+        return self._inner.start_revision()
+
     def read(self, taken: int, timeout_s: float | None) -> Sequence[WatchItem] | None:
         return self._thread.run(self._inner.read, taken, timeout_s)
 
@@ -137,8 +149,16 @@ class ThreadRenewal(Renewal):
     def loss(self) -> str:
         return self._inner.loss
 
-    def wait(self, timeout_s: float | None) -> str:
-        return self._thread.run(self._inner.wait, timeout_s)
+    @property
+    def alive_at(self) -> float:
+        return self._inner.alive_at
+
+    def guard(self, claim: Claim) -> None:
+        self._thread.call_soon(partial(self._inner.guard, claim))
+
+    def wait(self, timeout_s: float | None) -> None:
+        with suppress(ClosedError):  # ``loss`` reports it.
+            self._thread.run(self._inner.wait, timeout_s)
 
     def stop(self) -> None:
         with suppress(Unavailable):

@@ -11,14 +11,17 @@ from revstore.errors import ApiError, RevstoreError, Unavailable
 from revstore.interfaces.channel import ChannelStream
 from revstore.proto import rpc_pb2
 from revstore_client.caller import Caller, CallOptions
-from revstore_client.pool import FORKED
+from revstore_client.pool import FORKED, wait_for_signal
 from revstore_client.progress import ProgressFilter
 from revstore_client.reconnecting_stream import ReconnectingStream, StreamTask
 from revstore_client.watch_session import ClientWatch, WatchSession
 from revstore_library.aio.connection import AsyncFeed
 from revstore_library.api_errors import typed_error
-from revstore_library.methods import WATCH
+from revstore_library.methods import RANGE, WATCH
 from revstore_library.watch_cursor import WatchItem
+
+ADVANCE_S = 5.0
+"""Quiet watches learn the store's revision this often."""
 
 
 class WatchStream(ReconnectingStream):
@@ -30,9 +33,14 @@ class WatchStream(ReconnectingStream):
     def __init__(self, caller: Caller, options: CallOptions) -> None:
         super().__init__(WATCH, caller, options)
         self.session = WatchSession(caller.has_credentials)
+        self._has_doubts = asyncio.Event()
+        caller.on_gone_back.append(self._on_gone_back)
 
     def add(self, watch: ClientWatch) -> None:
         self._ensure_running(self._connect_loop)
+        # A watch may also start in the future, which says nothing about the store.
+        start = watch.request.start_revision - 1
+        watch.seen = max(watch.seen, min(start, self._caller.revision))
         self.session.add(watch)
 
     def remove(self, watch: ClientWatch) -> None:
@@ -67,7 +75,32 @@ class WatchStream(ReconnectingStream):
 
         self._filter = ProgressFilter(outgoing.put_nowait, self._caller.has_credentials)
         self.session.handle_connect(self._filter.send)
-        return [write()]
+        return [write(), self._advance_quiet_watches(), self._settle_doubts()]
+
+    async def _advance_quiet_watches(self) -> None:
+        while True:
+            await asyncio.sleep(ADVANCE_S)
+            self.session.advance_quiet_watches()
+
+    async def _settle_doubts(self) -> None:
+        """Without a quorum, this keeps trying, and the watches go on meanwhile."""
+        failures = 0
+        while self.session.watches:
+            if not self.session.doubted:
+                await wait_for_signal(self._has_doubts, None)
+                continue
+            positions = {watch: watch.seen for watch in self.session.doubted}
+            # The user may read a watched key. It may have lost that right for some.
+            key = list(positions)[failures % len(positions)].request.key
+            request = rpc_pb2.RangeRequest(key=key, count_only=True)
+            try:
+                header = (await self._caller.call(RANGE, request, CallOptions())).header
+            except (ApiError, Unavailable):
+                failures += 1
+                await self._caller.back_off(failures)
+                continue
+            failures = 0
+            self.session.handle_read(positions, header)
 
     def _on_message(self, message: bytes) -> bool:
         made_progress = False
@@ -75,10 +108,22 @@ class WatchStream(ReconnectingStream):
             made_progress |= self.session.handle_response(response)
         if not self.session.watches:
             self._disconnect(None)
+        elif self.session.doubted:
+            self._has_doubts.set()
         return made_progress
 
     def _on_disconnect(self) -> None:
-        self.session.handle_disconnect()
+        session = self.session
+        session.handle_disconnect()
+        # A call may reach a restored store before the watches do.
+        trusted = session.watches.keys() - session.doubted.keys()
+        seen = [watch.seen for watch in trusted if watch.created]
+        self._caller.revision = max([self._caller.revision, *seen])
+
+    def _on_gone_back(self, revision: int) -> None:
+        self.session.handle_gone_back(revision)
+        if not self.session.watches:
+            self._disconnect(None)
 
     def _on_failure(self, error: RevstoreError) -> None:
         for watch in tuple(self.session.watches):
@@ -97,12 +142,13 @@ class StreamFeed(AsyncFeed):
         self,
         stream: WatchStream,
         request: rpc_pb2.WatchCreateRequest,
+        seen: int,
         timeout_s: float | None,
     ) -> None:
         self._stream = stream
         self._timeout_s = timeout_s
         self._changed = asyncio.Event()
-        self._watch = ClientWatch(request, self._changed.set)
+        self._watch = ClientWatch(request, self._changed.set, seen)
         stream.add(self._watch)
         self._closed = False
 
@@ -110,6 +156,9 @@ class StreamFeed(AsyncFeed):
         if not await self._wait(lambda: self._watch.created, self._timeout_s):
             failures = self._stream.describe_failures()
             raise Unavailable(f"timed out creating the watch; {failures}")
+
+    def start_revision(self) -> int:
+        return self._watch.start_revision
 
     async def read(
         self, taken: int, timeout_s: float | None

@@ -2,12 +2,16 @@
 
 After a disconnect, each watch is recreated from its first undelivered revision and any
 older events are dropped, so every event is delivered exactly once.
+
+That holds only while the store has the history that the watch has seen. Another cluster
+ID proves that it has not. A lower revision only raises a doubt, because a member may
+lag, and a linearizable read settles it.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from copy import deepcopy
 from dataclasses import dataclass, field
 from typing import Any
@@ -20,6 +24,7 @@ from revstore_library.values import (
     WatchCanceled,
     cancel_reason,
     decode_event,
+    gone_back,
 )
 from revstore_library.watch_cursor import WatchItem
 
@@ -30,6 +35,8 @@ QUEUE_BYTES_MAX = 16 << 20
 """Limits on a slow reader's queue. If either is exceeded, the watch is cancelled on
 the server and recreated once the queue is half empty."""
 EVENT_OVERHEAD_BYTES = 200
+QUEUE_POSITIONS_MAX = 16
+"""Progress that only moves a reader's position is dropped if this many items wait."""
 
 
 @dataclass(eq=False, slots=True)
@@ -38,13 +45,22 @@ class ClientWatch:
 
     request: rpc_pb2.WatchCreateRequest
     wake_reader: Callable[[], None]
+    seen: int = 0
+    """A revision that the store has had, up to which the reader relies on its history.
+    Unlike ``next_revision``, it is never in the future."""
     next_revision: int = 0
     """The first undelivered revision, or 0 if it is not known yet."""
+    start_revision: int = 0
+    """The member's revision when it first created the watch."""
+    cluster_id: int = 0
+    """0 until a response has had one; a proxy may leave it out."""
     server_id: int | None = None
     """Set while the watch is active on the current stream."""
     created: bool = False
     suspended: bool = False
     awaits_progress: bool = False
+    shows_progress: bool = False
+    """True while a notification may be the answer to a reader's request."""
     error: RevstoreError | None = None
     fragments: list[kv_pb2.Event] = field(default_factory=list)
     items: deque[WatchItem] = field(default_factory=deque)
@@ -71,6 +87,8 @@ class WatchSession:
     def __init__(self, has_credentials: bool = False) -> None:
         self._has_credentials = has_credentials
         self.watches: dict[ClientWatch, None] = {}
+        self.doubted: dict[ClientWatch, None] = {}
+        """The watches that need ``handle_read``."""
         self._active: dict[int, ClientWatch] = {}
         self._creating: deque[ClientWatch] = deque()
         """The server responds to create requests in the order they were sent."""
@@ -83,11 +101,13 @@ class WatchSession:
 
     def remove(self, watch: ClientWatch) -> None:
         self.watches.pop(watch, None)
+        self.doubted.pop(watch, None)
         self._cancel(watch)
 
     def fail(self, watch: ClientWatch, error: RevstoreError) -> None:
         """Terminate a watch locally; its queued items can still be read."""
         del self.watches[watch]
+        self.doubted.pop(watch, None)
         self._deactivate(watch)
         watch.error = error
         if isinstance(error, WatchCanceled):
@@ -111,14 +131,27 @@ class WatchSession:
 
     def request_progress(self) -> None:
         for watch in self.watches:
-            watch.awaits_progress = True
+            watch.awaits_progress = watch.shows_progress = True
         self._send(progress_request=rpc_pb2.WatchProgressRequest())
+
+    def advance_quiet_watches(self) -> None:
+        """Request progress, without notifying the readers.
+
+        A watch resumes where it last heard from the store, which a compaction may pass.
+        """
+        for watch in self.watches:
+            watch.shows_progress = watch.awaits_progress
+        if self._active:
+            self._send(progress_request=rpc_pb2.WatchProgressRequest())
 
     def handle_connect(self, sink: Callable[[rpc_pb2.WatchRequest], None]) -> None:
         """Recreate the watches on a new stream, whose requests go to ``sink``."""
         self._sink = sink
         for watch in self.watches:
-            if not watch.suspended:
+            if watch.suspended:
+                # By the time that it resumes, a restored store may have passed it.
+                self.doubted[watch] = None
+            else:
                 self._create(watch)
 
     def handle_disconnect(self) -> None:
@@ -134,10 +167,10 @@ class WatchSession:
         """
         if response.created:
             return bool(self._creating) and self._handle_created(response)
-        revision = response.header.revision
+        header = response.header
         if response.watch_id == NO_WATCH_ID and not response.canceled:
             active = tuple(self._active.values())
-            return sum(self._handle_progress(watch, revision) for watch in active) > 0
+            return sum(self._handle_progress(watch, header) for watch in active) > 0
         if (watch := self._active.get(response.watch_id)) is None:
             return False
         if response.canceled:
@@ -147,9 +180,53 @@ class WatchSession:
             self._handle_canceled(watch, response)
             return False
         if not response.events and not response.fragment:
-            return self._handle_progress(watch, revision)
+            return self._handle_progress(watch, header)
         watch.fragments.extend(response.events)
         return not response.fragment and self._deliver_events(watch)
+
+    def handle_read(
+        self, positions: Mapping[ClientWatch, int], header: rpc_pb2.ResponseHeader
+    ) -> None:
+        """Settle doubts by a linearizable read.
+
+        ``positions`` has each watch's ``seen`` from before the read was sent, because
+        later events may well be newer than the read.
+        """
+        for watch, seen in positions.items():
+            if watch in self.watches and self._check_cluster(watch, header):
+                self.doubted.pop(watch, None)
+                if header.revision < seen:
+                    self._end(watch, gone_back(seen, header.revision))
+
+    def handle_gone_back(self, revision: int) -> None:
+        """End the watches that have seen more than the store has now."""
+        for watch in tuple(self.watches):
+            if revision < watch.seen:
+                self._end(watch, gone_back(watch.seen, revision))
+
+    def _check_cluster(
+        self, watch: ClientWatch, header: rpc_pb2.ResponseHeader
+    ) -> bool:
+        """End the watch and return False if the response is another cluster's."""
+        watch.cluster_id = watch.cluster_id or header.cluster_id
+        if header.cluster_id in (0, watch.cluster_id):
+            return True
+        reason = (
+            f"the store is another one: its cluster ID has changed from "
+            f"{watch.cluster_id:x} to {header.cluster_id:x}; read the keys again"
+        )
+        self._end(watch, WatchCanceled(reason, compact_revision=header.revision or 1))
+        return False
+
+    def _check_store(self, watch: ClientWatch, header: rpc_pb2.ResponseHeader) -> bool:
+        """Like ``_check_cluster``, and note a doubt if the member is behind."""
+        if header.revision < watch.seen:
+            self.doubted[watch] = None
+        return self._check_cluster(watch, header)
+
+    def _end(self, watch: ClientWatch, error: WatchCanceled) -> None:
+        self._cancel(watch)
+        self.fail(watch, error)
 
     def _handle_created(self, response: rpc_pb2.WatchResponse) -> bool:
         watch = self._creating.popleft()
@@ -162,11 +239,16 @@ class WatchSession:
         if watch not in self.watches:
             self._cancel(watch)
             return False
+        if not self._check_store(watch, response.header):
+            return False
         if not watch.created:
             watch.created = True
+            watch.start_revision = response.header.revision
             # Pin the start revision, so that a reconnect does not skip any events.
             watch.next_revision = watch.next_revision or response.header.revision + 1
-            self._deliver(watch, watch.next_revision - 1)
+            start = watch.next_revision - 1
+            watch.seen = max(watch.seen, min(start, watch.start_revision))
+            self._deliver(watch, start)
         elif watch.awaits_progress:
             # The request has ended with the watch's previous stream or watcher.
             self._send(progress_request=rpc_pb2.WatchProgressRequest())
@@ -181,12 +263,20 @@ class WatchSession:
                 raise error.fresh()
         self.fail(watch, WatchCanceled(reason, response.compact_revision))
 
-    def _handle_progress(self, watch: ClientWatch, revision: int) -> bool:
-        if watch.fragments:
+    def _handle_progress(
+        self, watch: ClientWatch, header: rpc_pb2.ResponseHeader
+    ) -> bool:
+        if watch.fragments or not self._check_store(watch, header):
             return False
+        revision = header.revision
+        has_advanced = revision >= watch.next_revision
         watch.awaits_progress = False
+        watch.seen = max(watch.seen, revision)
         watch.next_revision = max(watch.next_revision, revision + 1)
-        self._deliver(watch, WatchBatch(revision, ()))
+        if watch.shows_progress or watch.request.progress_notify:
+            self._deliver(watch, WatchBatch(revision, ()))
+        elif has_advanced and len(watch.items) < QUEUE_POSITIONS_MAX:
+            self._deliver(watch, revision)
         return True
 
     def _deliver_events(self, watch: ClientWatch) -> bool:
@@ -197,8 +287,9 @@ class WatchSession:
         )
         if events:
             # Don't advance to the header revision: older events may still be coming.
-            watch.next_revision = events[-1].revision + 1
-            self._deliver(watch, WatchBatch(events[-1].revision, events))
+            watch.seen = last = events[-1].revision
+            watch.next_revision = last + 1
+            self._deliver(watch, WatchBatch(last, events))
         return bool(events)
 
     def _deliver(self, watch: ClientWatch, item: WatchItem) -> None:

@@ -8,6 +8,7 @@ affect it.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 
@@ -22,6 +23,7 @@ from revstore_embedded.feeds import RenewalFeed, WatchFeed, decode_responses
 from revstore_embedded.jobs import Job, JobFactory
 from revstore_embedded.lock_free_reads import FALLBACK, HeadReader
 from revstore_embedded.loop_promises import LoopPromise
+from revstore_embedded.promises import ThreadPromise
 from revstore_embedded.range_feed import RangeFeed
 from revstore_embedded.rows import decode_found, decode_pair, decode_pairs
 from revstore_embedded.store_thread import EmbeddedShell
@@ -29,6 +31,7 @@ from revstore_library.aio.connection import AsyncConnection, AsyncFeed, AsyncRen
 from revstore_library.aio.store import AsyncStore
 from revstore_library.api_errors import typed_error
 from revstore_library.calls import Call
+from revstore_library.known_leases import Claim, KnownLeases
 from revstore_library.values import KeyValue
 from revstore_library.watch_cursor import WatchItem
 from revstore_replica.replica import Replica
@@ -53,6 +56,7 @@ class AsyncMemberConnection(AsyncConnection):
     def __init__(self, shell: EmbeddedShell) -> None:
         self.shell = shell
         self._factory = JobFactory()
+        self._known_leases = KnownLeases()
         shell.set_owner(self)
 
     async def open(self) -> None:
@@ -91,6 +95,14 @@ class AsyncMemberConnection(AsyncConnection):
     @property
     def has_quota(self) -> bool:
         return self.shell.settings.quota_bytes > 0
+
+    @property
+    def known_leases(self) -> KnownLeases:
+        return self._known_leases
+
+    @property
+    def is_closed(self) -> bool:
+        return self.shell.closing
 
     def clock(self) -> float:
         return native.monotonic()
@@ -156,14 +168,14 @@ class AsyncMemberConnection(AsyncConnection):
                 return
             rows, more = await self.run_job(Job(feed.read, jobs.identity))
 
-    def watch(self, request: rpc_pb2.WatchCreateRequest) -> AsyncFeed:
-        return AsyncMemberFeed(self.shell, request)
+    def watch(self, request: rpc_pb2.WatchCreateRequest, seen: int = 0) -> AsyncFeed:
+        return AsyncMemberFeed(self.shell, request, seen)
 
     async def renew(self, lease_id: int) -> int:
         return await self.run_job(jobs.renew(lease_id))
 
     def keep(self, lease_id: int, ttl_s: int, alive_at: float) -> AsyncRenewal:
-        return AsyncMemberRenewal(self.shell, lease_id)
+        return AsyncMemberRenewal(self.shell, lease_id, alive_at)
 
     async def backup(self, path: AnyPath) -> int:
         return await self.run_job(jobs.backup(path))
@@ -204,17 +216,25 @@ class AsyncMemberFeed(AsyncFeed):
     """A watch's events, fetched from the store's thread."""
 
     def __init__(
-        self, shell: EmbeddedShell, request: rpc_pb2.WatchCreateRequest
+        self, shell: EmbeddedShell, request: rpc_pb2.WatchCreateRequest, seen: int
     ) -> None:
         self._shell = shell
         self._from_now = not request.start_revision
-        self._feed = WatchFeed(request)
+        self._feed = WatchFeed(request, seen)
         self._feed.owner = shell.when_dropped(self, self._feed.close)
         # No need to wait: jobs run in order, so the watch sees all later writes.
         shell.post(self._feed.open, LoopPromise(shell))
 
     async def started(self) -> None:
         self._shell.check_open()
+
+    def start_revision(self) -> int:
+        if not self._feed.start_revision:
+            # This blocks, also in asyncio, until the jobs before it have begun.
+            promise = ThreadPromise(self._shell)
+            self._shell.post(lambda _, done: done.resolve(None), promise)
+            promise.wait()
+        return self._feed.start_revision
 
     async def read(
         self, taken: int, timeout_s: float | None
@@ -236,9 +256,9 @@ class AsyncMemberFeed(AsyncFeed):
 class AsyncMemberRenewal(AsyncRenewal):
     """A lease that the store's thread renews."""
 
-    def __init__(self, shell: EmbeddedShell, lease_id: int) -> None:
+    def __init__(self, shell: EmbeddedShell, lease_id: int, alive_at: float) -> None:
         self._shell = shell
-        self._feed = RenewalFeed(lease_id)
+        self._feed = RenewalFeed(lease_id, alive_at)
         shell.post(self._feed.open, LoopPromise(shell))
 
     @property
@@ -247,13 +267,18 @@ class AsyncMemberRenewal(AsyncRenewal):
             return f"{self._shell.make_error()}"
         return self._feed.loss
 
-    async def wait(self, timeout_s: float | None) -> str:
+    @property
+    def alive_at(self) -> float:
+        return self._feed.alive_at
+
+    def guard(self, claim: Claim) -> None:
+        self._shell.post(partial(self._feed.guard, claim), LoopPromise(self._shell))
+
+    async def wait(self, timeout_s: float | None) -> None:
         promise = LoopPromise(self._shell)
-        try:
+        with suppress(RevstoreError):  # ``loss`` reports it.
             self._shell.post(self._feed.wait, promise)
-            return promise.value() if await promise.wait_done(timeout_s) else ""
-        except RevstoreError as exc:
-            return f"{exc}"
+            await promise.wait_done(timeout_s)
 
     def stop(self) -> None:
         self._shell.post_call(self._feed.close)

@@ -11,13 +11,17 @@ from collections.abc import Sequence
 from functools import partial
 from weakref import ref
 
+from revstore.errors import ApiError
 from revstore.proto import rpc_pb2
 from revstore_embedded.promises import Promise
+from revstore_embedded.rows import decode_pair
+from revstore_library.known_leases import ENDED, KEY_DELETED, Claim
 from revstore_library.values import (
     WatchBatch,
     WatchCanceled,
     cancel_reason,
     decode_event,
+    gone_back,
 )
 from revstore_library.watch_cursor import WatchItem
 from revstore_replica.replica import Replica
@@ -27,6 +31,8 @@ QUEUE_MAX = 1_000
 """Responses to buffer for a slow reader. Beyond this, it catches up from history."""
 QUEUE_BYTES_MAX = 4 << 20
 """The buffer's size limit, since a single catch-up response can be up to 1 MB."""
+CLAIM_CHECK_S = 0.25
+"""A claim's key is read this often. A watcher for it would slow down every write."""
 
 
 Response = tuple[int, bytes]
@@ -42,8 +48,11 @@ class WatchFeed:
     gets them again.
     """
 
-    def __init__(self, request: rpc_pb2.WatchCreateRequest) -> None:
+    def __init__(self, request: rpc_pb2.WatchCreateRequest, seen: int = 0) -> None:
         self._request = request
+        self._seen = seen
+        self.start_revision = 0
+        """The store's revision at ``open``."""
         self._stream: WatchStream | None = None
         self._responses: deque[Response] = deque()
         self._bytes = 0
@@ -57,7 +66,30 @@ class WatchFeed:
         stream = replica.hub.open_stream(self)
         stream.create(self._request)
         self._stream = stream
+        self.start_revision = replica.store.revision
+        if self.start_revision < self._seen:
+            # With another consensus, this member may merely lag.
+            replica.read(partial(self._check_position, replica, stream))
         promise.resolve(None)
+
+    def _check_position(
+        self, replica: Replica, stream: WatchStream, error: ApiError | None
+    ) -> None:
+        """Cancel the watch if a linearizable read is below its position."""
+        revision = replica.store.revision
+        if stream.closed or replica.stopped or revision >= self._seen:
+            return
+        if error is not None:
+            check = partial(self._check_position, replica, stream)
+            replica.schedule(partial(replica.read, check), replica.settings.heartbeat_s)
+            return
+        stream.close()
+        response = rpc_pb2.WatchResponse(
+            canceled=True,
+            cancel_reason=f"{gone_back(self._seen, revision)}",
+            compact_revision=revision,
+        )
+        self.send(revision, response.SerializeToString())
 
     def read(self, taken: int, wait: bool, _replica: Replica, promise: Promise) -> None:
         """Resolve ``promise`` with the responses after the first ``taken``.
@@ -129,10 +161,11 @@ def decode_responses(responses: Sequence[Response], from_now: bool) -> list[Watc
 class RenewalFeed:
     """Renews one lease three times per TTL."""
 
-    def __init__(self, lease_id: int) -> None:
+    def __init__(self, lease_id: int, alive_at: float) -> None:
         self._lease_id = lease_id
         self._waiting: list[Promise] = []
         self._stopped = False
+        self.alive_at = alive_at
         self.loss = ""
 
     def open(self, replica: Replica, promise: Promise) -> None:
@@ -143,11 +176,29 @@ class RenewalFeed:
     def _renew(self, replica: Replica) -> None:
         if self._stopped or replica.stopped:
             return
-        ttl_s = replica.lessor.renew(self._lease_id)
-        if ttl_s:
+        now = replica.clock.now()
+        if ttl_s := replica.lessor.renew(self._lease_id):
+            self.alive_at = now
             replica.schedule(partial(self._renew, replica), ttl_s / 3)
+        else:
+            self._lose(ENDED)
+
+    def guard(self, claim: Claim, replica: Replica, promise: Promise) -> None:
+        """Start checking the claim's key."""
+        replica.schedule(partial(self._check, claim, replica), CLAIM_CHECK_S)
+        promise.resolve(None)
+
+    def _check(self, claim: Claim, replica: Replica) -> None:
+        if self._stopped or replica.stopped:
             return
-        self.loss = "the lease has expired or was revoked"
+        row = replica.store.get(claim.key)
+        if claim.matches(None if row is None else decode_pair(row)):
+            replica.schedule(partial(self._check, claim, replica), CLAIM_CHECK_S)
+        else:
+            self._lose(KEY_DELETED)
+
+    def _lose(self, reason: str) -> None:
+        self.loss = reason
         self.close()
 
     def wait(self, _replica: Replica, promise: Promise) -> None:
@@ -160,4 +211,4 @@ class RenewalFeed:
         """Stop renewing."""
         self._stopped = True
         for promise in self._waiting:
-            promise.resolve(self.loss)
+            promise.resolve(None)

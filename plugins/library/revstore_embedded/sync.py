@@ -9,6 +9,7 @@ affect it.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 
@@ -28,6 +29,7 @@ from revstore_embedded.rows import decode_found, decode_pair, decode_pairs
 from revstore_embedded.store_thread import EmbeddedShell
 from revstore_library.api_errors import typed_error
 from revstore_library.calls import Call
+from revstore_library.known_leases import Claim, KnownLeases
 from revstore_library.sync.connection import Connection, Feed, Renewal
 from revstore_library.sync.store import Store
 from revstore_library.values import KeyValue
@@ -54,6 +56,7 @@ class MemberConnection(Connection):
     def __init__(self, shell: EmbeddedShell) -> None:
         self.shell = shell
         self._factory = JobFactory()
+        self._known_leases = KnownLeases()
         shell.set_owner(self)
 
     def open(self) -> None:
@@ -92,6 +95,14 @@ class MemberConnection(Connection):
     @property
     def has_quota(self) -> bool:
         return self.shell.settings.quota_bytes > 0
+
+    @property
+    def known_leases(self) -> KnownLeases:
+        return self._known_leases
+
+    @property
+    def is_closed(self) -> bool:
+        return self.shell.closing
 
     def clock(self) -> float:
         return native.monotonic()
@@ -155,14 +166,14 @@ class MemberConnection(Connection):
                 return
             rows, more = self.run_job(Job(feed.read, jobs.identity))
 
-    def watch(self, request: rpc_pb2.WatchCreateRequest) -> Feed:
-        return MemberFeed(self.shell, request)
+    def watch(self, request: rpc_pb2.WatchCreateRequest, seen: int = 0) -> Feed:
+        return MemberFeed(self.shell, request, seen)
 
     def renew(self, lease_id: int) -> int:
         return self.run_job(jobs.renew(lease_id))
 
     def keep(self, lease_id: int, ttl_s: int, alive_at: float) -> Renewal:
-        return MemberRenewal(self.shell, lease_id)
+        return MemberRenewal(self.shell, lease_id, alive_at)
 
     def backup(self, path: AnyPath) -> int:
         return self.run_job(jobs.backup(path))
@@ -203,17 +214,25 @@ class MemberFeed(Feed):
     """A watch's events, fetched from the store's thread."""
 
     def __init__(
-        self, shell: EmbeddedShell, request: rpc_pb2.WatchCreateRequest
+        self, shell: EmbeddedShell, request: rpc_pb2.WatchCreateRequest, seen: int
     ) -> None:
         self._shell = shell
         self._from_now = not request.start_revision
-        self._feed = WatchFeed(request)
+        self._feed = WatchFeed(request, seen)
         self._feed.owner = shell.when_dropped(self, self._feed.close)
         # No need to wait: jobs run in order, so the watch sees all later writes.
         shell.post(self._feed.open, ThreadPromise(shell))
 
     def started(self) -> None:
         self._shell.check_open()
+
+    def start_revision(self) -> int:
+        if not self._feed.start_revision:
+            # This blocks, also in asyncio, until the jobs before it have begun.
+            promise = ThreadPromise(self._shell)
+            self._shell.post(lambda _, done: done.resolve(None), promise)
+            promise.wait()
+        return self._feed.start_revision
 
     def read(self, taken: int, timeout_s: float | None) -> Sequence[WatchItem] | None:
         promise = ThreadPromise(self._shell)
@@ -233,9 +252,9 @@ class MemberFeed(Feed):
 class MemberRenewal(Renewal):
     """A lease that the store's thread renews."""
 
-    def __init__(self, shell: EmbeddedShell, lease_id: int) -> None:
+    def __init__(self, shell: EmbeddedShell, lease_id: int, alive_at: float) -> None:
         self._shell = shell
-        self._feed = RenewalFeed(lease_id)
+        self._feed = RenewalFeed(lease_id, alive_at)
         shell.post(self._feed.open, ThreadPromise(shell))
 
     @property
@@ -244,13 +263,18 @@ class MemberRenewal(Renewal):
             return f"{self._shell.make_error()}"
         return self._feed.loss
 
-    def wait(self, timeout_s: float | None) -> str:
+    @property
+    def alive_at(self) -> float:
+        return self._feed.alive_at
+
+    def guard(self, claim: Claim) -> None:
+        self._shell.post(partial(self._feed.guard, claim), ThreadPromise(self._shell))
+
+    def wait(self, timeout_s: float | None) -> None:
         promise = ThreadPromise(self._shell)
-        try:
+        with suppress(RevstoreError):  # ``loss`` reports it.
             self._shell.post(self._feed.wait, promise)
-            return promise.value() if promise.wait_done(timeout_s) else ""
-        except RevstoreError as exc:
-            return f"{exc}"
+            promise.wait_done(timeout_s)
 
     def stop(self) -> None:
         self._shell.post_call(self._feed.close)

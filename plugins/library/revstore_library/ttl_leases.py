@@ -18,7 +18,10 @@ CLAIM_IDS = range(DEADLINE_IDS.stop, DEADLINE_IDS.stop + (1 << 32))
 RESERVED_IDS = range(DEADLINE_IDS.start, CLAIM_IDS.stop)
 """An embedded store never assigns these."""
 SERVER_IDS = range(0x7D3B << 48, 0x7D3C << 48)
-"""A client draws from these. To the server they are ordinary leases."""
+"""Clients' deadlines are among these. To the server they are ordinary leases, and it
+assigns 1 in 32,768 IDs from this range too."""
+MARKED_IDS = range(0x7D3B_5C << 40, 0x7D3B_5D << 40)
+"""A client draws from this part, which is small enough for any other to recognize."""
 
 TTL_MAX_S = 100 * 365 * 86400
 ROUNDING = 0.001

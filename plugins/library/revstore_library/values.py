@@ -171,7 +171,10 @@ class RangeResult(msgspec.Struct, Generic[V], frozen=True):
 
 
 class TxnResult(msgspec.Struct, Generic[V], frozen=True):
-    """Result of ``txn``, with one result for each operation that was run."""
+    """Result of ``txn``, with one result for each operation that was run.
+
+    As a condition, it stands for ``succeeded``.
+    """
 
     succeeded: bool
     """True if all comparisons were true."""
@@ -179,6 +182,9 @@ class TxnResult(msgspec.Struct, Generic[V], frozen=True):
     results: tuple[
         PutResult[V] | DeleteResult[V] | RangeResult[V] | TxnResult[V], ...
     ] = ()
+
+    def __bool__(self) -> bool:
+        return self.succeeded
 
 
 class LeaseInfo(msgspec.Struct, frozen=True):
@@ -200,11 +206,11 @@ class HashResult(msgspec.Struct, frozen=True):
 
 
 class WatchCanceled(RevstoreError):  # noqa: N818 - etcd's term
-    """A watch cannot continue: history was compacted, or the store closed or failed.
+    """A watch cannot continue: its history is gone, or the store closed or failed.
 
     To resume without a gap, start a new watch at ``next_revision`` (0 if unknown). A
-    nonzero ``compact_revision`` means that undelivered events were compacted, so you
-    need to read the keys again.
+    nonzero ``compact_revision`` means that undelivered events were compacted, or that
+    the store has gone back or is another one. You then need to read the keys again.
     """
 
     def __init__(
@@ -213,6 +219,15 @@ class WatchCanceled(RevstoreError):  # noqa: N818 - etcd's term
         super().__init__(reason)
         self.compact_revision = compact_revision
         self.next_revision = next_revision
+
+
+def gone_back(seen: int, revision: int) -> WatchCanceled:
+    """Return the error for a watch that has seen more than its store has."""
+    reason = (
+        f"the store has gone back from revision {seen} to {revision}, as after a "
+        "restore; read the keys again"
+    )
+    return WatchCanceled(reason, compact_revision=revision)
 
 
 def cancel_reason(response: rpc_pb2.WatchResponse) -> str:

@@ -17,7 +17,7 @@ from revstore_library.conversion import Converter
 from revstore_library.values import Position, V, WatchBatch, WatchCanceled, WatchEvent
 
 WatchItem = WatchBatch | WatchCanceled | int
-"""A feed item: events, a cancellation, or the revision the watch starts after."""
+"""A feed item: events, a cancellation, or a revision that no event is left before."""
 
 
 class _Offset(NamedTuple):

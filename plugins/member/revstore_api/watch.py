@@ -13,6 +13,7 @@ from __future__ import annotations
 from functools import partial
 
 from revstore import errors
+from revstore.common.call_metadata import LAST_PROGRESS
 from revstore.errors import ApiError
 from revstore.interfaces.transport import Method, Stream, StreamHandler
 from revstore.proto import rpc_pb2
@@ -35,6 +36,13 @@ UNREAD_RESPONSES_MAX = 65_536
 
 def methods(replica: Replica) -> list[Method]:
     return [stream_method(WATCH, WatchHandler, replica)]
+
+
+def report_last_progress(replica: Replica) -> None:
+    """Before a stop, move quiet watches past the compactions, so that they can resume."""
+    for watch, stream in tuple(replica.client_watches.items()):
+        if stream.metadata().get(LAST_PROGRESS) == "true":
+            watch.progress()
 
 
 def status_text(error: ApiError) -> str:

@@ -25,6 +25,7 @@ from revstore.plugin.manager import PluginManager
 from revstore.plugin.schemes import has_tls
 from revstore.version import revstore_version
 from revstore_api.service import build_table
+from revstore_api.watch import report_last_progress
 from revstore_replica.peers.peering import PeerSettings
 from revstore_server import interpreter
 from revstore_server.asyncio_shell import AsyncNode, RemovedError
@@ -214,6 +215,7 @@ async def _serve(
         # First, so that a slow client cannot keep the cluster waiting for a new leader.
         await node.hand_over()
         table.leader_wait.close()
+        report_last_progress(node.replica)
         await asyncio.gather(*(server.drain(DRAIN_TIMEOUT_S) for server in servers))
 
 

@@ -186,10 +186,12 @@ async def _observe(session: Session, prefix: str) -> None:
     revision = client.revision
     rows = client.range(prefix=prefix, revision=revision)
     candidates = {pair.key: pair async for pair in rows}
+    depth = prefix.count("/")
     shown = None
     async with client.watch(prefix=prefix, start_revision=revision + 1) as watcher:
         while True:
-            pairs = candidates.values()
+            # Deeper keys belong to other elections.
+            pairs = [p for p in candidates.values() if p.key.count(b"/") == depth]
             leader = min(pairs, key=lambda pair: pair.create_revision, default=None)
             if leader is not None and leader != shown:
                 _print_pair(session, shown := leader)

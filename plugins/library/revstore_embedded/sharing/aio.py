@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 
@@ -31,6 +32,7 @@ from revstore_library.aio.connection import AsyncConnection, AsyncFeed, AsyncRen
 from revstore_library.aio.store import AsyncStore
 from revstore_library.api_errors import typed_error
 from revstore_library.calls import Call
+from revstore_library.known_leases import Claim
 from revstore_library.methods import COMPACT
 from revstore_library.values import KeyValue
 from revstore_library.watch_cursor import WatchItem
@@ -136,10 +138,10 @@ class AsyncSharedConnection(AsyncMemberConnection):
             return super().read(request)
         return AsyncConnection.read(self, request)
 
-    def watch(self, request: rpc_pb2.WatchCreateRequest) -> AsyncFeed:
+    def watch(self, request: rpc_pb2.WatchCreateRequest, seen: int = 0) -> AsyncFeed:
         if self.is_owner():
-            return super().watch(request)
-        return AsyncAttachedFeed(self.shell, request)
+            return super().watch(request, seen)
+        return AsyncAttachedFeed(self.shell, request, seen)
 
     async def renew(self, lease_id: int) -> int:
         if self.is_owner():
@@ -219,13 +221,13 @@ class AsyncAttachedFeed(AsyncFeed):
     """A watch on the attachment's thread, which runs these methods in order."""
 
     def __init__(
-        self, shell: StandbyShell, request: rpc_pb2.WatchCreateRequest
+        self, shell: StandbyShell, request: rpc_pb2.WatchCreateRequest, seen: int
     ) -> None:
         self._shell = shell
         self._inner: StreamFeed
 
         def create() -> None:
-            self._inner = shell.attachment.watch(request)
+            self._inner = shell.attachment.watch(request, seen)
 
         shell.attachment.call_soon(create)
         if LoopPromise.blocks_thread:
@@ -237,6 +239,12 @@ class AsyncAttachedFeed(AsyncFeed):
 
     async def started(self) -> None:
         await _run(self._shell, lambda: self._inner.started())
+
+    def start_revision(self) -> int:
+        if not hasattr(self, "_inner") or not self._inner.start_revision():
+            # This blocks, also in asyncio, as ``revisions`` does.
+            self._shell.run_blocking(lambda: self._inner.started())
+        return self._inner.start_revision()
 
     async def read(
         self, taken: int, timeout_s: float | None
@@ -258,6 +266,7 @@ class AsyncAttachedRenewal(AsyncRenewal):
     ) -> None:
         self._shell = shell
         self._lease_id = lease_id
+        self._first_alive_at = alive_at
         self._inner: LeaseRenewal
 
         def create() -> None:
@@ -272,11 +281,16 @@ class AsyncAttachedRenewal(AsyncRenewal):
             return f"{self._shell.make_error()}"
         return self._inner.loss if hasattr(self, "_inner") else ""
 
-    async def wait(self, timeout_s: float | None) -> str:
-        try:
-            return await _run(self._shell, lambda: self._inner.wait(timeout_s))
-        except RevstoreError as exc:
-            return f"{exc}"
+    @property
+    def alive_at(self) -> float:
+        return self._inner.alive_at if hasattr(self, "_inner") else self._first_alive_at
+
+    def guard(self, claim: Claim) -> None:
+        self._shell.attachment.call_soon(lambda: self._inner.guard(claim))
+
+    async def wait(self, timeout_s: float | None) -> None:
+        with suppress(RevstoreError):  # ``loss`` reports it.
+            await _run(self._shell, lambda: self._inner.wait(timeout_s))
 
     def stop(self) -> None:
         self._shell.release_lease(self._lease_id)

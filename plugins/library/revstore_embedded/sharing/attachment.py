@@ -26,13 +26,13 @@ from revstore.proto import rpc_pb2
 from revstore_client.admin import Maintenance
 from revstore_client.caller import Caller, CallOptions
 from revstore_client.connection import ClientResources
-from revstore_client.lease import LeaseRenewal, LeaseRenewer
+from revstore_client.lease import LeaseRenewal
 from revstore_client.loopthread import LoopThread
 from revstore_client.owner_channel import RECONNECT_S, OwnerChannel, was_refused
 from revstore_client.pool import Pool, cancel_all
 from revstore_client.retry import OutcomeUnknown, RetryAction, decide_retry, final_error
 from revstore_client.shared_files import SharedFiles
-from revstore_client.watch import StreamFeed, WatchStream
+from revstore_client.watch import StreamFeed
 from revstore_embedded.promises import Promise
 from revstore_embedded.sharing.methods import LONG_PATHS, REVISIONS
 from revstore_library.calls import Call
@@ -175,9 +175,9 @@ class Attachment:
             pool = Pool([self._files.endpoint], lambda _: channel, random)
             caller = Caller(pool, random, "", "")
             # No lease ages while the owner is away, so only the store can end one.
-            renewer = LeaseRenewer(caller, self._options, outages_count=False)
-            self._resources = ClientResources(caller, renewer)
-            self._resources.streams[False] = WatchStream(caller, self._options)
+            self._resources = ClientResources(
+                caller, self._options, outages_count=False
+            )
             self._thread.set_cleanup(partial(self._close_client, self._resources))
         return self._resources
 
@@ -221,13 +221,13 @@ class Attachment:
         self.has_streams = True
         return self._client().renewer.keep(lease_id, ttl_s, alive_at)
 
-    def watch(self, request: rpc_pb2.WatchCreateRequest) -> StreamFeed:
+    def watch(self, request: rpc_pb2.WatchCreateRequest, seen: int) -> StreamFeed:
         async def wait_until_started() -> None:
             with suppress(errors.RevstoreError):  # The reader gets it too.
                 await feed.started()
 
         self.has_streams = True
-        feed = StreamFeed(self._client().streams[False], request, self.timeout_s)
+        feed = StreamFeed(self._client().streams[False], request, seen, self.timeout_s)
         task = asyncio.create_task(wait_until_started())
         self._starting_watches.add(task)
         task.add_done_callback(self._starting_watches.discard)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 
@@ -30,6 +31,7 @@ from revstore_embedded.sharing.standby import StandbyShell
 from revstore_embedded.sync import EmbeddedStore, MemberConnection
 from revstore_library.api_errors import typed_error
 from revstore_library.calls import Call
+from revstore_library.known_leases import Claim
 from revstore_library.methods import COMPACT
 from revstore_library.sync.connection import Connection, Feed, Renewal
 from revstore_library.sync.store import Store
@@ -137,10 +139,10 @@ class SharedConnection(MemberConnection):
             return super().read(request)
         return Connection.read(self, request)
 
-    def watch(self, request: rpc_pb2.WatchCreateRequest) -> Feed:
+    def watch(self, request: rpc_pb2.WatchCreateRequest, seen: int = 0) -> Feed:
         if self.is_owner():
-            return super().watch(request)
-        return AttachedFeed(self.shell, request)
+            return super().watch(request, seen)
+        return AttachedFeed(self.shell, request, seen)
 
     def renew(self, lease_id: int) -> int:
         if self.is_owner():
@@ -220,13 +222,13 @@ class AttachedFeed(Feed):
     """A watch on the attachment's thread, which runs these methods in order."""
 
     def __init__(
-        self, shell: StandbyShell, request: rpc_pb2.WatchCreateRequest
+        self, shell: StandbyShell, request: rpc_pb2.WatchCreateRequest, seen: int
     ) -> None:
         self._shell = shell
         self._inner: StreamFeed
 
         def create() -> None:
-            self._inner = shell.attachment.watch(request)
+            self._inner = shell.attachment.watch(request, seen)
 
         shell.attachment.call_soon(create)
         if ThreadPromise.blocks_thread:
@@ -238,6 +240,12 @@ class AttachedFeed(Feed):
 
     def started(self) -> None:
         _run(self._shell, lambda: self._inner.started())
+
+    def start_revision(self) -> int:
+        if not hasattr(self, "_inner") or not self._inner.start_revision():
+            # This blocks, also in asyncio, as ``revisions`` does.
+            self._shell.run_blocking(lambda: self._inner.started())
+        return self._inner.start_revision()
 
     def read(self, taken: int, timeout_s: float | None) -> Sequence[WatchItem] | None:
         return _run(self._shell, lambda: self._inner.read(taken, timeout_s))
@@ -257,6 +265,7 @@ class AttachedRenewal(Renewal):
     ) -> None:
         self._shell = shell
         self._lease_id = lease_id
+        self._first_alive_at = alive_at
         self._inner: LeaseRenewal
 
         def create() -> None:
@@ -271,11 +280,16 @@ class AttachedRenewal(Renewal):
             return f"{self._shell.make_error()}"
         return self._inner.loss if hasattr(self, "_inner") else ""
 
-    def wait(self, timeout_s: float | None) -> str:
-        try:
-            return _run(self._shell, lambda: self._inner.wait(timeout_s))
-        except RevstoreError as exc:
-            return f"{exc}"
+    @property
+    def alive_at(self) -> float:
+        return self._inner.alive_at if hasattr(self, "_inner") else self._first_alive_at
+
+    def guard(self, claim: Claim) -> None:
+        self._shell.attachment.call_soon(lambda: self._inner.guard(claim))
+
+    def wait(self, timeout_s: float | None) -> None:
+        with suppress(RevstoreError):  # ``loss`` reports it.
+            _run(self._shell, lambda: self._inner.wait(timeout_s))
 
     def stop(self) -> None:
         self._shell.release_lease(self._lease_id)

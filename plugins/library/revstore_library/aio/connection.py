@@ -11,6 +11,7 @@ from revstore.proto import rpc_pb2
 from revstore_library import calls
 from revstore_library.calls import Call
 from revstore_library.conversion import BYTES
+from revstore_library.known_leases import Claim, KnownLeases
 from revstore_library.values import KeyValue
 from revstore_library.watch_cursor import WatchItem
 
@@ -23,6 +24,10 @@ class AsyncFeed(ABC):
     @abstractmethod
     async def started(self) -> None:
         """Wait until the watch is active. Raises: RevstoreError."""
+
+    @abstractmethod
+    def start_revision(self) -> int:
+        """Return the store's revision at the watch's start; 0 if it has not started."""
 
     @abstractmethod
     async def read(
@@ -51,9 +56,18 @@ class AsyncRenewal(ABC):
     def loss(self) -> str:
         """The reason the lease was lost; empty while it is alive."""
 
+    @property
     @abstractmethod
-    async def wait(self, timeout_s: float | None) -> str:
-        """Wait until the lease is lost; return the reason, or "" on timeout."""
+    def alive_at(self) -> float:
+        """The time at which the last successful renewal was sent."""
+
+    @abstractmethod
+    def guard(self, claim: Claim) -> None:
+        """From now on, the lease is also lost once the claim's key is gone."""
+
+    @abstractmethod
+    async def wait(self, timeout_s: float | None) -> None:
+        """Wait until the lease is lost or renewals stop, or until the timeout."""
 
     @abstractmethod
     def stop(self) -> None:
@@ -93,6 +107,16 @@ class AsyncConnection(ABC):
         leases: dict[int, int] = vars(self).setdefault("_ttl_leases", {})
         return leases
 
+    @property
+    @abstractmethod
+    def known_leases(self) -> KnownLeases:
+        """The leases for which this process has objects."""
+
+    @property
+    @abstractmethod
+    def is_closed(self) -> bool:
+        """True once the program has closed the store."""
+
     @abstractmethod
     def clock(self) -> float:
         """Return the current monotonic time in seconds."""
@@ -127,8 +151,8 @@ class AsyncConnection(ABC):
             yield await self.call(page)
 
     @abstractmethod
-    def watch(self, request: rpc_pb2.WatchCreateRequest) -> AsyncFeed:
-        """Start a watch."""
+    def watch(self, request: rpc_pb2.WatchCreateRequest, seen: int = 0) -> AsyncFeed:
+        """Start a watch, which is canceled if the store is below revision ``seen``."""
 
     @abstractmethod
     async def renew(self, lease_id: int) -> int:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
+from contextlib import suppress
 from random import SystemRandom
 from typing import SupportsIndex, TypeVar
 
@@ -11,9 +12,11 @@ from revstore import errors
 from revstore.errors import LeaseNotFoundError, UsageError
 from revstore_library import calls, ttl_leases
 from revstore_library.aio.connection import AsyncConnection
+from revstore_library.api_errors import typed_error
 from revstore_library.arguments import to_number
 from revstore_library.calls import Call
-from revstore_library.txn import ExpiringPuts
+from revstore_library.conversion import BYTES
+from revstore_library.txn import Compare, Delete, ExpiringPuts
 
 T = TypeVar("T")
 
@@ -72,9 +75,28 @@ async def call_with_ttls(
             ttl_min_s = max(ttl_min_s, 2 * elapsed_s)
 
 
-async def check_revocable(connection: AsyncConnection, lease_id: int) -> None:
-    """Raise UsageError if the lease's keys have only their deadline in common."""
-    if not _is_deadline(connection, lease_id):
+async def grant_ordinary(
+    connection: AsyncConnection, ttl_s: int, lease_id: int
+) -> tuple[int, int]:
+    """Grant a lease that no client mistakes for a deadline; return its ID and TTL."""
+    granted = await connection.call(calls.grant(ttl_s, lease_id))
+    if lease_id or not ttl_leases.is_ttl_lease(granted[0]):
+        return granted
+    with suppress(LeaseNotFoundError):
+        await connection.call(calls.revoke(granted[0]))
+    lease_id = SystemRandom().randrange(1, ttl_leases.RESERVED_IDS.start)
+    return await connection.call(calls.grant(ttl_s, lease_id))
+
+
+async def revoke(connection: AsyncConnection, lease_id: int) -> None:
+    """Revoke a lease, but delete no keys that have only their deadline in common.
+
+    Raises:
+        LeaseNotFoundError: it has ended already.
+        UsageError: it is the deadline of several keys.
+    """
+    if lease_id in connection.known_leases or not ttl_leases.is_ttl_lease(lease_id):
+        await connection.call(calls.revoke(lease_id))
         return
     info = await connection.call(calls.time_to_live(lease_id, True))
     if len(info.keys) > 1:
@@ -82,6 +104,15 @@ async def check_revocable(connection: AsyncConnection, lease_id: int) -> None:
             f"{len(info.keys)} keys that were written with ttl_s share this lease, and "
             "revoking it would delete them all; call delete() for those that you mean"
         )
+    if not _is_deadline(connection, lease_id):
+        await connection.call(calls.revoke(lease_id))
+        return
+    if not info.granted_ttl_s:
+        raise typed_error(errors.LEASE_NOT_FOUND)
+    # The lease is left to expire, because a writer may attach a key at any moment.
+    for key in info.keys:
+        is_attached = Compare.lease(key, "=", lease_id)
+        await connection.call(calls.txn([is_attached], [Delete(key)], (), BYTES, []))
 
 
 def check_renewable(connection: AsyncConnection, lease_id: int) -> None:
@@ -94,25 +125,26 @@ def check_renewable(connection: AsyncConnection, lease_id: int) -> None:
 
 
 def _is_deadline(connection: AsyncConnection, lease_id: int) -> bool:
-    if connection.keeps_deadlines:
-        return lease_id in ttl_leases.DEADLINE_IDS
-    # A server may assign an ID of this range too, so only our own are certain.
-    is_in_range = lease_id in ttl_leases.SERVER_IDS
-    return is_in_range and lease_id in connection.ttl_leases.values()
+    is_marked = lease_id in ttl_leases.DEADLINE_IDS or lease_id in ttl_leases.MARKED_IDS
+    return is_marked and lease_id not in connection.known_leases
 
 
 async def _grant(connection: AsyncConnection, tick: int, now: float) -> int:
-    if connection.keeps_deadlines:
-        lease_id = ttl_leases.DEADLINE_IDS[tick]
-    else:
-        # Clients cannot share a lease: their clocks and their permissions differ.
-        lease_id = SystemRandom().choice(ttl_leases.SERVER_IDS)
     ttl_s = max(math.ceil(tick / ttl_leases.TICKS_PER_S - now), 1)
-    try:
-        await connection.call(calls.repeatable_grant(ttl_s, lease_id))
-    except errors.ApiError as error:
-        if error != errors.LEASE_EXIST:
-            raise
+    while True:
+        if connection.keeps_deadlines:
+            lease_id = ttl_leases.DEADLINE_IDS[tick]
+        else:
+            # Clients cannot share a lease: their clocks and their permissions differ.
+            lease_id = SystemRandom().choice(ttl_leases.MARKED_IDS)
+        try:
+            await connection.call(calls.repeatable_grant(ttl_s, lease_id))
+            break
+        except errors.ApiError as error:
+            if error != errors.LEASE_EXIST:
+                raise
+            if connection.keeps_deadlines:
+                break  # It has the same deadline, whichever process has granted it.
     if len(connection.ttl_leases) >= REMEMBERED_LEASES_MAX:
         connection.ttl_leases.clear()
     connection.ttl_leases[tick] = lease_id

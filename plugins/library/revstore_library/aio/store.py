@@ -17,10 +17,11 @@ from revstore_library.aio.connection import AsyncConnection
 from revstore_library.aio.expiry import (
     call_with_ttls,
     check_renewable,
-    check_revocable,
+    grant_ordinary,
+    revoke,
     write_with_ttl,
 )
-from revstore_library.aio.lease import AsyncLease
+from revstore_library.aio.lease import AsyncLease, renew
 from revstore_library.aio.watch import AsyncWatcher
 from revstore_library.api_errors import typed_error
 from revstore_library.arguments import Span, make_explicit_span, make_span, to_number
@@ -277,7 +278,11 @@ class AsyncBaseStore(AsyncView[V], AsyncClosing, Generic[V, W]):
             )
             return await write_with_ttl(self._connection, ttl_s, lease, put)
         call = calls.put(key, value, lease, prev_kv, self._converter)
-        return await self._connection.call(call)
+        try:
+            return await self._connection.call(call)
+        except errors.LeaseNotFoundError:
+            self._connection.known_leases.note_ended(int(lease))
+            raise
 
     async def replace(
         self,
@@ -301,7 +306,11 @@ class AsyncBaseStore(AsyncView[V], AsyncClosing, Generic[V, W]):
             return calls.txn([unchanged], [put], (), self._converter, [])
 
         if ttl_s is None:
-            result = await self._connection.call(make_call(lease))
+            try:
+                result = await self._connection.call(make_call(lease))
+            except errors.LeaseNotFoundError:
+                self._connection.known_leases.note_ended(int(lease))
+                raise
         else:
             result = await write_with_ttl(self._connection, ttl_s, lease, make_call)
         return PutResult(result.revision) if result.succeeded else None
@@ -424,7 +433,7 @@ class AsyncBaseStore(AsyncView[V], AsyncClosing, Generic[V, W]):
         (``after=event.position``). ``puts=False`` and ``deletes=False`` filter events,
         ``prev_kv`` adds the previous pair, and ``progress`` requests periodic progress
         notifications. The watcher raises WatchCanceled if the start revision has been
-        compacted.
+        compacted, or if the store has gone back before its position.
         """
         request = calls.watch(make_span(key, prefix, start, end), start_revision, after)
         request.prev_kv, request.progress_notify = prev_kv, progress
@@ -449,19 +458,26 @@ class AsyncBaseStore(AsyncView[V], AsyncClosing, Generic[V, W]):
         """
         connection = self._connection
         sent_at = connection.clock()
-        granted = await connection.call(calls.grant(ttl_s, lease_id))
+        granted = await grant_ordinary(connection, ttl_s, lease_id)
         lease = AsyncLease(connection, *granted, sent_at)
         return lease.keep() if keep else lease
 
     async def revoke(self, lease: SupportsIndex) -> None:
         """Revoke a lease and delete its keys.
 
+        For the deadline of a key with a ``ttl_s``, it only deletes that key.
+
         Raises:
             LeaseNotFoundError: it has ended already.
             UsageError: it is the deadline of several keys that have a ``ttl_s``.
         """
-        await check_revocable(self._connection, to_number(lease, "lease"))
-        await self._connection.call(calls.revoke(lease))
+        connection, lease_id = self._connection, to_number(lease, "lease")
+        try:
+            await revoke(connection, lease_id)
+        except errors.LeaseNotFoundError:
+            connection.known_leases.note_ended(lease_id)
+            raise
+        connection.known_leases.note_ended(lease_id)
 
     async def keep_alive(self, lease: SupportsIndex) -> int:
         """Renew a lease once; return its TTL, or 0 if it no longer exists.
@@ -470,13 +486,16 @@ class AsyncBaseStore(AsyncView[V], AsyncClosing, Generic[V, W]):
         """
         lease_id = to_number(lease, "lease")
         check_renewable(self._connection, lease_id)
-        return await self._connection.renew(lease_id)
+        return await renew(self._connection, lease_id)
 
     async def time_to_live(
         self, lease: SupportsIndex, *, keys: bool = False
     ) -> LeaseInfo:
         """Return a lease's remaining TTL and, optionally, its keys."""
-        return await self._connection.call(calls.time_to_live(lease, keys))
+        info = await self._connection.call(calls.time_to_live(lease, keys))
+        if not info.granted_ttl_s:
+            self._connection.known_leases.note_ended(int(lease))
+        return info
 
     async def leases(self) -> list[int]:
         """Return the IDs of all leases."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Generic, Self
 
-from revstore.errors import RevstoreError
+from revstore.errors import RevstoreError, UsageError
 from revstore.proto import rpc_pb2
 from revstore_library.aio.connection import AsyncConnection
 from revstore_library.arguments import deadline_after, time_left
@@ -32,7 +32,8 @@ class AsyncWatcher(Generic[V]):
         self._connection = connection
         self._cursor = WatchCursor(request.start_revision, after, converter)
         self._closed = False
-        self._feed = connection.watch(request)
+        self._from_now = not request.start_revision
+        self._feed = connection.watch(request, 0 if after is None else after.revision)
 
     async def started(self) -> Self:
         """Wait until the watch is active. Entering a ``with`` block does this for you.
@@ -51,13 +52,27 @@ class AsyncWatcher(Generic[V]):
 
     @property
     def revision(self) -> int:
-        """The revision up to which all events have been delivered."""
-        return self._cursor.revision
+        """The revision up to which all events have been delivered; see ``position``."""
+        return self._cursor.revision or self._start_revision()
 
     @property
     def position(self) -> Position:
-        """The position after the last event, to resume with ``watch(after=...)``."""
-        return self._cursor.position
+        """The position after the last event, to resume with ``watch(after=...)``.
+
+        Before the first event, it is the watch's start. An asyncio client knows that
+        only after ``started``, and raises UsageError until then.
+        """
+        position = self._cursor.position
+        return position if position.revision else Position(self._start_revision())
+
+    def _start_revision(self) -> int:
+        if not self._from_now:
+            return 0
+        if not (revision := self._feed.start_revision()):
+            raise UsageError(
+                "the watch has not started; enter its with block, or call started()"
+            )
+        return revision
 
     async def next_event(self, timeout_s: float | None = None) -> WatchEvent[V] | None:
         """Wait for the next event; return None on timeout or if the watch is closed.

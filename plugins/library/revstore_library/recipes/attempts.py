@@ -29,6 +29,23 @@ ERROR_CHARACTERS_MAX = 500
 DOUBLINGS_MAX = 6
 
 
+class QueueKeys:
+    """The keys and key prefixes of one queue."""
+
+    def __init__(self, name: bytes) -> None:
+        self.prefix = name + b"/"
+        self.last = name + b"/last"
+        self.idle = name + b"/.idle/"
+        # With N's leading zero, these leave out a nested queue such as NAME/items.
+        self.items = name + b"/items/0"
+        self.claims = name + b"/claims/0"
+        self.dead = name + b"/.dead/0"
+        self.parked = name + b"/.parked/0"
+
+    def item(self, number: int) -> bytes:
+        return b"%s%015d" % (self.items, number)
+
+
 class JobKeys:
     """The keys of one job, given its key in any of the folders above."""
 

@@ -12,18 +12,19 @@ class LockLostError(RevstoreError):
     """A lock was lost before it was released, so another may have held it too."""
 
 
-def lost_error(prefix: str) -> LockLostError:
+def lost_error(prefix: bytes) -> LockLostError:
     return LockLostError(_describe(prefix))
 
 
-def log_loss(prefix: str) -> None:
+def log_loss(prefix: bytes) -> None:
     # The name is in the text, because an application's handlers do not show fields.
     LOG.warn(_describe(prefix))
 
 
-def _describe(prefix: str) -> str:
+def _describe(prefix: bytes) -> str:
+    name = prefix.removesuffix(b"/").decode(errors="backslashreplace")
     return (
-        f"the lock {prefix.removesuffix('/')!r} was lost before it was released, and "
+        f"the lock {name!r} was lost before it was released, and "
         "another caller may have held it; increase its ttl_s if holders can pause for "
         "this long"
     )

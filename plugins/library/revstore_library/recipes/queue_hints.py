@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from math import inf
 from weakref import WeakKeyDictionary
 
-from revstore_library.recipes.attempts import ATTEMPTS, JobKeys
+from revstore_library.recipes.attempts import ATTEMPTS, JobKeys, QueueKeys
 from revstore_library.values import EventType, WatchEvent
 
 QUEUES_MAX = 1024
@@ -56,8 +56,8 @@ class Bookmark:
 class Changes:
     """The net effect of a queue's events; the sets hold items' keys."""
 
-    def __init__(self, name: str, events: Iterable[WatchEvent]) -> None:
-        items, claims = f"{name}/items/".encode(), f"{name}/claims/".encode()
+    def __init__(self, queue: QueueKeys, events: Iterable[WatchEvent]) -> None:
+        items, claims = queue.items, queue.claims
         is_free: dict[bytes, bool] = {}
         deleted: set[bytes] = set()
         self.new_claims = 0
@@ -110,11 +110,11 @@ class QueueHints:
             self.bookmark = replace(bookmark, updated_at=-inf)
 
 
-_hints: WeakKeyDictionary[object, dict[str, QueueHints]] = WeakKeyDictionary()
+_hints: WeakKeyDictionary[object, dict[bytes, QueueHints]] = WeakKeyDictionary()
 
 
-def hints_for(connection: object, name: str) -> QueueHints:
+def hints_for(connection: object, queue: QueueKeys) -> QueueHints:
     by_name = _hints.setdefault(connection, {})
     if len(by_name) >= QUEUES_MAX:
         by_name.clear()
-    return by_name.setdefault(name, QueueHints())
+    return by_name.setdefault(queue.prefix, QueueHints())

@@ -10,6 +10,7 @@ from typing import Any, Self
 from revstore.errors import LeaseNotFoundError, Unavailable, UsageError
 from revstore_library import calls
 from revstore_library.arguments import deadline_after, time_left
+from revstore_library.known_leases import ENDED, NOT_RENEWED, Claim
 from revstore_library.sync.connection import Connection, Renewal
 
 INHERITED = (
@@ -28,7 +29,7 @@ class Lease:
         self, connection: Connection, lease_id: int, ttl_s: int, alive_at: float
     ) -> None:
         self._connection = connection
-        self._alive_at = alive_at
+        self._status = connection.known_leases.add(lease_id, alive_at)
         self._renewal: Renewal | None = None
         self._pid = os.getpid()
         self.id = lease_id
@@ -56,49 +57,71 @@ class Lease:
     def keep_alive(self) -> int:
         """Renew once; return the TTL in seconds, or 0 if the lease no longer exists."""
         self._check_own()
-        sent_at = self._connection.clock()
-        if ttl_s := self._connection.renew(self.id):
-            self._alive_at = sent_at
-        return ttl_s
+        return renew(self._connection, self.id)
 
     def keep(self) -> Self:
         """Start renewing the lease in the background. Idempotent."""
         self._check_own()
         if self._renewal is None:
-            self._renewal = self._connection.keep(self.id, self.ttl_s, self._alive_at)
+            alive_at = self._status.alive_at
+            self._renewal = self._connection.keep(self.id, self.ttl_s, alive_at)
         return self
+
+    def _guard(self, key: bytes, create_revision: int = 0) -> None:
+        """For recipes: count a kept lease as lost once this key of it is gone."""
+        if (renewal := self._renewal) is not None:
+            renewal.guard(Claim(key, self.id, create_revision))
 
     def release(self) -> None:
         """Stop renewing the lease and let it expire."""
-        renewal, self._renewal = self._renewal, None
+        renewal, status = self._renewal, self._status
         if renewal is not None and not self.is_inherited:
+            status.alive_at = max(status.alive_at, renewal.alive_at)
+            status.loss = status.loss or renewal.loss
+            self._renewal = None
             renewal.stop()
 
     @property
     def loss(self) -> str:
-        """Why the lease was lost during background renewal; empty while it is alive."""
+        """Why the lease is lost; empty while it is alive."""
         if self.is_inherited:
             return INHERITED  # This process would not learn of a loss.
-        return "" if self._renewal is None else self._renewal.loss
+        if self._status.loss:
+            return self._status.loss
+        if (renewal := self._renewal) is not None:
+            return renewal.loss
+        if self._connection.is_closed:
+            return "the store is closed"
+        is_overdue = self._connection.clock() >= self._status.alive_at + self.ttl_s
+        return NOT_RENEWED if is_overdue else ""
 
     @property
     def lost(self) -> bool:
-        """True if background renewal has detected that the lease was lost."""
+        """True if the lease has ended, or has gone without a renewal for its TTL.
+
+        It is also True once the store is closed.
+        """
         return bool(self.loss)
 
     def wait_lost(self, timeout_s: float | None = None) -> str:
         """Wait until the lease is lost; return the reason, or "" after ``timeout_s``.
 
-        Raises UsageError unless the lease is being renewed in the background.
+        Raises UsageError if the lease is alive, and not renewed in the background.
         """
         self._check_own()
-        if self._renewal is None:
-            raise UsageError("this lease is not being renewed; call keep() first")
-        return self._renewal.wait(time_left(deadline_after(timeout_s)))
+        deadline = deadline_after(timeout_s)
+        renewal = self._renewal
+        if not self.lost:
+            if renewal is None:
+                raise UsageError("this lease is not being renewed; call keep() first")
+            renewal.wait(time_left(deadline))
+        return self.loss
 
     def revoke(self) -> None:
         """Revoke the lease and delete its keys. Raises: LeaseNotFoundError."""
         self._check_own()
+        # Before the call, which may take effect even if it fails.
+        self._status.loss = self._status.loss or ENDED
         self.release()
         self._connection.call(calls.revoke(self.id))
 
@@ -110,3 +133,11 @@ class Lease:
             return
         with suppress(LeaseNotFoundError):
             self.revoke()
+
+
+def renew(connection: Connection, lease_id: int) -> int:
+    """Renew a lease once, and update its object, if there is one."""
+    sent_at = connection.clock()
+    ttl_s = connection.renew(lease_id)
+    connection.known_leases.note_renewal(lease_id, ttl_s, sent_at)
+    return ttl_s

@@ -23,10 +23,11 @@ from revstore_library.sync.connection import Connection
 from revstore_library.sync.expiry import (
     call_with_ttls,
     check_renewable,
-    check_revocable,
+    grant_ordinary,
+    revoke,
     write_with_ttl,
 )
-from revstore_library.sync.lease import Lease
+from revstore_library.sync.lease import Lease, renew
 from revstore_library.sync.watch import Watcher
 from revstore_library.txn import Compare, ExpiringPuts, Operation, Put
 from revstore_library.values import (
@@ -276,7 +277,11 @@ class BaseStore(View[V], Closing, Generic[V, W]):
             )
             return write_with_ttl(self._connection, ttl_s, lease, put)
         call = calls.put(key, value, lease, prev_kv, self._converter)
-        return self._connection.call(call)
+        try:
+            return self._connection.call(call)
+        except errors.LeaseNotFoundError:
+            self._connection.known_leases.note_ended(int(lease))
+            raise
 
     def replace(
         self,
@@ -300,7 +305,11 @@ class BaseStore(View[V], Closing, Generic[V, W]):
             return calls.txn([unchanged], [put], (), self._converter, [])
 
         if ttl_s is None:
-            result = self._connection.call(make_call(lease))
+            try:
+                result = self._connection.call(make_call(lease))
+            except errors.LeaseNotFoundError:
+                self._connection.known_leases.note_ended(int(lease))
+                raise
         else:
             result = write_with_ttl(self._connection, ttl_s, lease, make_call)
         return PutResult(result.revision) if result.succeeded else None
@@ -421,7 +430,7 @@ class BaseStore(View[V], Closing, Generic[V, W]):
         (``after=event.position``). ``puts=False`` and ``deletes=False`` filter events,
         ``prev_kv`` adds the previous pair, and ``progress`` requests periodic progress
         notifications. The watcher raises WatchCanceled if the start revision has been
-        compacted.
+        compacted, or if the store has gone back before its position.
         """
         request = calls.watch(make_span(key, prefix, start, end), start_revision, after)
         request.prev_kv, request.progress_notify = prev_kv, progress
@@ -443,19 +452,26 @@ class BaseStore(View[V], Closing, Generic[V, W]):
         """
         connection = self._connection
         sent_at = connection.clock()
-        granted = connection.call(calls.grant(ttl_s, lease_id))
+        granted = grant_ordinary(connection, ttl_s, lease_id)
         lease = Lease(connection, *granted, sent_at)
         return lease.keep() if keep else lease
 
     def revoke(self, lease: SupportsIndex) -> None:
         """Revoke a lease and delete its keys.
 
+        For the deadline of a key with a ``ttl_s``, it only deletes that key.
+
         Raises:
             LeaseNotFoundError: it has ended already.
             UsageError: it is the deadline of several keys that have a ``ttl_s``.
         """
-        check_revocable(self._connection, to_number(lease, "lease"))
-        self._connection.call(calls.revoke(lease))
+        connection, lease_id = self._connection, to_number(lease, "lease")
+        try:
+            revoke(connection, lease_id)
+        except errors.LeaseNotFoundError:
+            connection.known_leases.note_ended(lease_id)
+            raise
+        connection.known_leases.note_ended(lease_id)
 
     def keep_alive(self, lease: SupportsIndex) -> int:
         """Renew a lease once; return its TTL, or 0 if it no longer exists.
@@ -464,11 +480,14 @@ class BaseStore(View[V], Closing, Generic[V, W]):
         """
         lease_id = to_number(lease, "lease")
         check_renewable(self._connection, lease_id)
-        return self._connection.renew(lease_id)
+        return renew(self._connection, lease_id)
 
     def time_to_live(self, lease: SupportsIndex, *, keys: bool = False) -> LeaseInfo:
         """Return a lease's remaining TTL and, optionally, its keys."""
-        return self._connection.call(calls.time_to_live(lease, keys))
+        info = self._connection.call(calls.time_to_live(lease, keys))
+        if not info.granted_ttl_s:
+            self._connection.known_leases.note_ended(int(lease))
+        return info
 
     def leases(self) -> list[int]:
         """Return the IDs of all leases."""

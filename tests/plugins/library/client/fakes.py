@@ -185,13 +185,23 @@ class WatchServer:
         self.hung: set[FakeMember] = set()
         self._next_revisions: dict[FakeStream, list[int]] = defaultdict(list)
         cluster.serve(WATCH, self.handle)
+        cluster.respond(
+            "Range", lambda *_: encode(rpc_pb2.RangeResponse(), self.revision)
+        )
 
     def handle(self, stream: FakeStream, body: bytes) -> None:
         request = rpc_pb2.WatchRequest.FromString(body)
         next_revisions = self._next_revisions[stream]
         if request.HasField("cancel_request"):
             next_revisions[request.cancel_request.watch_id] = sys.maxsize
-        elif stream.member not in self.hung:
+        elif stream.member in self.hung:
+            return
+        elif request.HasField("progress_request"):
+            if all(start > self.revision for start in next_revisions):
+                stream.push(watch_response(self.revision, watch_id=-1))
+        elif request.create_request.start_revision < 0:
+            stream.push(watch_rejection(errors.COMPACTED.message))
+        else:
             start = request.create_request.start_revision
             self.starts.append(start)
             watch_id = len(next_revisions)

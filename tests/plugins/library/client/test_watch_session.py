@@ -85,6 +85,7 @@ def test_resumes_after_last_event() -> None:
 def test_progress_notifications(start: int, resume_at: int, watch_id: int) -> None:
     """Progress applies only to created watches, and never moves one backwards."""
     session, watch = open_session(start)
+    session.request_progress()
     pending = session.watch(5)
     session.receive(20, watch_id=watch_id)
     assert watch.items[-1] == WatchBatch(20, ())

@@ -18,13 +18,15 @@ pytestmark = pytest.mark.slow
 
 @pytest.mark.parametrize("end", [Sharer.exit, Sharer.kill])
 @pytest.mark.parametrize("backend", ["lmdb", "rocksdb", "memory"])
-def test_watches_and_locks_survive(tmp_path, backend, end):
+def test_watches_and_locks_survive(tmp_path, backend, end, monkeypatch):
     """That includes an idle watch whose start was compacted, before and afterwards."""
+    monkeypatch.setattr("revstore_client.watch.ADVANCE_S", 3600)
     with Sharer(tmp_path, backend=backend) as owner, shared(tmp_path) as store:
         with store.watch("idle") as watcher, Lock(store, "lock"):
             owner.evaluate("[store.put('a', '').revision for _ in range(3)]")
             owner.evaluate("store.compact()")
-            assert watcher.next_batch().events == ()
+            while watcher.revision < store.revision:
+                assert watcher.next_batch(0.01) is None
             end(owner)
             for _ in range(3):
                 store.put("a", "")

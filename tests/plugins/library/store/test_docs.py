@@ -32,7 +32,7 @@ TYPED_PROGRAM = """
 import revstore
 from revstore import Compare, Delete, Get, Operation, Put, Txn
 from revstore.codecs import Json, MsgPack
-from revstore.recipes import AsyncQueue, Queue
+from revstore.recipes import AsyncQueue, Lock, Queue
 
 async def work(queue: AsyncQueue[int, int]) -> int:
     async for job in queue.jobs():
@@ -46,6 +46,8 @@ store: revstore.TypedStore[int | None] = revstore.open(
 )
 with Queue(store, "jobs").take() as job:
     number: int | None = job.value
+    with Lock(store, b"a") as lock, Lock(store, "b").take() as held:
+        store.txn([job.holds, lock.holds, held.holds], [Put("a", 1)])
 text = revstore.open(":memory:", codec=MsgPack(int | str)).get("a")
 rows: int = store.to_arrow().num_rows
 steps: list[Operation] = [Put("a", "1"), Get("a"), Txn(success=[Put("b", b"1")])]

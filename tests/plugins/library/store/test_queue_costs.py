@@ -13,6 +13,7 @@ import revstore
 from revstore.recipes import AsyncQueue, Queue
 from revstore_library.aio.connection import AsyncConnection
 from revstore_library.recipes.aio import idle_worker, search
+from revstore_library.recipes.attempts import QueueKeys
 from revstore_library.recipes.queue_hints import hints_for
 from revstore_library.recipes.sync import search as sync_search
 from tests.plugins.library.store.stores import make_recipe
@@ -42,9 +43,9 @@ async def metered_store():
                 work["requests"] += len(block) / ROWS_PER_REQUEST
                 yield block
 
-        def counted_watch(request):
+        def counted_watch(*arguments):
             work["requests"] += 1
-            return watch(request)
+            return watch(*arguments)
 
         connection.call, connection.read = counted_call, counted_read
         connection.watch = counted_watch
@@ -147,7 +148,10 @@ def test_a_bookmark_misses_no_job(seed, monkeypatch):
                     taken.add(job.item.key.split(b"/")[2].decode())
                     job.put_back()
                 assert taken == free
-                bookmarks += hints_for(store._connection, "jobs").bookmark is not None
+                bookmarks += (
+                    hints_for(store._connection, QueueKeys(b"jobs")).bookmark
+                    is not None
+                )
             elif action == "compact" and chance.random() < 0.3:
                 store.compact()
     assert bookmarks > 2
@@ -184,7 +188,9 @@ async def test_a_dead_worker_in_line_stops_no_job(monkeypatch):
     async with revstore.aio.open(":memory:") as store:
         queue, lease = AsyncQueue(store, "jobs"), await store.lease(HOUR)
         await store.put(f"jobs/.idle/{lease.id:x}", "", lease=lease)
-        with patch.object(hints_for(store._connection, "jobs"), "crowded_until", 1e99):
+        with patch.object(
+            hints_for(store._connection, QueueKeys(b"jobs")), "crowded_until", 1e99
+        ):
             waiting = asyncio.create_task(queue.take())
             while await store.count(prefix="jobs/.idle/") < 2:  # noqa: ASYNC110 - no event
                 await asyncio.sleep(0)

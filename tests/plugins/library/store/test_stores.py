@@ -12,7 +12,17 @@ from typing import Any
 import pytest
 
 import revstore
-from revstore import Compare, Delete, EventType, Get, KeyValue, Position, Put, errors
+from revstore import (
+    Compare,
+    Delete,
+    EventType,
+    Get,
+    KeyValue,
+    Position,
+    Put,
+    Txn,
+    errors,
+)
 from revstore.aio import AsyncStore
 from revstore.codecs import Json, MsgPack, Pickle, Text
 from revstore.errors import Unavailable, UsageError
@@ -583,3 +593,21 @@ def test_invalid_settings_are_rejected(tmp_path: Path) -> None:
         revstore.connect("http://127.0.0.1:1", timeout_s=-1)
     with pytest.raises(UsageError, match=r"^connect_timeout_s must be"):
         revstore.connect("http://127.0.0.1:1", connect_timeout_s=-1)
+
+
+async def test_a_transaction_is_true_if_it_has_succeeded(store):
+    """That also holds for a nested one, and for one without results."""
+    for version, expected in ((0, True), (1, False)):
+        compare = [Compare.version("absent", "=", version)]
+        assert bool(await store.txn(compare)) is expected
+        assert bool((await store.txn([], [Txn(compare)])).results[0]) is expected
+
+
+def test_first_mistakes_lead_to_the_fix(revstore_store):
+    """Operations stand where conditions belong, or a type where its codec does."""
+    for arguments in ([[Put("a", "")]], [[], [Txn([Put("a", "")])]]):
+        with pytest.raises(UsageError, match="success="):
+            revstore_store.txn(*arguments)
+    for codec, advice in ((dict, r"Json\(dict\)"), (Text, r"Text\(\)")):
+        with pytest.raises(UsageError, match=advice):
+            revstore_store.with_codec(codec)

@@ -2,6 +2,7 @@
 
 import time
 from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 from hypothesis import given
@@ -140,3 +141,54 @@ def test_claims_end_with_the_last_process(tmp_path, end, shared):
             assert Lock(store, "dead").acquire(0)
             assert Queue(store, "jobs").take(0).attempts == 2
             assert not Lock(store, "alive").acquire(0)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("url", ["http", "etcd"])
+def test_another_clients_deadline_is_recognized(url, request, clock):
+    """Nor is a key deleted that the writer adds while the revocation is under way."""
+    urls = request.getfixturevalue("etcd_url" if url == "etcd" else "server_urls")
+    url = urls if url == "etcd" else urls[url]
+    with revstore.connect(url) as writer, revstore.connect(url) as other:
+        writer.delete(prefix="")
+        writer.put("ada", "", ttl_s=HOUR)
+        lease, call = other.get("ada").lease, other._connection.call
+
+        def write_meanwhile(request):
+            response = call(request)
+            writer.put("grace", "", ttl_s=HOUR)
+            return response
+
+        with patch.object(other._connection, "call", write_meanwhile):
+            other.revoke(lease)
+        assert keys(other) == ["grace"]
+        writer.put("edsger", "", ttl_s=HOUR)
+        for refused in (other.revoke, other.keep_alive):
+            with pytest.raises(UsageError, match="written with ttl_s"):
+                refused(lease)
+
+
+def test_an_unmarked_id_may_be_a_deadline(revstore_store):
+    """Stored keys have such deadlines, but any program may also have such a lease."""
+    store, lease_id = revstore_store, ttl_leases.SERVER_IDS[0]
+    store.lease(HOUR, lease_id=lease_id)
+    for key in "ab":
+        store.put(key, "", lease=lease_id)
+    assert store.keep_alive(lease_id) == HOUR
+    with pytest.raises(UsageError, match="2 keys"):
+        store.revoke(lease_id)
+    store.delete("a")
+    store.revoke(lease_id)
+    assert store.leases() == []
+
+
+def test_no_granted_lease_looks_like_a_deadline(revstore_store):
+    """Whatever ID the store assigns, its keys can be revoked together."""
+    store = revstore_store
+    unlucky = ttl_leases.MARKED_IDS[0]
+    store.run(lambda replica: setattr(replica.lessor, "make_id", lambda: unlucky))
+    lease_id = store.lease(HOUR).id
+    for key in "ab":
+        store.put(key, "", lease=lease_id)
+    store.revoke(lease_id)
+    assert keys(store) == store.leases() == []

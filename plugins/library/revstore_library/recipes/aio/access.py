@@ -15,7 +15,6 @@ from revstore.errors import (
 from revstore_library import calls
 from revstore_library.aio.lease import AsyncLease
 from revstore_library.aio.store import AsyncBaseStore, AsyncStore
-from revstore_library.arguments import time_left
 from revstore_library.ttl_leases import CLAIM_IDS
 from revstore_library.txn import Compare, Operation
 from revstore_library.values import TxnResult, WatchCanceled
@@ -67,19 +66,6 @@ async def write_once(
                 if result.succeeded:
                     return result
         raise
-
-
-async def wait_deleted(
-    store: AsyncStore, key: bytes, revision: int, deadline: float | None
-) -> bool:
-    """Return True once a key that existed at ``revision`` may have been deleted."""
-    watcher = store.watch(key, start_revision=revision + 1, puts=False)
-    try:
-        async with watcher:
-            return await watcher.next_event(time_left(deadline)) is not None
-    except WatchCanceled as canceled:
-        raise_unless_compacted(canceled)
-        return True
 
 
 def raise_unless_compacted(canceled: WatchCanceled) -> None:

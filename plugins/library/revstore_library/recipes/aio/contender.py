@@ -2,74 +2,112 @@
 
 from __future__ import annotations
 
+import os
 from contextlib import suppress
+from typing import Never
 
 from revstore import errors
-from revstore.errors import OutcomeUnknown, Unavailable, UsageError
+from revstore.errors import Code, OutcomeUnknown, Unavailable, UsageError
 from revstore_library.aio.lease import AsyncLease
 from revstore_library.aio.store import AsyncStore
 from revstore_library.arguments import deadline_after, time_left
-from revstore_library.recipes.aio.access import claim_lease, wait_deleted, write_once
+from revstore_library.recipes.aio.access import (
+    claim_lease,
+    raise_unless_compacted,
+    write_once,
+)
 from revstore_library.recipes.lock_lost import log_loss, lost_error
 from revstore_library.ttl_leases import is_ttl_lease
 from revstore_library.txn import Compare, Put
-from revstore_library.values import KeyValue
+from revstore_library.values import KeyValue, WatchCanceled
+
+LOSS_CHECK_S = 0.5
+"""A waiter looks at its own ``lost`` this often, which takes no request."""
 
 
 class AsyncContender:
     """One acquisition of a lock. Call ``join``, ``wait``, and in any case ``leave``."""
 
-    def __init__(self, store: AsyncStore, prefix: str, ttl_s: int) -> None:
+    def __init__(
+        self, store: AsyncStore, prefix: bytes, ttl_s: int, value: str | bytes
+    ) -> None:
         self._store = store
         self._ttl_s = ttl_s
+        self._value = value
         self._lease: AsyncLease | None = None
-        self._key = ""
+        self._key = b""
+        self._pid = os.getpid()
         self._has_left = False
         self._checked_revision = 0
         """A revision at which our key existed; 0 if it has to be checked again."""
         self.prefix = prefix
         self.fence = 0
+        """0 while we have no key."""
 
     @property
-    def holds(self) -> Compare:
+    def holds(self) -> Compare[Never]:
         return Compare.create(self._key, "=", self.fence)
 
     @property
     def lost(self) -> bool:
-        return self._has_left or self._lease is None or self._lease.lost
+        lease = self._lease
+        return self._has_left or not self.fence or lease is None or lease.lost
 
-    async def join(self, value: str | bytes) -> None:
-        """Create our key."""
-        self._lease = await claim_lease(self._store, self._ttl_s)
+    async def join(self) -> None:
+        """Create our key, behind all others."""
+        lease = self._lease = await claim_lease(self._store, self._ttl_s)
         self._check_present()
-        self._lease.keep()
-        self._key = f"{self.prefix}{self._lease.id:x}"
+        lease.keep()
+        self._key = b"%s%x" % (self.prefix, lease.id)
         absent = Compare.create(self._key, "=", 0)
-        put = Put(self._key, value, self._lease)
+        put = Put(self._key, self._value, lease)
         try:
             self.fence = (await write_once(self._store, [absent], [put])).revision
             self._checked_revision = self.fence
+        except errors.LeaseNotFoundError:
+            return  # We were paused after the grant, so ``wait`` joins again.
         except OutcomeUnknown:
             if (pair := await self._store.get(self._key)) is None:
                 raise
             self.fence = pair.create_revision
+        lease._guard(self._key, self.fence)
 
     async def wait(self, deadline: float | None) -> bool:
         """Wait until our key is the oldest; return False at the deadline."""
         while True:
-            revision = self._checked_revision or await self._check_key()
-            self._checked_revision = 0
+            try:
+                return await self._wait(deadline)
+            except (errors.ApiError, Unavailable) as error:
+                # An outage that has cost us the lease must not also end the candidacy.
+                if time_left(deadline) == 0 or not self._may_pass(error):
+                    raise
+
+    def _may_pass(self, error: errors.ApiError | Unavailable) -> bool:
+        if isinstance(error, errors.ApiError):
+            return error.code in (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED)
+        is_ours = not self._has_left and self._pid == os.getpid()
+        return is_ours and not isinstance(error, errors.ClosedError)
+
+    async def _wait(self, deadline: float | None) -> bool:
+        while True:
+            self._check_present()
+            revision, self._checked_revision = self._checked_revision, 0
+            if self.lost or not (revision := revision or await self._check_key()):
+                if time_left(deadline) == 0:
+                    return False
+                await self._withdraw()
+                await self.join()
+                continue
             try:
                 ahead = await self._predecessor(revision)
-            except errors.CompactedError:
-                continue
+            except (errors.CompactedError, errors.FutureRevisionError):
+                continue  # The second follows a restore.
             if ahead is None:
-                self._check_present()
-                return True
-            if not is_contender(ahead):
+                if not self.lost:
+                    return True
+            elif not is_contender(ahead):
                 await self._wait_for_unknown(ahead, revision, deadline)
-                continue
-            if not await wait_deleted(self._store, ahead.key, revision, deadline):
+            elif not await self._wait_deleted(ahead.key, revision, deadline):
                 return False
 
     def _check_present(self) -> None:
@@ -77,23 +115,40 @@ class AsyncContender:
             raise Unavailable("the lock was released while this call waited for it")
 
     async def _check_key(self) -> int:
-        check = await self._store.txn([self.holds])
-        if not check.succeeded:
-            raise Unavailable("the lease expired while waiting for the lock")
-        return check.revision
+        """Return a revision at which our key exists, or 0 if it is gone."""
+        # Without its lease, the others would take the key for data.
+        is_leased = Compare.lease(self._key, "!=", 0)
+        check = await self._store.txn([self.holds, is_leased])
+        return check.revision if check.succeeded else 0
 
     async def _predecessor(self, revision: int) -> KeyValue | None:
         """Return the one key to wait for, so that a release wakes only one waiter."""
-        # Not ``keys_only``, with which a server may omit the leases.
-        pairs = self._store.range(prefix=self.prefix, revision=revision)
         older = [
             pair
-            async for pair in pairs
+            for pair in await read_keys(self._store, self.prefix, revision)
             if pair.create_revision < self.fence and not _is_data(pair)
         ]
         # Contenders come first, because a holder may yet remove the other keys.
         older.sort(key=lambda pair: (is_contender(pair), pair.create_revision))
         return older[-1] if older else None
+
+    async def _wait_deleted(
+        self, key: bytes, revision: int, deadline: float | None
+    ) -> bool:
+        """Return True once a key that existed at ``revision``, or ours, may be gone."""
+        watcher = self._store.watch(key, start_revision=revision + 1, puts=False)
+        try:
+            async with watcher:
+                while not self.lost:
+                    left_s = time_left(deadline)
+                    is_last = left_s is not None and left_s <= LOSS_CHECK_S
+                    if await watcher.next_event(left_s if is_last else LOSS_CHECK_S):
+                        break
+                    if is_last:
+                        return False
+        except WatchCanceled as canceled:
+            raise_unless_compacted(canceled)
+        return True
 
     async def _wait_for_unknown(
         self, pair: KeyValue, revision: int, deadline: float | None
@@ -101,12 +156,19 @@ class AsyncContender:
         """Wait a while for a key that may be data, or another library's contender."""
         left_s = time_left(deadline)
         wait_s = self._ttl_s if left_s is None else min(left_s, self._ttl_s)
-        until = deadline_after(wait_s)
-        if not await wait_deleted(self._store, pair.key, revision, until):
+        if not await self._wait_deleted(pair.key, revision, deadline_after(wait_s)):
             raise UsageError(
                 f"the key {pair.key!r} blocks this lock: it has a lease, so it may be "
                 f"another client's claim; keep leased data outside {self.prefix!r}"
             )
+
+    async def _withdraw(self) -> None:
+        """Revoke a lease that may have outlived an outage, and would keep us waiting."""
+        self.fence = 0
+        if (lease := self._lease) is not None:
+            with suppress(errors.LeaseNotFoundError):
+                await lease.revoke()
+            self._lease = None
 
     async def release(self, *, raises: bool, presume_lost: bool = False) -> None:
         """Give up the lock after holding it, and report if it was lost before.
@@ -130,9 +192,9 @@ class AsyncContender:
             log_loss(self.prefix)
 
     async def _was_lost(self) -> bool:
-        """Ask the store, since renewals notice a loss late, and a deleted key never."""
+        """Ask the store, since ``lost`` notices a loss a moment late."""
         try:
-            return not (await self._store.txn([self.holds])).succeeded
+            return not await self._check_key()
         except errors.RevstoreError:
             return self.lost
 
@@ -143,6 +205,15 @@ class AsyncContender:
         if lease is not None:
             with suppress(errors.LeaseNotFoundError):
                 await lease.revoke()
+
+
+async def read_keys(
+    store: AsyncStore, prefix: bytes, revision: int = 0
+) -> list[KeyValue]:
+    """Return the pairs directly under a lock's name. Deeper ones are other names'."""
+    # Not ``keys_only``, with which a server may omit the leases.
+    pairs = store.range(prefix=prefix, revision=revision)
+    return [pair async for pair in pairs if b"/" not in pair.key[len(prefix) :]]
 
 
 def is_contender(pair: KeyValue) -> bool:

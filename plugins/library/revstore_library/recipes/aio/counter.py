@@ -9,14 +9,15 @@ from revstore_library.aio.store import AsyncBaseStore
 from revstore_library.recipes.aio.access import plain_store, write_once
 from revstore_library.ttl_leases import check_ttl
 from revstore_library.txn import Compare, Put
+from revstore_library.values import Key, to_key
 
 
 class AsyncCounter:
     """A counter that multiple processes can safely update."""
 
-    def __init__(self, store: AsyncBaseStore[Any, Any], key: str) -> None:
+    def __init__(self, store: AsyncBaseStore[Any, Any], key: Key) -> None:
         self._store = plain_store(self, store)
-        self._key = key
+        self._key = to_key(key)
 
     async def get(self) -> int:
         """Return the current value; 0 before the first ``add``."""

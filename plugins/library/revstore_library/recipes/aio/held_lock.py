@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from typing import NoReturn, Self
+from typing import Never, NoReturn, Self
 
 from revstore.errors import UsageError
 from revstore_library.recipes.aio.contender import AsyncContender
@@ -23,7 +23,7 @@ class AsyncHeldLock:
         self._is_released = False
 
     @property
-    def holds(self) -> Compare:
+    def holds(self) -> Compare[Never]:
         """A transaction condition that is true until this acquisition ends.
 
         Raises UsageError in a forked child.
@@ -40,7 +40,7 @@ class AsyncHeldLock:
     @property
     def lost(self) -> bool:
         """True if this acquisition is known to have ended."""
-        return self._contender.lost
+        return self._is_released or self._contender.lost
 
     async def release(self) -> None:
         """Release the lock. Further calls have no effect.

@@ -17,6 +17,7 @@ from revstore_library.arguments import time_left
 from revstore_library.recipes.aio.access import claim_lease, raise_unless_compacted
 from revstore_library.recipes.aio.job import AsyncJob
 from revstore_library.recipes.aio.search import AsyncSearch
+from revstore_library.recipes.attempts import QueueKeys
 from revstore_library.recipes.queue_hints import QueueHints
 from revstore_library.txn import Get, Put
 from revstore_library.values import RangeResult, V, WatchCanceled
@@ -35,10 +36,14 @@ class AsyncIdleWorker(Generic[V]):
     """One worker's wait for its next job."""
 
     def __init__(
-        self, store: AsyncStore, name: str, hints: QueueHints, search: AsyncSearch[V]
+        self,
+        store: AsyncStore,
+        queue: QueueKeys,
+        hints: QueueHints,
+        search: AsyncSearch[V],
     ) -> None:
         self._store = store
-        self._line = f"{name}/.idle/"
+        self._line = queue.idle
         self._hints = hints
         self._search = search
         self._place: AsyncLease | None = None
@@ -87,7 +92,7 @@ class AsyncIdleWorker(Generic[V]):
         """Return the key of the worker ahead, if any, and a revision that has it."""
         try:
             self._place = await claim_lease(self._store, PLACE_TTL_S)
-            put = Put(f"{self._line}{self._place.id:x}", b"", self._place)
+            put = Put(b"%s%x" % (self._line, self._place.id), b"", self._place)
             result = await self._store.txn([], [Get(prefix=self._line), put])
         except ApiError:
             return None, 0  # As when the store is full. A worker can wait without it.

@@ -6,7 +6,7 @@ import os
 from collections.abc import Sequence
 from contextlib import suppress
 from traceback import format_exception_only
-from typing import Generic, Self
+from typing import Generic, Never, Self
 
 from msgspec.structs import replace
 
@@ -37,7 +37,7 @@ class AsyncJob(Generic[V]):
         self,
         store: AsyncStore,
         item: KeyValue[V],
-        claim: str | bytes,
+        claim: bytes,
         lease: AsyncLease,
         attempts: Attempts | None = None,
         policy: JobPolicy | None = None,
@@ -45,7 +45,7 @@ class AsyncJob(Generic[V]):
         self._store = store
         self._claim = claim
         self._lease = lease
-        self._holds: Compare = Compare.lease(claim, "=", lease.id)
+        self._holds = Compare.lease(claim, "=", lease.id)
         self._attempts = attempts or Attempts().started()
         self._policy = policy or JobPolicy()
         self._pid = os.getpid()
@@ -58,10 +58,15 @@ class AsyncJob(Generic[V]):
         """The reason why the previous attempt failed; empty in the first one."""
 
     @property
-    def holds(self) -> Compare:
+    def holds(self) -> Compare[Never]:
         """A transaction condition that is true while this worker owns the job."""
         self._check_process()
         return self._holds
+
+    @property
+    def lost(self) -> bool:
+        """True if this worker is known not to own the job, also once it is finished."""
+        return self._finished or self._lease.lost
 
     async def done(self, *writes: Operation[bytes | str]) -> None:
         """Remove the job from the queue before the block ends.
@@ -132,7 +137,7 @@ class AsyncJob(Generic[V]):
         self._check_running()
         if not await self._lease.keep_alive():
             raise JobLostError(self.item.key)
-        self._lease.keep()
+        self._lease.keep()._guard(self._claim)
         return self
 
     async def __aexit__(

@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 import sys
-from typing import Any, Self, overload
+from typing import Any, Never, Self, overload
 
 from revstore.errors import UsageError
 from revstore_library.aio.store import AsyncBaseStore
 from revstore_library.arguments import deadline_after, to_number
 from revstore_library.recipes.aio.access import plain_store
-from revstore_library.recipes.aio.contender import AsyncContender, is_contender
+from revstore_library.recipes.aio.contender import (
+    AsyncContender,
+    is_contender,
+    read_keys,
+)
 from revstore_library.recipes.aio.held_lock import AsyncHeldLock
 from revstore_library.recipes.callers import calling_task
 from revstore_library.recipes.turns import Turn, Turns
 from revstore_library.txn import Compare
-from revstore_library.values import KeyValue
+from revstore_library.values import Key, KeyValue, to_key
 
 NOT_THE_HOLDER = (
     "this thread or task does not hold the lock; acquire it first, or have its holder "
@@ -26,7 +30,8 @@ class AsyncLock:
     """A distributed lock that is released when its holder dies; a context manager.
 
     Compatible with etcd's client libraries and ``etcdctl lock``: each contender creates
-    a key under the lock's name, and the oldest key holds the lock.
+    a key under the lock's name, and the oldest key holds the lock. Names are converted
+    as keys are, and ``a`` is independent of ``a/b``.
 
     Threads or tasks that share this object take turns. It is not reentrant.
     ``holds``, ``fence``, ``lost`` and ``release`` refer only to the caller's own turn.
@@ -38,10 +43,10 @@ class AsyncLock:
     """
 
     def __init__(
-        self, store: AsyncBaseStore[Any, Any], name: str, *, ttl_s: int = 10
+        self, store: AsyncBaseStore[Any, Any], name: Key, *, ttl_s: int = 10
     ) -> None:
         self._store = plain_store(self, store)
-        self._prefix = f"{name}/"
+        self._prefix = to_key(name) + b"/"
         self._ttl_s = to_number(ttl_s, "ttl_s", 1)
         self._turns: Turns[AsyncContender] = Turns()
 
@@ -57,17 +62,16 @@ class AsyncLock:
 
         Raises:
             UsageError: a leased key of unknown purpose is in the way.
-            Unavailable: the lease expired while waiting.
         """
         return await self._take("", deadline_after(timeout_s))
 
     async def _take(
         self, value: str | bytes, deadline: float | None
     ) -> AsyncHeldLock | None:
-        contender = AsyncContender(self._store, self._prefix, self._ttl_s)
+        contender = AsyncContender(self._store, self._prefix, self._ttl_s, value)
         held = None
         try:
-            await contender.join(value)
+            await contender.join()
             if await contender.wait(deadline):
                 held = AsyncHeldLock(contender)
             return held
@@ -78,18 +82,19 @@ class AsyncLock:
     async def acquire(self, timeout_s: float | None = None) -> bool:
         """Wait for the lock; return False on timeout.
 
+        If its lease ends or its key is deleted meanwhile, the caller queues up again.
+
         Raises:
             UsageError: this thread or task holds the lock already, or a leased key of
                 unknown purpose is in the way.
-            Unavailable: the lease expired while waiting.
         """
         return await self._acquire("", deadline_after(timeout_s))
 
     async def _acquire(self, value: str | bytes, deadline: float | None) -> bool:
-        contender = AsyncContender(self._store, self._prefix, self._ttl_s)
+        contender = AsyncContender(self._store, self._prefix, self._ttl_s, value)
         turn = self._turns.begin(calling_task(), contender)
         try:
-            await contender.join(value)
+            await contender.join()
             if await contender.wait(deadline):
                 self._turns.hold(turn, contender.fence)
             return turn.is_held
@@ -99,7 +104,7 @@ class AsyncLock:
                 await contender.leave()
 
     @property
-    def holds(self) -> Compare:
+    def holds(self) -> Compare[Never]:
         """A condition that is true while the lock is held.
 
         Raises UsageError unless this thread or task has acquired it.
@@ -194,6 +199,5 @@ class AsyncElection(AsyncLock):
 
     async def leader(self) -> KeyValue | None:
         """Return the leader's pair; its ``create_revision`` is the fencing token."""
-        rows = self._store.range(prefix=self._prefix)
-        candidates = [pair async for pair in rows if is_contender(pair)]
+        candidates = filter(is_contender, await read_keys(self._store, self._prefix))
         return min(candidates, key=lambda pair: pair.create_revision, default=None)

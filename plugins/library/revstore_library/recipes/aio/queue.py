@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from revstore import errors
 from revstore.errors import ClosedError, CodecError, UsageError
 from revstore_library.aio.store import AsyncBaseStore
-from revstore_library.arguments import deadline_after, to_number
+from revstore_library.arguments import deadline_after, time_left, to_number
 from revstore_library.recipes.aio.access import plain_store, write_once
 from revstore_library.recipes.aio.claimer import AsyncClaimer
 from revstore_library.recipes.aio.idle_worker import AsyncIdleWorker
@@ -23,17 +23,20 @@ from revstore_library.recipes.attempts import (
     DeadJob,
     JobKeys,
     JobPolicy,
+    QueueKeys,
 )
 from revstore_library.recipes.queue_hints import hints_for
 from revstore_library.ttl_leases import is_ttl_lease
 from revstore_library.txn import Compare, Delete, Get, Operation, Put
-from revstore_library.values import KeyValue, V, W
+from revstore_library.values import Key, KeyValue, V, W, to_key
 
 BACKOFF_MAX_S = 365 * 86400
 CANDIDATES = 16
 """The free jobs that a worker reads at a time, however long the queue is."""
 RETRY_CHECK_S = 1.0
 """``jobs`` checks this often whether another worker has done the retry it waits for."""
+FORMER_CHECK_S = 2.0
+"""An idle worker looks this often for jobs under the former spelling of its name."""
 
 
 class AsyncQueue(Generic[V, W]):
@@ -53,7 +56,7 @@ class AsyncQueue(Generic[V, W]):
     def __init__(
         self,
         store: AsyncBaseStore[V, W],
-        name: str,
+        name: Key,
         *,
         ttl_s: int = 10,
         max_attempts: int | None = None,
@@ -61,7 +64,10 @@ class AsyncQueue(Generic[V, W]):
     ) -> None:
         self._store = plain_store(self, store)
         self._converter = store._converter
-        self._name = name
+        self._keys = QueueKeys(to_key(name))
+        # Earlier releases stored jobs under the name's text, such as "b'jobs'".
+        printed = QueueKeys(format(name).encode())
+        self._former = None if printed.prefix == self._keys.prefix else printed
         self._ttl_s = to_number(ttl_s, "ttl_s", 1)
         if max_attempts is not None:
             max_attempts = to_number(max_attempts, "max_attempts", 1)
@@ -75,15 +81,28 @@ class AsyncQueue(Generic[V, W]):
                 f"got {backoff_s!r}"
             )
 
+    async def _spellings(self) -> list[QueueKeys]:
+        """Return the places that may have jobs, the one with the older jobs first."""
+        if (former := self._former) is not None:
+            try:
+                rows = self._store.range(prefix=former.prefix, limit=1, keys_only=True)
+                if [pair async for pair in rows]:
+                    return [former, self._keys]
+            except errors.ApiError as error:
+                if error != errors.PERMISSION_DENIED:
+                    raise
+                self._former = None  # This user has never had jobs there.
+        return [self._keys]
+
     async def put(self, value: W) -> None:
         """Append a job. After OutcomeUnknown, it was appended once or not at all."""
         data = self._converter.dump(value)
-        last = f"{self._name}/last"
+        last = self._keys.last
         while True:
             pair = await self._store.get(last)
             number = int(pair.value) + 1 if pair else 1
             unchanged = Compare.mod(last, "=", pair.mod_revision if pair else 0)
-            item = Put(f"{self._name}/items/{number:016}", data)
+            item = Put(self._keys.item(number), data)
             result = await write_once(
                 self._store, [unchanged], [Put(last, str(number)), item]
             )
@@ -111,8 +130,13 @@ class AsyncQueue(Generic[V, W]):
         """Return whether a job is held up only by a back-off that no program has set."""
         if self._policy.is_explicit:
             return False
+        queues = await self._spellings()
+        found = [await self._find_default_back_off(queue) for queue in queues]
+        return any(found)
+
+    async def _find_default_back_off(self, queue: QueueKeys) -> bool:
         while True:
-            rows = self._store.range(prefix=f"{self._name}/claims/")
+            rows = self._store.range(prefix=queue.claims)
             with suppress(errors.CompactedError):  # Between two pages.
                 async with rows:
                     async for record in rows:
@@ -147,28 +171,52 @@ class AsyncQueue(Generic[V, W]):
         A job that the codec cannot decode is logged, and counts as a failed attempt.
         """
         deadline = deadline_after(timeout_s)
-        hints = hints_for(self._store._connection, self._name)
+        while self._former is not None:
+            *formers, _ = await self._spellings()
+            for former in formers:
+                if job := await self._take(former, deadline_after(0)):
+                    return job
+            left_s = time_left(deadline)
+            if left_s == 0:
+                break
+            until = deadline_after(min(left_s or FORMER_CHECK_S, FORMER_CHECK_S))
+            if job := await self._take(self._keys, until):
+                return job
+        return await self._take(self._keys, deadline)
+
+    async def _take(
+        self, queue: QueueKeys, deadline: float | None
+    ) -> AsyncJob[V] | None:
+        hints = hints_for(self._store._connection, queue)
         claimer = AsyncClaimer(self._store, self._converter, self._ttl_s, self._policy)
-        search = AsyncSearch(self._store, self._name, hints, claimer, CANDIDATES)
+        search = AsyncSearch(self._store, queue, hints, claimer, CANDIDATES)
         job = await search.claim_next()
         if job is None:
-            worker = AsyncIdleWorker(self._store, self._name, hints, search)
+            worker = AsyncIdleWorker(self._store, queue, hints, search)
             job = await worker.wait(deadline)
         return job or await search.claim_overlooked()
 
     async def count(self) -> int:
         """Return the number of jobs that wait, run or back off."""
+        counts = [await self._count(queue) for queue in await self._spellings()]
+        return sum(counts)
+
+    async def _count(self, queue: QueueKeys) -> int:
         # A follower may answer an empty transaction with an old revision.
-        any_read = [Get(f"{self._name}/last")]
+        any_read = [Get(queue.last)]
         while True:
             view = self._store.at((await self._store.txn([], any_read)).revision)
             with suppress(errors.CompactedError):
-                items = await view.count(prefix=f"{self._name}/items/")
-                return items - await view.count(prefix=f"{self._name}/.parked/")
+                items = await view.count(prefix=queue.items)
+                return items - await view.count(prefix=queue.parked)
 
     async def dead_jobs(self) -> list[DeadJob[V]]:
         """Return the jobs that have used up their attempts, in the queue's order."""
-        rows = self._store.range(prefix=f"{self._name}/.dead/")
+        queues = await self._spellings()
+        return [job for queue in queues for job in await self._dead_jobs(queue)]
+
+    async def _dead_jobs(self, queue: QueueKeys) -> list[DeadJob[V]]:
+        rows = self._store.range(prefix=queue.dead)
         pairs = {pair.key: pair async for pair in rows}
         jobs = [
             self._dead_job(item, pairs.get(key + ATTEMPTS))
@@ -177,7 +225,7 @@ class AsyncQueue(Generic[V, W]):
         ]
         jobs += [
             self._dead_job(replace(record, value=item.value), record)
-            async for record in self._store.range(prefix=f"{self._name}/.parked/")
+            async for record in self._store.range(prefix=queue.parked)
             if (item := await self._store.get(JobKeys(record.key).item))
         ]
         return sorted(jobs, key=lambda job: JobKeys(job.item.key).item)
@@ -205,7 +253,8 @@ class AsyncQueue(Generic[V, W]):
         return await self._remove_dead(job)
 
     def _dead_keys(self, job: object) -> JobKeys:
-        folders = f"{self._name}/.dead/".encode(), f"{self._name}/.parked/".encode()
+        queues = filter(None, (self._keys, self._former))
+        folders = tuple(key for queue in queues for key in (queue.dead, queue.parked))
         if not isinstance(job, DeadJob) or not job.item.key.startswith(folders):
             raise UsageError(f"expected one of this queue's dead_jobs(), got {job!r}")
         return JobKeys(job.item.key)
@@ -214,5 +263,6 @@ class AsyncQueue(Generic[V, W]):
         unchanged = Compare.mod(job.item.key, "=", job.item.mod_revision)
         remove = Delete(prefix=job.item.key)
         # The next ``take`` must see a retried job, wherever it is in the queue.
-        hints_for(self._store._connection, self._name).note_stale()
+        for queue in filter(None, (self._keys, self._former)):
+            hints_for(self._store._connection, queue).note_stale()
         return (await write_once(self._store, [unchanged], [remove, *writes])).succeeded

@@ -20,7 +20,7 @@ from revstore_library.arguments import time_left
 from revstore_library.recipes.aio.access import raise_unless_compacted
 from revstore_library.recipes.aio.claimer import AsyncClaimer
 from revstore_library.recipes.aio.job import AsyncJob
-from revstore_library.recipes.attempts import ATTEMPTS, JobKeys
+from revstore_library.recipes.attempts import ATTEMPTS, JobKeys, QueueKeys
 from revstore_library.recipes.queue_hints import Bookmark, Changes, QueueHints
 from revstore_library.values import V, WatchCanceled, WatchEvent
 
@@ -50,19 +50,19 @@ class AsyncSearch(Generic[V]):
     def __init__(
         self,
         store: AsyncStore,
-        name: str,
+        queue: QueueKeys,
         hints: QueueHints,
         claimer: AsyncClaimer[V],
         candidates: int,
     ) -> None:
         self._store = store
-        self._name = name
+        self._queue = queue
         self._hints = hints
         self._claimer = claimer
         self._candidates = candidates
         self._clock = store._connection.clock
-        self._items = f"{name}/items/".encode()
-        self._claims = f"{name}/claims/".encode()
+        self._items = queue.items
+        self._claims = queue.claims
         self._tried: set[bytes] = set()
         self.was_beaten = False
         """True if another worker has got the job for which ``wait`` was woken."""
@@ -88,13 +88,13 @@ class AsyncSearch(Generic[V]):
         self.was_beaten = False
         bookmark = self._keep_if_useful(self._hints.bookmark, self._store.revision)
         start = 0 if bookmark is None else bookmark.revision + 1
-        watcher = self._store.watch(prefix=f"{self._name}/", start_revision=start)
+        watcher = self._store.watch(prefix=self._queue.prefix, start_revision=start)
         try:
             async with watcher:
                 if job := await self._claim_from(bookmark):
                     return job
                 while batch := await watcher.next_batch(time_left(deadline)):
-                    changes = Changes(self._name, batch.events)
+                    changes = Changes(self._queue, batch.events)
                     if bookmark is not None:
                         bookmark = bookmark.after(
                             changes, batch.revision, self._clock()
@@ -222,7 +222,7 @@ class AsyncSearch(Generic[V]):
 
     async def _catch_up(self, bookmark: Bookmark) -> Bookmark | None:
         """Return the bookmark at the current revision, or None if it was dropped."""
-        last = f"{self._name}/last".encode()
+        last = self._queue.last
         latest = await self._store._connection.call(calls.latest_revision((last, b"")))
         # The revision goes back if the store is restored from a backup.
         if latest >= bookmark.revision and self._keep_if_useful(bookmark, latest):
@@ -231,7 +231,7 @@ class AsyncSearch(Generic[V]):
             except WatchCanceled as canceled:
                 raise_unless_compacted(canceled)
             else:
-                changes = Changes(self._name, events)
+                changes = Changes(self._queue, events)
                 bookmark = bookmark.after(changes, revision, self._clock())
                 self._hints.advance(bookmark)
                 return bookmark
@@ -245,7 +245,7 @@ class AsyncSearch(Generic[V]):
         events: list[WatchEvent] = []
         if after == latest:
             return events, latest
-        watcher = self._store.watch(prefix=f"{self._name}/", start_revision=after + 1)
+        watcher = self._store.watch(prefix=self._queue.prefix, start_revision=after + 1)
         async with watcher:
             while watcher.revision < latest:
                 watcher.request_progress()

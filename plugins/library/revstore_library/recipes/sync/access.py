@@ -14,7 +14,6 @@ from revstore.errors import (
     UsageError,
 )
 from revstore_library import calls
-from revstore_library.arguments import time_left
 from revstore_library.sync.lease import Lease
 from revstore_library.sync.store import BaseStore, Store
 from revstore_library.ttl_leases import CLAIM_IDS
@@ -68,19 +67,6 @@ def write_once(
                 if result.succeeded:
                     return result
         raise
-
-
-def wait_deleted(
-    store: Store, key: bytes, revision: int, deadline: float | None
-) -> bool:
-    """Return True once a key that existed at ``revision`` may have been deleted."""
-    watcher = store.watch(key, start_revision=revision + 1, puts=False)
-    try:
-        with watcher:
-            return watcher.next_event(time_left(deadline)) is not None
-    except WatchCanceled as canceled:
-        raise_unless_compacted(canceled)
-        return True
 
 
 def raise_unless_compacted(canceled: WatchCanceled) -> None:

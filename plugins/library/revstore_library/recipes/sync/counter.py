@@ -10,14 +10,15 @@ from revstore_library.recipes.sync.access import plain_store, write_once
 from revstore_library.sync.store import BaseStore
 from revstore_library.ttl_leases import check_ttl
 from revstore_library.txn import Compare, Put
+from revstore_library.values import Key, to_key
 
 
 class Counter:
     """A counter that multiple processes can safely update."""
 
-    def __init__(self, store: BaseStore[Any, Any], key: str) -> None:
+    def __init__(self, store: BaseStore[Any, Any], key: Key) -> None:
         self._store = plain_store(self, store)
-        self._key = key
+        self._key = to_key(key)
 
     def get(self) -> int:
         """Return the current value; 0 before the first ``add``."""

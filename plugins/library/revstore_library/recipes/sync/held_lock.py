@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 import os
-from typing import NoReturn, Self
+from typing import Never, NoReturn, Self
 
 from revstore.errors import UsageError
 from revstore_library.recipes.sync.contender import Contender
@@ -24,7 +24,7 @@ class HeldLock:
         self._is_released = False
 
     @property
-    def holds(self) -> Compare:
+    def holds(self) -> Compare[Never]:
         """A transaction condition that is true until this acquisition ends.
 
         Raises UsageError in a forked child.
@@ -41,7 +41,7 @@ class HeldLock:
     @property
     def lost(self) -> bool:
         """True if this acquisition is known to have ended."""
-        return self._contender.lost
+        return self._is_released or self._contender.lost
 
     def release(self) -> None:
         """Release the lock. Further calls have no effect.

@@ -13,6 +13,7 @@ from typing import Generic
 
 from revstore.errors import ApiError, Unavailable
 from revstore_library.arguments import time_left
+from revstore_library.recipes.attempts import QueueKeys
 from revstore_library.recipes.queue_hints import QueueHints
 from revstore_library.recipes.sync.access import claim_lease, raise_unless_compacted
 from revstore_library.recipes.sync.job import Job
@@ -36,10 +37,14 @@ class IdleWorker(Generic[V]):
     """One worker's wait for its next job."""
 
     def __init__(
-        self, store: Store, name: str, hints: QueueHints, search: Search[V]
+        self,
+        store: Store,
+        queue: QueueKeys,
+        hints: QueueHints,
+        search: Search[V],
     ) -> None:
         self._store = store
-        self._line = f"{name}/.idle/"
+        self._line = queue.idle
         self._hints = hints
         self._search = search
         self._place: Lease | None = None
@@ -88,7 +93,7 @@ class IdleWorker(Generic[V]):
         """Return the key of the worker ahead, if any, and a revision that has it."""
         try:
             self._place = claim_lease(self._store, PLACE_TTL_S)
-            put = Put(f"{self._line}{self._place.id:x}", b"", self._place)
+            put = Put(b"%s%x" % (self._line, self._place.id), b"", self._place)
             result = self._store.txn([], [Get(prefix=self._line), put])
         except ApiError:
             return None, 0  # As when the store is full. A worker can wait without it.

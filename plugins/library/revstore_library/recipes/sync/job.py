@@ -7,7 +7,7 @@ import os
 from collections.abc import Sequence
 from contextlib import suppress
 from traceback import format_exception_only
-from typing import Generic, Self
+from typing import Generic, Never, Self
 
 from msgspec.structs import replace
 
@@ -38,7 +38,7 @@ class Job(Generic[V]):
         self,
         store: Store,
         item: KeyValue[V],
-        claim: str | bytes,
+        claim: bytes,
         lease: Lease,
         attempts: Attempts | None = None,
         policy: JobPolicy | None = None,
@@ -46,7 +46,7 @@ class Job(Generic[V]):
         self._store = store
         self._claim = claim
         self._lease = lease
-        self._holds: Compare = Compare.lease(claim, "=", lease.id)
+        self._holds = Compare.lease(claim, "=", lease.id)
         self._attempts = attempts or Attempts().started()
         self._policy = policy or JobPolicy()
         self._pid = os.getpid()
@@ -59,10 +59,15 @@ class Job(Generic[V]):
         """The reason why the previous attempt failed; empty in the first one."""
 
     @property
-    def holds(self) -> Compare:
+    def holds(self) -> Compare[Never]:
         """A transaction condition that is true while this worker owns the job."""
         self._check_process()
         return self._holds
+
+    @property
+    def lost(self) -> bool:
+        """True if this worker is known not to own the job, also once it is finished."""
+        return self._finished or self._lease.lost
 
     def done(self, *writes: Operation[bytes | str]) -> None:
         """Remove the job from the queue before the block ends.
@@ -131,7 +136,7 @@ class Job(Generic[V]):
         self._check_running()
         if not self._lease.keep_alive():
             raise JobLostError(self.item.key)
-        self._lease.keep()
+        self._lease.keep()._guard(self._claim)
         return self
 
     def __exit__(

@@ -11,13 +11,14 @@ from msgspec.structs import replace
 
 from revstore import errors
 from revstore.errors import ClosedError, CodecError, UsageError
-from revstore_library.arguments import deadline_after, to_number
+from revstore_library.arguments import deadline_after, time_left, to_number
 from revstore_library.recipes.attempts import (
     ATTEMPTS,
     Attempts,
     DeadJob,
     JobKeys,
     JobPolicy,
+    QueueKeys,
 )
 from revstore_library.recipes.queue_hints import hints_for
 from revstore_library.recipes.sync.access import plain_store, write_once
@@ -28,13 +29,15 @@ from revstore_library.recipes.sync.search import Search
 from revstore_library.sync.store import BaseStore
 from revstore_library.ttl_leases import is_ttl_lease
 from revstore_library.txn import Compare, Delete, Get, Operation, Put
-from revstore_library.values import KeyValue, V, W
+from revstore_library.values import Key, KeyValue, V, W, to_key
 
 BACKOFF_MAX_S = 365 * 86400
 CANDIDATES = 16
 """The free jobs that a worker reads at a time, however long the queue is."""
 RETRY_CHECK_S = 1.0
 """``jobs`` checks this often whether another worker has done the retry it waits for."""
+FORMER_CHECK_S = 2.0
+"""An idle worker looks this often for jobs under the former spelling of its name."""
 
 
 class Queue(Generic[V, W]):
@@ -54,7 +57,7 @@ class Queue(Generic[V, W]):
     def __init__(
         self,
         store: BaseStore[V, W],
-        name: str,
+        name: Key,
         *,
         ttl_s: int = 10,
         max_attempts: int | None = None,
@@ -62,7 +65,10 @@ class Queue(Generic[V, W]):
     ) -> None:
         self._store = plain_store(self, store)
         self._converter = store._converter
-        self._name = name
+        self._keys = QueueKeys(to_key(name))
+        # Earlier releases stored jobs under the name's text, such as "b'jobs'".
+        printed = QueueKeys(format(name).encode())
+        self._former = None if printed.prefix == self._keys.prefix else printed
         self._ttl_s = to_number(ttl_s, "ttl_s", 1)
         if max_attempts is not None:
             max_attempts = to_number(max_attempts, "max_attempts", 1)
@@ -76,15 +82,28 @@ class Queue(Generic[V, W]):
                 f"got {backoff_s!r}"
             )
 
+    def _spellings(self) -> list[QueueKeys]:
+        """Return the places that may have jobs, the one with the older jobs first."""
+        if (former := self._former) is not None:
+            try:
+                rows = self._store.range(prefix=former.prefix, limit=1, keys_only=True)
+                if list(rows):
+                    return [former, self._keys]
+            except errors.ApiError as error:
+                if error != errors.PERMISSION_DENIED:
+                    raise
+                self._former = None  # This user has never had jobs there.
+        return [self._keys]
+
     def put(self, value: W) -> None:
         """Append a job. After OutcomeUnknown, it was appended once or not at all."""
         data = self._converter.dump(value)
-        last = f"{self._name}/last"
+        last = self._keys.last
         while True:
             pair = self._store.get(last)
             number = int(pair.value) + 1 if pair else 1
             unchanged = Compare.mod(last, "=", pair.mod_revision if pair else 0)
-            item = Put(f"{self._name}/items/{number:016}", data)
+            item = Put(self._keys.item(number), data)
             result = write_once(
                 self._store, [unchanged], [Put(last, str(number)), item]
             )
@@ -112,8 +131,13 @@ class Queue(Generic[V, W]):
         """Return whether a job is held up only by a back-off that no program has set."""
         if self._policy.is_explicit:
             return False
+        queues = self._spellings()
+        found = [self._find_default_back_off(queue) for queue in queues]
+        return any(found)
+
+    def _find_default_back_off(self, queue: QueueKeys) -> bool:
         while True:
-            rows = self._store.range(prefix=f"{self._name}/claims/")
+            rows = self._store.range(prefix=queue.claims)
             with suppress(errors.CompactedError):  # Between two pages.
                 with rows:
                     for record in rows:
@@ -148,28 +172,50 @@ class Queue(Generic[V, W]):
         A job that the codec cannot decode is logged, and counts as a failed attempt.
         """
         deadline = deadline_after(timeout_s)
-        hints = hints_for(self._store._connection, self._name)
+        while self._former is not None:
+            *formers, _ = self._spellings()
+            for former in formers:
+                if job := self._take(former, deadline_after(0)):
+                    return job
+            left_s = time_left(deadline)
+            if left_s == 0:
+                break
+            until = deadline_after(min(left_s or FORMER_CHECK_S, FORMER_CHECK_S))
+            if job := self._take(self._keys, until):
+                return job
+        return self._take(self._keys, deadline)
+
+    def _take(self, queue: QueueKeys, deadline: float | None) -> Job[V] | None:
+        hints = hints_for(self._store._connection, queue)
         claimer = Claimer(self._store, self._converter, self._ttl_s, self._policy)
-        search = Search(self._store, self._name, hints, claimer, CANDIDATES)
+        search = Search(self._store, queue, hints, claimer, CANDIDATES)
         job = search.claim_next()
         if job is None:
-            worker = IdleWorker(self._store, self._name, hints, search)
+            worker = IdleWorker(self._store, queue, hints, search)
             job = worker.wait(deadline)
         return job or search.claim_overlooked()
 
     def count(self) -> int:
         """Return the number of jobs that wait, run or back off."""
+        counts = [self._count(queue) for queue in self._spellings()]
+        return sum(counts)
+
+    def _count(self, queue: QueueKeys) -> int:
         # A follower may answer an empty transaction with an old revision.
-        any_read = [Get(f"{self._name}/last")]
+        any_read = [Get(queue.last)]
         while True:
             view = self._store.at((self._store.txn([], any_read)).revision)
             with suppress(errors.CompactedError):
-                items = view.count(prefix=f"{self._name}/items/")
-                return items - view.count(prefix=f"{self._name}/.parked/")
+                items = view.count(prefix=queue.items)
+                return items - view.count(prefix=queue.parked)
 
     def dead_jobs(self) -> list[DeadJob[V]]:
         """Return the jobs that have used up their attempts, in the queue's order."""
-        rows = self._store.range(prefix=f"{self._name}/.dead/")
+        queues = self._spellings()
+        return [job for queue in queues for job in self._dead_jobs(queue)]
+
+    def _dead_jobs(self, queue: QueueKeys) -> list[DeadJob[V]]:
+        rows = self._store.range(prefix=queue.dead)
         pairs = {pair.key: pair for pair in rows}
         jobs = [
             self._dead_job(item, pairs.get(key + ATTEMPTS))
@@ -178,7 +224,7 @@ class Queue(Generic[V, W]):
         ]
         jobs += [
             self._dead_job(replace(record, value=item.value), record)
-            for record in self._store.range(prefix=f"{self._name}/.parked/")
+            for record in self._store.range(prefix=queue.parked)
             if (item := self._store.get(JobKeys(record.key).item))
         ]
         return sorted(jobs, key=lambda job: JobKeys(job.item.key).item)
@@ -206,7 +252,8 @@ class Queue(Generic[V, W]):
         return self._remove_dead(job)
 
     def _dead_keys(self, job: object) -> JobKeys:
-        folders = f"{self._name}/.dead/".encode(), f"{self._name}/.parked/".encode()
+        queues = filter(None, (self._keys, self._former))
+        folders = tuple(key for queue in queues for key in (queue.dead, queue.parked))
         if not isinstance(job, DeadJob) or not job.item.key.startswith(folders):
             raise UsageError(f"expected one of this queue's dead_jobs(), got {job!r}")
         return JobKeys(job.item.key)
@@ -215,5 +262,6 @@ class Queue(Generic[V, W]):
         unchanged = Compare.mod(job.item.key, "=", job.item.mod_revision)
         remove = Delete(prefix=job.item.key)
         # The next ``take`` must see a retried job, wherever it is in the queue.
-        hints_for(self._store._connection, self._name).note_stale()
+        for queue in filter(None, (self._keys, self._former)):
+            hints_for(self._store._connection, queue).note_stale()
         return (write_once(self._store, [unchanged], [remove, *writes])).succeeded
