@@ -199,3 +199,14 @@ def test_election_with_etcdctl(url, ours):
                 process.terminate()
                 assert process.wait() == 0
     assert ours("get e/ --prefix") == b""
+
+
+def test_an_observer_ignores_a_nested_election(url):
+    """The nested election's leader is the older one."""
+    with background(REVSTORE, url, "elect", "n/shard", "inner") as inner:
+        read_pair(inner)
+        with (
+            background(REVSTORE, url, "elect", "n", "outer") as outer,
+            background(REVSTORE, url, "elect", "-l", "n") as observer,
+        ):
+            assert read_pair(observer) == read_pair(outer)
