@@ -1,4 +1,4 @@
-"""The methods that change who may do what, and what the log shows of their requests.
+"""The methods that change access or act on the whole store, and what their lines show.
 
 Only the fields named here are read, so no password or hash can get into a line.
 """
@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import Any, NamedTuple
 
 from revstore.proto.auth_pb2 import Permission
+from revstore.proto.rpc_pb2 import MemberAddResponse
 from revstore_replica.serving.request_text import show, show_name
 
 
@@ -35,6 +36,18 @@ CHANGES = {
     "RoleRevokePermission": Change("revoked a permission on range", role_field="role"),
 }
 
+SNAPSHOT = "/etcdserverpb.Maintenance/Snapshot"
+DOWNLOAD = "began to download a snapshot"
+OPERATIONS = {
+    "/etcdserverpb.KV/Compact": "requested a compaction",
+    "/etcdserverpb.Maintenance/Defragment": "requested a defragmentation",
+    "/etcdserverpb.Cluster/MemberAdd": "requested a new member",
+    "/etcdserverpb.Cluster/MemberRemove": "requested the removal of a member",
+    "/etcdserverpb.Cluster/MemberUpdate": "requested new peer URLs for a member",
+    "/etcdserverpb.Cluster/MemberPromote": "requested the promotion of a member",
+}
+"""By path, the message for a call that has succeeded."""
+
 
 def role_fields(method: str, request: Any) -> dict[str, str]:
     """Return the role and the permission that a request names, as printable text."""
@@ -50,6 +63,24 @@ def role_fields(method: str, request: Any) -> dict[str, str]:
         fields |= _range_fields(request.perm)
     elif method == "RoleRevokePermission":
         fields |= _range_fields(request)
+    return fields
+
+
+def operation_fields(
+    method: str, request: Any, response: bytes | None
+) -> dict[str, str]:
+    """Return the revision or the member that a call names, as printable text."""
+    fields = {}
+    if method == "Compact":
+        fields["revision"] = f"{request.revision}"
+    elif method == "MemberAdd":
+        if response is not None:
+            fields["member"] = f"{MemberAddResponse.FromString(response).member.ID:x}"
+    elif method != "Defragment":
+        fields["member"] = f"{request.ID:x}"
+    # URLs that were refused may have a password.
+    if method in ("MemberAdd", "MemberUpdate") and response is not None:
+        fields["peer-urls"] = show_name(",".join(request.peerURLs))
     return fields
 
 

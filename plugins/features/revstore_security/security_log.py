@@ -35,14 +35,14 @@ from revstore_api.messages import message_types
 from revstore_replica.components import Component
 from revstore_replica.serving.request_text import show, show_name
 from revstore_replica.shared_state import ReplicaView
-from revstore_security.changes import CHANGES, role_fields
-from revstore_security.operations import (
+from revstore_security.changes import (
+    CHANGES,
     DOWNLOAD,
     OPERATIONS,
     SNAPSHOT,
     operation_fields,
+    role_fields,
 )
-from revstore_security.proxies import ObservedCall, ObservedDownload
 from revstore_security.repeats import RepeatedWarnings
 from revstore_state.auth.denial import DenialError
 from revstore_state.auth.store import CERTIFICATE_NAME
@@ -90,6 +90,8 @@ class SecurityLog(Component):
             self._in_doubt.end_window()
 
     def _serve(self, path: str, serve: UnaryFunction, call: Call, data: bytes) -> None:
+        from revstore_security.proxies import ObservedCall  # Not needed at startup.
+
         name = _method_name(path)
 
         def report(user: str, outcome: bytes | ApiError) -> None:
@@ -108,6 +110,8 @@ class SecurityLog(Component):
         serve(ObservedCall(call, self._auth, report), data)
 
     def _open_download(self, serve: StreamFunction, stream: Stream) -> StreamHandler:
+        from revstore_security.proxies import ObservedDownload
+
         def report(user: str, outcome: bytes | ApiError) -> None:
             if isinstance(outcome, bytes):  # ``call_failed`` reports a refusal.
                 LOG.info(DOWNLOAD, remote=_remote(stream), **_caller(stream, user))

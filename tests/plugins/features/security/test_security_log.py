@@ -19,8 +19,7 @@ from revstore_api.messages import message_types
 from revstore_api.service import build_table
 from revstore_replica.serving.request_text import show
 from revstore_security import repeats
-from revstore_security.changes import CHANGES
-from revstore_security.operations import DOWNLOAD, OPERATIONS, SNAPSHOT
+from revstore_security.changes import CHANGES, DOWNLOAD, OPERATIONS, SNAPSHOT
 from revstore_security.security_log import SecurityLog
 from revstore_state.auth.checks import RANGE as RANGE_TAG
 from revstore_state.auth.denial import DenialError
