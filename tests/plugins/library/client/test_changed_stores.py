@@ -51,6 +51,8 @@ async def test_only_a_read_below_the_position_cancels(
         assert len(watcher._feed._stream.session.watches) == 1
         cluster.respond("Range", encode(rpc_pb2.RangeResponse(), revision))
         await asyncio.sleep(100)
+        # By the time that a slow reader resumes, the store has passed its position.
+        cluster.respond("Range", encode(rpc_pb2.RangeResponse(), 100))
         assert len((await watcher.next_batch()).events) == 10
         if revision < 11:
             with pytest.raises(revstore.WatchCanceled, match="from revision 11 to 10"):
