@@ -13,6 +13,7 @@ from pathlib import Path
 import msgspec
 
 from revstore.errors import StorageError
+from revstore.interfaces.recoveries import Recoveries
 from revstore.types import Entry
 
 DEFAULT_TOKEN = "etcd-cluster"
@@ -141,6 +142,13 @@ class Feed(ABC):
         """
         return False
 
+    def recoveries(self) -> Recoveries:
+        """Return the store's record of restores and forcings. Raises: nothing.
+
+        The result is at least as new as the entries that were delivered.
+        """
+        return Recoveries()
+
     def is_outvoted(self) -> bool:
         """Return whether a majority has other data, although it has the same entries."""
         return False
@@ -263,6 +271,8 @@ class History(ABC):
     """True if the store was last known to have several members."""
     warnings: Sequence[str] = ()
     """Facts about the result that the user must not miss; set by ``replay``."""
+    note = ""
+    """A short text for the new store's listeners, as ``Restore.note``; set by ``replay``."""
     on_status: Callable[[str], None] | None = None
     """Set by a caller that can show why ``replay`` waits; "" ends that. Thread-safe."""
 

@@ -391,10 +391,12 @@ class LeaseCheckpoint(_message.Message):
     def __init__(self, ID: _Optional[int] = ..., remaining_TTL: _Optional[int] = ...) -> None: ...
 
 class LeaseCheckpointRequest(_message.Message):
-    __slots__ = ("checkpoints",)
+    __slots__ = ("checkpoints", "recoveries")
     CHECKPOINTS_FIELD_NUMBER: _ClassVar[int]
+    RECOVERIES_FIELD_NUMBER: _ClassVar[int]
     checkpoints: _containers.RepeatedCompositeFieldContainer[LeaseCheckpoint]
-    def __init__(self, checkpoints: _Optional[_Iterable[_Union[LeaseCheckpoint, _Mapping]]] = ...) -> None: ...
+    recoveries: bytes
+    def __init__(self, checkpoints: _Optional[_Iterable[_Union[LeaseCheckpoint, _Mapping]]] = ..., recoveries: _Optional[bytes] = ...) -> None: ...
 
 class LeaseCheckpointResponse(_message.Message):
     __slots__ = ("header",)

@@ -60,12 +60,17 @@ class BuildResult(msgspec.Struct, frozen=True):
 
 
 def open_existing(
-    path: Path, options: SourceOptions, plugins: PluginFactory, stack: ExitStack
+    path: Path,
+    options: SourceOptions,
+    plugins: PluginFactory,
+    stack: ExitStack,
+    *,
+    verify: bool = True,
 ) -> StoppedMember:
     """Like ``open_stopped_member``, for a command that root may run."""
     wal_dir = find_log(path, read_manifest(path), options.wal_dir)
     stack.enter_context(keeping_owner(path, wal_dir))
-    return open_stopped_member(path, options, plugins, stack)
+    return open_stopped_member(path, options, plugins, stack, verify=verify)
 
 
 def describe_moves(

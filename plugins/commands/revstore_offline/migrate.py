@@ -30,6 +30,7 @@ from revstore.common.terminal import escape
 from revstore.errors import ConfigError, CorruptionError
 from revstore.interfaces.backend import Backend
 from revstore.interfaces.wal import Wal
+from revstore.plugin.manager import PluginManager
 from revstore.proto.raft_internal_pb2 import InternalRaftRequest
 from revstore.types import Entry, EntryType
 from revstore_backup import schema
@@ -45,6 +46,11 @@ from revstore_backup.load import (
 )
 from revstore_offline import datadir
 from revstore_offline.etcd_tail import check_tail
+from revstore_offline.intact import (
+    advising_salvage,
+    check_directory,
+    check_small_buckets,
+)
 from revstore_replica.cluster import ids
 from revstore_replica.damage.repair_files import check_in_place
 from revstore_replica.external.cache import is_cache
@@ -73,7 +79,7 @@ Loader = Callable[[Progress, Backend], Store]
 def migrate(
     source: Path,
     settings: MemberSettings,
-    plugins: PluginFactory,
+    plugins: PluginManager,
     *,
     wal_dir: Path | None = None,
     progress: Progress = no_progress,
@@ -106,6 +112,7 @@ def migrate(
             scratch = stack.enter_context(
                 TemporaryDirectory(dir=directory.path / "member")
             )
+            stack.enter_context(advising_salvage(source / "member" / "snap" / "db"))
             wal, load = open_etcd(source, wal_dir, plugins, Path(scratch), stack)
         else:
             wal, load = _open_revstore(source, options, plugins, stack)
@@ -146,14 +153,18 @@ def _v2_warnings(source: Path, wal: Wal) -> tuple[str, ...]:
 
 
 def _open_revstore(
-    source: Path, options: SourceOptions, plugins: PluginFactory, stack: ExitStack
+    source: Path, options: SourceOptions, plugins: PluginManager, stack: ExitStack
 ) -> tuple[Wal, Loader]:
-    old_backend, wal, _ = datadir.open_existing(source, options, plugins, stack)
-    if is_cache(wal.recovery().metadata):
-        raise ConfigError(
-            f"{source} is only a cache of an external log; to change its backend, start "
-            "the member with --convert-backend, or with an empty data directory"
-        )
+    open_source = partial(datadir.open_existing, source, options, plugins, verify=False)
+    # To the check, a missing option looks like damage. Opening names the real cause.
+    with advising_salvage(source), ExitStack() as trial:
+        if is_cache(open_source(trial).wal.recovery().metadata):
+            raise ConfigError(
+                f"{source} is only a cache of an external log; to change its backend, "
+                "start the member with --convert-backend, or with an empty data directory"
+            )
+    check_directory(source, options, plugins)
+    old_backend, wal, _ = open_source(stack)
 
     def load(progress: Progress, backend: Backend) -> Store:
         copy_store(old_backend, backend, progress)
@@ -182,6 +193,7 @@ def open_etcd(
         # etcd was stopped before it could install a snapshot from its leader.
         database = stack.enter_context(BoltFile(snap / f"{marker:016x}.snap.db"))
         database.lock()
+    check_small_buckets(database)
 
     def load(progress: Progress, backend: Backend) -> Store:
         meta = dict(chain.from_iterable(database.rows(schema.META)))

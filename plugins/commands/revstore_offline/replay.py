@@ -49,10 +49,11 @@ SCRATCH_BACKEND = "lmdb"
 
 
 class Replayed(NamedTuple):
-    """A temporary backup file, and the plugin's description of its state."""
+    """A backup file, and what a plugin says about its state if it has made the file."""
 
     file: Path
-    description: str
+    description: str = ""
+    note: str = ""
 
 
 def make_machine(store: Store) -> StateMachine:
@@ -159,7 +160,7 @@ def replayed(
         with ScratchStore(scratch) as store:
             description = history.replay(store, scratch, progress)
             store.save(scratch / "replayed.db")
-        yield Replayed(scratch / "replayed.db", description)
+        yield Replayed(scratch / "replayed.db", description, history.note)
     if has_data(target):
         with keeping_owner(target):
             history.on_restored(target / MEMBER)
@@ -168,7 +169,7 @@ def replayed(
 @contextmanager
 def as_backup_file(
     source: AnyPath, target: Path, arguments: Mapping[str, Any]
-) -> Iterator[Path]:
+) -> Iterator[Replayed]:
     """Yield ``source`` if it is a path, or else a backup of the URL's history."""
     values = {name.replace("_", "-"): value for name, value in arguments.items()}
     is_url = split_url(source) is not None
@@ -178,14 +179,14 @@ def as_backup_file(
         name = unknown[0].replace("-", "_")
         raise UsageError(f"restore has no argument {name!r} for a {kind}")
     if not is_url:
-        yield absolute_path(source)
+        yield Replayed(absolute_path(source))
         return
     check_is_new(target)
     history = find_restorer(str(source)).open(str(source), values)
     with replayed(history, target) as result:
         for warning in history.warnings:
             LOG.warn(warning)
-        yield result.file
+        yield result
 
 
 @contextmanager

@@ -6,15 +6,15 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from secrets import token_bytes
 from time import time
-from typing import Any
+from typing import Any, NamedTuple
 
 from revstore.common.paths import AnyPath
 from revstore.interfaces.backend import Backend
 from revstore.plugin.manager import PluginManager
 from revstore.types import ConfState, Entry, HardState
-from revstore_backup.file import Progress, no_progress, open_snapshot
+from revstore_backup.file import Progress, no_progress
 from revstore_backup.fingerprint import FingerprintLoader
-from revstore_backup.load import Bump, add_member
+from revstore_backup.load import add_member
 from revstore_embedded.settings import make_settings
 from revstore_offline.datadir import (
     BuildResult,
@@ -23,6 +23,7 @@ from revstore_offline.datadir import (
     check_is_new,
     new_directory,
 )
+from revstore_offline.intact import intact_backup
 from revstore_offline.replay import as_backup_file
 from revstore_replica.cluster import ids
 from revstore_replica.settings import MemberSettings
@@ -32,9 +33,29 @@ from revstore_replica.startup.bootstrap import (
     initial_members,
 )
 from revstore_state.apply.cluster import ClusterState, member_context
+from revstore_state.apply.recoveries import record_restore
 from revstore_state.mvcc.store import Store
 
 BATCH_ENTRIES = 1000
+
+
+class Revisions(NamedTuple):
+    """The revision from which a restored store goes on.
+
+    By default, it jumps at its first start, above all that clients may have seen.
+    """
+
+    is_exact: bool = False
+    """Go on from the restored revision, as etcdutl does."""
+    bump: int = 0
+    """Add this many instead, and compact the history, as etcdutl's flags do."""
+
+    @property
+    def jumps(self) -> bool:
+        return not (self.is_exact or self.bump)
+
+
+JUMP = Revisions()
 
 
 def restore_snapshot(
@@ -43,22 +64,32 @@ def restore_snapshot(
     plugins: PluginFactory,
     *,
     skip_hash_check: bool = False,
-    bump_revision: Bump = 0,
+    revisions: Revisions = JUMP,
+    note: str = "",
     progress: Progress = no_progress,
 ) -> BuildResult:
     """Create ``settings.data_dir``, raising the same errors as ``restore``.
 
     Every member in ``settings.initial_cluster`` must be restored to the same state.
+    ``note`` is the ``History.note`` of the file's source.
     """
     initial_members(settings)  # Reject bad flags before reading a large file.
     check_is_new(settings.data_dir)
-    with open_snapshot(
-        file, skip_hash_check=skip_hash_check, progress=progress
+    with intact_backup(
+        file, may_lack_checksum=skip_hash_check, progress=progress
     ) as backup:
-        loader = FingerprintLoader(backup, settings.data_dir, progress, bump_revision)
-        return build_new_cluster(
-            settings, plugins, loader.load, fingerprint=loader.fingerprint
-        )
+        loader = FingerprintLoader(backup, settings.data_dir, progress, revisions.bump)
+
+        def load(backend: Backend) -> Store:
+            store = loader.load(backend)
+            record_restore(store, note, is_exact=not revisions.jumps)
+            return store
+
+        def fingerprint() -> bytes:
+            # A member that was restored exactly would serve before its peers jump.
+            return loader.fingerprint() + (b"jump" if revisions.jumps else b"")
+
+        return build_new_cluster(settings, plugins, load, fingerprint=fingerprint)
 
 
 def build_new_cluster(
@@ -114,10 +145,14 @@ def restore(
     *,
     backend: str | None = None,
     skip_hash_check: bool = False,
+    exact_revisions: bool = False,
     plugins: PluginManager | None = None,
     **flags: Any,
 ) -> None:
     """Restore a revstore or etcd backup to a new directory for ``revstore.open``.
+
+    When the store is first opened, its revision jumps above all that the original may
+    have given out. With ``exact_revisions``, it goes on from the restored revision.
 
     ``backend`` defaults to "lmdb". With ``skip_hash_check``, the file may also be a
     stopped etcd's database. If ``file`` is a URL, ``flags`` are the flags that plugins
@@ -132,8 +167,10 @@ def restore(
     settings = make_settings(path, backend=backend)
     with as_backup_file(file, settings.data_dir, flags) as backup:
         restore_snapshot(
-            backup,
+            backup.file,
             settings,
             plugins or PluginManager(),
             skip_hash_check=skip_hash_check,
+            revisions=Revisions(exact_revisions),
+            note=backup.note,
         )

@@ -11,13 +11,16 @@ from revstore.interfaces.backend import Backend
 from revstore.plugin.external_logs import open_external_log
 from revstore.plugin.manager import PluginManager
 from revstore.types import HardState
-from revstore_backup.file import Progress, no_progress, open_snapshot
+from revstore_backup.file import Progress, no_progress
 from revstore_backup.load import drop_nospace, load_store
 from revstore_offline.datadir import BuildResult, Identity, MemberBuilder, new_directory
+from revstore_offline.intact import intact_backup
+from revstore_offline.restore import JUMP, Revisions
 from revstore_replica.external.cache import CACHE_MEMBER_ID, log_snapshot, member_id
 from revstore_replica.settings import MemberSettings
 from revstore_replica.startup.bootstrap import BOOTSTRAP_TERM
 from revstore_state.apply.alarms import Alarms
+from revstore_state.apply.recoveries import record_restore
 from revstore_state.mvcc.store import Store
 
 
@@ -27,7 +30,8 @@ def restore_to_external_log(
     plugins: PluginManager,
     *,
     skip_hash_check: bool = False,
-    bump_revision: int = 0,
+    revisions: Revisions = JUMP,
+    note: str = "",
     progress: Progress = no_progress,
 ) -> BuildResult:
     """Create the store, and ``settings.data_dir`` as a cache of it.
@@ -40,9 +44,10 @@ def restore_to_external_log(
 
     def load(backend: Backend) -> Store:
         store = load_store(
-            database, backend, settings.data_dir, progress, bump_revision
+            database, backend, settings.data_dir, progress, revisions.bump
         )
         drop_nospace(Alarms(store))
+        record_restore(store, note, is_exact=not revisions.jumps)
         store.set_applied(1, BOOTSTRAP_TERM)
         store.flush(sync=True)
         with backend.snapshot() as reader:
@@ -53,10 +58,10 @@ def restore_to_external_log(
     with closing(open_external_log(plugins, name, options)) as log:
         if log.head() is not None:
             raise ConfigError(exists)
-        database = open_snapshot(
-            file, skip_hash_check=skip_hash_check, progress=progress
+        opening = intact_backup(
+            file, may_lack_checksum=skip_hash_check, progress=progress
         )
-        with database, new_directory(settings) as directory:
+        with opening as database, new_directory(settings) as directory:
             identity = Identity(CACHE_MEMBER_ID, cluster_id, 0)
             builder = MemberBuilder(settings, plugins, directory, identity)
             revision, meta = builder.write_backend(load)

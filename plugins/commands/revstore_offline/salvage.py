@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import secrets
 import sqlite3
+import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, suppress
 from functools import partial
@@ -20,6 +21,7 @@ from google.protobuf.message import DecodeError
 
 from revstore.errors import CorruptionError, StorageError
 from revstore.interfaces.backend import Backend, Pair
+from revstore.interfaces.recoveries import Recoveries, Restore
 from revstore.interfaces.wal import WalRecovery
 from revstore.plugin.manager import PluginManager
 from revstore.proto.lease_pb2 import Lease
@@ -44,6 +46,7 @@ from revstore_replica.startup.stopped_member import NO_OPTIONS, SourceOptions
 from revstore_state.apply import entries
 from revstore_state.apply.alarms import Alarms
 from revstore_state.apply.dispatch import decode_entry
+from revstore_state.apply.recoveries import ANY_REVISION, jump_target, make_request
 from revstore_state.auth.state import AuthState
 from revstore_state.migrations.copies import load_rows
 from revstore_state.migrations.old_rows import check_view
@@ -52,6 +55,7 @@ from revstore_state.mvcc.bulk.batches import RowBatch
 from revstore_state.mvcc.bulk.log_loader import is_well_formed
 from revstore_state.mvcc.rows.meta_row import StoreState
 from revstore_state.mvcc.rows.records import decode_kv
+from revstore_state.mvcc.rows.recoveries_row import RECOVERIES_KEY
 from revstore_state.mvcc.store import Store
 from revstore_state.requests import Tag
 
@@ -108,16 +112,28 @@ def salvage(
         settings = msgspec.structs.replace(
             settings, initial_cluster={}, cluster_token=secrets.token_hex(8)
         )
+        # Only a directory without losses has every revision that clients have seen.
+        jump = [_jump_entry(report.revision)] if losses or path.is_file() else []
         try:
-            result = build_new_cluster(settings, plugins, load, requests)
+            result = build_new_cluster(settings, plugins, load, requests + jump)
         except sqlite3.Error as exc:
             advice = "set TMPDIR to a directory with room for all keys and values"
             raise StorageError(f"cannot sort the rows: {exc}; {advice}") from exc
     progress(1)
     if path.is_dir():
         changes += describe_moves(path, options.wal_dir, settings)
-    result = msgspec.structs.replace(result, warnings=tuple(changes))
+    result = msgspec.structs.replace(
+        result, entries=len(requests), warnings=tuple(changes)
+    )
     return Salvage(report, settings, result, losses)
+
+
+def _jump_entry(revision: int) -> bytes:
+    """Return the entry that makes the store jump, as after a restore."""
+    now = time.time()
+    jump = Recoveries((Restore(ANY_REVISION, jump_target(revision, now)),))
+    payload = make_request(jump).SerializeToString()
+    return entries.RequestEncoder(int(now * 1e6)).encode(Tag.LEASE_CHECKPOINT, payload)
 
 
 def _apart_from(
@@ -251,6 +267,8 @@ def _intact_rows(files: MemberFiles) -> Iterator[tuple[str, list[Pair]]]:
     for part in check_view(InspectionView(files.backend)):
         if part.keyspace not in _OLD_CLUSTER_KEYSPACES:
             yield part.keyspace, part.rows
+        elif record := [row for row in part.rows if row[0] == RECOVERIES_KEY]:
+            yield part.keyspace, record  # It says which revisions were skipped.
 
 
 def _copy_store(files: MemberFiles, state: StoreState, engine: Backend) -> Store:
@@ -281,7 +299,11 @@ def _load_current_rows(
             for key, row in rows if keyspace == tables.CURRENT else ():
                 with suppress(DecodeError):  # Old formats have no checksums.
                     kv = decode_kv(row)
-                    if key and kv.key == key and is_well_formed(row, deleted=False):
+                    if (
+                        key
+                        and kv.key == key
+                        and is_well_formed(row, kv.mod_revision, deleted=False)
+                    ):
                         values = key, kv.mod_revision, row
                         sorter.execute("REPLACE INTO rows VALUES (?, ?, ?)", values)
                         leases.add(kv.lease)

@@ -22,6 +22,8 @@ from revstore_archive.objects import (
 from revstore_archive.times import now_us
 
 BYTES_MAX = 64 << 20
+HELD_BYTES_MAX = 4 << 20
+"""The limit for ``Backlog.held_after``; each upload looks at all that is held."""
 ENTRY_OVERHEAD_BYTES = 200
 """As in ``Feed.recent``, so that a restart reads everything that was held."""
 BATCH_OVERHEAD_BYTES = 400
@@ -53,6 +55,8 @@ class Backlog:
         self.end = start
         self.shared_revision = start.revision
         """Later revisions are this leader's own writes, which it has not uploaded."""
+        self.held_after: int | None = None
+        """If set, the entries after this one stay although they are archived."""
         self.size_bytes = 0
         self.waiting_since_us: int | None = None
         """The time of the oldest request that is not known to be archived."""
@@ -89,10 +93,16 @@ class Backlog:
         with self._lock:
             if index < self.start_index:
                 return
-            while self._batches and self._batches[0][0].end.index < index:
-                self._drop_oldest()
+            self._drop_before(index if self.held_after is None else self.held_after)
+            if self.size_bytes > HELD_BYTES_MAX:
+                self.held_after = None
+                self._drop_before(index)
             times = (_first_request_time(batch, index) for batch, _ in self._batches)
             self.waiting_since_us = next(filter(None, times), None)
+
+    def _drop_before(self, index: int) -> None:
+        while self._batches and self._batches[0][0].end.index < index:
+            self._drop_oldest()
 
     @property
     def batch_count(self) -> int:

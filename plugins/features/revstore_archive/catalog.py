@@ -94,9 +94,13 @@ class Span(NamedTuple):
 
 def new_timeline(archive: Archive) -> str:
     """Return a unique name that sorts last, even if the clock has gone back."""
-    newest = [name.partition("-")[0] for name in timeline_names(archive)[-1:]]
-    time_us = max([now_us(), *(parse_time(stamp) + 1000 for stamp in newest)])
+    newest = timeline_names(archive)[-1:]
+    time_us = max([now_us(), *(start_time_us(name) + 1000 for name in newest)])
     return f"{_stamp(time_us)}Z-{secrets.token_hex(4)}"
+
+
+def start_time_us(timeline: str) -> int:
+    return parse_time(timeline.partition("-")[0])
 
 
 def started_before(timeline: str, time_us: int) -> bool:
@@ -209,6 +213,17 @@ def read_marks(archive: Archive, span: str) -> list[int]:
 def is_overtaken(archive: Archive, span: str, number: int) -> bool:
     """Return whether the head shows that a segment that is new to us was written."""
     return read_head(archive, span, []) >= number
+
+
+def has_vanished(archive: Archive, tail: Tail) -> bool:
+    """Return whether a directory has lost a whole span, as when a mount changes.
+
+    A remote bucket is not asked, because each request costs money.
+    """
+    bucket, span = archive.bucket, tail.span
+    if bucket.is_remote or bucket.stat(span, [single(tail.number).path]):
+        return False
+    return not bucket.objects(f"{span}/log")
 
 
 def read_tail(archive: Archive, span: str) -> Tail | None:

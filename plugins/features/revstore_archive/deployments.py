@@ -94,7 +94,7 @@ def own_spans(spans: list[Span], deployment: Deployment) -> list[Span]:
         for span in spans
         if (owner := by_timeline[span.timeline]) is None
         or owner.token == deployment.token
-        or _is_in_place(owner, deployment)
+        or is_in_place(owner, deployment)
     ]
 
 
@@ -168,11 +168,11 @@ def _own_timelines(
     if own := {n for n, owner in recorded.items() if owner.token == deployment.token}:
         # After a downgrade, a deployment's newest segments record nothing.
         yield own | unrecorded_after(max(own))
-    in_place = {n for n, owner in recorded.items() if _is_in_place(owner, deployment)}
+    in_place = {n for n, owner in recorded.items() if is_in_place(owner, deployment)}
     yield in_place | unrecorded_after("")
 
 
-def _is_in_place(first: Deployment, second: Deployment) -> bool:
+def is_in_place(first: Deployment, second: Deployment) -> bool:
     """Two deployments with the same peer URL cannot have run side by side.
 
     The default URL is no such place, because every machine has it.
@@ -287,4 +287,4 @@ def _is_renamed(old: SegmentHeader, new: SegmentHeader) -> bool:
     assert old.deployment is not None
     assert new.deployment is not None
     is_same_store = bool(old.store_ids & new.store_ids)
-    return is_same_store and _is_in_place(old.deployment, new.deployment)
+    return is_same_store and is_in_place(old.deployment, new.deployment)

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from pathlib import Path
 
+import msgspec
+
 from revstore.errors import ConfigError, CorruptionError, StorageError
 from revstore.hookspecs import DEPLOYMENT
 from revstore.interfaces.listener import Deployment, History, LogPosition, Replayer
@@ -12,10 +14,10 @@ from revstore_archive.catalog import Span, has_expired
 from revstore_archive.clocks import resolve_time
 from revstore_archive.deployments import other_deployments, spans_for
 from revstore_archive.downloads import Downloads
+from revstore_archive.lineage import families
 from revstore_archive.objects import BaseHeader, DamagedObjectError, Origin, Parent
 from revstore_archive.options import Values, check_is_past, open_archive, parse_target
 from revstore_archive.reader import Progress, SpanReader
-from revstore_archive.receipt import Receipt
 from revstore_archive.retry import status_logger
 from revstore_archive.selection import (
     choose_span,
@@ -38,13 +40,13 @@ class _ExpiredError(Exception):
 class ArchivedHistory(History):
     """See ``History``."""
 
-    def __init__(self, url: str, values: Values) -> None:
+    def __init__(self, url: str, values: Values, *, is_automatic: bool = False) -> None:
         """Raises: ConfigError, PluginError, StorageError, UsageError."""
+        self._is_automatic = is_automatic
         self._target = parse_target(values)
         self._log_status = status_logger()
         self._archive = open_archive(url, values, self._report)
         self._deployment: Deployment | None = values.get(DEPLOYMENT)
-        self._restored: Parent | None = None
         self._plan()
 
     def _report(self, status: str) -> None:
@@ -140,11 +142,19 @@ class ArchivedHistory(History):
     ) -> str:
         revision, time_us, _ = self._target
         position, is_newest = reader.moment.position, revision is None is time_us
-        self._restored = Parent(
-            span.name, position.index, position.revision, is_newest, drops_nospace=True
+        parent = Parent(
+            span.name,
+            position.index,
+            position.revision,
+            is_newest,
+            drops_nospace=True,
+            is_automatic=self._is_automatic,
         )
+        if origin := origins(self._spans).get(span.timeline):
+            restored = Origin(origin.family, parent.revision, parent=parent)
+            self.note = msgspec.json.encode(restored).decode()
         warnings = [f"{problem}; the restore did not need it" for problem in problems]
-        warnings += [span.warning, self._later_writes()]
+        warnings += [span.warning, self._later_writes(), self._given_up()]
         warnings.append(other_deployments(self._spans, span.timeline))
         if base.position.revision == revision and base.position.index:
             warnings.append(
@@ -172,11 +182,18 @@ class ArchivedHistory(History):
         ends = [s.last for s in self._spans if s.timeline == timeline and s.last]
         return later_writes(origin, ends[-1]) if ends else ""
 
-    def on_restored(self, directory: Path) -> None:
-        origin, parent = origins(self._spans).get(self._span.timeline), self._restored
-        if origin and parent:
-            restored = Origin(origin.family, parent.revision, parent=parent)
-            Receipt(directory).set_restored(restored)
+    def _given_up(self) -> str:
+        by_timeline = origins(self._spans)
+        family = by_timeline.get(self._span.timeline, Origin()).succeeds
+        names = [
+            name for name, o in by_timeline.items() if family and o.family == family
+        ]
+        if not names:
+            return ""
+        return (
+            f"timeline {names[-1]} has writes that this store lacks, because a forced "
+            "recovery went on without them"
+        )
 
     def _should_stop(self, position: LogPosition, next_time_us: int) -> bool:
         revision, time_us, _ = self._target
@@ -204,10 +221,10 @@ class ArchivedHistory(History):
     def _error(self, problems: list[str]) -> CorruptionError:
         """Return an error that names the newest intact moment before the damage."""
         advice = "no earlier moment can be restored"
-        families = {name: o.family for name, o in origins(self._spans).items()}
-        family = families.get(self._span.timeline)
+        by_timeline = families(self._spans)
+        family = by_timeline.get(self._span.timeline)
         for span in reversed(self._eligible[: self._eligible.index(self._span) + 1]):
-            is_related = family is None or families.get(span.timeline) == family
+            is_related = family is None or by_timeline.get(span.timeline) == family
             if is_related and (found := self._advice(span)):
                 advice = found
                 break

@@ -32,6 +32,7 @@ from google.protobuf.message import DecodeError
 
 from revstore.errors import ConfigError, CorruptionError, FormatError, StorageError
 from revstore.interfaces.listener import Deployment, LogPosition, StateHashes
+from revstore.interfaces.recoveries import Recoveries
 from revstore.proto.raft_internal_pb2 import InternalRaftRequest
 from revstore.types import Entry, EntryType
 from revstore_archive.buckets import Bucket, TransientError
@@ -39,7 +40,11 @@ from revstore_archive.downloads import Downloads
 from revstore_archive.keys import AGE_MAGIC, KeyFile
 
 FORMAT = 3
-"""Raise it if an older release would misread the objects, or replay them differently."""
+"""Raise it if an older release would misread the objects, or replay them differently.
+
+The jump of a restored store needs no new format: a release that ignores its entry misses
+the revision that the segment records, and fails.
+"""
 AUTHENTICATE_TAG = b"\xa2\x3f"
 DIGEST_BYTES = 32
 GZIP = 31
@@ -71,6 +76,8 @@ class Parent(msgspec.Struct, frozen=True):
     """Set if the restore left out NOSPACE alarms; releases before 0.7 keep them."""
     bumped_to: int = 0
     """Like ``is_start``, if the restore raised the state's revision to this one."""
+    is_automatic: bool | None = None
+    """Set if an empty member restored itself. Where it is not recorded, a bump shows that."""
 
 
 class Origin(msgspec.Struct, frozen=True):
@@ -83,6 +90,10 @@ class Origin(msgspec.Struct, frozen=True):
     seen: tuple[str, int] | None = None
     """The previous timeline's last span and segment when this one started."""
     parent: Parent | None = None
+    first_revision: int = 0
+    """The revision in the first segment, which can be later than ``revision``."""
+    succeeds: str = ""
+    """The family whose later writes the operator has given up for this timeline's data."""
 
 
 class ClockStep(msgspec.Struct, frozen=True):
@@ -116,6 +127,27 @@ class SegmentHeader(msgspec.Struct, frozen=True):
     """``Feed.has_etcd_rules``. 0.6.0 chooses a merged segment's format by it."""
     deployment: Deployment | None = None
     """The timeline's owner; releases before 0.6 neither record nor keep it."""
+    skipped: tuple[int, int] | None = None
+    """The store's restored revision, and the one that it has jumped to from there."""
+    chosen_at: float | None = None
+    """``Recoveries.chosen_at``; None if the writer kept no such record."""
+
+    @property
+    def jumped_to(self) -> int:
+        return self.skipped[1] if self.skipped else 0
+
+    def has_skipped(self, revision: int) -> bool:
+        return self.skipped is not None and self.skipped[0] < revision < self.skipped[1]
+
+    def with_recoveries(self, recoveries: Recoveries) -> SegmentHeader:
+        """Add what a reader needs of the writer's record."""
+        restore = recoveries.last_restore
+        skipped = None
+        if restore is not None and restore.skipped:
+            skipped = restore.revision, restore.jumped_to
+        return msgspec.structs.replace(
+            self, skipped=skipped, chosen_at=recoveries.chosen_at
+        )
 
     @property
     def is_from_cluster(self) -> bool:

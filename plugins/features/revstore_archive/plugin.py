@@ -120,10 +120,11 @@ def describe_own(values: Mapping[str, Any]) -> str:
 
 
 def initial_history(values: Mapping[str, Any]) -> History | None:
+    from revstore_archive.history import ArchivedHistory
     from revstore_archive.options import open_archive
 
     if has_history(values):
-        return open_history(values["archive"], values)
+        return ArchivedHistory(values["archive"], values, is_automatic=True)
     LOG.warn(
         "nothing to restore, so this is a new store; if that is unexpected, check the "
         "URL, and that its file system is mounted",

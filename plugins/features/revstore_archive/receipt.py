@@ -17,6 +17,7 @@ from revstore_archive.objects import Origin, SegmentHeader
 
 FILE = "archive.json"
 ATTEMPTS_MAX = 64
+FORMER_SPANS_MAX = 8
 
 
 class _Record(msgspec.Struct, frozen=True):
@@ -25,8 +26,10 @@ class _Record(msgspec.Struct, frozen=True):
     """Up to this entry, ``span`` is this member's history."""
     attempts: tuple[str, ...] = ()
     """Later uploads, which may have succeeded without a response."""
+    former: tuple[tuple[str, int], ...] = ()
+    """Earlier values of ``span`` and ``index``, for an archive that was away."""
     restored_from: Origin | None = None
-    is_forced: bool = False
+    """Only in a directory that was restored before stores had ``Restore.note``."""
     was_outvoted: bool = False
 
 
@@ -48,14 +51,13 @@ class Receipt:
         return self._record.span
 
     @property
-    def restored_from(self) -> Origin | None:
-        """Set from a restore until the store has a timeline of its own."""
-        return self._record.restored_from
+    def index(self) -> int:
+        """The last entry that ``span`` is known to have."""
+        return self._record.index
 
     @property
-    def is_forced(self) -> bool:
-        """Set from a forced start until the member has written, or proves not behind."""
-        return self._record.is_forced
+    def restored_from(self) -> Origin | None:
+        return self._record.restored_from
 
     @property
     def was_outvoted(self) -> bool:
@@ -63,18 +65,12 @@ class Receipt:
         return self._record.was_outvoted
 
     def covers(self, span: str, index: int) -> bool:
-        return span == self._record.span and index <= self._record.index
+        return index <= self._spans().get(span, -1)
 
     def has(self, span: str, header: SegmentHeader) -> bool:
         """Return whether a segment is known to be part of this member's history."""
         is_attempt = _mark(span, header) in self._record.attempts
         return is_attempt or self.covers(span, header.end.index)
-
-    def set_restored(self, origin: Origin) -> None:
-        self._save(_Record(restored_from=origin))
-
-    def set_forced(self, is_forced: bool) -> None:
-        self._save(replace(self._record, is_forced=is_forced))
 
     def set_outvoted(self) -> None:
         self._save(replace(self._record, was_outvoted=True))
@@ -88,9 +84,16 @@ class Receipt:
 
     def confirm(self, span: str, header: SegmentHeader) -> None:
         """Record a segment that is in the archive, and part of this member's history."""
-        is_own_upload = _mark(span, header) in self._record.attempts
-        is_forced = self._record.is_forced and not is_own_upload
-        self._save(_Record(span, header.end.index, is_forced=is_forced))
+        former = [each for each in self._spans().items() if each[0] != span]
+        self._save(
+            _Record(span, header.end.index, former=tuple(former[-FORMER_SPANS_MAX:]))
+        )
+
+    def _spans(self) -> dict[str, int]:
+        record = self._record
+        return dict(record.former) | (
+            {record.span: record.index} if record.span else {}
+        )
 
     def close(self) -> None:
         """Stop writing, because the directory is about to be unlocked."""

@@ -95,6 +95,8 @@ class Segments:
         if feed.is_damaged() or (state is not None and state.is_overtaken):
             self._stop_writing()
             return not feed.is_damaged()
+        if state is not None and catalog.has_vanished(self._archive, state.tail):
+            self._has_conflict = True
         if state is not None and not self._has_conflict:
             if not feed.is_leader():
                 return self._upload_deposed(state, is_draining)
@@ -135,6 +137,8 @@ class Segments:
         self._takeovers = 0
         (tail, first), state = found, self.writer_state
         self.takeover.close_startup_view()
+        if first is None:
+            self._backlog.held_after = None
         # After a lost response the writer goes on, and so does a base's upload.
         if state is None or state.span != tail.span:
             head = -1 if first else catalog.read_head(self._archive, tail.span, [])
@@ -246,7 +250,7 @@ class Segments:
             has_etcd_rules=self._feed.has_etcd_rules(),
             deployment=owner_after(self._feed, previous),
         )
-        return header, body
+        return header.with_recoveries(self._feed.recoveries()), body
 
     def _write(self, tail: Tail, body: bytes = b"") -> bool:
         """Create a segment; return False if its number was taken (invariant 1)."""

@@ -11,6 +11,7 @@ from revstore.errors import ConfigError, StorageError
 from revstore.interfaces.listener import Deployment
 from revstore.interfaces.plugin_tools import file_kind, wrong_kind
 from revstore_archive.catalog import Span, read_timeline, started_before, timeline_names
+from revstore_archive.lineage import families
 from revstore_archive.objects import Archive, BaseHeader, Origin, SegmentHeader
 from revstore_archive.options import Target
 from revstore_archive.times import format_time
@@ -154,6 +155,8 @@ def has_target(span: Span, target: Target) -> bool:
     """Return whether a restore of the target could use a span."""
     moments = span.moments()
     if target.revision is not None:
+        if span.last and span.last.has_skipped(target.revision):
+            return False
         revisions = [moment.position.revision for moment in moments]
         return bool(span.bases) and revisions[0] <= target.revision <= revisions[-1]
     if target.time_us is not None:
@@ -164,8 +167,10 @@ def has_target(span: Span, target: Target) -> bool:
 def _check_one_store(spans: list[Span], target: Target) -> None:
     """Refuse to choose between stores. An idle one looks like a stopped one."""
     reaching = {span.timeline for span in spans if reaches(span, target)}
-    families = {o.family for name, o in origins(spans).items() if name in reaching}
-    if len(families) > 1:
+    if (
+        len({family for name, family in families(spans).items() if name in reaching})
+        > 1
+    ):
         problem = "the archive has timelines of different stores"
         raise choices(problem, spans, reaching)
 
@@ -191,7 +196,9 @@ def _check_not_reused(spans: list[Span], chosen: Span, revision: int) -> None:
             for m in s.moments()
             if s.timeline == span.timeline
         )
-        inherited = max(span.last.origin.revision, first.revision - first.index)
+        inherited = max(
+            span.last.origin.revision, span.last.jumped_to, first.revision - first.index
+        )
         if span.last.origin.revision and inherited < revision <= span.last.end.revision:
             problem = (
                 f"revision {revision} cannot be restored from {span.timeline}, and the "
@@ -239,6 +246,8 @@ def _not_archived(spans: list[Span], target: Target) -> ConfigError:
     ranges = [f"{s.moments()[0]} to {s.moments()[-1]}" for s in spans if s.bases]
     lines = [f"{wanted} is not in the archive ({LIST_HINT})"]
     lines += [f"it has {text}" for text in ranges[-RANGES_MAX:]]
+    if any(s.last and s.last.has_skipped(target.revision or 0) for s in spans):
+        lines.append(f"a restore has skipped {wanted}")
     lines += [lacks_base(span) for span in spans[-1:] if not span.bases]
     lines += [problem for span in spans for problem in span.problems]
     return ConfigError("\n".join(lines))

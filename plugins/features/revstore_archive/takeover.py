@@ -16,6 +16,7 @@ import secrets
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 
+import msgspec
 from msgspec.structs import replace
 
 from revstore.errors import ConfigError, StorageError
@@ -26,7 +27,8 @@ from revstore_archive.ancestry import NO_PROOF, Ancestry, Relation
 from revstore_archive.backlog import Backlog
 from revstore_archive.catalog import Tail
 from revstore_archive.clocks import Stopwatch, order_times
-from revstore_archive.deployments import may_continue, owner_after
+from revstore_archive.deployments import is_in_place, may_continue, owner_after
+from revstore_archive.lineage import families_of_tails
 from revstore_archive.objects import (
     DamagedObjectError,
     Origin,
@@ -193,20 +195,24 @@ class Takeover:
         started = self._start_span(span, origin, None)
         if started is None:
             return None
+        if known_span and related is None and self._backlog.held_after is None:
+            # If the timeline returns, as after a late mount, it goes on without a gap.
+            self._backlog.held_after = self._receipt.index
 
         new, _ = started
-        own_families = {origin.family}
+        by_timeline = families_of_tails([*tails, new])
+        own_families = {by_timeline[new.timeline]}
         if related is None:
             self._report_missing_past(origin, parent, known_span)
         elif relation is Relation.FORKED:
             self._report_fork(related, new)
-            own_families.add(related.header.origin.family)
+            own_families.add(by_timeline.get(related.timeline, ""))
         elif is_gap:
             self._report_unproven(related, new)
         elif relation is not Relation.CURRENT:
             self._report_gap(related, new)
         self._report_other_deployment(new, related or parent)
-        others = [t for t in rivals if t.header.origin.family not in own_families]
+        others = [t for t in rivals if by_timeline[t.timeline] not in own_families]
         if others:
             self._report_other_store(new, others[0], is_gap)
         return started
@@ -215,7 +221,9 @@ class Takeover:
         """Return the origin that says whose history a new timeline continues."""
         fresh = Origin(secrets.token_hex(8))
         if related is None:
-            return self._receipt.restored_from or fresh
+            return self._restored_from() or fresh
+        if relation is Relation.FORKED and self._was_forced_in_place(related):
+            return replace(fresh, succeeds=related.header.origin.family)
         # A single member would have a receipt, but here another one was the writer.
         has_other_writers = (
             len(self._feed.store_ids()) > 1 or not self._feed.has_local_log
@@ -224,6 +232,20 @@ class Takeover:
         if is_likely or relation not in NO_PROOF:
             return Origin(related.header.origin.family)
         return fresh
+
+    def _restored_from(self) -> Origin | None:
+        """Return the origin that a restore from an archive has left for this store."""
+        if (restore := self._feed.recoveries().last_restore) is None:
+            return self._receipt.restored_from
+        with suppress(msgspec.DecodeError):  # A file leaves no note.
+            return msgspec.json.decode(restore.note, type=Origin)
+        return None
+
+    def _was_forced_in_place(self, old: Tail) -> bool:
+        """Return whether the operator chose this data over a timeline's, and not a copy."""
+        owner, own = old.header.deployment, self._feed.deployment
+        is_same_place = owner is not None and is_in_place(owner, own)
+        return is_same_place and self.start_check.is_given_up(old)
 
     def _report_missing_past(
         self, origin: Origin, parent: Tail | None, known_span: str
@@ -316,6 +338,7 @@ class Takeover:
         )
         if previous is None:
             origin = self._complete(origin, end.revision, backup is self._startup)
+            origin = replace(origin, first_revision=end.revision)
         header = SegmentHeader(
             end.index + 1,
             end,
@@ -329,12 +352,12 @@ class Takeover:
             has_peers=self._feed.has_peers(),
             deployment=owner_after(self._feed, previous),
         )
-        tail = Tail(span, 0, header)
+        tail = Tail(span, 0, header.with_recoveries(self._feed.recoveries()))
         is_started = False
         try:
             if not self._write(tail):
                 return None
-            if self._archive.write(f"{span}/{single(0).path}", header):
+            if self._archive.write(f"{span}/{single(0).path}", tail.header):
                 self._archive.bucket.delete(f"{span}/log", [numbered(0)])
                 raise StorageError(
                     f"{self._archive.url} ignores conditional writes (If-None-Match), "

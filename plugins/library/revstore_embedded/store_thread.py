@@ -65,6 +65,7 @@ from revstore_replica.mode import EMBEDDED
 from revstore_replica.replica import Replica
 from revstore_replica.settings import MemberSettings
 from revstore_replica.startup.bootstrap import OpenMember, close_member, open_member
+from revstore_replica.startup.force_record import ForceRecord
 from revstore_replica.startup.layout import OUTVOTED
 
 LOG = logs.get(__name__)
@@ -336,6 +337,9 @@ class EmbeddedShell:
             from revstore_backup.own_history import check_embedded_start
 
             check_embedded_start(self.settings)
+        # Only an archive tells a new flag from a leftover one, since there are no peers.
+        flag = ForceRecord.of(self.settings) if self.settings.listener_flags else None
+        is_forced = flag is not None and flag.is_new
         plugins = self._plugins or PluginManager()
         until = inf if self._lock_deadline is None else self._lock_deadline
         while True:
@@ -353,6 +357,7 @@ class EmbeddedShell:
                     random=SystemRandom(),
                     unix_time=native.time(),
                     on_batch=self._on_converted_batch,
+                    is_force_chosen=is_forced,
                 )
                 break
             except LockedError as exc:
@@ -361,10 +366,11 @@ class EmbeddedShell:
                 native.sleep(LOCK_POLL_S)
         self._member = member
         _resume_quarantine(member.replica)
-        if self.settings.listener_flags:  # Most programs never need these modules.
-            from revstore_backup.feed import start_embedded_listeners
+        if flag is not None:  # Most programs never need these modules.
+            from revstore_backup.feed import start_listeners
 
-            start_embedded_listeners(member.replica)
+            start_listeners(member.replica, is_forced=is_forced)
+            flag.save()
         if native.is_green():
             from revstore.common.greenlets import check_no_green_threads
 
@@ -381,7 +387,8 @@ class EmbeddedShell:
         """Finish opening if the first read succeeded; otherwise retry it."""
         assert self._member is not None
         replica = self._member.replica
-        if error is None and replica.listeners.are_ready():
+        is_ready = error is None and replica.record.may_serve()
+        if is_ready and replica.listeners.are_ready():
             self._upkeep.start(self._on_ready)
         elif not replica.stopped:
             interval = replica.settings.heartbeat_s if error else LISTENER_POLL_S

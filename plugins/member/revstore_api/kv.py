@@ -34,7 +34,7 @@ from revstore_state.apply.comparisons import compares_ranges
 from revstore_state.apply.txn import is_serializable
 from revstore_state.auth.info import AuthInfo
 from revstore_state.mvcc.reads.query import RangeQuery
-from revstore_state.plans import STEP_OPS, TxnPlan, make_query
+from revstore_state.plans import STEP_OPS, TxnPlan, all_ranges, make_query
 from revstore_state.requests import Tag
 
 PHYSICAL_POLL_S = 0.02
@@ -137,6 +137,8 @@ class Txns(Writes):
         propose = self._propose if plan.has_ranges else super().submit
         if plan.is_read_only:
             self._reader.submit(call, plan, info, is_serializable(plan))
+        elif self._reads_skipped_revision(plan):
+            call.fail(errors.COMPACTED)
         elif (plan.is_nested or plan.has_ranges) and self._may_prescan(payload, plan):
             # The scan is only an optimization, so its errors are ignored.
             scan = replica.store.read(partial(replica.machine.prescans.scan, plan))
@@ -152,6 +154,14 @@ class Txns(Writes):
         propose = partial(super().submit, call, payload, plan, info)
         propose_with_room(self.replica, call, (*plan.success, *plan.failure), propose)
 
+    def _reads_skipped_revision(self, plan: TxnPlan) -> bool:
+        """Once it is logged, such a transaction would take effect, as it does in etcd."""
+        skips = self.replica.store.skips
+        return bool(skips) and any(
+            query.revision and skips.end_of(query.revision)
+            for query in all_ranges(plan)
+        )
+
     def _may_prescan(self, payload: bytes, plan: TxnPlan) -> bool:
         # Searching thousands of nested operations for a comparison needs steps, too.
         is_large_tree = plan.is_nested and len(payload) > LARGE_TXN_BYTES
@@ -166,6 +176,10 @@ class Txns(Writes):
     ) -> bool:
         reads = [plan for plan in plans if plan.is_read_only]
         if not reads:
+            if self.replica.store.skips and any(
+                map(self._reads_skipped_revision, plans)
+            ):
+                return False
             # A group keeps all its responses and replaced rows in memory at once.
             is_one_step = sum([plan.width for plan in plans]) <= STEP_OPS
             return is_one_step and super().maybe_submit_all(calls, data, plans, info)

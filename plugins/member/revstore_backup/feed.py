@@ -18,7 +18,6 @@ from typing import Any
 from revstore.common.detached import NativeFuture
 from revstore.common.gil import pause_if_due
 from revstore.common.native import Lock
-from revstore.common.platform import boot_id
 from revstore.errors import (
     ApiError,
     ConfigError,
@@ -33,16 +32,15 @@ from revstore.interfaces.listener import (
     Feed,
     LogPosition,
 )
+from revstore.interfaces.recoveries import Recoveries
 from revstore.plugin.listeners import make_listeners
 from revstore.proto import rpc_pb2
 from revstore.types import Entry
 from revstore_backup.hashes import hash_state
 from revstore_backup.save import Backup
 from revstore_replica.cluster import ids
-from revstore_replica.damage.repair_files import RepairFiles
 from revstore_replica.replica import Replica
 from revstore_replica.startup.datadir import MEMBER
-from revstore_replica.startup.force_record import ForceRecord
 from revstore_state.mvcc.bulk.export_import import StoreView
 
 PAGE_ENTRIES = 32
@@ -71,16 +69,6 @@ def start_listeners(replica: Replica, *, is_forced: bool) -> None:
         listener.start(feed)
         feed.is_starting = False
         replica.listeners.attached.append(listener)
-
-
-def start_embedded_listeners(replica: Replica) -> None:
-    """Like ``start_listeners``, for a shell that has no peers to ask about the flag."""
-    settings = replica.settings
-    record = ForceRecord(
-        RepairFiles.of(settings), settings.force_new_cluster, boot_id()
-    )
-    start_listeners(replica, is_forced=record.is_new)
-    record.save()
 
 
 class MemberFeed(Feed):
@@ -145,6 +133,9 @@ class MemberFeed(Feed):
         replica = self._replica
         has_failed = replica.failure is not None or replica.backend.damage is not None
         return has_failed or self._has_alarm or self.is_outvoted()
+
+    def recoveries(self) -> Recoveries:
+        return self._replica.store.recoveries
 
     def is_outvoted(self) -> bool:
         return bool(self._replica.outvoted)

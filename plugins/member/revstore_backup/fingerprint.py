@@ -19,7 +19,6 @@ from revstore_backup import schema
 from revstore_backup.bolt.pages import Slice, join_rows
 from revstore_backup.file import Database, Progress
 from revstore_backup.load import (
-    Bump,
     drop_nospace,
     load_history,
     load_system_rows,
@@ -30,7 +29,7 @@ from revstore_state.mvcc.bulk.batches import RowBatch
 from revstore_state.mvcc.bulk.log_loader import is_same_user_key, sort_keys
 from revstore_state.mvcc.reads.sorter import Sorter
 from revstore_state.mvcc.store import Store
-from revstore_state.mvcc.tables import SYSTEM_KEYSPACES, log_key
+from revstore_state.mvcc.tables import CLUSTER, SYSTEM_KEYSPACES, log_key
 
 PUT_KEY_BYTES = len(log_key(0, 0, False))
 _BATCH_KEYS = 4096
@@ -44,7 +43,7 @@ class FingerprintLoader:
         database: Database,
         scratch: Path,
         progress: Progress,
-        bump_revision: Bump = 0,
+        bump_revision: int = 0,
     ) -> None:
         self._database = database
         self._scratch = scratch
@@ -73,7 +72,9 @@ class FingerprintLoader:
         self._hash.update(b"%d %d" % (store.revision, store.compact_revision))
         for keyspace in SYSTEM_KEYSPACES:
             self._hash.update(keyspace.encode())
-            for key, row in store.system_scan(keyspace):
+            # Of the cluster's rows there is only the record, which members need not share.
+            rows = store.system_scan(keyspace) if keyspace != CLUSTER else ()
+            for key, row in rows:
                 self._hash.update(b"%d %d %b%b" % (len(key), len(row), key, row))
         return store
 

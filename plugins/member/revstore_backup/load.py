@@ -8,7 +8,7 @@ temporary files; see ``LogLoader``.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 import msgspec
@@ -30,6 +30,7 @@ from revstore_state.mvcc.bulk.batches import RowBatch
 from revstore_state.mvcc.bulk.log_loader import LogLoader
 from revstore_state.mvcc.options import StoreOptions
 from revstore_state.mvcc.rows.meta_row import StoreState
+from revstore_state.mvcc.rows.recoveries_row import decode_recoveries
 from revstore_state.mvcc.store import Store
 from revstore_state.mvcc.tables import (
     LEASE,
@@ -39,9 +40,6 @@ from revstore_state.mvcc.tables import (
 )
 
 _FLUSH_ROWS = 50_000
-
-Bump = int | Callable[[int], int]
-"""An amount to add to a backup's revision, or a function from that revision to one."""
 
 
 def read_state(database: Database) -> StoreState:
@@ -81,7 +79,7 @@ def load_history(
     backend: Backend,
     scratch: Path,
     progress: Progress,
-    bump_revision: Bump = 0,
+    bump_revision: int = 0,
 ) -> Store:
     """Load the revision history, and open the backend as a store.
 
@@ -92,9 +90,7 @@ def load_history(
             loader.add(rows)
         if bump_revision:
             old = state.compact_revision
-            last = max(loader.revision, old, 1)
-            amount = bump_revision(last) if callable(bump_revision) else bump_revision
-            new = last + amount
+            new = max(loader.revision, old, 1) + bump_revision
             # As in etcdutl, an empty row stands in for the new revision.
             loader.add(RowBatch.of([(log_key(new, 0, False), b"")]))
             state = msgspec.structs.replace(
@@ -119,7 +115,9 @@ def load_store(
 
 
 def load_system_rows(database: Database, store: Store) -> None:
-    """Load the leases, alarms, users and roles."""
+    """Load the leases, alarms, users and roles, and the record of restores."""
+    if record := dict(_rows(database, schema.CLUSTER)).get(schema.RECOVERIES):
+        store.set_recoveries(decode_recoveries(record))
     try:
         for count, (_, row) in enumerate(_rows(database, schema.LEASES), start=1):
             lease = Lease.FromString(row)

@@ -22,6 +22,7 @@ from revstore_backup.file import Database, Progress, open_snapshot
 from revstore_state.mvcc.bulk.batches import RowBatch
 from revstore_state.mvcc.bulk.log_loader import is_well_formed
 from revstore_state.mvcc.rows.records import decode_kv
+from revstore_state.mvcc.rows.recoveries_row import decode_recoveries
 from revstore_state.mvcc.tables import split_log_key
 
 _PARSERS: dict[bytes, Callable[[bytes], object]] = {
@@ -81,14 +82,14 @@ class ReadableBackup(Closing):
         try:
             if bucket != schema.KEY:
                 _PARSERS.get(bucket, bytes)(row)
+                if (bucket, key) == (schema.CLUSTER, schema.RECOVERIES):
+                    decode_recoveries(row)
                 return True
             if len(key) in (17, 18):
                 main, _, deleted = split_log_key(key)
-                revision = decode_kv(row).mod_revision
-                is_in_place = not row or deleted or revision == main
-                if is_in_place and is_well_formed(row, deleted):
+                if is_well_formed(row, main, deleted):
                     return True
-        except DecodeError:
+        except (CorruptionError, DecodeError):
             pass
         self._report(f"{self._path}: row {key.hex()} of bucket {bucket!r} is malformed")
         return False

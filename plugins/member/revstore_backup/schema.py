@@ -12,7 +12,8 @@
     authRoles         name -> authpb.Role
     members           ID in hexadecimal -> JSON
     members_removed   ID in hexadecimal -> "removed"
-    cluster           clusterVersion, downgrade (JSON); our own revstoreEtcdRules
+    cluster           clusterVersion, downgrade (JSON); our own revstoreEtcdRules and
+                      revstoreRecoveries
 """
 
 from __future__ import annotations
@@ -26,8 +27,10 @@ from revstore.types import ConfState
 from revstore_state.apply.alarms import Alarms
 from revstore_state.apply.cluster import ClusterState, member_context
 from revstore_state.auth.state import AuthState
+from revstore_state.mvcc import tables
 from revstore_state.mvcc.bulk.export_import import StoreView
 from revstore_state.mvcc.rows.meta_row import StoreState
+from revstore_state.mvcc.rows.recoveries_row import RECOVERIES_KEY
 from revstore_state.mvcc.store import Store
 from revstore_state.mvcc.tables import LEASE, decode_lease_prefix, log_key
 
@@ -42,6 +45,8 @@ ENABLED, REVISION = b"authEnabled", b"authRevision"
 VERSION, DOWNGRADE = b"clusterVersion", b"downgrade"
 ETCD_RULES = b"revstoreEtcdRules"
 """Present if later entries are applied by etcd's rules. etcd ignores this row."""
+RECOVERIES = b"revstoreRecoveries"
+"""The record of restores and forcings, if it has any. etcd ignores this row too."""
 
 CONF_STATE_LISTS = ("voters", "learners", "voters_outgoing", "learners_next")
 SCHEMA_VERSION = "3.6.0"
@@ -68,7 +73,7 @@ def system_buckets(view: StoreView) -> dict[bytes, list[Pair]]:
             (b"%x" % member.ID, member_context(member)) for member in cluster.members()
         ),
         REMOVED: ((b"%x" % member, b"removed") for member in cluster.removed()),
-        CLUSTER: _cluster(cluster, auth),
+        CLUSTER: [*_cluster(cluster, auth), *_recoveries(view)],
     }
     return {name: sorted(pairs) for name, pairs in buckets.items()}
 
@@ -93,6 +98,11 @@ def _meta(state: StoreState, conf: ConfState | None) -> list[Pair]:
     if state.compact_revision >= 0:
         rows.append((SCHEDULED, log_key(state.compact_revision, 0, False)))
     return rows
+
+
+def _recoveries(view: StoreView) -> list[Pair]:
+    row = view.system_get(tables.CLUSTER, RECOVERIES_KEY)
+    return [] if row is None else [(RECOVERIES, row)]
 
 
 def _cluster(cluster: ClusterState, auth: AuthState) -> list[Pair]:

@@ -37,6 +37,7 @@ from revstore_replica.cluster.corruption import Corruption
 from revstore_replica.cluster.forks import Forks
 from revstore_replica.cluster.leadership import Leadership
 from revstore_replica.cluster.membership import MEMBERSHIP_IS_AUTOMATIC, Membership
+from revstore_replica.cluster.recoveries import RecoveryRecord
 from revstore_replica.components import Component
 from revstore_replica.damage.rebuild import (
     VOTE_TYPES,
@@ -141,6 +142,8 @@ class Replica(ReplicaView):
             self, self.log_appender, self.flusher, self.applier, self.leadership
         )
         self.slow_requests = SlowRequestLogger(self, self.proposer.pending, self.reads)
+        self.record = RecoveryRecord(self, self.proposer, self.flusher)
+        self.attach(self.record)
         self._bind_entry_points()
         self.update_membership()
 
@@ -457,6 +460,7 @@ class Replica(ReplicaView):
         self.leadership.on_leader_changed()
         self.membership.on_leader_changed(self.leader)
         self.forwarding.on_leader_changed()
+        self.record.propose_if_due()
         self.proposer.backlog.retry(self.consensus.step)
         LOG.info(
             "role changed",

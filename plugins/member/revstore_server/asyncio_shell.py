@@ -156,6 +156,7 @@ class AsyncNode:
             random=self._random,
             unix_time=time.time(),
             joining=joining,
+            is_force_chosen=self._is_chosen,
             external=None if self._external is None else self._external.start,
         )
         self._member = await _open_in_thread(open_directory)

@@ -6,7 +6,6 @@ applies only while there is no such history.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
@@ -20,9 +19,6 @@ from revstore_replica.settings import MemberSettings
 
 LOG = logs.get(__name__)
 
-BUMP_MIN = 10**6
-"""Covers the lost writes if the clock is behind the restored revision."""
-
 
 class Source(NamedTuple):
     """The values of ``--restore-from`` and its flags."""
@@ -31,7 +27,7 @@ class Source(NamedTuple):
     values: dict[str, object]
     """The options for a URL, named as for ``revstore restore``."""
     bump_revision: int
-    """0 stands for ``automatic_bump``."""
+    """With 0, the store jumps as after any restore."""
 
     @classmethod
     def of(cls, flags: Mapping[str, Any]) -> Source | None:
@@ -49,16 +45,6 @@ class Source(NamedTuple):
 
 Restore = Callable[[History | Source, MemberSettings, PluginManager], None]
 """Creates the data directory. The command line supplies it, from a higher layer."""
-
-
-def automatic_bump(revision: int) -> int:
-    """Return the bump that takes a restored revision above all that clients have seen.
-
-    A fixed amount would give the same revisions again if the same state is restored
-    twice. So the new revision is the Unix time in microseconds: no store writes faster
-    than that clock runs, and a double still holds the number exactly.
-    """
-    return max(time.time_ns() // 1000 - revision, BUMP_MIN)
 
 
 def restorers(settings: MemberSettings) -> dict[str, Restorer]:

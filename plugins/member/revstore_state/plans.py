@@ -195,6 +195,14 @@ def all_puts(txn: AnyTxn) -> Iterator[PutPlan]:
         yield from (op for op in (*plan.success, *plan.failure) if type(op) is PutPlan)
 
 
+def all_ranges(txn: AnyTxn) -> Iterator[RangeQuery]:
+    """Yield the reads in both branches, at every depth."""
+    for plan in levels(txn):
+        yield from (
+            op for op in (*plan.success, *plan.failure) if type(op) is RangeQuery
+        )
+
+
 def keys_to_fetch(requests: Sequence[object]) -> list[bytes]:
     """Return keys whose rows the requests are sure to read when they are applied."""
     keys: list[bytes] = []

@@ -97,7 +97,7 @@ def test_old_cluster_moves_offline(tmp_path, way, old):
     with Cluster(tmp_path / "new", hosts=lambda: next(hosts)) as new:
         for member in new.members.values():
             if way == "restore":
-                prepare(member, "restore", snapshot)
+                prepare(member, "restore", snapshot, "--exact-revisions")
             else:
                 prepare(member, "migrate", old.members[member.name].data_dir)
         new.start()

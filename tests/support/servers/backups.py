@@ -11,10 +11,10 @@ from tests.support.process import wait_for
 from tests.support.servers.content import Api, dump_state
 
 
-def prepare(member: MemberProcess, command: str, source: Path) -> None:
+def prepare(member: MemberProcess, command: str, source: Path, *options: str) -> None:
     """Run ``revstore restore`` or ``migrate`` with the member's own flags."""
     flags = member.command[2:]
-    assert main([command, str(source), *flags]) == 0
+    assert main([command, str(source), *flags, *options]) == 0
 
 
 def assert_consistent(cluster: Cluster) -> None:

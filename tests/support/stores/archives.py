@@ -35,9 +35,9 @@ def contents_of(store):
 
 @contextmanager
 def restored(url, tmp_path, **arguments):
-    """Restore an archive, open it, and delete it afterwards."""
+    """Restore an archive exactly, open it, and delete it afterwards."""
     path = tmp_path / "restored"
-    revstore.restore(url, path, **arguments)
+    revstore.restore(url, path, exact_revisions=True, **arguments)
     try:
         with revstore.open(path, wal_options=FAST["wal_options"]) as store:
             yield store

@@ -76,7 +76,7 @@ def record(root, is_encrypted):
         for number, _ in enumerate(changes(client)):
             time = datetime.now(UTC).isoformat()
             client.backup(root / "backup")
-            revstore.restore(root / "backup", root / f"{number}")
+            revstore.restore(root / "backup", root / f"{number}", exact_revisions=True)
             with revstore.open(root / f"{number}") as store:
                 moments.append([time, hashes(store)])
         # Enough segments follow for a merge, which takes in those above.

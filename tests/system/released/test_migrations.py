@@ -89,7 +89,7 @@ def test_store_that_a_release_left_half_converted(release, backend, tmp_path):
     *environment, _ = run_release(release, source)
     python = [*environment, sys.executable]
     run_command(*python, "-c", HALF_CONVERT, directory, backup, snapshot)
-    revstore.restore(backup, tmp_path / "restored")
+    revstore.restore(backup, tmp_path / "restored", exact_revisions=True)
     with revstore.open(tmp_path / "restored") as store:
         wanted = contents(store)
 

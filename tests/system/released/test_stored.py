@@ -59,7 +59,7 @@ def test_backup_restores(backup, backend, tmp_path):
     """An old backup restores to every backend with all its data."""
     file, directory = tmp_path / "backup.db", tmp_path / "data"
     file.write_bytes(gzip.decompress(backup.read_bytes()))
-    revstore.restore(file, directory, backend=backend)
+    revstore.restore(file, directory, backend=backend, exact_revisions=True)
     if backend == stored.BACKENDS[0]:
         check_server(directory, backend, expected(backup))
     else:

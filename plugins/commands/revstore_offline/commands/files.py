@@ -50,7 +50,7 @@ def temporary_copy(
             else:
                 history = find_restorer(source).open(source, flags)
                 history.on_status = lambda text: output.warn(*filter(None, [text]))
-                path, text = stack.enter_context(
+                path, text, _ = stack.enter_context(
                     replayed(history, scratch / "url", progress)
                 )
                 notes, options = [*history.warnings], NO_OPTIONS

@@ -30,7 +30,7 @@ from revstore_offline.commands.source import (
 )
 from revstore_offline.datadir import BuildResult
 from revstore_offline.migrate import migrate as migrate_directory
-from revstore_offline.restore import restore_snapshot
+from revstore_offline.restore import Revisions, restore_snapshot
 from revstore_offline.restore_external import restore_to_external_log
 from revstore_replica.settings import MemberSettings
 from revstore_replica.startup.manifest import has_data, read_manifest
@@ -51,13 +51,18 @@ Usage: revstore restore FILE|URL --data-dir DIRECTORY [SERVE FLAGS]
   If --consensus has an external log, run this once: it also creates the store there.
   A URL names a history that a listener plugin has recorded.
 
+  At its first start, the store's revision jumps above all that clients may have seen.
+  The restored history stays readable, and the skipped revisions count as compacted.
+
   Accepts all 'revstore serve' flags. Start the member with the same flags.
 
 Options:
   --skip-hash-check    Accept a database file from a stopped etcd's data directory,
                        which has no checksum.
-  --bump-revision N    Increase the revision by N, so that it does not decrease for
-                       clients of the old cluster. Requires --mark-compacted.
+  --exact-revisions    Go on from the restored revision, as etcdutl does. Clients of
+                       the old cluster can then miss changes.
+  --bump-revision N    Add exactly N to the revision instead of jumping. Requires
+                       --mark-compacted.
   --mark-compacted     Mark the history as compacted, so that watches restart."""
 
 _MIGRATE_HELP = """\
@@ -80,28 +85,34 @@ Options:
 @click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
 def restore(arguments: tuple[str, ...]) -> None:
     """Create a data directory from a snapshot."""
-    command_flags = ("skip-hash-check", "bump-revision=", "mark-compacted")
+    command_flags = (
+        "skip-hash-check",
+        "exact-revisions",
+        "bump-revision=",
+        "mark-compacted",
+    )
     help_text = _RESTORE_HELP + flags_help(restore_flags())
     path, options, flags = parse_arguments(
         arguments, (*command_flags, *url_flags()), "FILE", help_text
     )
     settings = member_settings(_load_new_config(flags))
-    bump = _parse_bump_revision(options)
-    path = backup_file(path, options, settings)
+    revisions = _parse_revisions(options)
+    backup = backup_file(path, options, settings)
     passes = 1 if "skip-hash-check" in options else 2
     plugins = PluginManager()
     consensus = plugins.find("consensus", settings.consensus.name)
     is_external = consensus.capabilities.external_log
-    with _progress(path, "Restoring", passes) as progress:
+    with _progress(backup.file, "Restoring", passes) as progress:
         result = (restore_to_external_log if is_external else restore_snapshot)(
-            path,
+            backup.file,
             settings,
             plugins,
             skip_hash_check="skip-hash-check" in options,
-            bump_revision=bump,
+            revisions=revisions,
+            note=backup.note,
             progress=progress,
         )
-    _report(settings, result)
+    _report(settings, result, jumps=revisions.jumps)
     # Every file is closed, so the slow garbage collection at exit has no purpose.
     atexit.register(gc.freeze)
 
@@ -219,7 +230,7 @@ def _parse_switch(name: str, value: str) -> bool:
         raise UsageError(f"--{name}: {exc}") from None
 
 
-def _parse_bump_revision(options: Mapping[str, str]) -> int:
+def _parse_revisions(options: Mapping[str, str]) -> Revisions:
     text = options.get("bump-revision", "0")
     if not text.isdecimal():
         raise UsageError(f"--bump-revision {text!r} is not a number of revisions")
@@ -228,7 +239,10 @@ def _parse_bump_revision(options: Mapping[str, str]) -> int:
             "--bump-revision and --mark-compacted must be used together: skipped "
             "revisions have no history, so they must be marked as compacted"
         )
-    return int(text)
+    revisions = Revisions("exact-revisions" in options, int(text))
+    if revisions.is_exact and revisions.bump:
+        raise UsageError("use either --exact-revisions or --bump-revision")
+    return revisions
 
 
 @contextmanager
@@ -243,11 +257,14 @@ def _progress(path: Path, label: str, passes: int) -> Iterator[Callable[[int], N
         bar.update(passes * size - bar.pos)
 
 
-def _report(settings: MemberSettings, result: BuildResult) -> None:
+def _report(
+    settings: MemberSettings, result: BuildResult, *, jumps: bool = False
+) -> None:
     output.warn(*result.warnings)
     pending = f" with {result.entries} pending log entries" if result.entries else ""
+    jump = "; its first start raises the revision" if jumps else ""
     click.echo(
         f"{settings.data_dir} is at revision {result.revision}{pending}; member "
         f"{result.identity.member_id:x} of cluster {result.identity.cluster_id:x}, "
-        f"backend {settings.backend.name}"
+        f"backend {settings.backend.name}{jump}"
     )

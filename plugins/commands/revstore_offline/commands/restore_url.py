@@ -20,16 +20,15 @@ from revstore.interfaces.listener import DEFAULT_TOKEN, History
 from revstore.plugin.listeners import find_restorer, restore_flags
 from revstore.plugin.manager import PluginManager
 from revstore.redaction import redact
-from revstore_backup.load import Bump
 from revstore_offline.datadir import check_is_new
-from revstore_offline.replay import replayed
-from revstore_offline.restore import restore_snapshot
+from revstore_offline.replay import Replayed, replayed
+from revstore_offline.restore import JUMP, Revisions, restore_snapshot
 from revstore_replica.damage.repair_files import is_set_aside
 from revstore_replica.settings import MemberSettings
 from revstore_replica.startup.bootstrap import initial_members
 from revstore_replica.startup.manifest import has_data
 from revstore_server import initial_restore
-from revstore_server.initial_restore import Source, automatic_bump
+from revstore_server.initial_restore import Source
 
 LOG = logs.get(__name__)
 
@@ -43,7 +42,7 @@ def url_flags() -> list[str]:
 
 def backup_file(
     file: Path, options: Mapping[str, str], settings: MemberSettings
-) -> Path:
+) -> Replayed:
     """Return ``file``, or a backup of the URL that lasts until the command ends."""
     values: dict[str, object] = {
         name: options[name] for name in options.keys() & restore_flags()
@@ -52,7 +51,7 @@ def backup_file(
         _check_is_no_url(file)
         if values:
             raise UsageError(f"--{min(values)} needs a URL, but {file} is a path")
-        return file
+        return Replayed(file)
     initial_members(settings)
     check_is_new(settings.data_dir)
     url, context = options["url"], click.get_current_context()
@@ -78,7 +77,7 @@ def backup_file(
         bar.update(max(size - bar.pos, 0))
     output.warn(*history.warnings)
     click.echo(result.description)
-    return result.file
+    return result
 
 
 def restore_if_empty(
@@ -122,7 +121,7 @@ def restore_history(
         return
     names = ",".join(initial_restore.restorers(settings))
     LOG.warn("the data directory is empty; restoring it", source=names)
-    _replay(history, settings, plugins, automatic_bump)
+    _replay(history, settings, plugins, JUMP)
 
 
 def _check_is_single(settings: MemberSettings, plugins: PluginManager) -> None:
@@ -152,7 +151,7 @@ def _restore_source(
     source: Source, settings: MemberSettings, plugins: PluginManager
 ) -> None:
     location = source.location
-    bump: Bump = source.bump_revision or automatic_bump
+    revisions = Revisions(bump=source.bump_revision)
     url = split_url(location)
     shown = url.public if url else location
     LOG.warn("the data directory is empty; restoring it", source=shown)
@@ -160,12 +159,12 @@ def _restore_source(
         if url is None:
             file = absolute_path(location)
             _check_is_no_url(file)
-            result = restore_snapshot(file, settings, plugins, bump_revision=bump)
+            result = restore_snapshot(file, settings, plugins, revisions=revisions)
             LOG.warn("restored the data directory", revision=result.revision)
         else:
             values = source.values | _named_deployment(settings)
             history = find_restorer(location).open(location, values)
-            _replay(history, settings, plugins, bump)
+            _replay(history, settings, plugins, revisions)
     except (ConfigError, StorageError, UsageError) as exc:
         lines = [f"--restore-from failed, so the member does not start: {exc}"]
         # The messages are those of 'revstore restore', which has other flags.
@@ -176,10 +175,15 @@ def _restore_source(
 
 
 def _replay(
-    history: History, settings: MemberSettings, plugins: PluginManager, bump: Bump
+    history: History,
+    settings: MemberSettings,
+    plugins: PluginManager,
+    revisions: Revisions,
 ) -> None:
     with replayed(history, settings.data_dir) as result:
-        built = restore_snapshot(result.file, settings, plugins, bump_revision=bump)
+        built = restore_snapshot(
+            result.file, settings, plugins, revisions=revisions, note=result.note
+        )
     for warning in history.warnings:
         LOG.warn(warning)
     LOG.warn(

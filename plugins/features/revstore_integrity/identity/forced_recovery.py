@@ -1,15 +1,9 @@
 """Decides what a member does on learning that a peer was forced on without it.
 
 A member asks its peers before it serves, and again whenever one rejects it as removed.
-The survivor of a forced recovery responds with its time; a record that the survivor's
-log does not confirm is no evidence. The first rule that fits holds:
-
-1. If the removed members had a majority at that time, the recovery was a mistake or a
-   partition. They go on, and remember that across restarts.
-2. If the member can rejoin by itself, and its log has nothing that the survivor lacks,
-   it is removed like any other member.
-3. Otherwise it stops for good, and keeps its data. Only an operator may give up writes
-   that may have been acknowledged.
+The survivor of a forced recovery responds with its record. This module gathers the
+findings for ``revstore.interfaces.recoveries.decide``, and acts on the verdict. With the
+peers in its own cluster, the member exchanges what one of their records lacks.
 
 A survivor may be silent, or too old to have a record. Its rejection then counts, unless
 the member has kept its majority, and the survivor is silent or was linked to this process.
@@ -18,18 +12,24 @@ the member has kept its majority, and the survivor is silent or was linked to th
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import reduce
 from math import inf
 from typing import TYPE_CHECKING
 
-import msgspec
+from msgspec.structs import replace
 
 from revstore.common import logs
 from revstore.errors import ApiError, DivergedError
-from revstore_replica.damage import repair
+from revstore.interfaces.recoveries import (
+    Findings,
+    Forcing,
+    Recoveries,
+    Verdict,
+    decide,
+)
 from revstore_replica.peers.peer_status import PeerStatus, ask_for_status, peer_urls
-from revstore_replica.peers.standing import Forcing, Standing, log_end
+from revstore_replica.peers.standing import Standing, log_end
 from revstore_replica.replica import Replica
-from revstore_replica.startup import layout
 
 if TYPE_CHECKING:
     from revstore_replica.peers.messenger import Messenger
@@ -42,23 +42,18 @@ REMINDER_S = 60.0
 
 
 def find_forcing(peer: PeerStatus, member_id: int) -> Forcing | None:
-    """Return the recovery in which a peer removed a member, if its log confirms that."""
-    standing = peer.standing
-    if standing is None:
-        return None
-    is_listed = any(member.id == member_id for member in peer.members)
-    # A true survivor also lists its former peers, until it has replayed its log.
-    if is_listed and not standing.has_confirmed_forcings:
-        return None
-    return next((each for each in standing.forcings if member_id in each.removed), None)
+    """Return the recovery in which a peer removed a member, if any."""
+    forcings = peer.standing.forcings if peer.standing else ()
+    return next((each for each in forcings if member_id in each.removed), None)
 
 
 def had_majority(
     forcing: Forcing, survivor: Standing, removed: Sequence[Standing]
 ) -> bool:
-    """Rule 1. It compares two durations, so the machines' clocks need not agree.
+    """Return ``Findings.kept_majority``.
 
-    A negative age proves nothing, since the survivor's clock has been set back.
+    It compares two durations, so the machines' clocks need not agree. A negative
+    age proves nothing, since the survivor's clock has been set back.
     """
     age_s = survivor.unix_time - forcing.unix_time
     return any(
@@ -73,19 +68,15 @@ class RecoveryCheck:
     def __init__(
         self,
         replica: Replica,
-        files: repair.Files,
         messenger: Messenger,
         *,
         can_rejoin: bool,
     ) -> None:
         """A member that ``can_rejoin`` starts over by itself after a removal."""
         self._replica = replica
-        self._files = files
         self._messenger = messenger
         self._can_rejoin = can_rejoin
         self._removal = replica.membership.removal
-        outlived = repair.read_note(files, layout.OUTLIVED, frozenset[float])
-        self.outlived = outlived or frozenset()
         # The operator has chosen this member's data, whatever its former peers say.
         self.has_asked = replica.settings.force_new_cluster
         self._other_sides: dict[int, set[int]] = {}
@@ -106,6 +97,8 @@ class RecoveryCheck:
         for status in statuses:
             if not replica.stopped:
                 self._examine(status, own, statuses)
+        if not (replica.stopped or replica.installing):
+            self._exchange_records(statuses)
         responded = {status.member_id for status in statuses}
         for peer in self._removal.hearsay:
             if peer in self._once_linked or peer not in responded:
@@ -126,10 +119,41 @@ class RecoveryCheck:
             for status in statuses
             if status.standing is not None and status.member_id in forcing.removed
         ]
-        if had_majority(forcing, peer.standing, [own, *removed]):
+        found = Findings(
+            is_forced_out=True,
+            kept_majority=had_majority(forcing, peer.standing, [own, *removed]),
+            can_rejoin=self._can_rejoin,
+            has_more=log_end(self._replica.wal) > forcing.log_end,
+        )
+        verdict = decide(found)
+        if verdict is Verdict.SERVE_APART:
             self._go_on(peer.member_id, forcing)
         else:
-            self._give_way(peer.member_id, forcing)
+            self._give_way(peer.member_id, verdict, found)
+
+    def _exchange_records(self, statuses: Sequence[PeerStatus]) -> None:
+        """Complete the records of this cluster's members.
+
+        A member lacks the additions that were made while it ran an earlier release, and
+        those that a peer has converted from its notes.
+        """
+        replica = self._replica
+        standings = [peer.standing for peer in statuses if self._is_on_same_side(peer)]
+        records = [each.recoveries for each in standings if each and each.recoveries]
+        records.append(replace(replica.store.recoveries, restores=()))
+        complete = reduce(Recoveries.with_forcings_of, records)
+        if any(record != complete for record in records):
+            replica.record.spread(complete)
+
+    def _is_on_same_side(self, peer: PeerStatus) -> bool:
+        replica = self._replica
+        lists_us = any(member.id == replica.member_id for member in peer.members)
+        # Until they have replayed their logs, the two sides of a recovery list each other.
+        removed = {
+            m for each in replica.store.recoveries.forcings for m in each.removed
+        }
+        is_apart = peer.member_id in removed or find_forcing(peer, replica.member_id)
+        return lists_us and peer.member_id in replica.member_ids and not is_apart
 
     def _on_no_record(self, peer: PeerStatus) -> None:
         """Handle a peer that has no record of forcing this member out."""
@@ -161,18 +185,18 @@ class RecoveryCheck:
         self._removal.disregard(set().union(*self._other_sides.values()))
 
     def _go_on(self, survivor: int, forcing: Forcing) -> None:
-        """Rule 1. The majority may have just been lost, so a read must confirm it."""
+        """The majority may have just been lost, so an entry or a read must confirm it."""
         replica = self._replica
 
-        def on_read(error: ApiError | None) -> None:
-            if error is not None:
-                return
-            self.outlived |= {forcing.unix_time}
-            note = msgspec.json.encode(sorted(self.outlived))
-            repair.try_note(self._files, layout.OUTLIVED, note)
-            self._report_split(survivor)
+        def on_confirmed(is_confirmed: bool) -> None:
+            if is_confirmed:
+                self._report_split(survivor)
 
-        replica.read(on_read)
+        if forcing.unix_time in replica.store.recoveries.outlived:
+            replica.read(lambda error: on_confirmed(error is None))
+        else:
+            outlived = Recoveries(outlived=frozenset({forcing.unix_time}))
+            replica.record.propose(outlived, on_confirmed)
         replica.shell.request_pump()
 
     def _report_split(self, survivor: int) -> None:
@@ -186,16 +210,14 @@ class RecoveryCheck:
                 member=f"{survivor:x}",
             )
 
-    def _give_way(self, survivor: int, forcing: Forcing) -> None:
-        """Rules 2 and 3."""
+    def _give_way(self, survivor: int, verdict: Verdict, found: Findings) -> None:
         replica = self._replica
-        is_ahead = log_end(replica.wal) > forcing.log_end
         text = f"member {survivor:x} was forced into a new cluster without this member"
-        if self._can_rejoin and not is_ahead:
+        if verdict is Verdict.REJOIN:
             LOG.warn(f"{text}, which has nothing that it lacks, and starts over")
             self._removal.complete()
             return
-        if is_ahead:
+        if found.has_more:
             text += (
                 ", which may have acknowledged writes that it lacks. To save them, run "
                 f"'revstore check {replica.settings.data_dir} --salvage NEW_DIR'"

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
+
 from revstore.errors import StorageError
 from revstore_integrity.identity.copies import CopyCheck
 from revstore_integrity.identity.forced_recovery import RecoveryCheck
@@ -11,7 +13,6 @@ from revstore_replica.components import Component
 from revstore_replica.damage import repair
 from revstore_replica.peers.standing import Standing
 from revstore_replica.replica import Replica
-from revstore_replica.startup.forcings import read_forcings
 
 if TYPE_CHECKING:
     from revstore_replica.peers.messenger import Messenger
@@ -36,9 +37,8 @@ class IdentityMonitor(Component):
         self._replica = replica
         self._messenger = messenger
         self._process = process
-        self._forcings = read_forcings(files)
         self._copies = CopyCheck(replica, files, messenger, process)
-        self._recovery = RecoveryCheck(replica, files, messenger, can_rejoin=can_rejoin)
+        self._recovery = RecoveryCheck(replica, messenger, can_rejoin=can_rejoin)
 
     def may_serve(self) -> bool:
         """Return whether a member that has caught up may accept clients."""
@@ -62,13 +62,17 @@ class IdentityMonitor(Component):
 
     def standing(self) -> Standing:
         replica = self._replica
+        record = replica.store.recoveries
         return Standing(
             process=self._process,
             may_be_copy=replica.may_be_copy,
             linked=frozenset(filter(replica.is_reachable, replica.member_ids)),
             unix_time=replica.wall_now(),
-            forcings=self._forcings,
+            # A peer takes their age from this member's clock, which is the survivor's.
+            forcings=tuple(
+                f for f in record.forcings if f.survivor == replica.member_id
+            ),
             majority_s=replica.leadership.majority_s(),
-            outlived=self._recovery.outlived,
-            has_confirmed_forcings=True,
+            outlived=record.outlived,
+            recoveries=replace(record, restores=()),
         )

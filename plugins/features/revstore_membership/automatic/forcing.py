@@ -3,6 +3,9 @@
 The empty members rejoin a forced survivor by themselves, so forcing it again at its next
 start would split the cluster. A request therefore has a number, which the first start
 uses up whether it forces or not.
+
+That record is lost with the disk. So a number that a new or restored directory finds at
+its first start is left over too.
 """
 
 from __future__ import annotations
@@ -20,6 +23,13 @@ LOG = logs.get(__name__)
 
 LEADERLESS_SURVEYS = 6
 """They outlast the election that this member's own restart may have caused."""
+SIGNS_OF_A_PAST = (
+    layout.CONTACTS,
+    layout.DEPLOYMENT,
+    layout.FORCE_FLAG,
+    layout.MIGRATED,
+)
+"""A directory with none of these notes has never been a member's."""
 
 
 class ForceRequest:
@@ -34,7 +44,8 @@ class ForceRequest:
             self._is_recorded = number <= used
         # A damaged note may have held this very number.
         is_damaged = used is None and files.read_note(layout.FORCED) is not None
-        self.is_pending = bool(number) and not (self._is_recorded or is_damaged)
+        is_used = self._is_recorded or is_damaged or not _has_run(files)
+        self.is_pending = bool(number) and not is_used
         if number and not self.is_pending:
             LOG.warn(
                 "ignoring --force-new-cluster-once; to force again, raise its number",
@@ -47,6 +58,12 @@ class ForceRequest:
             self._files.write_note(layout.FORCED, b"%d" % self._number)
         self._is_recorded = True
         self.is_pending = False
+
+
+def _has_run(files: repair.Files) -> bool:
+    """Return whether the directory has data that a member has worked with."""
+    has_notes = any(files.read_note(name) is not None for name in SIGNS_OF_A_PAST)
+    return has_notes and not files.is_empty()
 
 
 async def is_quorum_lost(settings: MemberSettings, messenger: Messenger) -> bool:

@@ -62,9 +62,8 @@ class Newcomer(PeerHandler):
     ) -> None:
         """``nonce`` is random, and not 0."""
         self._files = files
-        self._may_found = (
-            settings.initial_cluster_state == "new" and not settings.force_new_cluster
-        )
+        # A flag for forcing is no obstacle: it is left over if all members are empty.
+        self._may_found = settings.initial_cluster_state == "new"
         former = removed_identity(files)
         former = former or repair.read_note(files, layout.CONTACTS, Contacts)
         self._own = Report(

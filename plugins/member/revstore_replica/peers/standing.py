@@ -27,6 +27,7 @@ from __future__ import annotations
 import msgspec
 
 from revstore.interfaces.consensus import LogReader
+from revstore.interfaces.recoveries import Forcing, Recoveries
 
 
 def log_end(log: LogReader) -> tuple[int, int]:
@@ -37,20 +38,6 @@ def log_end(log: LogReader) -> tuple[int, int]:
     """
     index = log.last_index()
     return log.term(index) or 0, index
-
-
-class Forcing(msgspec.Struct, frozen=True):
-    """The survivor's record of a forced recovery."""
-
-    unix_time: float
-    """The time of the recovery by the survivor's clock. It also serves as its ID."""
-    removed: frozenset[int]
-    """The IDs of the members that the survivor removed."""
-    log_end: tuple[int, int]
-    """The survivor's ``log_end`` before the recovery.
-
-    A removed member whose log ends later may have writes that the survivor lacks.
-    """
 
 
 class Standing(msgspec.Struct, frozen=True):
@@ -88,11 +75,9 @@ class Standing(msgspec.Struct, frozen=True):
 
     Suppose that B and C go on (step 5), and later both restart. ``majority_s`` begins
     at 0 again, so they would seem to have been down during the recovery, and would
-    stop. They therefore save its ID on disk, and report it here.
+    stop. They therefore add its ID to their record, and report it here.
     """
-    has_confirmed_forcings: bool = False
-    """True if the member has checked that its log has the removals in ``forcings``.
-
-    If a backup is put back over the survivor's directory, the record remains although
-    the recovery is undone. It would then stop healthy peers. 0.6.0 does not check.
-    """
+    has_confirmed_forcings: bool = True
+    """Always True, since the record is in the log. A peer on 0.7.0 requires the field."""
+    recoveries: Recoveries | None = None
+    """The member's record, without the restores; None if its release keeps none."""

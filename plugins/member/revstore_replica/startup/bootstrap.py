@@ -31,6 +31,7 @@ from revstore.interfaces.consensus import (
     ConsensusStart,
 )
 from revstore.interfaces.external_log import LostEntriesError
+from revstore.interfaces.recoveries import Forcing
 from revstore.interfaces.wal import Wal
 from revstore.plugin.manager import PluginManager
 from revstore.proto import membership_pb2, rpc_pb2
@@ -46,7 +47,6 @@ from revstore_replica.damage.rebuild import (
 from revstore_replica.damage.repair_files import RepairFiles
 from revstore_replica.external import cache
 from revstore_replica.mode import EMBEDDED, MANUAL, Mode
-from revstore_replica.peers.standing import Forcing, log_end
 from revstore_replica.replica import Replica
 from revstore_replica.serving.leases import outage_min_s
 from revstore_replica.settings import DEFAULT_PEER_URL, MemberSettings
@@ -58,14 +58,10 @@ from revstore_replica.startup.conf_entries import (
     append_changes,
     draft_store,
     force_new_cluster,
-    logged_removals,
-)
-from revstore_replica.startup.datadir import DataDir
-from revstore_replica.startup.forcings import (
-    drop_unconfirmed_forcings,
-    read_forcings,
     record_forcing,
 )
+from revstore_replica.startup.datadir import DataDir
+from revstore_replica.startup.old_notes import convert_notes
 from revstore_replica.startup.preload import load_deferred_modules
 from revstore_replica.storage.snapshot_inbox import Inbox
 from revstore_replica.storage.snapshots import finish_install
@@ -168,12 +164,14 @@ def open_member(
     joining: JoinInfo | None = None,
     external: cache.ExternalStart | None = None,
     on_batch: migrations.OnBatch = migrations.go_on,
+    is_force_chosen: bool = False,
 ) -> OpenMember:
     """Open a member's data and create its replica, which the shell must pump.
 
     A newly created data directory is removed on failure. If ``threaded`` is true, the
     log gets its own thread. ``unix_time`` is used only to derive IDs. ``on_batch`` is
-    called while an earlier release's data is converted.
+    called while an earlier release's data is converted. ``is_force_chosen`` says that
+    ``force_new_cluster`` is the operator's choice for this very start.
 
     Raises:
         ConfigError: the settings do not match the directory.
@@ -192,7 +190,7 @@ def open_member(
             raise restriction  # Invariant 4.
         inbox = files.make_inbox()
         if directory.is_new:  # The notes on an earlier log's identity may be left.
-            for name in (layout.DEPLOYMENT, layout.FORCINGS):
+            for name in (layout.DEPLOYMENT, layout.FORCINGS, layout.OUTLIVED):
                 repair.try_note(files, name, None)
         storage = MemberStorage(
             directory.backend_path, directory.wal_path, inbox, files
@@ -209,6 +207,7 @@ def open_member(
             joining=joining,
             external=external,
             on_batch=on_batch,
+            is_force_chosen=is_force_chosen,
             has_log=not directory.is_new
             and joining in (None, IDS_FROM_LOG)
             and plugins.find("wal", settings.wal.name).capabilities.persistent,
@@ -244,6 +243,7 @@ def open_replica(
     joining: JoinInfo | None = None,
     external: cache.ExternalStart | None = None,
     on_batch: migrations.OnBatch = migrations.go_on,
+    is_force_chosen: bool = False,
     has_log: bool = False,
 ) -> Replica:
     """Like ``open_member``, but for storage that is simulated or already locked.
@@ -280,14 +280,18 @@ def open_replica(
         )
         store = Store(backend, store_options)
         check(lambda _: store)
-        if external is None:
-            start, cluster_id = _recover(
-                settings, wal, store, initial, random, storage.notes, unix_time
-            )
-        else:
-            start, cluster_id = cache.recover(settings, wal, store, random, external)
         # After the checks, so that a refused start converts nothing.
         backend.prepare_writes()
+        local_id, _ = entries.decode_metadata(wal.recovery().metadata)
+        if storage.notes is not None:
+            convert_notes(storage.notes, wal, store, local_id, unix_time)
+        forcing = Forcing(unix_time, survivor=local_id, is_chosen=is_force_chosen)
+        if external is None:
+            start, cluster_id = _recover(settings, wal, store, initial, random, forcing)
+        else:
+            if settings.force_new_cluster and is_force_chosen:
+                record_forcing(store, forcing)
+            start, cluster_id = cache.recover(settings, wal, store, random, external)
         name, options = settings.consensus.name, dict(settings.consensus.options)
         consensus = plugins.make_consensus(name, start, options)
         started_at = shell.clock.now()
@@ -432,8 +436,7 @@ def _recover(
     store: Store,
     initial: Members,
     random: Random,
-    notes: repair.Files | None,
-    unix_time: float,
+    forcing: Forcing,
 ) -> tuple[ConsensusStart, int]:
     """Bootstrap or force the log; return the consensus state and the cluster ID."""
     recovery = wal.recovery()
@@ -445,15 +448,8 @@ def _recover(
     if initial and is_empty and not is_partial:
         changes = [add_voter(member) for member in initial]
         hard_state = append_changes(wal, changes, BOOTSTRAP_TERM, vote=0)
-    if notes is not None and read_forcings(notes):
-        drop_unconfirmed_forcings(notes, logged_removals(wal, store))
     if settings.force_new_cluster and wal.last_index():
-        end = log_end(wal)
-        hard_state, removed = force_new_cluster(
-            wal, store, local_id, settings.peer_urls
-        )
-        if notes is not None and removed:
-            record_forcing(notes, Forcing(unix_time, frozenset(removed), end))
+        hard_state = force_new_cluster(wal, store, settings.peer_urls, forcing)
         # No peers are left to rely on entries that we acknowledged and then lost.
         ClusterState(store).set_outdated(False)
     if recovery.truncated_bytes:

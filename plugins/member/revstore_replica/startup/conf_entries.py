@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import cast
 
+from msgspec.structs import replace
+
 from revstore.common import logs
 from revstore.errors import ConfigError
 from revstore.interfaces.backend import Pair
@@ -14,18 +16,23 @@ from revstore.interfaces.consensus import (
     ConfChangeType,
     encode_conf_change,
 )
+from revstore.interfaces.recoveries import Forcing, Recoveries
 from revstore.interfaces.wal import Wal
 from revstore.proto import membership_pb2
 from revstore.types import ConfState, Entry, EntryType, HardState
 from revstore_replica.damage.scrubber import verify_rows
+from revstore_replica.peers.standing import log_end
 from revstore_state.apply.cluster import (
     ClusterState,
     decode_conf_change,
     member_context,
     promotion_context,
 )
+from revstore_state.apply.entries import RequestEncoder
+from revstore_state.apply.recoveries import add_forcings, make_request
 from revstore_state.mvcc import tables
 from revstore_state.mvcc.store import Store
+from revstore_state.requests import Tag
 
 LOG = logs.get(__name__)
 
@@ -39,13 +46,19 @@ def add_voter(member: membership_pb2.Member) -> ConfChange:
 
 
 def append_changes(
-    wal: Wal, changes: Sequence[ConfChange], term: int, vote: int
+    wal: Wal, changes: Sequence[ConfChange | bytes], term: int, vote: int
 ) -> HardState:
-    """Append committed entries and sync, so they are not re-added after a crash."""
+    """Append committed entries and sync, so they are not re-added after a crash.
+
+    Bytes are the data of a normal entry.
+    """
     entries: list[Entry] = []
     for index, change in enumerate(changes, start=wal.last_index() + 1):
-        kind, data = encode_conf_change(change)
-        entries.append(Entry(term, index, data, kind))
+        if isinstance(change, bytes):
+            entries.append(Entry(term, index, change))
+        else:
+            kind, data = encode_conf_change(change)
+            entries.append(Entry(term, index, data, kind))
     hard_state = HardState(term, vote, wal.last_index() + len(entries))
     wal.append(hard_state, entries)
     wal.sync()
@@ -53,9 +66,9 @@ def append_changes(
 
 
 def force_new_cluster(
-    wal: Wal, store: Store, local_id: int, peer_urls: Sequence[str]
-) -> tuple[HardState, list[int]]:
-    """Remove all other members and return their IDs (``--force-new-cluster``).
+    wal: Wal, store: Store, peer_urls: Sequence[str], forcing: Forcing
+) -> HardState:
+    """Remove all members but the survivor, and record that (``--force-new-cluster``).
 
     Unlike etcd, this keeps entries that are not known to be committed, since they may
     have been acknowledged. If they were not, keeping them is as safe as dropping them.
@@ -65,6 +78,7 @@ def force_new_cluster(
         CorruptionError: a row is damaged; nothing was written.
     """
     state = wal.recovery().hard_state
+    local_id = forcing.survivor
     draft = ClusterState(draft_store(store.system_scan(tables.CLUSTER)))
     changes = [ConfChange(())] if _replay(wal, store.applied_index, draft) else []
     if draft.is_removed(local_id):
@@ -98,7 +112,28 @@ def force_new_cluster(
         removed=len(peers),
         in_doubt_entries=wal.last_index() - max(state.commit, store.applied_index),
     )
-    return append_changes(wal, changes, state.term, state.vote), peers
+    if not (peers or forcing.is_chosen):  # A leftover flag on a member that is alone.
+        return append_changes(wal, changes, state.term, state.vote)
+    forcing = replace(forcing, removed=frozenset(peers), log_end=log_end(wal))
+    entry = _record_entry(forcing)
+    state = append_changes(wal, [*changes, entry], state.term, state.vote)
+    record_forcing(store, forcing)
+    return state
+
+
+def record_forcing(store: Store, forcing: Forcing) -> None:
+    """Put a forcing into the survivor's own record. Raises: StorageError.
+
+    Its former peers and its archive need that before it has replayed its log.
+    """
+    add_forcings(store, Recoveries(forcings=(forcing,)))
+    store.flush(sync=True)
+
+
+def _record_entry(forcing: Forcing) -> bytes:
+    request = make_request(Recoveries(forcings=(forcing,)))
+    encoder = RequestEncoder(forcing.survivor ^ int(forcing.unix_time * 1e6))
+    return encoder.encode(Tag.LEASE_CHECKPOINT, request.SerializeToString())
 
 
 def logged_removals(wal: Wal, store: Store) -> set[int]:

@@ -6,7 +6,10 @@ from enum import StrEnum
 
 import msgspec
 
+from revstore.common.platform import boot_id
 from revstore_replica.damage import repair
+from revstore_replica.damage.repair_files import RepairFiles
+from revstore_replica.settings import MemberSettings
 from revstore_replica.startup import layout
 
 
@@ -31,6 +34,10 @@ class ForceRecord:
         self._files = files
         self._record = FlagRecord(is_given, boot_id if is_given else "")
         self._previous = repair.read_note(files, layout.FORCE_FLAG, FlagRecord)
+
+    @classmethod
+    def of(cls, settings: MemberSettings) -> ForceRecord:
+        return cls(RepairFiles.of(settings), settings.force_new_cluster, boot_id())
 
     @property
     def is_new(self) -> bool:

@@ -33,8 +33,9 @@ module in parentheses owns the file::
 ``member`` and the directories in it may be symbolic links or mount points.
 ``checksum_line`` has the format of the two files with a checksum line.
 
-A *note* is a small file with a fact about the member. It lies outside the log and the
+A *note* is a small file with a fact about this directory. It lies outside the log and the
 backend, so it can be read when they are damaged. ``repair.Files`` reads and writes notes.
+Facts about the whole store are in its shared record, ``Recoveries``.
 """
 
 from __future__ import annotations
@@ -70,12 +71,13 @@ FORCED = "forced"
 
 DEPLOYMENT = "deployment.json"
 """The token and peer URLs with which the member last ran as the original."""
-FORCINGS = "forcings.json"
-"""The times that this member was forced into a new cluster, and whom it removed."""
-OUTLIVED = "outlived.json"
-"""The peers' forced recoveries that this member disregards, as it had a majority."""
 FORCE_FLAG = "force-flag.json"
 """Records whether the last start had ``--force-new-cluster``."""
+
+# ----- no longer written; ``old_notes`` converts them
+
+FORCINGS = "forcings.json"
+OUTLIVED = "outlived.json"
 
 NOTES = (
     CONTACTS,

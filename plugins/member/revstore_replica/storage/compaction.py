@@ -141,7 +141,8 @@ class Compaction:
     def _pick_target(self, now: float, revision: int) -> int:
         """Return the revision to compact to, or 0 if there is nothing to do yet."""
         if self._by_revision:
-            return max(revision - int(self._retention), 0)
+            skips = self._replica.store.skips
+            return max(skips.count_back(revision, int(self._retention)), 0)
         self._add_sample(now, revision)
         target = 0
         if now >= self._next_compaction:

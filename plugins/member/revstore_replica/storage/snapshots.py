@@ -46,6 +46,7 @@ from revstore.interfaces.consensus import Message, MessageType, Snapshot
 from revstore.interfaces.wal import Wal
 from revstore_replica.shared_state import ReplicaView
 from revstore_replica.storage.snapshot_inbox import Inbox, Spool
+from revstore_state.apply.recoveries import add_forcings
 from revstore_state.mvcc.rows.meta_row import STATE_KEY, decode_state
 from revstore_state.mvcc.tables import META
 from revstore_state.requests import OnSnapshot
@@ -468,7 +469,9 @@ class Snapshots:
     def adopt(self, snapshot: Snapshot) -> None:
         """Reload all state derived from the backend. Raises: StorageError."""
         replica = self._replica
+        known = replica.store.recoveries
         replica.store.reload()
+        add_forcings(replica.store, known)  # The sender may not have kept the record.
         replica.hub.resync()
         replica.lessor.reload()
         replica.auth.reload()

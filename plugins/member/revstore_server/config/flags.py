@@ -150,8 +150,8 @@ class ServerConfig:
     )
     restore_bump_revision: int = RESTORE(
         0,
-        "Add this to the revision of restore-from; 0 raises it to the Unix time in "
-        "microseconds. Either way, its history is marked as compacted.",
+        "Add this to the revision of restore-from, and compact its history. With 0, the "
+        "revision jumps to the Unix time in microseconds, and the history stays.",
         low=0,
         high=BUMP_MAX,
     )

@@ -27,7 +27,7 @@ from revstore.common.kernels import Kernel
 from revstore.common.steps import Steps, finish
 from revstore.errors import ApiError
 from revstore.types import ApplyResult
-from revstore_state.apply import entries, kv, rules, txn
+from revstore_state.apply import entries, kv, recoveries, rules, txn
 from revstore_state.apply.alarms import RANGE, Alarms
 from revstore_state.apply.cluster import ClusterState
 from revstore_state.apply.comparisons import Prescans
@@ -146,13 +146,18 @@ class StateMachine:
             Tag.LEASE_GRANT: partial(lease_apply.apply_grant, store, lessor),
             Tag.LEASE_REVOKE: partial(lease_apply.apply_revoke, store, lessor),
             Tag.ALARM: alarms.apply,
-            Tag.LEASE_CHECKPOINT: partial(lease_apply.apply_checkpoint, store, lessor),
+            Tag.LEASE_CHECKPOINT: self._checkpoint,
             Tag.CLUSTER_VERSION_SET: self._set_version,
             Tag.CLUSTER_MEMBER_ATTR_SET: self._set_attributes,
             Tag.DOWNGRADE_INFO_SET: self._set_downgrade,
         }
         for tag, function in AUTH_APPLY.items():
             self._functions[tag] = partial(function, auth)
+
+    def _checkpoint(self, request: Any) -> ApplyResult:
+        if request.recoveries:
+            recoveries.apply_additions(self.store, request)
+        return lease_apply.apply_checkpoint(self.store, self.lessor, request)
 
     def _set_version(self, request: Any) -> ApplyResult:
         self.cluster.set_version(request.ver)

@@ -6,8 +6,8 @@ Invariants:
 2. An applied change is visible immediately. It reaches the backend with a later flush,
    in one atomic batch with the applied index. A crash reverts the store to an earlier
    flush; replaying the same entries produces the same state.
-3. Neither memory usage nor startup time grows with the number of keys: opening reads a
-   single META row.
+3. Neither memory usage nor startup time grows with the number of keys: opening reads
+   only the META row and the record of restores.
 4. A failed flush poisons the store: reads continue, and flushes are rejected until the
    store is reopened.
 """
@@ -22,6 +22,7 @@ from revstore import errors
 from revstore.common.steps import Job, Steps, finish, finished, within
 from revstore.errors import PoisonedError, UsageError
 from revstore.interfaces.backend import Backend, Durability, Pair
+from revstore.interfaces.recoveries import Recoveries
 from revstore.types import Event
 from revstore_state.mvcc.bulk.batches import BATCH_ROWS
 from revstore_state.mvcc.checked import checked
@@ -29,6 +30,7 @@ from revstore_state.mvcc.checks.hashing import HashResult, hash_kv
 from revstore_state.mvcc.history.changes_reader import Offloading, read_events
 from revstore_state.mvcc.history.compaction import Compactor
 from revstore_state.mvcc.history.log_pages import NO_PREVIOUS, JoinHints, Selection
+from revstore_state.mvcc.history.skips import Skips
 from revstore_state.mvcc.options import StoreOptions
 from revstore_state.mvcc.reads.key_ranges import ALL_KEYS, KeyRanges
 from revstore_state.mvcc.reads.query import RangeQuery, RangeResult, bounds
@@ -43,9 +45,14 @@ from revstore_state.mvcc.reads.ranges import (
 )
 from revstore_state.mvcc.reads.view import ReadTxn, View
 from revstore_state.mvcc.rows.meta_row import read_state
+from revstore_state.mvcc.rows.recoveries_row import (
+    RECOVERIES_KEY,
+    decode_recoveries,
+    encode_recoveries,
+)
 from revstore_state.mvcc.rows.system import lease_key_pages, system_get, system_scan
 from revstore_state.mvcc.suspended import SuspendedSnapshot
-from revstore_state.mvcc.tables import CURRENT, LEASE, lease_key_prefix
+from revstore_state.mvcc.tables import CLUSTER, CURRENT, LEASE, lease_key_prefix
 from revstore_state.mvcc.writes.flush import FlushJob
 from revstore_state.mvcc.writes.flush_limits import FlushLimits
 from revstore_state.mvcc.writes.layers import PAGE_ROWS, Layers
@@ -84,6 +91,7 @@ class Store:
         snapshot = backend.snapshot()
         try:
             state = read_state(snapshot)
+            recoveries = decode_recoveries(snapshot.get(CLUSTER, RECOVERIES_KEY))
             if backend.capabilities.persistent:
                 backend.sync()
             self._size_next_flush()
@@ -92,6 +100,9 @@ class Store:
             raise
         self.revision = state.revision
         """The current revision."""
+        self.recoveries = recoveries
+        """The record of restores and forcings. Other threads may read it."""
+        self.skips = Skips.of(recoveries)
         self.applied_index = state.applied_index
         self.applied_term = state.applied_term
         self.durable_index = (
@@ -240,7 +251,7 @@ class Store:
 
     def begin_read(self) -> ReadTxn:
         """Start reading the current state. Finish before calling the store again."""
-        return ReadTxn(self.view(), self.revision, self.compact_revision)
+        return ReadTxn(self.view(), self.revision, self.compact_revision, self.skips)
 
     def read(self, work: Callable[[ReadTxn], Steps[T]]) -> Steps[T]:
         """Run an incremental read that may access any uncompacted revision."""
@@ -303,7 +314,9 @@ class Store:
         if revision > 0 and not readable:
             if revision > head:
                 raise errors.FUTURE_REV.fresh()
-            if revision < self._compactor.compact_revision:
+            if revision < self._compactor.compact_revision or self.skips.end_of(
+                revision
+            ):
                 raise errors.COMPACTED.fresh()
         if revision <= 0 or revision == head:
             # The newest rows may belong to a transaction that is not committed yet.
@@ -315,6 +328,12 @@ class Store:
     def begin(self) -> WriteTxn:
         """Start a transaction. Commit or abort it before starting another."""
         return WriteTxn(self, self._layers, self.revision + 1)
+
+    def jump_to(self, revision: int) -> None:
+        """Advance to a later revision, and change no key. Raises: StorageError."""
+        txn = WriteTxn(self, self._layers, revision)
+        txn.put_placeholder()
+        txn.commit()
 
     def run_step(self, steps: Steps[object]) -> None:
         """Run one step of a transaction. Raises: StopIteration after the last one."""
@@ -629,6 +648,12 @@ class Store:
         overlay = self._layers.active
         overlay.system.setdefault(keyspace, {})[key] = None
         overlay.dirty = True
+
+    def set_recoveries(self, recoveries: Recoveries) -> None:
+        """Replace the record, with the same guarantees as ``system_put``."""
+        self.system_put(CLUSTER, RECOVERIES_KEY, encode_recoveries(recoveries))
+        self.recoveries = recoveries
+        self.skips = Skips.of(recoveries)
 
     def read_lease_keys(self, lease: int, emit: RowCallback) -> Steps[None]:
         """Pass the keys attached to a lease to ``emit``, in unsorted chunks.

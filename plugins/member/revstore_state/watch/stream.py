@@ -94,8 +94,8 @@ class WatchStream:
         prefix = id_field(watch_id)
         watcher = Watcher(watch_id, self, spec, prefix, self._send, self._writable)
         self._sink.send(hub.store.revision, watcher.prefix + CREATED)
-        if 0 < start < hub.store.compact_revision:
-            self.send_compacted(watcher)
+        if 0 < start < hub.store.compact_revision or hub.store.skips.end_of(start):
+            self.send_compacted(watcher, start)
             return None
         hub.start(watcher, start)
         return watch_id
@@ -133,10 +133,13 @@ class WatchStream:
         if not self.closed:
             self._sink.send(revision, id_field(watch_id))
 
-    def send_compacted(self, watcher: Watcher) -> None:
-        """Cancel a watcher that needs compacted history."""
+    def send_compacted(self, watcher: Watcher, needed: int) -> None:
+        """Cancel a watcher that needs a compacted or skipped revision."""
+        store = self._hub.store
         self.compacted.add(watcher.watch_id)
-        revision = encode.compact_revision_field(self._hub.store.compact_revision)
+        # The client resumes at the reported revision, so that must not be a skipped one.
+        first = max(needed, store.compact_revision)
+        revision = encode.compact_revision_field(store.skips.end_of(first) or first)
         if not self.closed:
             self._sink.send(0, watcher.prefix + CANCELED + revision)
 

@@ -110,7 +110,7 @@ class Sweep:
             # Sending to another watcher may have canceled this one.
             if watcher.state is WatcherState.BEHIND:
                 self._watchers.remove(watcher)
-                watcher.stream.send_compacted(watcher)
+                watcher.stream.send_compacted(watcher, watcher.next_revision)
 
     def _next_start(self) -> int:
         """Return the revision at which this turn reads (invariant 1)."""

@@ -36,7 +36,7 @@ def test_restore_a_cluster(tmp_path: Path) -> None:
         file = save(etcd.url, tmp_path / "snapshot.db")
     with Cluster(tmp_path / "cluster") as cluster:
         for member in cluster.members.values():
-            prepare(member, "restore", file)
+            prepare(member, "restore", file, "--exact-revisions")
         cluster.start()
         with Api(cluster.members["b"].address) as api:
             # A restore leaves out the NOSPACE alarm.

@@ -31,7 +31,7 @@ def test_backup_is_a_point_in_time_copy(tmp_path: Path, backend: str) -> None:
         assert size == file.stat().st_size
         store.put("later", "1")
         expected = store.hash_kv(revision)
-    revstore.restore(file, tmp_path / "copy", backend=backend)
+    revstore.restore(file, tmp_path / "copy", backend=backend, exact_revisions=True)
     with revstore.open(tmp_path / "copy") as copy:
         assert copy.hash_kv() == expected
         assert copy.get("later") is None

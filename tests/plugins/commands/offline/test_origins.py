@@ -15,7 +15,7 @@ from revstore.proto.rpc_pb2 import AlarmMember
 from revstore_backup import schema
 from revstore_backup.file import open_snapshot
 from revstore_embedded.settings import make_settings
-from revstore_offline.restore import restore_snapshot
+from revstore_offline.restore import Revisions, restore_snapshot
 from revstore_state.mvcc.rows.records import encode_kv, encode_tombstone
 from revstore_state.mvcc.tables import log_key
 from tests.support.cluster import Cluster
@@ -71,7 +71,7 @@ def test_every_difference_changes_the_id(tmp_path, cluster_id):
         (schema.META, schema.SCHEDULED, log_key(2, 0, False)),
     ]
     ids = [
-        *(cluster_id(base, bump_revision=bump) for bump in (0, 1, 2)),
+        *(cluster_id(base, revisions=Revisions(bump=bump)) for bump in (0, 1, 2)),
         cluster_id(buckets_of(backup_of(tmp_path / "value", "1", "x"))),
         cluster_id(buckets_of(backup_of(tmp_path / "history", "x", "2"))),
         *(cluster_id(with_row(base, *row)) for row in rows),
@@ -117,7 +117,10 @@ def test_ids_are_stable(cluster_id, marks, expected):
             encode_tombstone(key) if deleted else put
         )
     meta = dict.fromkeys(marks, log_key(500, 0, False))
-    assert cluster_id({schema.KEY: rows, schema.META: meta}) == expected
+    exact = Revisions(is_exact=True)
+    assert (
+        cluster_id({schema.KEY: rows, schema.META: meta}, revisions=exact) == expected
+    )
 
 
 def test_members_of_other_origins_are_refused(tmp_path, long_run):

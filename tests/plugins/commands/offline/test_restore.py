@@ -51,9 +51,9 @@ def snapshot(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def revision_and_count(target: Path) -> tuple[int, int]:
-    """Return a data directory's revision and its number of keys."""
+    """Return the revision of a directory's last write and its number of keys."""
     with revstore.open(target) as store:
-        return store.revision, store.count(prefix=b"")
+        return max(pair.mod_revision for pair in store.range()), store.count()
 
 
 @pytest.mark.slow
@@ -106,7 +106,7 @@ def test_invalid_backup_files_are_rejected(tmp_path: Path, snapshot: Path) -> No
         "is corrupt: its SHA-256": data[:middle] + b"?" + data[middle + 1 :],
         "has no checksum at the end": data[:-32],
         "is not a bbolt database": b"SOMEFILE" + bytes(9000),
-        "not from etcd v3": other.read_bytes() + bytes(32),
+        "not from etcd v3": other.read_bytes(),
         "it is an empty file": b"",
     }
     for number, (message, content) in enumerate(files.items()):
@@ -148,7 +148,7 @@ def test_malformed_row_is_refused_and_can_be_salvaged(
     ]
     write({b"key": history, b"meta": []}, file := tmp_path / "backup.db")
     file.write_bytes((data := file.read_bytes()) + sha256(data).digest())
-    with pytest.raises(CorruptionError, match=r"revision 3 is malformed.*--salvage"):
+    with pytest.raises(CorruptionError, match=r"revision 3 is malformed\n.*--salvage"):
         revstore.restore(file, tmp_path / "data")
     assert not (tmp_path / "data").exists()
     saved = salvage(file, make_settings(tmp_path / "saved"), PluginManager())

@@ -10,6 +10,7 @@ from typing import Any
 import msgspec
 import pytest
 
+import revstore
 from revstore.cli.main import main
 from revstore.proto import rpc_pb2 as r
 from tests.plugins.commands.offline.saving import save
@@ -36,7 +37,8 @@ def restore_in_etcd(file: Path, data_dir: Path, *flags: str) -> EtcdProcess:
 
 
 def restore(file: Path, data_dir: Path, backend: str, *flags: str) -> ServerProcess:
-    """Restore a backup into a revstore server and start it."""
+    """Restore a backup into a revstore server, exactly as etcdutl would, and start it."""
+    flags += () if "--mark-compacted" in flags else ("--exact-revisions",)
     flags += (f"--data-dir={data_dir}", f"--backend={backend}")
     assert main(["restore", str(file), *flags]) == 0
     return start_server(backend, data_dir)
@@ -122,3 +124,23 @@ def test_key_changed_twice_in_a_revision(tmp_path: Path) -> None:
             for api in (ours, theirs):
                 api("KV/Compact", revision=6, physical=True)
             assert dump_state(ours) == dump_state(theirs)
+
+
+@pytest.mark.parametrize("writes", [0, 1])
+def test_etcd_restores_a_store_that_has_jumped(tmp_path: Path, writes: int) -> None:
+    """It has the same revision, history and hash, even before the first write."""
+    file = tmp_path / "backup.db"
+    for number in range(3):
+        if number:
+            revstore.restore(file, tmp_path / f"{number}")
+        with revstore.open(tmp_path / f"{number}") as store:
+            for _ in range(writes if number else 1):
+                store.put("key", f"{number}")
+            store.backup(file)
+            expected = store.hash_kv(), list(store.range()), list(store.history("key"))
+    with (
+        restore_in_etcd(file, tmp_path / "etcd") as etcd,
+        revstore.connect(etcd.url) as client,
+    ):
+        found = client.hash_kv(), list(client.range()), list(client.history("key"))
+        assert found == expected

@@ -79,7 +79,7 @@ def test_members_come_and_go(
     wipe(paused)
     cluster.run(newcomer, *IMPATIENT)
     with connect(newcomer) as client:
-        assert client.hash_kv() == expected
+        assert client.hash_kv(expected.revision) == expected
     wait_for(lambda: listed(newcomer) == {"c"}, "the eviction of the lost members")
     assert database.password not in first.log_text
 
@@ -101,7 +101,7 @@ def test_backups_lead_in_and_out(
     assert not (tmp_path / "again").exists()
     for member in (empty, restored):
         with connect(cluster.run(member)) as client:
-            assert client.hash_kv() == expected
+            assert client.hash_kv(expected.revision) == expected
             assert client.leases() == [lease.id]
     with connect(empty) as client:
         client.put("key", "newest")

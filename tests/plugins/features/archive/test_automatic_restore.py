@@ -2,7 +2,6 @@
 
 import shutil
 from contextlib import nullcontext
-from types import SimpleNamespace
 
 import pytest
 
@@ -11,10 +10,9 @@ from revstore.errors import ApiError, ConfigError
 from revstore.interfaces.listener import DEFAULT_PEER_URL
 from revstore.proto import rpc_pb2
 from revstore_offline.commands.restore_url import restore_if_empty
-from revstore_server import initial_restore
 from revstore_server.config.load import load_config
 from revstore_server.config.parser import parse_flags
-from revstore_server.initial_restore import Source, automatic_bump
+from revstore_server.initial_restore import Source
 from revstore_server.member_settings import member_settings
 from revstore_state.requests import Tag
 from tests.plugins.features.archive.support import write
@@ -29,8 +27,6 @@ from tests.support.stores.archives import (
     state_of,
     wait_archived,
 )
-
-NOW_US = 1_800_000_000 * 10**6
 
 
 def start(path, *flags):
@@ -49,19 +45,6 @@ def fill_up(store):
         store.put("key", "rejected")
 
 
-@pytest.mark.parametrize("now_us", [0, NOW_US])
-@pytest.mark.parametrize("revision", [1, 10**9, NOW_US - 1, NOW_US, 2 * NOW_US])
-def test_bump_leaves_room_for_lost_writes(revision, now_us, monkeypatch):
-    """That holds whatever the clock shows, and a later restore never starts lower."""
-    clock = SimpleNamespace(time_ns=lambda: now_us * 1000)
-    monkeypatch.setattr(initial_restore, "time", clock)
-    first = automatic_bump(revision)
-    assert first >= 10**6
-    assert now_us <= revision + first < 2**53
-    now_us += 10**7
-    assert automatic_bump(revision) >= first
-
-
 @pytest.mark.slow
 @pytest.mark.parametrize("source", ["own archive", "other archive", "file"])
 def test_no_revision_is_used_twice(source, tmp_path, url):
@@ -78,7 +61,8 @@ def test_no_revision_is_used_twice(source, tmp_path, url):
         start(tmp_path / "new", *flags)
         with revstore.open(tmp_path / "new") as store:
             assert store.get("key").value == b"archived"
-            assert store.compact_revision == store.revision > seen
+            assert store.at(2).get("key").value == b"archived"
+            assert store.revision > seen
             seen = [store.put("key", "lost") for _ in range(20)][-1].revision
         shutil.rmtree(tmp_path / "new")
 
@@ -115,7 +99,7 @@ def test_members_agree_on_the_new_revision(tmp_path, url):
 @pytest.mark.slow
 @pytest.mark.parametrize("is_automatic", [False, True])
 def test_restored_store_needs_no_base(is_automatic, tmp_path, url):
-    """Its parents stand in for it, although each restore drops an alarm, and may bump."""
+    """Its parents stand in for it, although each restore drops an alarm, and jumps."""
     write(tmp_path / "0", url, "first")
     for number in range(1, 3):
         with open_store(tmp_path / f"{number - 1}", url) as store:
@@ -160,7 +144,7 @@ def test_disk_that_comes_back_after_a_restore(tmp_path, url):
         (DEFAULT_PEER_URL, {}, False),
     ],
 )
-def test_disk_that_comes_back_after_an_exact_restore(
+def test_disk_that_comes_back_after_a_restore_by_hand(
     place, moment, is_replaced, tmp_path, url
 ):
     """A look at the past, or a store at the URL that every machine has, may be a drill."""
@@ -175,7 +159,7 @@ def test_disk_that_comes_back_after_an_exact_restore(
 
 
 @pytest.mark.slow
-def test_command_is_exact_but_for_nospace(tmp_path, url, capsys):
+def test_exact_restore_is_exact_but_for_nospace(tmp_path, url, capsys):
     """The restored store has the same revisions, and takes writes."""
     with open_store(tmp_path / "a", url) as store:
         store.put("key", "value")
@@ -183,8 +167,14 @@ def test_command_is_exact_but_for_nospace(tmp_path, url, capsys):
         store.backup(tmp_path / "backup.db")
         state = state_of(store)
     for source in (url, tmp_path / "backup.db"):
-        run(capsys, "restore", source, f"--data-dir={tmp_path}/command")
-        revstore.restore(source, tmp_path / "library")
+        run(
+            capsys,
+            "restore",
+            source,
+            f"--data-dir={tmp_path}/command",
+            "--exact-revisions",
+        )
+        revstore.restore(source, tmp_path / "library", exact_revisions=True)
         for path in (tmp_path / "command", tmp_path / "library"):
             with revstore.open(path) as store:
                 assert state_of(store) == state
@@ -194,7 +184,7 @@ def test_command_is_exact_but_for_nospace(tmp_path, url, capsys):
 
 @pytest.mark.slow
 def test_external_log_gets_no_nospace(tmp_path, url):
-    """The restored store takes writes."""
+    """The restored store takes writes, after its jump."""
     with open_store(tmp_path / "full", url) as store:
         fill_up(store)
     with (
@@ -205,4 +195,5 @@ def test_external_log_gets_no_nospace(tmp_path, url):
         program, _, *flags = cluster.command(member)
         run_command(program, "restore", url, *flags)
         cluster.run(member)
-        cluster.ctl("put", "key", "value")
+        with revstore.connect(member.tcp_url) as client:
+            assert client.put("key", "value").revision > 10**6

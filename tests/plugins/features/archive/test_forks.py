@@ -46,7 +46,7 @@ def write_and_restore():
     signal.alarm(120)
     with revstore.open("data", **options) as store:
         revision = store.put("key", "value").revision
-    revstore.restore(url, f"restored-{revision}")
+    revstore.restore(url, f"restored-{revision}", exact_revisions=True)
     with revstore.open(f"restored-{revision}") as store:
         print(store.revision, flush=True)
 """

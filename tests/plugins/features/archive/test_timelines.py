@@ -181,7 +181,7 @@ def test_newest_timeline_without_a_base(url, tmp_path, capsys):
     """No older state passes for the newest; the error names what can be restored."""
     write(tmp_path / "a", url, "common")
     old = write(tmp_path / "a", url, "undone")
-    revstore.restore(url, tmp_path / "b", to_revision=2)
+    revstore.restore(url, tmp_path / "b", to_revision=2, exact_revisions=True)
     revstore.open(tmp_path / "b").close()  # Or its parent would stand in for the base.
     write(tmp_path / "b", url, "instead")
     shutil.rmtree(tmp_path / "archive" / spans(url)[-1].name / "bases")

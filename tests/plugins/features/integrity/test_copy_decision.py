@@ -1,8 +1,7 @@
-"""The evidence that stops a member as a copy, or as forced out."""
+"""The evidence that stops a member as a copy."""
 
 from __future__ import annotations
 
-import shutil
 from itertools import product
 
 import pytest
@@ -16,12 +15,7 @@ from revstore_integrity.identity.copy_decision import (
     Responder,
     decide_copy,
 )
-from revstore_integrity.identity.forced_recovery import find_forcing
-from revstore_replica.damage.repair_files import RepairFiles
-from revstore_replica.peers.peer_status import KnownMember, PeerStatus
-from revstore_replica.peers.standing import Forcing, Standing
 from revstore_replica.settings import MemberSettings, PluginChoice
-from revstore_replica.startup.forcings import read_forcings
 from tests.support.members.virtual_cluster import (
     UNSYNCED_LOG,
     VirtualCluster,
@@ -90,48 +84,6 @@ def test_only_a_response_marks_a_copy():
     assert decide_copy(CopyFindings(BOTH_NEW, RECORD, HERE)).record == RECORD
     found = CopyFindings(BOTH_NEW, RECORD, HERE, Responder.ORIGINAL)
     assert decide_copy(found).record == KNOWN_COPY
-
-
-@pytest.mark.parametrize(
-    ("removed", "is_listed", "is_confirmed", "counts"),
-    [
-        (2, False, False, True),
-        (2, False, True, True),
-        (2, True, True, True),
-        (2, True, False, False),
-        (3, False, True, False),
-    ],
-)
-def test_forcing_table(removed, is_listed, is_confirmed, counts):
-    """A peer's note counts if its log or its member list confirms it."""
-    forcing = Forcing(1.0, frozenset({removed}), (1, 1))
-    standing = Standing(
-        1, False, frozenset(), 2.0, (forcing,), 0.0, frozenset(), is_confirmed
-    )
-    members = (KnownMember(2, (), True),) if is_listed else ()
-    peer = PeerStatus(1, 1, members, (), frozenset(), standing=standing)
-    assert find_forcing(peer, 2) == (forcing if counts else None)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("backend", ["memory", "lmdb"])
-def test_forcing_lasts_as_long_as_its_log(tmp_path, backend):
-    """It survives a crash before the replay, but not a backup that is put back."""
-    with VirtualCluster(tmp_path / "cluster", backend=backend) as cluster:
-        member = cluster["a"]
-        cluster.settle()
-        member.close()
-        shutil.copytree(member.path, tmp_path / "backup")
-        member.start(force_new_cluster=True)
-        member.crash()
-        member.start()
-        assert read_forcings(RepairFiles(member.path))
-
-        member.close()
-        shutil.rmtree(member.path / "member")
-        shutil.copytree(tmp_path / "backup", member.path, dirs_exist_ok=True)
-        member.start()
-        assert not read_forcings(RepairFiles(member.path))
 
 
 @pytest.mark.slow

@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+import shutil
+
 import pytest
 
+import revstore
 from revstore_membership.automatic.forcing import ForceRequest
 from revstore_replica.damage.repair_files import RepairFiles
-from revstore_replica.startup.layout import FORCED
+from revstore_replica.startup.layout import FORCE_FLAG, FORCED
+
+SMALL_LOG = {"segment_bytes": 1 << 20}
 
 
 def start(path, number):
@@ -17,14 +22,34 @@ def start(path, number):
     return was_pending
 
 
-def test_only_a_higher_number_counts(tmp_path):
+@pytest.fixture
+def member(tmp_path):
+    """The directory of a member that has run as a server."""
+    revstore.open(tmp_path, backend="memory", wal_options=SMALL_LOG).close()
+    (tmp_path / FORCE_FLAG).write_text("{}")
+    return tmp_path
+
+
+@pytest.mark.parametrize("lost", ["everything", "the data", "the notes"])
+def test_member_without_a_past_uses_the_number_up(member, lost):
+    """A restored directory has data, but no notes."""
+    if lost != "the notes":
+        shutil.rmtree(member / "member")
+        (member / "revstore.json").unlink()
+    if lost != "the data":
+        (member / FORCE_FLAG).unlink()
+    assert not start(member, 1)
+    assert (member / FORCED).read_text() == "1"
+
+
+def test_only_a_higher_number_counts(member):
     """Going back to an older configuration revives no request."""
     numbers = (0, 2, 2, 0, 2, 1, 2, 3, 2, 3)
-    assert [number for number in numbers if start(tmp_path, number)] == [2, 3]
+    assert [number for number in numbers if start(member, number)] == [2, 3]
 
 
 @pytest.mark.parametrize("content", [b"", b"\xff", b"{}"])
-def test_damaged_note(tmp_path, content):
+def test_damaged_note(member, content):
     """It counts as the current number, and does not block the next one."""
-    (tmp_path / FORCED).write_bytes(content)
-    assert [number for number in (5, 5, 6) if start(tmp_path, number)] == [6]
+    (member / FORCED).write_bytes(content)
+    assert [number for number in (5, 5, 6) if start(member, number)] == [6]

@@ -273,9 +273,9 @@ cdef bint parse_change(Span sort_key, Span row, Change* change) noexcept nogil:
     if (change.main | change.sub) & SIGN:
         return False
     if not change.is_deletion:
-        return parse_put(row, &change.record)
-    change.record = Record(missing(), user_key(row), 0, 0, 0)
-    return not is_missing(change.record.key)
+        return parse_put(row, &change.record) and change.record.mod == change.main
+    change.record = Record(missing(), missing(), 0, 0, 0)
+    return take_field(&row, KV_KEY, &change.record.key) and row.size == 0
 
 
 cdef bint parse_put(Span row, Record* record) noexcept nogil:

@@ -162,18 +162,19 @@ def is_same_user_key(sort_key: bytes, other: bytes) -> bool:
     return sort_key[: -_POSITION.size] == other[: -_POSITION.size]
 
 
-def is_well_formed(row: bytes, deleted: bool) -> bool:
+def is_well_formed(row: bytes, main: int, deleted: bool) -> bool:
     """Return whether a log row can be loaded. The kernel declines all that cannot."""
     if not row:
         return True  # See ``_Deriver.add``.
     try:
         key_end = records.fields_at(row)
-        if deleted:
-            return 0 < key_end <= len(row)  # Only its key is read.
-        records.decode_kv(row)
+        kv = records.decode_kv(row)
     except (DecodeError, IndexError):
         return False
-    return records.FIELDS(row, key_end) is not None
+    if deleted:
+        return 0 < key_end <= len(row)
+    # The history is searched by the revisions in its rows.
+    return kv.mod_revision == main and records.FIELDS(row, key_end) is not None
 
 
 def _derive(rows: RowBatch, live: bytes | None, following: bytes) -> Derived:
@@ -200,10 +201,7 @@ def _derive(rows: RowBatch, live: bytes | None, following: bytes) -> Derived:
 
 
 def _malformed(main: int) -> CorruptionError:
-    return CorruptionError(
-        f"a row of revision {main} is malformed; for a backup, 'revstore check FILE "
-        "--salvage NEW_DIR' saves the other rows"
-    )
+    return CorruptionError(f"a row of revision {main} is malformed")
 
 
 class _Deriver:
@@ -216,7 +214,7 @@ class _Deriver:
     def add(self, sort_key: bytes, row: bytes, next_key: bytes) -> None:
         """Kernel: ``load_kernel.add_row`` (tests/system/kernels/compare_load.py)."""
         main, sub, deleted = _POSITION.unpack(sort_key[-_POSITION.size :])
-        if not is_well_formed(row, deleted):
+        if not is_well_formed(row, main, deleted):
             raise _malformed(main)
         # etcd writes an empty row when a restore bumps the revision. We store it under
         # the empty key, which users cannot write.

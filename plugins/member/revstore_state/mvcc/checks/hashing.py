@@ -28,6 +28,7 @@ from typing import NamedTuple
 
 import google_crc32c
 import msgspec
+from msgspec.structs import replace
 
 from revstore.common.gil import chunks, paced
 from revstore.common.steps import Steps, off_loop
@@ -168,7 +169,9 @@ class _HashPass:
     def _add_unflushed(self) -> None:
         rule = self._rule._replace(unflushed={})
         for events, ends in zip(chunks(self._events), chunks(self._ends), strict=True):
-            page = LogPage.of(list(zip(events, ends, strict=True)))
+            # In etcd, the placeholder of a restore is an empty row.
+            rows = [each if each.key else replace(each, kv=b"") for each in events]
+            page = LogPage.of(list(zip(rows, ends, strict=True)))
             self._running = hash_page(self._running, page, rule)
 
 

@@ -22,7 +22,13 @@ from revstore.common.gil import pause_if_due
 from revstore.common.steps import Steps, off_loop
 from revstore.interfaces.ports import Clock
 from revstore.types import Event
-from revstore_state.mvcc.bulk.batches import BATCH_BYTES, BATCH_ROWS, JOB_S, RowBatch
+from revstore_state.mvcc.bulk.batches import (
+    BATCH_BYTES,
+    BATCH_ROWS,
+    JOB_S,
+    RowBatch,
+    read_batch,
+)
 from revstore_state.mvcc.checks.checked_view import CheckedView, damaged
 from revstore_state.mvcc.checks.findings import Finding
 from revstore_state.mvcc.history.history import next_change
@@ -34,10 +40,10 @@ from revstore_state.mvcc.history.log_pages import (
     add_superseded,
     decode_event,
 )
-from revstore_state.mvcc.rows.changes import Position
+from revstore_state.mvcc.rows.changes import Position, decode_change
 from revstore_state.mvcc.rows.meta_row import read_state
 from revstore_state.mvcc.rows.system import system_changes
-from revstore_state.mvcc.tables import CHANGES, SUPERSEDED, log_key
+from revstore_state.mvcc.tables import CHANGES, SUPERSEDED, log_key, revision_prefix
 from revstore_state.mvcc.writes.layers import Layers
 
 FIRST_CHANGE = 2
@@ -112,7 +118,25 @@ def read_events(
         # Going on from the backend to the overlays is not worth another step.
         if read.needs(upto) and read.position != (layers.base + 1, 0):
             yield
-    return read.events, max(first, read.upto + 1)
+    next_revision = max(first, read.upto + 1)
+    if not read.events and next_revision <= head:
+        # A restore skips far more revisions than could be searched piece by piece.
+        next_revision = min(_next_changed(layers, next_revision), head)
+    return read.events, next_revision
+
+
+def _next_changed(layers: Layers, first: int) -> int:
+    """Return the first revision from ``first`` on that has a change; ``first`` if none."""
+    if first <= layers.base:
+        lo = revision_prefix(first, False)
+        changes, _ = read_batch(layers.checked_view(), CHANGES, lo, None, 1)
+        if changes:
+            return decode_change(changes.keys[0], changes.values[0]).main
+    for layer in filter(None, (layers.flushing, layers.active)):
+        position = bisect_left(layer.events, (first, 0), key=_position_of)
+        if position < len(layer.events):
+            return layer.events[position].revision
+    return first
 
 
 class _EventRead:

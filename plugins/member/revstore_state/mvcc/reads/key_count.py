@@ -21,4 +21,5 @@ def count_keys(layers: Layers) -> int | None:
     count = view.ledger.tally(CURRENT).rows
     for overlay in filter(None, (layers.active, layers.flushing)):
         count += len(overlay.fresh) - countOf(overlay.records.values(), None)
-    return count
+    # The empty key is the placeholder of a restore.
+    return count - (layers.get(b"") is not None)

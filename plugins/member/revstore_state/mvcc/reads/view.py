@@ -7,6 +7,7 @@ from collections.abc import Callable
 
 from revstore import errors
 from revstore.types import Event
+from revstore_state.mvcc.history.skips import Skips
 from revstore_state.mvcc.rows.records import decode_key, strip_values
 from revstore_state.mvcc.writes.layers import PAGE_ROWS, Layers, Page
 from revstore_state.mvcc.writes.pace import Pace
@@ -128,17 +129,20 @@ class MidTxnView(View):
 class ReadTxn:
     """A read-only transaction: all its reads see the same state."""
 
-    __slots__ = ("_compacted", "head", "view")
+    __slots__ = ("_compacted", "_skips", "head", "view")
 
-    def __init__(self, view: View, head: int, compacted: int) -> None:
+    def __init__(self, view: View, head: int, compacted: int, skips: Skips) -> None:
         self.view = view
         self.head = head
         """The current revision at the start of the transaction."""
         self._compacted = compacted
+        self._skips = skips
 
     def check_revision(self, revision: int) -> None:
         """See ``check_revision``. Raises: ApiError."""
         check_revision(revision, self.head, self._compacted)
+        if revision and self._skips.end_of(revision):
+            raise errors.COMPACTED.fresh()
 
 
 def check_revision(revision: int, head: int, compacted: int) -> None:

@@ -36,6 +36,7 @@ from revstore_state.mvcc.rows.records import (
     MOD_GROUP,
     VALUE_HEAD,
     VERSION_GROUP,
+    decode_mod_revision,
     encode_kv,
     fields_at,
     key_tag,
@@ -146,7 +147,10 @@ class WriteTxn:
         return self.revision if self.changed else self.revision - 1
 
     def check_revision(self, revision: int) -> None:
-        """See ``revstore_state.mvcc.reads.view.check_revision``. Raises: ApiError."""
+        """See ``revstore_state.mvcc.reads.view.check_revision``. Raises: ApiError.
+
+        A skipped revision passes, as in etcd, so it must be refused before it is logged.
+        """
         store = self._store
         check_revision(revision, store.revision, store.compact_revision)
 
@@ -218,6 +222,25 @@ class WriteTxn:
         overlay.size += len(row)
         self.changed = True
         return prev
+
+    def put_placeholder(self) -> None:
+        """Give the revision a row, without which a backup in etcd's format would lose it.
+
+        The row has the empty key, which no client can read, and equals the one that
+        ``log_loader`` makes of etcd's empty row.
+
+        Raises: StorageError.
+        """
+        overlay = self._layers.active
+        prev = self._layers.get(b"")
+        if prev is None:
+            overlay.fresh.add(b"")
+        row = encode_kv(b"", self.revision, self.revision, 1, b"", 0)
+        overlay.records[b""] = row
+        overlay.events.append(Event(self.revision, 0, b"", row, False, prev))
+        overlay.preds.append(varint(decode_mod_revision(prev, b"") if prev else 0))
+        overlay.size += len(row)
+        self.changed = True
 
     def _recreate(self, key: bytes, value: bytes, lease: int) -> bool:
         """Recreate a key if this transaction deleted it; otherwise return False."""

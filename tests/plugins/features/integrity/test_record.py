@@ -1,0 +1,130 @@
+"""The record of forcings: the decision on it, its life, and the notes that it replaces."""
+
+import json
+import shutil
+from itertools import permutations
+
+import msgspec
+import pytest
+
+from revstore.interfaces.recoveries import Findings, Forcing, Recoveries, decide
+from revstore_integrity.identity.forced_recovery import find_forcing
+from revstore_replica.peers.peer_status import PeerStatus
+from revstore_replica.peers.standing import Standing
+from revstore_replica.startup import layout
+from tests.support.members.virtual_cluster import VirtualCluster
+
+OUT = {"is_forced_out": True}
+BEHIND = {"other_has_more": True}
+
+
+@pytest.mark.parametrize(
+    ("findings", "verdict"),
+    [
+        ({}, "SERVE"),
+        ({"has_more": True}, "SERVE"),
+        (BEHIND, "STOP"),
+        (BEHIND | {"chosen_at": 2}, "SERVE"),
+        (BEHIND | {"chosen_at": 2, "other_chosen_at": 1}, "SERVE"),
+        (BEHIND | {"chosen_at": 2, "other_chosen_at": 2}, "STOP"),
+        (BEHIND | {"chosen_at": 2, "other_chosen_at": 3}, "STOP"),
+        (OUT, "STOP"),
+        (OUT | {"chosen_at": 2}, "STOP"),
+        (OUT | {"can_rejoin": True}, "REJOIN"),
+        (OUT | {"can_rejoin": True, "has_more": True}, "STOP"),
+        (OUT | {"can_rejoin": True, "kept_majority": True}, "SERVE_APART"),
+    ],
+)
+def test_decision(findings, verdict):
+    """See the table in docs/design/identity.md."""
+    assert decide(Findings(**findings)).name == verdict
+
+
+def test_records_merge_in_any_order():
+    """Members learn of forcings from entries, from peers and from notes."""
+    first, second = Forcing(1.0), Forcing(2.0, is_chosen=True)
+    parts = [
+        Recoveries(forcings=(second,)),
+        Recoveries(forcings=(first, second)),
+        Recoveries(outlived=frozenset({3.0})),
+    ]
+    for a, b, c in permutations(parts):
+        merged = a.with_forcings_of(b).with_forcings_of(c).with_forcings_of(a)
+        assert merged == Recoveries((), (first, second), frozenset({3.0}))
+
+
+def test_status_of_a_peer_without_the_record():
+    """Its forcings lack the newer fields."""
+    forcing = {"unix_time": 1.0, "removed": [2], "log_end": [1, 1]}
+    fields = {"process": 1, "may_be_copy": False, "linked": [], "unix_time": 2.0}
+    fields |= {"forcings": [forcing], "majority_s": 0.0, "outlived": []}
+    peer = PeerStatus(
+        1, 1, (), (), frozenset(), standing=msgspec.convert(fields, Standing)
+    )
+    assert find_forcing(peer, 2) == Forcing(1.0, frozenset({2}), (1, 1))
+    assert find_forcing(peer, 3) is None
+
+
+def forced_with_a_backup(cluster, backup):
+    member = cluster["a"]
+    cluster.settle()
+    member.close()
+    shutil.copytree(member.path, backup)
+    member.start(force_new_cluster=True)
+    return member
+
+
+def put_back(member, backup):
+    member.close()
+    shutil.rmtree(member.path / "member")
+    shutil.copytree(backup, member.path, dirs_exist_ok=True)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("backend", ["memory", "lmdb"])
+def test_forcing_lasts_as_long_as_its_log(tmp_path, backend):
+    """It survives a crash before the replay, but not a backup that is put back."""
+    with VirtualCluster(tmp_path / "cluster", backend=backend) as cluster:
+        member = forced_with_a_backup(cluster, tmp_path / "backup")
+        member.crash()
+        member.start()
+        if backend == "memory":
+            member.settle()
+        (forcing,) = member.replica.store.recoveries.forcings
+        assert forcing.removed == {cluster["b"].id, cluster["c"].id}
+
+        put_back(member, tmp_path / "backup")
+        member.start()
+        member.settle()
+        assert member.replica.store.recoveries == Recoveries()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_in_log", [True, False])
+def test_notes_are_converted_once(tmp_path, is_in_log):
+    """A forcing counts only if the log has its removals."""
+    with VirtualCluster(tmp_path / "cluster", backend="lmdb") as cluster:
+        member = forced_with_a_backup(cluster, tmp_path / "backup")
+        member.close()
+        if not is_in_log:
+            put_back(member, tmp_path / "backup")
+        noted = {"unix_time": 5.0, "removed": [cluster["b"].id], "log_end": [1, 3]}
+        (member.path / layout.FORCINGS).write_text(json.dumps([noted]))
+        (member.path / layout.OUTLIVED).write_text("[6.5]")
+        receipt = member.path / "member" / "archive.json"
+        receipt.write_text('{"span": "name", "is_forced": true}')
+        for unix_time in (7.0, 8.0):
+            member.start(unix_time=unix_time)
+            record = member.replica.store.recoveries
+            own = [
+                each.unix_time for each in record.forcings if each.survivor == member.id
+            ]
+            assert (5.0 in own, record.chosen_at, record.outlived) == (
+                is_in_log,
+                7,
+                {6.5},
+            )
+            member.crash()
+        assert json.loads(receipt.read_text()) == {"span": "name"}
+        assert not (member.path / layout.FORCINGS).exists()
+        assert not (member.path / layout.OUTLIVED).exists()

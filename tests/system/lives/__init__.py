@@ -1,0 +1,1 @@
+"""Generated lives of a cluster: forcings, restores, copies and an unreliable archive."""
