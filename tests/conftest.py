@@ -26,6 +26,7 @@ pytest_plugins = ["revstore.testing"]
 
 # pytest explains a failed assertion only in tests, and in the helpers named here.
 pytest.register_assert_rewrite(
+    "tests.system.lives.life",
     "tests.plugins.member.replica.leases",
     "tests.support.cli",
     "tests.support.servers.backups",

@@ -1,0 +1,39 @@
+"""Runs ``revstore`` with one fix taken out: ``python -m ...mutants NAME ARGUMENTS``."""
+
+import sys
+
+from revstore.cli.main import main
+
+
+def forcing_stays_with_the_survivor():
+    """The members that join later do not learn that the operator chose the data."""
+    from revstore_integrity.identity.forced_recovery import RecoveryCheck
+    from revstore_replica.startup import conf_entries
+
+    conf_entries._record_entry = lambda forcing: b""
+    RecoveryCheck._exchange_records = lambda self, statuses: None
+
+
+def empty_archive_is_believed():
+    """A timeline that was started before a late mount counts as another store's."""
+    from revstore_archive import catalog, lineage
+
+    catalog.has_vanished = lambda archive, tail: False
+    lineage._has_missed = lambda later, earlier: False
+
+
+def number_outlasts_the_disk():
+    """A member without a past takes a leftover number for a request."""
+    from revstore_membership.automatic import forcing, newcomer
+
+    def create(self, settings, *arguments, create=newcomer.Newcomer.__init__):
+        create(self, settings, *arguments)
+        self._may_found &= not settings.force_new_cluster
+
+    forcing._has_run = lambda files: True
+    newcomer.Newcomer.__init__ = create
+
+
+if __name__ == "__main__":
+    globals()[sys.argv[1]]()
+    sys.exit(main(sys.argv[2:]))
