@@ -14,7 +14,7 @@ import revstore
 from tests.support.cluster import Cluster, MemberProcess, free_host
 from tests.support.process import run_command, wait_for
 from tests.support.refusals import await_refusal
-from tests.system.lives.mount import Mount
+from tests.support.stores.mount import Mount
 
 FORCE = "--force-new-cluster"
 TOKEN = "--initial-cluster-token=life"

@@ -15,7 +15,7 @@ from tests.support.stores.archives import (
     state_of,
     wait_archived,
 )
-from tests.system.lives.mount import Mount
+from tests.support.stores.mount import Mount
 
 pytestmark = pytest.mark.slow
 
