@@ -24,6 +24,7 @@ from revstore_ctl.commands.value_view import reveal_option
 from revstore_ctl.commands.values import Int64Range, format_size, pair_fields
 from revstore_ctl.queries.diff import Difference, diff_prefix
 from revstore_ctl.queries.history import KeyHistory, key_history
+from revstore_ctl.queries.readable import readable_runs
 from revstore_ctl.queries.reading import current_revision, revision_bounds
 from revstore_ctl.renderers import to_text
 from revstore_ctl.rendering import render
@@ -148,8 +149,10 @@ async def explain_revisions(session: Session, key: bytes) -> AsyncIterator[None]
     try:
         yield
     except (CompactedError, FutureRevisionError) as error:
-        oldest, current = await revision_bounds(session.client, (key or b"\0", b""))
-        text = f"{error.message}; revisions {oldest} to {current} can be read"
+        client, span = session.client, (key or b"\0", b"")
+        runs = await readable_runs(client, span, *await revision_bounds(client, span))
+        readable = " and ".join(f"{run[0]} to {run[-1]}" for run in runs)
+        text = f"{error.message}; revisions {readable} can be read"
         raise RevstoreError(text) from error
 
 

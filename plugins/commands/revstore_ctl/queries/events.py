@@ -22,9 +22,10 @@ from revstore.client.raw import (
     cancel_reason,
     connection_of,
 )
-from revstore.errors import ApiError
+from revstore.errors import ApiError, CompactedError
 from revstore.interfaces.channel import ChannelStream
 from revstore.proto import kv_pb2, rpc_pb2
+from revstore_ctl.queries.readable import is_readable
 from revstore_ctl.queries.reading import open_stream, recover
 
 PROGRESS_INTERVAL_S = 0.1
@@ -42,6 +43,26 @@ async def read_events(
     Raises:
         CompactedError: a revision was compacted before it was read.
     """
+    has_yielded = False
+    try:
+        async with aclosing(_read(client, span, first, last)) as blocks:
+            async for events in blocks:
+                has_yielded = True
+                yield events
+        return
+    except CompactedError:
+        if has_yielded or first == 1 or not await is_readable(client, span, first - 1):
+            raise
+    # A restore has skipped ``first``. A watch from the restored revision crosses the gap.
+    async with aclosing(_read(client, span, first - 1, last)) as blocks:
+        async for events in blocks:
+            if later := events[bisect_left(events, first, key=_revision) :]:
+                yield later
+
+
+async def _read(
+    client: AsyncClient, span: Span, first: int, last: int
+) -> AsyncGenerator[Events, None]:
     request = rpc_pb2.WatchCreateRequest(key=span[0], range_end=span[1], fragment=True)
     # A revision may span several messages, so the position includes an event count.
     revision, delivered, failures = first, 0, 0

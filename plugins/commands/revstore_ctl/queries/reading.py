@@ -18,10 +18,11 @@ from revstore.client.raw import (
     latest_revision_call,
     typed_error,
 )
-from revstore.errors import ApiError, CompactedError, FutureRevisionError
+from revstore.errors import ApiError, FutureRevisionError
 from revstore.interfaces.channel import ChannelStream
 from revstore.proto import kv_pb2, rpc_pb2
 from revstore_ctl.queries.identity import own_roles
+from revstore_ctl.queries.readable import next_readable
 
 OPEN_END = b"\x00"
 RANGE_STREAM = "/etcdserverpb.KV/RangeStream"
@@ -43,16 +44,7 @@ async def current_revision(client: AsyncClient, span: Span) -> int:
 async def revision_bounds(client: AsyncClient, span: Span) -> tuple[int, int]:
     """Return the oldest readable revision and the current one."""
     current = await current_revision(client, span)
-    # HashKV also reports the compaction revision, but it scans the store and needs root.
-    low, high, probe = 1, current, 1
-    while low < high:
-        try:
-            await client.count(span[0], revision=probe)
-            high = probe
-        except CompactedError:
-            low = probe + 1
-        probe = (low + high) // 2
-    return low, current
+    return await next_readable(client, span, 1, current), current
 
 
 async def is_etcd(client: AsyncClient) -> bool:

@@ -12,6 +12,7 @@ from revstore.errors import CompactedError
 from revstore.proto.kv_pb2 import Event
 from revstore_ctl.progress import Progress, no_progress
 from revstore_ctl.queries.events import read_events
+from revstore_ctl.queries.readable import next_readable
 from revstore_ctl.queries.reading import (
     is_etcd,
     read_pairs,
@@ -51,6 +52,9 @@ async def measure_usage(
         first, skipped = revision + 1, ["history is not counted"]
         if history:
             first, skipped = await _history_start(client, oldest, revision, since)
+        if first == since:
+            # The count starts from the revision before, which a restore may have skipped.
+            first = await next_readable(client, spans[0], first - 1, revision) + 1
         tree = TreeBuilder(prefix, shape)
         with suppress(CompactedError):
             if first > revision:
