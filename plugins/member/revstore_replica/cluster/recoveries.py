@@ -11,6 +11,7 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
+from revstore.common import logs
 from revstore.errors import ApiError
 from revstore.interfaces.recoveries import Recoveries, Restore
 from revstore.types import ApplyResult
@@ -20,6 +21,8 @@ from revstore_replica.shared_state import ReplicaView
 from revstore_replica.storage.flusher import Flusher
 from revstore_state.apply.recoveries import add_forcings, jump_target, make_request
 from revstore_state.requests import Tag
+
+LOG = logs.get(__name__)
 
 
 class RecoveryRecord(Component):
@@ -54,6 +57,11 @@ class RecoveryRecord(Component):
             return
         if replica.is_leader and (restore := self._pending_restore()):
             target = jump_target(restore.revision, replica.wall_now())
+            LOG.warn(
+                "skipping the revisions that clients may have seen before the restore",
+                restored=restore.revision,
+                revision=target,
+            )
             self._is_proposing = True
             jump = Recoveries((replace(restore, jumped_to=target),))
             self.propose(jump, self._on_jump_finished)

@@ -9,13 +9,10 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from revstore.common import logs
 from revstore.interfaces.recoveries import Recoveries, Restore
 from revstore.proto.rpc_pb2 import LeaseCheckpointRequest
 from revstore_state.mvcc.rows.recoveries_row import decode_recoveries, encode_recoveries
 from revstore_state.mvcc.store import Store
-
-LOG = logs.get(__name__)
 
 JUMP_MIN = 10**6
 """Covers the lost writes if the clock is behind the restored revision."""
@@ -47,13 +44,13 @@ def apply_additions(store: Store, request: LeaseCheckpointRequest) -> None:
     for restore in additions.restores:
         is_due = restore.revision in (store.revision, ANY_REVISION)
         if is_due and restore.jumped_to > store.revision:
-            LOG.warn(
-                "skipping the revisions that clients may have seen before the restore",
-                restored=store.revision,
-                revision=restore.jumped_to,
-            )
-            _add_restore(store, replace(restore, revision=store.revision))
-            store.jump_to(restore.jumped_to)
+            jump(store, restore.jumped_to, restore.note)
+
+
+def jump(store: Store, revision: int, note: str = "") -> None:
+    """Skip to a later revision, and record that."""
+    _add_restore(store, Restore(store.revision, revision, note))
+    store.jump_to(revision)
 
 
 def add_forcings(store: Store, other: Recoveries) -> None:

@@ -22,7 +22,7 @@ from revstore_state.mvcc.history.skips import Skips
 from revstore_state.mvcc.reads.key_count import count_keys
 from revstore_state.mvcc.tables import ROW_KEYSPACES, SYSTEM_KEYSPACES
 from tests.support.members.virtual_cluster import UNSYNCED_LOG, VirtualCluster
-from tests.support.stores.archives import run
+from tests.support.stores.archives import open_store, restored, run
 
 NOW_S = 1_800_000_000.0
 SMALL = {"wal_options": {"segment_bytes": 1 << 20}}
@@ -245,6 +245,17 @@ def test_options_for_exact_revisions(backup, tmp_path, capsys):
             assert store.revision == revision
     both = ["--exact-revisions", *bump, f"--data-dir={tmp_path}/both"]
     assert "use either" in run(capsys, "restore", backup, *both, status=2)
+
+
+def test_replay_reports_no_jump(backup, tmp_path, caplog):
+    """Only the store that jumps says so, or an exact restore would seem to skip too."""
+    url = (tmp_path / "archive").as_uri()
+    revstore.restore(backup, tmp_path / "store")
+    with open_store(tmp_path / "store", url) as store:
+        revision = store.put("key", "third").revision
+    with restored(url, tmp_path) as store:
+        assert store.revision == revision
+    assert caplog.text.count("skipping the revisions") == 1
 
 
 def test_salvage_jumps_unless_nothing_is_lost(backup, tmp_path):
