@@ -5,6 +5,7 @@ from __future__ import annotations
 from contextlib import closing
 from pathlib import Path
 from random import SystemRandom
+from time import time
 
 from revstore.errors import ConfigError
 from revstore.interfaces.backend import Backend
@@ -20,7 +21,7 @@ from revstore_replica.external.cache import CACHE_MEMBER_ID, log_snapshot, membe
 from revstore_replica.settings import MemberSettings
 from revstore_replica.startup.bootstrap import BOOTSTRAP_TERM
 from revstore_state.apply.alarms import Alarms
-from revstore_state.apply.recoveries import record_restore
+from revstore_state.apply.recoveries import jump, jump_target, record_restore
 from revstore_state.mvcc.store import Store
 
 
@@ -48,6 +49,10 @@ def restore_to_external_log(
         )
         drop_nospace(Alarms(store))
         record_restore(store, note, is_exact=not revisions.jumps)
+        if revisions.jumps:
+            # A new member replays the log, and one on 0.7.0 would ignore the jump's entry.
+            # There is only this one copy of the state, so no members need to agree.
+            jump(store, jump_target(store.revision, time()), note)
         store.set_applied(1, BOOTSTRAP_TERM)
         store.flush(sync=True)
         with backend.snapshot() as reader:

@@ -112,7 +112,7 @@ def restore(arguments: tuple[str, ...]) -> None:
             note=backup.note,
             progress=progress,
         )
-    _report(settings, result, jumps=revisions.jumps)
+    _report(settings, result, jumps=revisions.jumps and not is_external)
     # Every file is closed, so the slow garbage collection at exit has no purpose.
     atexit.register(gc.freeze)
 

@@ -13,8 +13,15 @@ from revstore.errors import ApiError, Code, ConfigError
 from revstore_postgres.temporary import LocalServer
 from tests.support.cluster import Cluster, MemberProcess
 from tests.support.process import REVSTORE, run_command, wait_for
+from tests.support.releases import RELEASE, release
 from tests.support.server import start_server
 from tests.support.servers.postgres import PostgresCluster, connect, query, wipe
+from tests.support.stores.archives import (
+    open_store,
+    restored_state,
+    state_of,
+    wait_archived,
+)
 from tests.support.stores.converting import backends_of
 
 pytestmark = pytest.mark.slow
@@ -113,6 +120,40 @@ def test_backups_lead_in_and_out(
         revstore.connect(server.url) as client,
     ):
         assert client.hash_kv() == expected
+
+
+def test_previous_release_joins_a_restored_store(
+    cluster: PostgresCluster, tmp_path: Path
+) -> None:
+    """It has the same revisions, although it knows no jump."""
+    with revstore.open(tmp_path / "source") as source:
+        source.backup(tmp_path / "in.db")
+    new, old, _ = cluster.members.values()
+    run_command(REVSTORE, "restore", tmp_path / "in.db", *new.command[2:])
+    with connect(cluster.run(new)) as client:
+        assert client.put("key", "value").revision > 10**15
+        expected = client.hash_kv()
+    old.command = [*release(RELEASE, tmp_path / "release"), *old.command[1:]]
+    old.spawn()
+    cluster.await_ready(old)
+    with connect(old) as client:
+        assert client.hash_kv() == expected
+
+
+def test_restored_store_goes_on_in_its_archive(
+    cluster: PostgresCluster, tmp_path: Path
+) -> None:
+    """Its timeline starts after the jump, and still succeeds the one before."""
+    url = (tmp_path / "archive").as_uri()
+    with open_store(tmp_path / "source", url) as source:
+        source.put("key", "old")
+    member = cluster.members["a"]
+    run_command(REVSTORE, "restore", url, *member.command[2:])
+    with connect(cluster.run(member, f"--archive={url}")) as client:
+        wait_archived(url, client.put("key", "new").revision)
+        expected = state_of(client)
+    assert member.stop() == 0
+    assert restored_state(url, tmp_path) == expected
 
 
 def test_directories_stay_with_their_store(cluster: PostgresCluster) -> None:
