@@ -114,7 +114,7 @@ def test_backups_lead_in_and_out(
         client.put("key", "newest")
         expected = client.hash_kv()
         client.backup(tmp_path / "out.db")
-    revstore.restore(tmp_path / "out.db", tmp_path / "raft")
+    revstore.restore(tmp_path / "out.db", tmp_path / "raft", exact_revisions=True)
     with (
         start_server("lmdb", tmp_path / "raft") as server,
         revstore.connect(server.url) as client,
