@@ -39,6 +39,7 @@ from revstore.common.quantities import (
     parse_boolean,
     parse_whole_seconds,
 )
+from revstore.common.question_sender import QUESTION_SENDER, QuestionSender
 from revstore.common.resolver import lookup, normalize_ip, resolve_all, reverse_lookup
 from revstore.common.steps import advance
 from revstore.common.suggest import did_you_mean
@@ -60,6 +61,7 @@ __all__ = [
     "DISK_BOUNDS_S",
     "NANOSECONDS",
     "NETWORK_BOUNDS_S",
+    "QUESTION_SENDER",
     "TEXT_KIND",
     "UNIX_SCHEMES",
     "UNKNOWN_KIND",
@@ -69,6 +71,7 @@ __all__ = [
     "Fault",
     "Histogram",
     "Kernel",
+    "QuestionSender",
     "SplitUrl",
     "absolute_path",
     "advance",

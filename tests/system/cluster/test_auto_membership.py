@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import shutil
 
 import pytest
@@ -52,7 +53,7 @@ def test_founder_that_lists_only_itself_never_restores_alone(tmp_path):
 
 
 def test_unlisted_member_leaves(tmp_path):
-    """It exits cleanly at each start, and its directory joins no other cluster."""
+    """It exits cleanly, each change is logged, and its directory joins no other cluster."""
     with Cluster(tmp_path, ("lmdb",), ["--auto-membership"]) as cluster:
         cluster.start()
         founder = cluster.members["a"]
@@ -64,6 +65,15 @@ def test_unlisted_member_leaves(tmp_path):
             second.spawn()
             assert second.wait() == 0
         assert cluster.ctl("member", "list", on=founder).count("started") == 1
+        lines = [line for line in founder.run_log_text.splitlines() if '"port"' in line]
+        changes = [json.loads(line) for line in lines]
+        assert [(each["logger"], each["msg"]) for each in changes] == [
+            ("revstore.security", "requested a new member"),
+            ("revstore.security", "requested the promotion of a member"),
+            ("revstore.security", "requested the removal of a member"),
+        ]
+        assert all(each["remote"].startswith("127.") for each in changes)
+        assert len({each["member"] for each in changes}) == 1
         founder.kill()
         shutil.rmtree(founder.data_dir)
         founder.start()

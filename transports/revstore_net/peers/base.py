@@ -29,12 +29,23 @@ from revstore.interfaces.peers import (
     Peers,
     PeerStats,
 )
-from revstore.interfaces.plugin_tools import NETWORK_BOUNDS_S, Histogram, get_logger
+from revstore.interfaces.plugin_tools import (
+    NETWORK_BOUNDS_S,
+    QUESTION_SENDER,
+    Histogram,
+    QuestionSender,
+    get_logger,
+)
 from revstore_net.addresses import Address, ParseUrl
 from revstore_net.errors import ProtocolError
 from revstore_net.link import CLOSE_S, SOCKETS, BaseLink, Connector, wait_all
 from revstore_net.listen import BaseListener, Listener, listen_addresses
-from revstore_net.name_and_crl_checks import Certificate, address_error, dns_names
+from revstore_net.name_and_crl_checks import (
+    Certificate,
+    address_error,
+    common_name,
+    dns_names,
+)
 from revstore_net.peers.caller_names import CallerNames, CheckedConnection
 from revstore_net.peers.dialer import Dialer
 from revstore_net.peers.lanes import BaseLane
@@ -315,11 +326,15 @@ class BasePeers(Peers):
             raise ProtocolError(STOPPING if self.closed else "query too large")
         if reason := self.certificate_error(0, link.certificate(), link.peer_host):
             raise ProtocolError(reason)
+        sender = QuestionSender(link.peer_name, common_name(link.certificate()))
+        previous = QUESTION_SENDER.set(sender)
         try:
             response = self._handler.on_question(query)
         except Exception:
             _log.exception("unhandled exception while handling a query")
             return b""
+        finally:
+            QUESTION_SENDER.reset(previous)
         if len(response) > QUESTION_BYTES_MAX:
             raise ProtocolError(f"response too large ({len(response)} bytes)")
         return response

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from revstore import errors
 from revstore.common import logs
 from revstore.errors import ApiError, StorageError
-from revstore_membership.automatic import admission, decision
+from revstore_membership.automatic import admission, change_log, decision
 from revstore_membership.automatic.decision import Propose, Survey, Wait
 from revstore_membership.automatic.messages import (
     Proposal,
@@ -200,7 +200,13 @@ class Resident(Component):
         if change.member_id == own.member_id:
             membership.transfer(proposal.successor, results.append)
         else:
-            membership.change(change, results.append)
+            log = change_log.make_logger(self._replica, change)
+
+            def finish(error: ApiError | None) -> None:
+                results.append(error)
+                log(error)
+
+            membership.change(change, finish)
         return "".join(error.message for error in results if error is not None)
 
     def _check_urls(self, own: Report, urls: Collection[str]) -> str:
