@@ -48,6 +48,12 @@ class Configuration:
                 f"{self._file} sets restore-from, but only a server restores its "
                 "directory at startup; call revstore.restore before you open the store"
             )
+        if config.feature_flags.get("audit-log"):
+            raise ConfigError(
+                f"{self._file} sets audit-log, but only a server writes one; use the "
+                "file with 'revstore serve' and call revstore.connect, or open the "
+                "store with a file that lacks this setting"
+            )
 
     def data_dir(self) -> Path:
         """Return the directory that a server with this configuration would use."""

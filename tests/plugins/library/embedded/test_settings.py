@@ -142,6 +142,7 @@ def test_directories_from_the_file(tmp_path):
         ({"config": "absent.toml"}, "absent.toml"),
         ({"config": "server.toml"}, "max-txn-ops"),
         ({"config": "cluster.toml"}, "single member"),
+        ({"config": "audited.toml"}, "only a server writes one"),
         ({"path": None, "profile": "embedded"}, "needs a path"),
         ({"auto_compaction_mode": "revisions"}, "'periodic' or 'revision'"),
         ({"initial_cluster_state": "old"}, "'new' or 'existing'"),
@@ -153,6 +154,7 @@ def test_mistakes_create_nothing(arguments, message, tmp_path, monkeypatch):
     write(tmp_path, "max-txn-op = 2")
     cluster = 'initial-cluster = "default=http://localhost:2380,b=http://localhost:2"'
     write(tmp_path, cluster, "cluster.toml")
+    write(tmp_path, 'audit-log = "audit.log"', "audited.toml")
     with pytest.raises((ConfigError, UsageError), match=message):
         revstore.open(**{"path": "data", **arguments})
     assert not (tmp_path / "data").exists()
