@@ -9,7 +9,7 @@ from weakref import WeakSet
 from revstore_clients.idle_streams import IdleStreams
 from revstore_clients.refusals import Refusals
 from revstore_clients.registry import OpenWatch
-from revstore_clients.roles import REQUESTS, WATCHERS
+from revstore_clients.roles import DEFAULT_WATCHERS, REQUESTS, WATCHERS
 
 RECOUNT_S = 0.1
 """A flood of refused watchers makes the member add up the streams only this often."""
@@ -60,7 +60,7 @@ class Account:
         self._watchers += change
 
     def has_room_for_watcher(self, now: float) -> bool:
-        watchers_max = self.limits.get(WATCHERS, inf)
+        watchers_max = self.limits.get(WATCHERS, DEFAULT_WATCHERS)
         if self._watchers >= watchers_max and now - self._counted_at >= RECOUNT_S:
             self._watchers = sum(watch.watchers for watch in self.watches)
             if self._watchers >= watchers_max:

@@ -1,9 +1,9 @@
-"""Recognizes the calls that release a lock, a leadership or a lease.
+"""Recognizes the calls that release a lock, a leadership, a job or a lease.
 
 Invariants:
 
-1. A release only ends a lease, or deletes single keys that have one. So a client over
-   its limit can neither write nor delete other data.
+1. A release only ends a lease, or deletes single keys that have one, or a job whose
+   claim has one. So a client over its limit can neither write nor delete other data.
 2. What it releases exists. Each release thus uses up something that a counted call made.
 3. One that changes nothing, say for a false comparison, passes ``PASSES_MAX`` times a
    second. That is enough for retries, and too little for a flood.
@@ -11,6 +11,7 @@ Invariants:
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Sequence
 from math import inf
@@ -37,6 +38,9 @@ PASSES_MAX = 3
 PASS_PERIOD_S = 1.0
 TXN_BYTES_MAX = 64 * 1024
 """A larger transaction is not examined, so that refusing it stays cheap."""
+
+_JOB_CLAIM = re.compile(rb"(?P<queue>.+)/claims/(?P<number>[0-9]{16})", re.DOTALL)
+"""A key of the library's queues; see ``revstore_library.recipes.attempts``."""
 
 
 class Release(NamedTuple):
@@ -76,6 +80,8 @@ def read_release(path: str, message: bytes) -> Release | None:
 def _read_txn(txn: TxnRequest) -> Release | None:
     if any(compare.range_end for compare in txn.compare):
         return None
+    if _finishes_job(txn):
+        return Release([txn.compare[0].key])
     keys = []
     for op in (*txn.success, *txn.failure):
         kind = op.WhichOneof("request")
@@ -87,6 +93,22 @@ def _read_txn(txn: TxnRequest) -> Release | None:
         if kind == "request_delete_range":
             keys.append(op.request_delete_range.key)
     return Release(keys) if keys else None
+
+
+def _finishes_job(txn: TxnRequest) -> bool:
+    """Return whether it only deletes a job, its claim and its record of attempts."""
+    if len(txn.compare) != 1 or txn.failure:
+        return False
+    claim = txn.compare[0].key
+    if (match := _JOB_CLAIM.fullmatch(claim)) is None:
+        return False
+    item = b"%s/items/%s" % (match["queue"], match["number"])
+    after_claim = claim[:-1] + bytes([claim[-1] + 1])
+    deletions = [
+        DeleteRangeRequest(key=item),
+        DeleteRangeRequest(key=claim, range_end=after_claim),
+    ]
+    return [op.request_delete_range for op in txn.success] == deletions
 
 
 class Releases:

@@ -14,6 +14,8 @@ from typing import NamedTuple
 LIMIT_MAX = 999_999_999
 REQUESTS = "requests"
 WATCHERS = "watchers"
+DEFAULT_WATCHERS = 10_000
+"""For a name with only a limit on requests, which merely slows down a leak."""
 STREAMS = "streams"
 """Idle streams have a fixed limit, which comes with any other."""
 

@@ -38,7 +38,8 @@ async def set_limit(
 ) -> None:
     """Limit NAME, a user or the common name of a client certificate.
 
-    A limit that is not given stays as it is. Needs the root role.
+    A limit that is not given stays as it is. A name with only --requests may have
+    10,000 watchers. Needs the root role.
     """
     amounts = {REQUESTS: requests, WATCHERS: watchers}
     wanted = [LimitRole(name, kind, n) for kind, n in amounts.items() if n is not None]

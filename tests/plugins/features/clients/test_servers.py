@@ -13,6 +13,7 @@ from revstore.interfaces.channel import ChannelOptions
 from revstore.interfaces.transport import Method, MethodKind, ServeOptions
 from revstore.plugin.manager import PluginManager
 from revstore.proto import rpc_pb2
+from revstore.recipes import Queue
 from revstore_clients.idle_streams import IDLE_MAX, TOO_MANY_STREAMS
 from revstore_clients.registry import KEEP_ALIVE
 from tests.support.cluster import Cluster
@@ -94,6 +95,28 @@ def test_incident(tmp_path, cli):
         assert "no limit" in ctl.error("limit remove ann --requests")
         assert "--requests" in ctl.error("limit set ann", 2)
         assert "no user anne" in ctl.run("limit set anne --watchers 1")[2]
+
+
+def test_worker_over_its_limit_finishes_its_job(tmp_path, cli):
+    """The job does not run again, but no other write passes with it."""
+    with start_server("memory", tmp_path / "data", bcrypt_cost=4) as server:
+        add_users(server.url)
+        ctl = cli.ctl(f"{server.url} --user root:p")
+        with revstore.connect(server.url, user="ann", password="p") as ann:
+            queue = Queue(ann, "a/claims/queue", ttl_s=600)
+            jobs = []
+            for _ in range(3):
+                queue.put("work")
+                jobs.append(queue.take())
+            ctl.out("limit set ann --requests 0")
+            with jobs[0]:
+                pass
+            writes = (revstore.Put("result", ""), revstore.Delete("data"))
+            for job, write in zip(jobs[1:], writes, strict=True):
+                with pytest.raises(ApiError, match="too many requests"):
+                    job.done(write)
+            ctl.out("limit remove ann")
+            assert queue.count() == 2
 
 
 def test_gateway_responds_to_a_limit_with_429(tmp_path, cli):

@@ -4,7 +4,7 @@ import pytest
 
 from revstore import errors
 from revstore.proto import health_pb2, rpc_pb2
-from revstore_clients import idle_streams, paced_watch, refusals
+from revstore_clients import account, idle_streams, paced_watch, refusals
 from revstore_clients.idle_streams import IDLE_PER_CONNECTION, TOO_MANY_STREAMS
 from revstore_clients.limiter import Limiter
 from tests.plugins.features.clients.limits import CREATE, PUT, limit
@@ -94,3 +94,15 @@ def test_large_requests_fill_the_refusals_sooner(member):
     large = rpc_pb2.PutRequest(key=PUT.key, value=bytes(size))
     calls = [member.begin("KV/Put", large, ann) for _ in range(6)]
     assert [call.outcome is None for call in calls] == [True] * 4 + [False] * 2
+
+
+@pytest.mark.parametrize(("limits", "kept"), [({}, 5), ({"watchers": 7}, 7)])
+def test_limit_on_requests_bounds_watchers_too(member, monkeypatch, limits, kept):
+    """A leak within the rate stops at the default, which a limit of watchers replaces."""
+    monkeypatch.setattr(account, "DEFAULT_WATCHERS", 5)
+    limit(member, "ann", requests=100, **limits)
+    stream = member.stream("Watch/Watch", *[CREATE] * 9, metadata=member.login("ann"))
+    member.advance(0.1)
+    responses = map(rpc_pb2.WatchResponse.FromString, stream.take_all())
+    refused = [response.canceled for response in responses]
+    assert refused == [False] * kept + [True] * (9 - kept)
