@@ -23,6 +23,7 @@ from revstore_gateway.plugin import UPLOAD_PATHS, add_gateway
 from revstore_gateway.requests import CHEAP_VALUES_MAX, INLINE_BYTES_MAX, Body
 from revstore_gateway.streams import StreamBody
 from revstore_gateway.uploads import UploadReader
+from revstore_grpc.limits import PLAIN_REQUESTS_PER_TURN
 from revstore_grpc.plain_http import Http2Response
 from revstore_grpc.server import GrpcServer, connection_limits
 from revstore_http2.codes import PREFACE, FrameType, Setting
@@ -255,4 +256,25 @@ async def test_open_watch_drops_its_body(member):
     client.send("HTTP/1.1", "/v3/watch", {}, b"{}" + SUFFIXES["large"])
     await client.run()
     assert [each.body for each in gc.get_objects() if type(each) is HttpCall] == [b""]
+    await client.disconnect()
+
+
+@pytest.mark.parametrize("flags", [0, END])
+async def test_flood_of_requests_gives_up_its_turn(member, flags):
+    """Reading waits for the next iteration, in which the ended responses are freed."""
+    client = Client(member)
+    client.connect()
+    calls = []
+    client.pipe.pause_reading = lambda: calls.append("pause")
+    client.pipe.resume_reading = lambda: calls.append("resume")
+    client.pipe.receive(PREFACE + settings())
+    fields = {":method": "POST", ":scheme": "http", ":path": "/v3/lease/keepalive"}
+    block = hpack.Encoder().encode(fields)
+    for stream_id in range(1, 2 * PLAIN_REQUESTS_PER_TURN, 2):
+        assert not calls
+        head = frame(FrameType.HEADERS, END_HEADERS, stream_id, block)
+        client.pipe.receive(head + data(stream_id, b"{", flags))
+    assert calls == ["pause"]
+    await asyncio.sleep(0)
+    assert calls == ["pause", "resume"]
     await client.disconnect()

@@ -57,3 +57,6 @@ still decoded so that they fail only their own call.
 
 TOKEN_CHARACTERS_MAX = 4096
 """An idle HTTP connection remembers its token up to this length, to name its user."""
+
+PLAIN_REQUESTS_PER_TURN = 256
+"""After this many plain requests over HTTP/2, reading waits for the next iteration."""

@@ -40,6 +40,7 @@ from revstore_grpc.limits import (
     PING_ACKS_PER_S,
     PING_DELAY_MAX_S,
     PING_DELAY_S,
+    PLAIN_REQUESTS_PER_TURN,
     STREAM_QUEUE_BYTES_RESUME,
 )
 from revstore_grpc.link import Link
@@ -208,6 +209,8 @@ class ServerLink(Link):
         """
         self._output_full = False
         self._requests_full = False
+        self._plain_requests = 0
+        """HTTP/2 requests other than gRPC, since the link last gave up its turn."""
         self._reading = True
         self._has_partial_request = False
         self._deadline_timer: asyncio.TimerHandle | None = None
@@ -447,9 +450,11 @@ class ServerLink(Link):
             case PingReceived():
                 self.server.schedule_ping_ack(self)
             case HttpRequest():
+                self._count_plain_request()
                 request = event.method, event.path, event.headers, event.body
                 Http2Response(self, event.stream_id).serve(request)
             case UploadStarted():
+                self._count_plain_request()
                 Http2Response(self, event.stream_id).serve_upload(event)
             case UploadContinued() if response := self.responses.get(event.stream_id):
                 response.on_upload(event.is_complete)
@@ -461,6 +466,21 @@ class ServerLink(Link):
                 self.close()
             case _:
                 super().on_event(event)
+
+    def _count_plain_request(self) -> None:
+        """Let the loop run after many requests, so that it can free those that ended.
+
+        A streamed response is freed in the next iteration, and uvloop reads megabytes
+        from a socket in one.
+        """
+        self._plain_requests += 1
+        if self._plain_requests == PLAIN_REQUESTS_PER_TURN:
+            self._update_reading()
+            self.loop.call_soon(self._begin_turn)
+
+    def _begin_turn(self) -> None:
+        self._plain_requests = 0
+        self._update_reading()
 
     def _open(
         self,
@@ -504,7 +524,8 @@ class ServerLink(Link):
         if self.closing:
             return
         # With full output, it is the client that does not read.
-        must_wait = self._requests_full or self.is_throttled
+        has_had_turn = self._plain_requests >= PLAIN_REQUESTS_PER_TURN
+        must_wait = self._requests_full or self.is_throttled or has_had_turn
         is_our_delay = must_wait and not self._output_full
         self.server.backlog.set_paused(self, is_our_delay)
         reading = not (self._output_full or must_wait)
