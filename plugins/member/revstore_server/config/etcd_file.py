@@ -83,7 +83,7 @@ _RETYPED = re.compile(r"(?i:y|n|yes|no|on|off)|0[\dxob]\w*|\d+\.\d*0|\d+_[\d_]+"
 def add_yaml(text: str, source: str, config: ConfigBuilder) -> None:
     """Add an etcd file to ``config``. Raises ConfigError if it cannot be parsed."""
     (root, *others), warnings = parse_yaml(text, source)
-    if not root.value:
+    if not root.value or not _has_values(root):
         raise no_settings(source)
     if not isinstance(root.value, dict):
         hint = paste_hint(text) or "; expected NAME: VALUE"
@@ -94,6 +94,13 @@ def add_yaml(text: str, source: str, config: ConfigBuilder) -> None:
         why, remedy = "is not in the first YAML document", "move it there"
         for key, entry in other.value.items() if isinstance(other.value, dict) else ():
             _note_dropped((key,), entry, source, config, why, remedy)
+
+
+def _has_values(node: Node) -> bool:
+    """A template whose variables are all empty leaves only keys, which set nothing."""
+    if isinstance(node.value, dict):
+        return any(_has_values(entry.node) for entry in node.value.values())
+    return node.value is not None
 
 
 def _add_section(section: str, node: Node, source: str, config: ConfigBuilder) -> None:

@@ -19,8 +19,8 @@ SECRET = "Zq81xSecret"
 BLANK = ["", "\n \t\r\n", "# data-dir = 'x'\n", "\n# a\r\n  # b\x1a"]
 HOLLOW = {
     "toml": ["[server]\n", "[server]\n# name = 'a'\n[backend.lmdb]\n"],
-    "yaml": ["---\n", "--- # a\n...\n", "{}", "null"],
-    "json": ["{}", " { }\n"],
+    "yaml": ["---\n", "--- # a\n...\n", "{}", "null", "name:\ndata-dir: ~\n"],
+    "json": ["{}", " { }\n", '{"client-transport-security": {"cert-file": null}}'],
     "conf": ["---\n", "{}", "[server]"],
 }
 

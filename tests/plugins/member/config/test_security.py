@@ -76,7 +76,7 @@ def test_list_of_empty_items(load, name, source, value):
     else:
         with pytest.raises(ConfigError, match=f"{name} has only empty items"):
             load(source, TLS | {name: value})
-    assert load(source, {name: value}).config.get(name) == ()
+    assert load(source, {"name": "a", name: value}).config.get(name) == ()
 
 
 @pytest.mark.parametrize("name", LISTS)

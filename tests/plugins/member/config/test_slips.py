@@ -72,7 +72,7 @@ def test_misspelled_keys(tmp_path, section, key):
     for place in places:
         assert load(tmp_path, "{}:\n  {}: {}".format(*place, ASKING[key])).unsafe, place
     for nothing in ("", "''", "[]"):
-        assert not load(tmp_path, f"{section}:\n  {key}x: {nothing}").unsafe
+        assert not load(tmp_path, f"name: a\n{section}:\n  {key}x: {nothing}").unsafe
 
 
 @pytest.mark.slow

@@ -54,7 +54,9 @@ peer-transport-security: &tls
 @pytest.mark.parametrize(("text", "setting", "expected"), FILES)
 def test_revstore_reads(tmp_path, text, setting, expected):
     """Each file gives the value that etcd gives."""
-    assert load(tmp_path, text).config.get(setting) == expected
+    # A file that sets nothing would be refused.
+    config = load(tmp_path, f"logger: zap\n{text}").config
+    assert config.get(setting) == expected
 
 
 @pytest.mark.slow
