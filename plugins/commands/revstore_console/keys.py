@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
+from itertools import pairwise
 
 from revstore.client.raw import ALL, make_span
 from revstore.interfaces.plugin_tools import escape, unescape
@@ -14,6 +15,7 @@ from revstore_console.names import make_reader
 from revstore_console.wire import Json, Query, Revision, describe_pair
 from revstore_ctl.queries.diff import diff_span
 from revstore_ctl.queries.history import key_history
+from revstore_ctl.queries.readable import readable_runs
 from revstore_ctl.queries.reading import (
     current_revision,
     readable_spans,
@@ -89,10 +91,12 @@ async def missing(context: Context, query: KeysQuery) -> Json:
 
 
 async def revisions(context: Context, _: Query) -> Json:
-    """Return the range of the revision slider."""
+    """Return the range of the revision slider, and the parts that restores skipped."""
     spans = await readable_spans(context.client, ALL)
     oldest, current = await revision_bounds(context.client, spans[0])
-    return {"oldest": str(oldest), "current": str(current)}
+    runs = await readable_runs(context.client, spans[0], oldest, current)
+    skips = [[str(run.stop), str(later.start)] for run, later in pairwise(runs)]
+    return {"oldest": str(oldest), "current": str(current), "skips": skips}
 
 
 async def read(context: Context, query: ValueQuery) -> Json:

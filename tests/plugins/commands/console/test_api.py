@@ -62,6 +62,7 @@ async def test_browsing(target):
         assert await api.call("revisions") == {
             "oldest": f"{last}",
             "current": f"{last}",
+            "skips": [],
         }
         assert await api.error("children", 410, revision=first) == "compacted"
         assert await api.error("children", 400, revision=last + 9) == "future"

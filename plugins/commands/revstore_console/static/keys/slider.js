@@ -11,7 +11,10 @@ const DRAG_MS = 150;
 
 export function revisionSlider(place, signal) {
   let [oldest, current, isMoving] = [1n, 0n, false];
-  const steps = () => (current - oldest < STEPS_MAX ? current - oldest : STEPS_MAX);
+  // Each is the first revision that a restore skipped, and the one that it jumped to.
+  let skips = [];
+  const span = () => distanceTo(current);
+  const steps = () => (span() < STEPS_MAX ? span() : STEPS_MAX);
   const choose = (rev) => place.go({ rev }, { replace: Boolean(place.get().rev) });
   const chooseSoon = debounce((rev) => {
     isMoving = false;
@@ -22,10 +25,23 @@ export function revisionSlider(place, signal) {
   const latest = button("Latest", () => choose(""));
   const element = h("div", { class: "slider" }, h("label", { for: "revision" }, "Revision"), range, field, latest);
 
+  // Count the existing revisions after the oldest one, up to `revision`.
+  function distanceTo(revision) {
+    let distance = revision - oldest;
+    for (const [first, end] of skips) if (revision >= first) distance -= (revision < end ? revision : end) - first;
+    return distance;
+  }
+
+  function revisionAt(distance) {
+    let revision = oldest + distance;
+    for (const [first, end] of skips) if (revision >= first) revision += end - first;
+    return revision;
+  }
+
   function drag() {
     const step = BigInt(range.value);
     isMoving = true;
-    field.value = oldest + ((current - oldest) * step) / steps();
+    field.value = revisionAt((span() * step) / steps());
     chooseSoon(step === steps() ? "" : field.value);
   }
 
@@ -46,9 +62,8 @@ export function revisionSlider(place, signal) {
     range.disabled = current <= oldest;
     if (range.disabled) return;
     range.max = steps();
-    const span = current - oldest;
     // Round up, which reverses the division in `drag`.
-    range.value = /^\d+$/.test(rev) ? ((BigInt(rev) - oldest) * steps() + span - 1n) / span : steps();
+    range.value = /^\d+$/.test(rev) ? (distanceTo(BigInt(rev)) * steps() + span() - 1n) / span() : steps();
     range.ariaValueText = rev || "latest";
     range.title = `Revisions ${oldest} to ${current}`;
   }
@@ -62,6 +77,7 @@ export function revisionSlider(place, signal) {
   async function poll(round) {
     const bounds = await call("revisions", {}, round);
     [oldest, current] = [BigInt(bounds.oldest), BigInt(bounds.current)];
+    skips = bounds.skips.map((skip) => skip.map(BigInt));
     update();
   }
 
