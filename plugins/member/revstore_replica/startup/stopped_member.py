@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from revstore.common.damage import ADVICE
 from revstore.common.file_kinds import wrong_kind
 from revstore.errors import ConfigError
 from revstore.interfaces.backend import Backend
@@ -146,4 +147,7 @@ def in_use_error(kind: str, name: str) -> ConfigError:
 def empty_backend_error(path: Path) -> ConfigError:
     """Return the error for a backend that should have data."""
     name = read_manifest(path)["backend"]
-    return ConfigError(f"backend {name!r} has no data for {path}; {OPTIONS_HINT}")
+    return ConfigError(
+        f"backend {name!r} has no data for {path}; {OPTIONS_HINT}. Otherwise it is "
+        f"damaged: {ADVICE}"
+    )
