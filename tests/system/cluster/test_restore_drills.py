@@ -8,7 +8,7 @@ import revstore
 from tests.support.cluster import Cluster
 from tests.support.etcd import start_etcd
 from tests.support.etcdctl import ENV, ETCDCTL
-from tests.support.process import run_command, wait_for
+from tests.support.process import REVSTORE, run_command, wait_for
 from tests.support.refusals import refusal
 from tests.support.releases import BEFORE_DEPLOYMENTS, release
 from tests.support.servers.postgres import PostgresCluster, running_server
@@ -108,7 +108,11 @@ def test_drill_beside_a_release_without_deployments(tmp_path):
     assert before.items() <= files(tmp_path / "archive").items()
     url = f"file://{tmp_path}/archive"
     assert [s.last.deployment.token for s in spans(url)[1:]] == ["drill", "production"]
-    assert "is intact" in run_command(*old, "archive", "verify", url)
+    assert "is intact" in run_command(REVSTORE, "archive", "verify", url)
+    listing = run_command(*old, "archive", "list", url)
+    assert all(span.timeline in listing for span in spans(url))
+    # It does not know the jump, so it must fail instead of giving other revisions.
+    run_command(*old, "restore", url, f"--data-dir={tmp_path}/old", status=1)
 
 
 @pytest.mark.long

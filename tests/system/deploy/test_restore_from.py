@@ -122,8 +122,9 @@ def test_move_from_etcd(release, tmp_path, long_run):
     with release.connect(0) as client:
         assert client.get("from etcd").mod_revision == revision
         assert client.revision >= revision + 1_000_000_000
+        assert client.get("from etcd", revision=revision).value == b"v"
         with pytest.raises(ApiError, match="compacted"):
-            client.get("from etcd", revision=revision)
+            client.get("from etcd", revision=revision + 1)
         client.put("after the move", "v")
     release.wait_archived()
     release.lose_volumes(0)
