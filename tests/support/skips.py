@@ -10,8 +10,11 @@ import re
 
 import pytest
 
-VARIABLE = "REVSTORE_TEST_TOOLS"
-"""``required``, or ``all`` to require the soak's tools too."""
+VARIABLE = "TEST_TOOLS"
+"""``required``, or ``all`` to require the soak's tools too.
+
+With the prefix ``REVSTORE_``, each command under test would take it for a setting.
+"""
 CHOICES_OF_THE_RUN = (
     r"(needs|runs with) --long",
     r"kernels: none \(switched off .*",
