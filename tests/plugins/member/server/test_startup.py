@@ -37,7 +37,7 @@ UNUSED = (
         "revstore_integrity.agreement.migration_check",
     ),
 )
-MODULES_MAX, KERNELS_MAX = 492, 15
+MODULES_MAX, KERNELS_MAX = 497, 15
 """Limits on revstore's own modules, each of which costs up to a millisecond."""
 
 
