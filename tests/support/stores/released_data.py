@@ -14,9 +14,13 @@ DATA = REPOSITORY / "tests/system/released/data"
 TIMEOUT_S = 120.0
 
 
-def contents(store):
-    """Describe the keys, history and leases as JSON values."""
-    last = store.txn([], [revstore.Get("any")]).revision
+def contents(store, last=None):
+    """Describe the keys, history and leases as JSON values.
+
+    ``last`` is the revision of the last change, if the store has jumped since.
+    """
+    hashed = store.hash_kv(last or 0)
+    last = last or store.txn([], [revstore.Get("any")]).revision
     first = next(n for n in range(1, last + 1) if _is_readable(store, n))
     events = []
     with store.watch(prefix="", start_revision=first + 1) as watcher:
@@ -25,7 +29,7 @@ def contents(store):
     leases = [store.time_to_live(lease, keys=True) for lease in sorted(store.leases())]
     return {
         "revisions": [first, last],
-        "hash": store.hash_kv().hash,
+        "hash": hashed.hash,
         "keys": [_row(pair) for pair in store.range(prefix="")],
         "past": [
             _short(repr([*map(_row, store.range(prefix="", revision=n))]).encode())

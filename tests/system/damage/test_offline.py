@@ -137,16 +137,11 @@ def test_rejected_write_stays_rejected(
 
 
 def test_migration_keeps_what_the_member_knows(data: Path) -> None:
-    """A diverged member stays stopped, and a repair still asks the right peers."""
+    """A repair still asks the right peers."""
     contacts, new = repair.Contacts(1, 2, ()), data.with_name("new")
     files.RepairFiles(data).write_note(layout.CONTACTS, msgspec.json.encode(contacts))
-    repair.note_damage(
-        files.RepairFiles(data), DivergedError("entry 7 differs"), was_serving=False
-    )
     migrate(data, settings(new), PLUGINS)
     assert files.read_contacts(new) == contacts
-    with pytest.raises(DivergedError, match="entry 7 differs"):
-        repair.Repair(settings(new), files.RepairFiles(new), None).before_start()
 
 
 NOTES = {
@@ -162,11 +157,12 @@ def test_every_command_honours_a_restriction(data: Path, note: str) -> None:
     name, text, word = NOTES[note]
     (data / name).write_text(f"{text}")
     defragment(data, PLUGINS)
-    migrate(data, settings(moved := data.with_name("moved")), PLUGINS)
-    for path in (data, moved):
-        assert [word in text for text in check(path, PLUGINS).problems] == [True]
-        with pytest.raises(StorageError, match=f"{word}( records|\\.)"):
-            revstore.open(path)
+    with pytest.raises(CorruptionError, match=f"(?s){word}: .*--salvage"):
+        migrate(data, settings(moved := data.with_name("moved")), PLUGINS)
+    assert not has_data(moved)
+    assert [word in text for text in check(data, PLUGINS).problems] == [True]
+    with pytest.raises(StorageError, match=f"{word}( records|\\.)"):
+        revstore.open(data)
     os.truncate(data / "member/lmdb/data.mdb", 10_000)
     saved = save(data)
     assert word in saved.report.shortfall

@@ -38,8 +38,13 @@ def test_old_data_is_intact_and_salvaged_whole(archive: Path, tmp_path: Path) ->
     assert digest(source) == before
     if "2bec8c6d/embedded-lmdb" in str(archive):
         assert saved.report.has_old_rows
+    wanted = expected(archive)["contents"]
+    last = wanted["revisions"][1]
     with revstore.open(tmp_path / "new") as store:
-        assert contents(store) == expected(archive)["contents"]
+        assert contents(store, last) == wanted
+        # Only a backup may lack later writes, so only its salvage jumps.
+        has_jumped = store.put("new", "1").revision > last + 1
+        assert has_jumped == source.is_file()
 
 
 @pytest.mark.parametrize("archive", files("embedded-lmdb-killed.tar.gz"))

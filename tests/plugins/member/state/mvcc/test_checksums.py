@@ -74,7 +74,13 @@ def flip(data, bit):
 
 def assert_contained(engine, expected, keys=KEYS):
     """No answer is wrong, nothing is exported, and both kinds of scrub object."""
-    errors = failures(read_all(engine, keys), expected)
+    try:
+        results = read_all(engine, keys)
+    except CorruptionError as refusal:
+        # A store reads its record of restores when it opens, and no answer is safe without it.
+        assert repr(tables.CLUSTER) in str(refusal)
+        results = answers(exports(checked(engine)))
+    errors = failures(results, expected)
     assert "backup" in errors
     assert damaged.scrub(engine)
     assert damaged.check(engine)
