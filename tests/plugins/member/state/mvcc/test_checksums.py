@@ -77,8 +77,9 @@ def assert_contained(engine, expected, keys=KEYS):
     try:
         results = read_all(engine, keys)
     except CorruptionError as refusal:
-        # A store reads its record of restores when it opens, and no answer is safe without it.
-        assert repr(tables.CLUSTER) in str(refusal)
+        # No answer is safe without the record of restores, so a store reads it at once.
+        if repr(tables.CLUSTER) not in str(refusal):
+            raise
         results = answers(exports(checked(engine)))
     errors = failures(results, expected)
     assert "backup" in errors
