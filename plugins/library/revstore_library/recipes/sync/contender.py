@@ -80,10 +80,10 @@ class Contender:
                 return self._wait(deadline)
             except (errors.ApiError, Unavailable) as error:
                 # An outage that has cost us the lease must not also end the candidacy.
-                if time_left(deadline) == 0 or not self._may_pass(error):
+                if time_left(deadline) == 0 or not self._is_transient(error):
                     raise
 
-    def _may_pass(self, error: errors.ApiError | Unavailable) -> bool:
+    def _is_transient(self, error: errors.ApiError | Unavailable) -> bool:
         if isinstance(error, errors.ApiError):
             return error.code in (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED)
         is_ours = not self._has_left and self._pid == os.getpid()
