@@ -314,9 +314,7 @@ class Store:
         if revision > 0 and not readable:
             if revision > head:
                 raise errors.FUTURE_REV.fresh()
-            if revision < self._compactor.compact_revision or self.skips.end_of(
-                revision
-            ):
+            if revision < self.compact_revision or self.skips.end_of(revision):
                 raise errors.COMPACTED.fresh()
         if revision <= 0 or revision == head:
             # The newest rows may belong to a transaction that is not committed yet.
