@@ -387,7 +387,7 @@ class EmbeddedShell:
         """Finish opening if the first read succeeded; otherwise retry it."""
         assert self._member is not None
         replica = self._member.replica
-        is_ready = error is None and replica.record.may_serve()
+        is_ready = error is None and replica.recovery_record.may_serve()
         if is_ready and replica.listeners.are_ready():
             self._upkeep.start(self._on_ready)
         elif not replica.stopped:

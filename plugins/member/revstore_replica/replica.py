@@ -142,8 +142,8 @@ class Replica(ReplicaView):
             self, self.log_appender, self.flusher, self.applier, self.leadership
         )
         self.slow_requests = SlowRequestLogger(self, self.proposer.pending, self.reads)
-        self.record = RecoveryRecord(self, self.proposer, self.flusher)
-        self.attach(self.record)
+        self.recovery_record = RecoveryRecord(self, self.proposer, self.flusher)
+        self.attach(self.recovery_record)
         self._bind_entry_points()
         self.update_membership()
 
@@ -460,7 +460,7 @@ class Replica(ReplicaView):
         self.leadership.on_leader_changed()
         self.membership.on_leader_changed(self.leader)
         self.forwarding.on_leader_changed()
-        self.record.propose_if_due()
+        self.recovery_record.propose_if_due()
         self.proposer.backlog.retry(self.consensus.step)
         LOG.info(
             "role changed",

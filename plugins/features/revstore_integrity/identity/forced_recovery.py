@@ -143,7 +143,7 @@ class RecoveryCheck:
         records.append(replace(replica.store.recoveries, restores=()))
         complete = reduce(Recoveries.with_forcings_of, records)
         if any(record != complete for record in records):
-            replica.record.spread(complete)
+            replica.recovery_record.spread(complete)
 
     def _is_on_same_side(self, peer: PeerStatus) -> bool:
         replica = self._replica
@@ -196,7 +196,7 @@ class RecoveryCheck:
             replica.read(lambda error: on_confirmed(error is None))
         else:
             outlived = Recoveries(outlived=frozenset({forcing.unix_time}))
-            replica.record.propose(outlived, on_confirmed)
+            replica.recovery_record.propose(outlived, on_confirmed)
         replica.shell.request_pump()
 
     def _report_split(self, survivor: int) -> None:

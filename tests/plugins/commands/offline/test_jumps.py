@@ -158,16 +158,18 @@ def restored_cluster(path, backup, **settings):
 def test_members_agree_before_they_serve(backup, tmp_path):
     """That includes one that is late, and a later leader does not jump again."""
     with restored_cluster(tmp_path, backup) as cluster:
-        assert not any(member.replica.record.may_serve() for member in cluster.up)
+        assert not any(
+            member.replica.recovery_record.may_serve() for member in cluster.up
+        )
         cluster["c"].paused = True
         cluster.partition("c")
         leader = cluster.elect("a")
         revision = leader.replica.store.revision
         assert revision >= NOW_S * 1e6
-        assert not cluster["c"].replica.record.may_serve()
+        assert not cluster["c"].replica.recovery_record.may_serve()
         cluster["c"].paused = False
         cluster.heal()
-        cluster.until(cluster["c"].replica.record.may_serve)
+        cluster.until(cluster["c"].replica.recovery_record.may_serve)
         leader.crash()
         cluster.until(cluster.leaders)
         leader.start()
@@ -216,7 +218,7 @@ def test_store_that_has_served_without_jumping_never_jumps(backup, tmp_path):
             state = member.replica.cluster
             announced = {"member_ID": member.id, "member_attributes": {"log_id": 1}}
             state.set_attributes(Announcement(**announced))
-        assert cluster["a"].replica.record.may_serve()
+        assert cluster["a"].replica.recovery_record.may_serve()
 
 
 def test_exact_and_jumping_members_form_no_cluster(backup, tmp_path):
