@@ -149,8 +149,8 @@ soak-fuzz:
 soak-tests: $(STAMP)
 	$(MAKE) test-python ARGS=
 	$(MAKE) test-install ARGS=
-	$(PYTEST) -m soak --ignore=tests/plugins/consensus/postgres --long --timeout=3600 $(ARGS)
-	for programs in $(or $(PGBINS),''); do PGBIN=$$programs $(PYTEST) tests/plugins/consensus/postgres --long --timeout=3600 $(ARGS) || exit; done
+	$(PYTEST) -m soak --ignore=tests/plugins/postgres --long --timeout=3600 $(ARGS)
+	for programs in $(or $(PGBINS),''); do PGBIN=$$programs $(PYTEST) tests/plugins/postgres --long --timeout=3600 $(ARGS) || exit; done
 	$(BIN)/python -m revstore_conformance.table docs/reference/conformance.md
 	git diff --exit-code docs/reference/conformance.md
 
@@ -172,7 +172,7 @@ SAMPLED := v1/Pod,v1/Event,v1/Node,apps/v1/ControllerRevision,certificates.k8s.i
 
 kubernetes: ## regenerate the table of Kubernetes' fields, and the samples that test it (needs Go)
 	cd tests/tools/kubernetes && go build -o $(TOOLS)/kubernetes-fields .
-	$(TOOLS)/kubernetes-fields >plugins/commands/revstore_render/kubernetes/fields.txt
+	$(TOOLS)/kubernetes-fields >plugins/revstore_commands/render/kubernetes/fields.txt
 	$(TOOLS)/kubernetes-fields -samples 4 -only $(SAMPLED) | gzip -9n >tests/plugins/commands/render/samples.jsonl.gz
 
 lock: $(STAMP) ## refresh constraints.txt

@@ -28,8 +28,7 @@ from zlib import crc32
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 ROOT = Path(__file__).resolve().parent
-_PATTERNS = ("core", "plugins/*/", "backends", "transports")
-FOLDERS = [folder for pattern in _PATTERNS for folder in sorted(ROOT.glob(pattern))]
+FOLDERS = [ROOT / name for name in ("core", "plugins", "backends", "transports")]
 """The folders that hold packages."""
 HEADERS = ROOT / "core" / "revstore" / "common"
 SUFFIX = sysconfig.get_config_var("EXT_SUFFIX")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from revstore_bench.stores import changes_size
 from revstore_bench.workload import Workload
-from revstore_replica.settings import FLUSH_INTERVAL_S
+from revstore_member.replica.settings import FLUSH_INTERVAL_S
 
 BYTES_MIN = 100_000_000
 """More than an engine's write buffer, and more than a log's preallocated file."""

@@ -9,7 +9,7 @@ from revstore_bench import disks
 from revstore_bench.results import Comparison, Run
 from revstore_bench.sections import code, escape
 from revstore_bench.verdict import candidates, choose, join
-from revstore_server.config.profiles import PROFILES
+from revstore_member.server.config.profiles import PROFILES
 
 NETWORK_PROFILE = "network-disk"
 NO_LIMITED_DISK = (

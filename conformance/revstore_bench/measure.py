@@ -44,7 +44,7 @@ from revstore_bench.subjects import DURABLE, Subject
 from revstore_bench.timeline import Progress, Timeline, percentiles
 from revstore_bench.volumes import Volume
 from revstore_bench.workload import WRITES, Workload
-from revstore_replica.settings import FLUSH_INTERVAL_S
+from revstore_member.replica.settings import FLUSH_INTERVAL_S
 
 FILL_TRANSACTIONS = 500
 """Transactions generated at a time."""

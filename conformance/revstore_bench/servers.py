@@ -23,7 +23,7 @@ from revstore_bench.processes import MeasurementError
 from revstore_bench.remote import PUT, put_all, put_op
 from revstore_bench.subjects import ETCD, REVSTORE, Subject
 from revstore_bench.volumes import Volume
-from revstore_server.self_signed import self_signed_pair
+from revstore_member.server.self_signed import self_signed_pair
 
 STATUS = "/etcdserverpb.Maintenance/Status"
 MEMBER_ADD = "/etcdserverpb.Cluster/MemberAdd"

@@ -29,7 +29,7 @@ from revstore.version import revstore_version
 from revstore_bench.parts import CONSENSUS, ROLES, TRANSPORT, WAL, Part
 from revstore_bench.results import Software
 from revstore_bench.subjects import ETCD, LEVELS, RAW, REVSTORE, Subject
-from revstore_server.config.flags import ServerConfig
+from revstore_member.server.config.flags import ServerConfig
 
 BACKEND: Kind = "backend"
 ENGINE = "engine"

@@ -18,7 +18,7 @@ from revstore.plugin.kinds import Kind
 from revstore.plugin.manager import PluginManager
 from revstore.plugin.options import OptionText
 from revstore_bench.parts import WAL, Part, parse_part, split_options
-from revstore_replica.settings import FLUSH_INTERVAL_S
+from revstore_member.replica.settings import FLUSH_INTERVAL_S
 
 RAW = ("raw-lmdb", "raw-rocksdb", "raw-sqlite", "raw-file")
 ETCD = "etcd"

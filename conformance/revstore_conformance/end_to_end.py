@@ -31,8 +31,8 @@ from revstore.hookspecs import API_VERSION, hookimpl
 from revstore.interfaces.channel import ChannelOptions
 from revstore.plugin.manager import PluginManager
 from revstore.redaction import redact
-from revstore_client.aio import AsyncClient
 from revstore_conformance.harness import MemberSetup, PluginUnderTest
+from revstore_library.client.aio import AsyncClient
 
 T = TypeVar("T")
 
@@ -42,11 +42,11 @@ LEASE_WAIT_S = 8.0
 """How long a lease of one second may outlive its TTL while one leader answers."""
 POLL_S = 0.2
 PRELOADED = (
-    "revstore_serve.commands",
+    "revstore_commands.serve.commands",
     "revstore.cli.version",
-    "revstore_membership.discovery",
-    "revstore_server.server",
-    "revstore_metrics.member",
+    "revstore_features.membership.discovery",
+    "revstore_member.server.server",
+    "revstore_features.metrics.member",
     "revstore_grpc.transport",
     "revstore_lmdb.backend",
     "revstore_raft.plugin",

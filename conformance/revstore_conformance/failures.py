@@ -10,14 +10,9 @@ from collections.abc import Callable
 from pathlib import Path
 from types import FrameType
 
-from revstore.plugin.sources import FEATURES
-
 _HOST_PACKAGES = {
     *("__main__", "_pytest", "pytest", "pluggy", "hypothesis", "revstore"),
-    *("revstore_state", "revstore_replica", "revstore_backup", "revstore_api"),
-    *("revstore_server", "revstore_library", "revstore_client", "revstore_embedded"),
-    *("revstore_offline", "revstore_serve"),
-    *(module.partition(".")[0] for module in FEATURES.values()),
+    *("revstore_member", "revstore_library", "revstore_features", "revstore_commands"),
 }
 
 

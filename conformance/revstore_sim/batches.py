@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from revstore.interfaces.transport import CallBatch, Method
-from revstore_api.inprocess import DirectCall
+from revstore_member.api.inprocess import DirectCall
 
 
 class DirectBatch(CallBatch):

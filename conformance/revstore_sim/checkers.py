@@ -21,9 +21,9 @@ from revstore.interfaces.consensus import (
     Status,
 )
 from revstore.types import ConfState, Entry, Event
-from revstore_integrity.agreement.check import DigestCheck
-from revstore_integrity.agreement.differences import Matches, Values
-from revstore_replica.replica import Replica
+from revstore_features.integrity.agreement.check import DigestCheck
+from revstore_features.integrity.agreement.differences import Matches, Values
+from revstore_member.replica.replica import Replica
 from revstore_sim.disk import SimulatedWal
 from revstore_sim.journal import Journal
 from revstore_sim.world import World

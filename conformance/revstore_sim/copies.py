@@ -11,8 +11,8 @@ from math import inf
 from msgspec.structs import replace
 
 from revstore.errors import ConfigError
-from revstore_replica.peers.peer_status import decode_peer_status
-from revstore_replica.startup import layout
+from revstore_member.replica.peers.peer_status import decode_peer_status
+from revstore_member.replica.startup import layout
 from revstore_sim.checkers import MessageChecker
 from revstore_sim.cluster import Actor, SimCluster
 from revstore_sim.node import Node

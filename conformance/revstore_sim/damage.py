@@ -8,17 +8,17 @@ from functools import partial
 from revstore.interfaces.backend import KeyspaceBatch
 from revstore.interfaces.consensus import Message, MessageType
 from revstore_conformance.simulated_disk import SimulatedFiles
+from revstore_member.replica.damage.repair import SETTLE_TIMEOUTS
+from revstore_member.replica.peers.peer_status import describe_status
+from revstore_member.replica.startup.layout import SUSPECT
+from revstore_member.state.mvcc.checks.scrub import check_view
+from revstore_member.state.mvcc.tables import CHANGES, CURRENT, LEASE
 from revstore_memory.backend import MemorySnapshot, Tables
-from revstore_replica.damage.repair import SETTLE_TIMEOUTS
-from revstore_replica.peers.peer_status import describe_status
-from revstore_replica.startup.layout import SUSPECT
 from revstore_sim.budget import FaultBudget
 from revstore_sim.cluster import Actor
 from revstore_sim.disk import COPY_BYTES, LARGE_DISK_BYTES, damage_wal
 from revstore_sim.node import Node
 from revstore_sim.repairs import RepairProcess
-from revstore_state.mvcc.checks.scrub import check_view
-from revstore_state.mvcc.tables import CHANGES, CURRENT, LEASE
 
 LAG_S = 4.0
 """How long a minority is cut off before the damage; long enough for an election."""

@@ -6,16 +6,20 @@ from collections.abc import Sequence
 
 from revstore.errors import CorruptionError
 from revstore.interfaces.consensus import Message
-from revstore_replica.damage import rebuild, repair
-from revstore_replica.damage.backend_copy import BackendCopy
-from revstore_replica.damage.rebuild import REPLICATION_TYPES, Rebuild, RebuildService
-from revstore_replica.damage.repair import Damage, Repair
-from revstore_replica.damage.scrubber import Scrubber
-from revstore_replica.replica import Replica
-from revstore_replica.shell_interface import GuardedShell
+from revstore_member.replica.damage import rebuild, repair
+from revstore_member.replica.damage.backend_copy import BackendCopy
+from revstore_member.replica.damage.rebuild import (
+    REPLICATION_TYPES,
+    Rebuild,
+    RebuildService,
+)
+from revstore_member.replica.damage.repair import Damage, Repair
+from revstore_member.replica.damage.scrubber import Scrubber
+from revstore_member.replica.replica import Replica
+from revstore_member.replica.shell_interface import GuardedShell
+from revstore_member.state.mvcc.checks import checked_view
+from revstore_member.state.requests import OnResponse
 from revstore_sim.mutant_registry import Patch, mutant
-from revstore_state.mvcc.checks import checked_view
-from revstore_state.requests import OnResponse
 
 
 @mutant("damage", seeds=(3,))

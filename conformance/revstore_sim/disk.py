@@ -29,12 +29,12 @@ from revstore.interfaces.consensus import Consensus, ConsensusStart
 from revstore.interfaces.wal import OnDurable
 from revstore.types import Entry, HardState
 from revstore_conformance.simulated_disk import Operation, PowerCut, SimulatedFiles
+from revstore_member.replica.startup.layout import OUTDATED, SUSPECT
+from revstore_member.state.mvcc.tables import META
 from revstore_memory.backend import MemoryBackend, Tables
 from revstore_memory.table import Table
-from revstore_replica.startup.layout import OUTDATED, SUSPECT
 from revstore_sim.consensus import plugins
 from revstore_sim.world import World
-from revstore_state.mvcc.tables import META
 from revstore_wal.log import SegmentWal
 from revstore_wal.options import SegmentOptions
 

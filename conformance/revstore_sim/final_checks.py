@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import product
 
+from revstore_member.state.mvcc.tables import ALARM, CLUSTER, LEASE, LEASE_KEY
 from revstore_sim.journal import Journal
 from revstore_sim.linearizability import Operation, check, partitions
 from revstore_sim.node import Node
 from revstore_sim.world import World
-from revstore_state.mvcc.tables import ALARM, CLUSTER, LEASE, LEASE_KEY
 
 ACKNOWLEDGED = "acknowledged writes"
 REVISIONS = "monotonic revisions"

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from revstore.errors import DivergedError
 from revstore.proto import rpc_pb2
-from revstore_replica.damage import repair
+from revstore_member.replica.damage import repair
 from revstore_sim.checkers import MessageChecker, Observations
 from revstore_sim.network import Network
 from revstore_sim.node import Node, Reply

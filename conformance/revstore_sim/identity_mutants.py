@@ -1,14 +1,14 @@
-"""A mutant for each rule of ``revstore_integrity.identity``; see ``mutants``."""
+"""A mutant for each rule of ``revstore_features.integrity.identity``; see ``mutants``."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
-from revstore_integrity.identity import forced_recovery
-from revstore_integrity.identity.copies import CopyCheck
-from revstore_integrity.identity.copy_decision import GivenFlags
-from revstore_integrity.identity.forced_recovery import RecoveryCheck
-from revstore_replica.cluster.leadership import Leadership
+from revstore_features.integrity.identity import forced_recovery
+from revstore_features.integrity.identity.copies import CopyCheck
+from revstore_features.integrity.identity.copy_decision import GivenFlags
+from revstore_features.integrity.identity.forced_recovery import RecoveryCheck
+from revstore_member.replica.cluster.leadership import Leadership
 from revstore_sim.mutant_registry import Patch, mutant
 
 

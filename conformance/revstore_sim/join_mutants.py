@@ -6,11 +6,11 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from revstore_membership.automatic import decision
-from revstore_membership.automatic.decision import Propose, Survey, Wait
-from revstore_membership.automatic.messages import Report, Roster, Seat
-from revstore_membership.automatic.surveyor import Surveyor
-from revstore_replica.startup.bootstrap import JoinInfo
+from revstore_features.membership.automatic import decision
+from revstore_features.membership.automatic.decision import Propose, Survey, Wait
+from revstore_features.membership.automatic.messages import Report, Roster, Seat
+from revstore_features.membership.automatic.surveyor import Surveyor
+from revstore_member.replica.startup.bootstrap import JoinInfo
 from revstore_sim.mutant_registry import Patch, mutant
 
 

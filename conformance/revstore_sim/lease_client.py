@@ -8,7 +8,7 @@ import msgspec
 from google.protobuf.message import Message as ProtoMessage
 
 from revstore.proto import rpc_pb2
-from revstore_api.inprocess import DirectStream
+from revstore_member.api.inprocess import DirectStream
 from revstore_sim.clients import KV
 from revstore_sim.cluster import Actor, SimCluster, once
 from revstore_sim.journal import Change

@@ -16,41 +16,45 @@ from revstore.interfaces.backend import Backend, Durability, WriteBatch
 from revstore.interfaces.consensus import Message, MessageType, Persist, Ready, Role
 from revstore.proto import raft_pb2, rpc_pb2
 from revstore.types import Entry, HardState
+from revstore_member.replica import replica as replica_module
+from revstore_member.replica.peers import codec
+from revstore_member.replica.peers.peering import Peering
+from revstore_member.replica.replica import Replica
+from revstore_member.replica.serving.forwarding import Forwarding
+from revstore_member.replica.serving.leases import Leases
+from revstore_member.replica.serving.pending import Proposal, Proposals
+from revstore_member.replica.serving.reads import Reads
+from revstore_member.replica.startup import bootstrap
+from revstore_member.replica.storage.log_appender import LogAppender
+from revstore_member.replica.storage.stalls import Stalls
+from revstore_member.state.apply.cluster import CONF, ClusterState
+from revstore_member.state.lease.clock import LeaseClock
+from revstore_member.state.lease.lessor import Lessor
+from revstore_member.state.mvcc.bulk import refill
+from revstore_member.state.mvcc.rows.meta_row import (
+    STATE_KEY,
+    decode_state,
+    encode_state,
+)
+from revstore_member.state.mvcc.store import Store
+from revstore_member.state.mvcc.tables import CLUSTER, KEYSPACES, META
+from revstore_member.state.mvcc.writes.flush import FlushJob
+from revstore_member.state.requests import OnFinished, OnResponse, Tag
+from revstore_member.state.snapshot.install import Installation
+from revstore_member.state.watch.hub import WatchHub
+from revstore_member.state.watch.watcher import Watcher
 from revstore_net import deadlines
 from revstore_raft import election, reads, replication, step, tracker, transfer
 from revstore_raft.config import NO_LIMIT
 from revstore_raft.log import RaftLog
 from revstore_raft.state import Raft
 from revstore_raft.tracker import VoteResult
-from revstore_replica import replica as replica_module
-from revstore_replica.peers import codec
-from revstore_replica.peers.peering import Peering
-from revstore_replica.replica import Replica
-from revstore_replica.serving.forwarding import Forwarding
-from revstore_replica.serving.leases import Leases
-from revstore_replica.serving.pending import Proposal, Proposals
-from revstore_replica.serving.reads import Reads
-from revstore_replica.startup import bootstrap
-from revstore_replica.storage.log_appender import LogAppender
-from revstore_replica.storage.stalls import Stalls
 from revstore_sim import (  # noqa: F401 - registers them
     damage_mutants,
     identity_mutants,
     join_mutants,
 )
 from revstore_sim.mutant_registry import MUTANTS, Mutant, Patch, mutant
-from revstore_state.apply.cluster import CONF, ClusterState
-from revstore_state.lease.clock import LeaseClock
-from revstore_state.lease.lessor import Lessor
-from revstore_state.mvcc.bulk import refill
-from revstore_state.mvcc.rows.meta_row import STATE_KEY, decode_state, encode_state
-from revstore_state.mvcc.store import Store
-from revstore_state.mvcc.tables import CLUSTER, KEYSPACES, META
-from revstore_state.mvcc.writes.flush import FlushJob
-from revstore_state.requests import OnFinished, OnResponse, Tag
-from revstore_state.snapshot.install import Installation
-from revstore_state.watch.hub import WatchHub
-from revstore_state.watch.watcher import Watcher
 from revstore_tcp import framing
 from revstore_wal.writer import SegmentWriter
 

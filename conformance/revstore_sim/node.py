@@ -22,28 +22,28 @@ from revstore.errors import (
     OutdatedError,
 )
 from revstore.types import ConfState
-from revstore_activity.monitor import Activity
-from revstore_api.inprocess import DirectCall, DirectStream, invoke, open_stream
-from revstore_api.service import Services, build_table
 from revstore_conformance.simulated_disk import PowerCut
-from revstore_integrity.agreement.check import DigestCheck
-from revstore_integrity.identity.monitor import IdentityMonitor
-from revstore_net import deadlines
-from revstore_replica.cluster.ids import member_id
-from revstore_replica.damage import repair
-from revstore_replica.mode import Mode, server_mode
-from revstore_replica.peers.peer_status import PeerStatus
-from revstore_replica.replica import Replica
-from revstore_replica.serving.batching import Pump
-from revstore_replica.settings import MemberSettings, PluginChoice
-from revstore_replica.startup import layout
-from revstore_replica.startup.bootstrap import (
+from revstore_features.activity.monitor import Activity
+from revstore_features.integrity.agreement.check import DigestCheck
+from revstore_features.integrity.identity.monitor import IdentityMonitor
+from revstore_member.api.inprocess import DirectCall, DirectStream, invoke, open_stream
+from revstore_member.api.service import Services, build_table
+from revstore_member.replica.cluster.ids import member_id
+from revstore_member.replica.damage import repair
+from revstore_member.replica.mode import Mode, server_mode
+from revstore_member.replica.peers.peer_status import PeerStatus
+from revstore_member.replica.replica import Replica
+from revstore_member.replica.serving.batching import Pump
+from revstore_member.replica.settings import MemberSettings, PluginChoice
+from revstore_member.replica.startup import layout
+from revstore_member.replica.startup.bootstrap import (
     JoinInfo,
     MemberStorage,
     announce,
     is_announced,
     open_replica,
 )
+from revstore_net import deadlines
 from revstore_sim.batches import DirectBatch
 from revstore_sim.checkers import MemberChecker, MessageChecker, Observations
 from revstore_sim.consensus import plugin_options

@@ -20,11 +20,11 @@ from revstore.interfaces.consensus import (
     ProposalDropped,
 )
 from revstore.proto import membership_pb2, rpc_pb2
-from revstore_replica.cluster.ids import member_id
+from revstore_member.replica.cluster.ids import member_id
+from revstore_member.state.apply.cluster import member_context
 from revstore_sim.clients import KV
 from revstore_sim.cluster import Actor, SimCluster
 from revstore_sim.node import Node, Reply
-from revstore_state.apply.cluster import member_context
 
 CLUSTER = "/etcdserverpb.Cluster/"
 MAINTENANCE = "/etcdserverpb.Maintenance/"

@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING
 from revstore.errors import TransportError
 from revstore.interfaces.consensus import Message
 from revstore.interfaces.peers import REMOVED, Lane, OutgoingStream, Peers, PeerStats
-from revstore_replica.peers.codec import decode_message
-from revstore_replica.peers.peering import CALL, INTRODUCTION, Peering
-from revstore_replica.replica import Replica
+from revstore_member.replica.peers.codec import decode_message
+from revstore_member.replica.peers.peering import CALL, INTRODUCTION, Peering
+from revstore_member.replica.replica import Replica
 from revstore_sim.links import Connection, Link
 from revstore_sim.snapshots import SnapshotSource, SnapshotTarget
 
@@ -26,7 +26,7 @@ CHECK_EVERY = 8
 RECONNECT_S = 2.0
 """Interval between connection attempts after a rejection."""
 CALL_HEAD_BYTES = 10
-"""Size of the header before the method name; see ``revstore_replica.peers.calls``."""
+"""Size of the header before the method name; see ``revstore_member.replica.peers.calls``."""
 
 
 class _CheckedPeering(Peering):

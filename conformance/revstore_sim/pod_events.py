@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from revstore.interfaces.consensus import ConfChange, ConfChangeType
-from revstore_membership.automatic.surveyor import remove_surplus
+from revstore_features.membership.automatic.surveyor import remove_surplus
 from revstore_sim.cluster import Actor
 from revstore_sim.coroutines import drive
 from revstore_sim.messenger import SimulatedMessenger

@@ -7,16 +7,17 @@ from functools import partial
 from msgspec.structs import replace
 
 from revstore_conformance.simulated_disk import SimulatedFiles
-from revstore_membership.automatic.decision import Found
-from revstore_membership.automatic.messages import Query, Roster, decode
-from revstore_membership.automatic.newcomer import (
+from revstore_features.membership.automatic.decision import Found
+from revstore_features.membership.automatic.messages import Query, Roster, decode
+from revstore_features.membership.automatic.newcomer import (
     Newcomer,
     needs_identity,
     opening_settings,
 )
-from revstore_membership.automatic.resident import Resident
-from revstore_replica.cluster import ids
-from revstore_replica.startup.bootstrap import JoinInfo
+from revstore_features.membership.automatic.resident import Resident
+from revstore_member.replica.cluster import ids
+from revstore_member.replica.startup.bootstrap import JoinInfo
+from revstore_member.state.requests import MemberChangeKind
 from revstore_sim.cluster import SimCluster
 from revstore_sim.coroutines import drive
 from revstore_sim.disk import Disk
@@ -24,7 +25,6 @@ from revstore_sim.messenger import SimulatedMessenger
 from revstore_sim.node import Node
 from revstore_sim.repairs import NodeFiles, RepairProcess
 from revstore_sim.world import World
-from revstore_state.requests import MemberChangeKind
 
 
 def roster_of(size: int) -> Roster:

@@ -20,7 +20,7 @@ class Profile(msgspec.Struct, frozen=True, kw_only=True):
     consensus: str = "raft"
     consensus_options: tuple[tuple[str, str], ...] = ()
     batching: bool = False
-    """Batch proposals with ``revstore_replica.serving.batching``, as a server does."""
+    """Batch proposals with ``revstore_member.replica.serving.batching``, as a server does."""
     call_batch_s: float = 0.0
     """With ``batching``: serve the calls that arrive within this time as one batch, and
     sync a lone request on the loop, as a server with the default transport does."""
@@ -137,7 +137,7 @@ class Profile(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def checks_identity(self) -> bool:
-        """True if the members run ``revstore_integrity.identity``, as a server does."""
+        """True if the members run ``revstore_features.integrity.identity``, as a server does."""
         return self.forces or self.copy_every_s > 0
 
     def for_seed(self, seed: int) -> Profile:

@@ -15,18 +15,19 @@ from typing import TYPE_CHECKING, Any
 from revstore.errors import CorruptionError, RevstoreError, StorageError, TransportError
 from revstore.interfaces.backend import Backend
 from revstore.interfaces.wal import Wal
-from revstore_replica.damage import repair
-from revstore_replica.damage.backend_copy import BackendCopy
-from revstore_replica.damage.rebuild import COPY
-from revstore_replica.damage.repair import Damage, Repair, Sizes
-from revstore_replica.peers.calls import PeerCalls
-from revstore_replica.peers.peer_status import (
+from revstore_member.replica.damage import repair
+from revstore_member.replica.damage.backend_copy import BackendCopy
+from revstore_member.replica.damage.rebuild import COPY
+from revstore_member.replica.damage.repair import Damage, Repair, Sizes
+from revstore_member.replica.peers.calls import PeerCalls
+from revstore_member.replica.peers.peer_status import (
     STATUS_REQUEST,
     PeerStatus,
     decode_peer_status,
 )
-from revstore_replica.startup.bootstrap import RejoinInfo
-from revstore_replica.storage.snapshots import IncomingSnapshot
+from revstore_member.replica.startup.bootstrap import RejoinInfo
+from revstore_member.replica.storage.snapshots import IncomingSnapshot
+from revstore_member.state.mvcc.tables import KEYSPACES
 from revstore_sim.coroutines import Resume, Suspension
 from revstore_sim.disk import (
     COPY_BYTES,
@@ -35,7 +36,6 @@ from revstore_sim.disk import (
     SimulatedWal,
 )
 from revstore_sim.snapshots import SnapshotTarget
-from revstore_state.mvcc.tables import KEYSPACES
 
 if TYPE_CHECKING:
     from revstore_sim.node import Node

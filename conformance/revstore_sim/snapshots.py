@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, cast
 
 from revstore.errors import RevstoreError
 from revstore.interfaces.consensus import Message
-from revstore_replica.replica import Replica
-from revstore_replica.storage.snapshots import (
+from revstore_member.replica.replica import Replica
+from revstore_member.replica.storage.snapshots import (
     IncomingSnapshot,
     OutgoingSnapshot,
     SnapshotReceiver,

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from revstore.proto import rpc_pb2
-from revstore_api.inprocess import DirectStream
+from revstore_member.api.inprocess import DirectStream
 from revstore_sim.cluster import Actor, SimCluster
 from revstore_sim.lease_client import LEASE
 from revstore_sim.node import Node, Reply

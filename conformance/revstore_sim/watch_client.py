@@ -15,8 +15,8 @@ from itertools import islice
 from typing import NoReturn
 
 from revstore.proto import kv_pb2, rpc_pb2
-from revstore_api.inprocess import DirectStream
-from revstore_api.watch import WATCH
+from revstore_member.api.inprocess import DirectStream
+from revstore_member.api.watch import WATCH
 from revstore_sim.cluster import Actor, SimCluster
 from revstore_sim.journal import Change
 from revstore_sim.node import Node

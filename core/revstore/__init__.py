@@ -24,7 +24,7 @@ __all__, __getattr__, __dir__ = lazy_names(__name__)
 # importing revstore can still use their stores.
 @atexit.register
 def _prepare_exit() -> None:
-    running = sys.modules.get("revstore_embedded.open_stores")
+    running = sys.modules.get("revstore_library.embedded.open_stores")
     if running is not None:
         running.close_all()
     native = sys.modules.get("revstore.common.native")

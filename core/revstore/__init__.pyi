@@ -4,17 +4,18 @@ from revstore.common.native_faults import set_fault_handlers
 from revstore.common.prefixes import prefix_end
 from revstore.errors import ApiError, RevstoreError
 from revstore.version import __version__
-from revstore_client.retry import OutcomeUnknown
-from revstore_client.sync import connect
-from revstore_embedded.open_sync import open_store as open
-from revstore_embedded.sharing.sync import SharedStore
-from revstore_embedded.sync import EmbeddedStore
-from revstore_library.rows import Rows
-from revstore_library.sync.lease import Lease
-from revstore_library.sync.store import Store, TypedStore, View
-from revstore_library.sync.watch import Watcher
-from revstore_library.txn import Compare, Delete, Get, Operation, Put, Txn
-from revstore_library.values import (
+from revstore_commands.offline.restore import restore
+from revstore_library.client.retry import OutcomeUnknown
+from revstore_library.client.sync import connect
+from revstore_library.embedded.open_sync import open_store as open
+from revstore_library.embedded.sharing.sync import SharedStore
+from revstore_library.embedded.sync import EmbeddedStore
+from revstore_library.store.rows import Rows
+from revstore_library.store.sync.lease import Lease
+from revstore_library.store.sync.store import Store, TypedStore, View
+from revstore_library.store.sync.watch import Watcher
+from revstore_library.store.txn import Compare, Delete, Get, Operation, Put, Txn
+from revstore_library.store.values import (
     DeleteResult,
     EventType,
     HashResult,
@@ -28,7 +29,6 @@ from revstore_library.values import (
     WatchCanceled,
     WatchEvent,
 )
-from revstore_offline.restore import restore
 
 __all__ = [
     "ApiError",

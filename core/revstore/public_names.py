@@ -21,92 +21,92 @@ NAMES: dict[str, dict[str, str]] = {
         "revstore.common.prefixes": "prefix_end",
         "revstore.errors": "ApiError RevstoreError",
         "revstore.version": "__version__",
-        "revstore_client.retry": "OutcomeUnknown",
-        "revstore_client.sync": "connect",
-        "revstore_embedded.open_sync": "open=open_store",
-        "revstore_embedded.sharing.sync": "SharedStore",
-        "revstore_embedded.sync": "EmbeddedStore",
-        "revstore_library.rows": "Rows",
-        "revstore_library.sync.lease": "Lease",
-        "revstore_library.sync.store": "Store TypedStore View",
-        "revstore_library.sync.watch": "Watcher",
-        "revstore_library.txn": "Compare Delete Get Operation Put Txn",
-        "revstore_library.values": """
+        "revstore_library.client.retry": "OutcomeUnknown",
+        "revstore_library.client.sync": "connect",
+        "revstore_library.embedded.open_sync": "open=open_store",
+        "revstore_library.embedded.sharing.sync": "SharedStore",
+        "revstore_library.embedded.sync": "EmbeddedStore",
+        "revstore_library.store.rows": "Rows",
+        "revstore_library.store.sync.lease": "Lease",
+        "revstore_library.store.sync.store": "Store TypedStore View",
+        "revstore_library.store.sync.watch": "Watcher",
+        "revstore_library.store.txn": "Compare Delete Get Operation Put Txn",
+        "revstore_library.store.values": """
             DeleteResult EventType HashResult KeyValue LeaseInfo Position PutResult
             RangeResult TxnResult WatchBatch WatchCanceled WatchEvent
         """,
-        "revstore_offline.restore": "restore",
+        "revstore_commands.offline.restore": "restore",
     },
     "revstore.activity.reports": {
-        "revstore_activity.reports": """
+        "revstore_features.activity.reports": """
             DEPTH_MAX GRACE_S INTERVAL_MAX_S POLL_PATH ROWS_MAX LaggingWatcher Load
             MemberAddress MemberReport Poll Row SlowRequest Tables client_label heaviest
         """,
-        "revstore_clients.reports": """
+        "revstore_features.clients.reports": """
             CONNECTIONS_MAX COUNTING_MAX_S DISCONNECT_PATH LIST_PATH ConnectionRow
             ConnectionTable Disconnect ListConnections MemberConnections
         """,
-        "revstore_clients.roles": """
+        "revstore_features.clients.roles": """
             LIMIT_MAX REQUESTS WATCHERS LimitRole effective_limits limit_roles
         """,
     },
     "revstore.aio": {
         "revstore.common.closing": "AsyncOpening",
-        "revstore_client.aio": "connect",
-        "revstore_embedded.aio": "AsyncEmbeddedStore",
-        "revstore_embedded.open_aio": "open=open_store",
-        "revstore_embedded.sharing.aio": "AsyncSharedStore",
-        "revstore_library.aio.lease": "AsyncLease",
-        "revstore_library.aio.store": "AsyncStore AsyncTypedStore AsyncView",
-        "revstore_library.aio.watch": "AsyncWatcher",
-        "revstore_library.rows": "AsyncRows",
+        "revstore_library.client.aio": "connect",
+        "revstore_library.embedded.aio": "AsyncEmbeddedStore",
+        "revstore_library.embedded.open_aio": "open=open_store",
+        "revstore_library.embedded.sharing.aio": "AsyncSharedStore",
+        "revstore_library.store.aio.lease": "AsyncLease",
+        "revstore_library.store.aio.store": "AsyncStore AsyncTypedStore AsyncView",
+        "revstore_library.store.aio.watch": "AsyncWatcher",
+        "revstore_library.store.rows": "AsyncRows",
     },
     "revstore.cli.files": {
         "revstore.plugin.listeners": "restore_flags",
-        "revstore_backup.file": "is_bare",
-        "revstore_offline.commands.files": """
+        "revstore_member.backup.file": "is_bare",
+        "revstore_commands.offline.commands.files": """
             defragment_directory open_versions summarize_backup temporary_copy
         """,
-        "revstore_offline.commands.source": "Flags",
-        "revstore_offline.replay": "scratch_store",
-        "revstore_offline.versions": "StoredVersions",
+        "revstore_commands.offline.commands.source": "Flags",
+        "revstore_commands.offline.replay": "scratch_store",
+        "revstore_commands.offline.versions": "StoredVersions",
     },
     "revstore.client": {
         "revstore.client": "admin raw",
         "revstore.interfaces.channel": "ChannelTls",
-        "revstore_client.aio": "AsyncClient connect",
-        "revstore_client.retry": "OutcomeUnknown",
-        "revstore_client.sync": "Client connect_sync=connect",
-        "revstore_client.values": "Alarm AuthStatus Member Permission Status",
+        "revstore_library.client.aio": "AsyncClient connect",
+        "revstore_library.client.retry": "OutcomeUnknown",
+        "revstore_library.client.sync": "Client connect_sync=connect",
+        "revstore_library.client.values": "Alarm AuthStatus Member Permission Status",
     },
     "revstore.client.admin": {
-        "revstore_client.admin": "AuthAdmin CallerSource Cluster Maintenance",
+        "revstore_library.client.admin": "AuthAdmin CallerSource Cluster Maintenance",
     },
     "revstore.client.raw": {
         "revstore.plugin.schemes": "TLS_SCHEMES",
-        "revstore_client.aio": "connection_of open_client",
-        "revstore_client.caller": "CallOptions Caller",
-        "revstore_client.endpoints": "parse_endpoints preferred_urls shared_endpoint",
-        "revstore_client.pool": "cancel_all",
-        "revstore_client.progress": "PROBE_REVISION",
-        "revstore_client.retry": "TOKEN_ERRORS",
-        "revstore_client.values": "decode_status",
-        "revstore_library.api_errors": "typed_error",
-        "revstore_library.arguments": """
+        "revstore_library.client.aio": "connection_of open_client",
+        "revstore_library.client.caller": "CallOptions Caller",
+        "revstore_library.client.endpoints": "parse_endpoints preferred_urls shared_endpoint",
+        "revstore_library.client.pool": "cancel_all",
+        "revstore_library.client.progress": "PROBE_REVISION",
+        "revstore_library.client.retry": "TOKEN_ERRORS",
+        "revstore_library.client.values": "decode_status",
+        "revstore_library.store.api_errors": "typed_error",
+        "revstore_library.store.arguments": """
             ALL INT64_MAX Span deadline_after make_span time_left to_number
         """,
-        "revstore_library.arrow": "pairs_table",
-        "revstore_library.calls": """
+        "revstore_library.store.arrow": "pairs_table",
+        "revstore_library.store.calls": """
             TARGET_PAGE_BYTES count_call=count latest_revision_call=latest_revision
         """,
-        "revstore_library.methods": """
+        "revstore_library.store.methods": """
             MEMBER_LIST RANGE STATUS TIME_TO_LIVE WATCH Method Response RetryPolicy
         """,
-        "revstore_library.values": "cancel_reason make_pair to_key",
+        "revstore_library.store.values": "cancel_reason make_pair to_key",
     },
     "revstore.codecs": {
-        "revstore_library.codec_interface": "Codec check_codec",
-        "revstore_library.codecs": "Json MsgPack Pickle Text",
+        "revstore_library.store.codec_interface": "Codec check_codec",
+        "revstore_library.store.codecs": "Json MsgPack Pickle Text",
     },
     "revstore.interfaces.plugin_tools": {
         "revstore.common": "native open_file_limit",
@@ -147,12 +147,12 @@ NAMES: dict[str, dict[str, str]] = {
         """,
     },
     "revstore.recipes": {
-        "revstore_library.recipes.aio": """
+        "revstore_library.store.recipes.aio": """
             AsyncCounter AsyncElection AsyncHeldLock AsyncJob AsyncLock AsyncQueue
         """,
-        "revstore_library.recipes.attempts": "DeadJob",
-        "revstore_library.recipes.lock_lost": "LockLostError",
-        "revstore_library.recipes.sync": "Counter Election HeldLock Job Lock Queue",
+        "revstore_library.store.recipes.attempts": "DeadJob",
+        "revstore_library.store.recipes.lock_lost": "LockLostError",
+        "revstore_library.store.recipes.sync": "Counter Election HeldLock Job Lock Queue",
     },
 }
 """By public module and by origin, the names. ``public=private`` renames one."""

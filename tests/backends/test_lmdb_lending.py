@@ -7,7 +7,7 @@ import pytest
 from revstore.errors import StorageError
 from revstore.interfaces.backend import PLACE, Durability, WriteBatch
 from revstore.plugin.manager import PluginManager
-from revstore_state.mvcc.checks.checked_view import CHECKS
+from revstore_member.state.mvcc.checks.checked_view import CHECKS
 from tests.support.kernels import needs_kernels
 
 pytestmark = needs_kernels

@@ -16,7 +16,7 @@ from revstore_lmdb.padding import PADDING, database_names
 from revstore_lmdb.page_map import WALK
 from revstore_lmdb.pages import HEADER_BYTES, LOWER_BACK, PageFile, decode_tree
 from revstore_lmdb.tree_check import TreeCheck
-from revstore_state.mvcc.tables import CURRENT
+from revstore_member.state.mvcc.tables import CURRENT
 from tests.support.stores.backends import open_backend
 
 

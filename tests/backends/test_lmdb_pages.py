@@ -21,9 +21,9 @@ from revstore_lmdb.page_map import PageMap
 from revstore_lmdb.pages import HEADER_BYTES, PageFile, decode_tree
 from revstore_lmdb.tree_check import TreeCheck
 from revstore_lmdb.verify import page_problems
-from revstore_state.mvcc.checked import checked
-from revstore_state.mvcc.checks.checked_view import AUDIT_ROWS_MAX
-from revstore_state.mvcc.tables import CURRENT, KEYSPACES
+from revstore_member.state.mvcc.checked import checked
+from revstore_member.state.mvcc.checks.checked_view import AUDIT_ROWS_MAX
+from revstore_member.state.mvcc.tables import CURRENT, KEYSPACES
 from tests.support.faults.damage import overwrite
 from tests.support.stores.old_lmdb import create_unpadded, without_room
 

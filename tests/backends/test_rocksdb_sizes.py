@@ -13,12 +13,12 @@ from revstore.errors import ApiError, ConfigError
 from revstore.interfaces.backend import Durability
 from revstore.plugin.manager import PluginManager
 from revstore.proto.rpc_pb2 import AlarmRequest
+from revstore_commands.offline.defragment import defragment
 from revstore_conformance.backend.harness import write_pairs
-from revstore_embedded.settings import make_settings
-from revstore_offline.defragment import defragment
-from revstore_replica.startup.bootstrap import close_member, open_member
-from revstore_state.apply.alarms import Alarms
-from revstore_state.mvcc.store import Store
+from revstore_library.embedded.settings import make_settings
+from revstore_member.replica.startup.bootstrap import close_member, open_member
+from revstore_member.state.apply.alarms import Alarms
+from revstore_member.state.mvcc.store import Store
 from tests.backends.rocksdb_support import open_rocksdb
 from tests.support.stores import released_data
 from tests.support.stores.backends import open_backend

@@ -26,8 +26,8 @@ from revstore_bench.servers import BenchCluster, BenchServer, free_port, wait_fo
 from revstore_bench.subjects import CLUSTER, Subject
 from revstore_bench.tables import Target
 from revstore_bench.workload import Workload
-from revstore_client.loopthread import LoopThread
 from revstore_conformance.transport.channel import Proxy
+from revstore_library.client.loopthread import LoopThread
 from revstore_postgres.temporary import LocalServer, local_server
 from tests.benchmarks.targets import FailoverBenchmark
 

@@ -6,7 +6,9 @@ from revstore.plugin.sources import FEATURES
 from revstore_conformance.failures import plugin_location
 
 
-@pytest.mark.parametrize("module", [*FEATURES.values(), "revstore_offline.restore"])
+@pytest.mark.parametrize(
+    "module", [*FEATURES.values(), "revstore_commands.offline.restore"]
+)
 def test_feature_is_not_taken_for_the_plugin(module):
     """The plugin calls code that raises."""
     host = {"__name__": module}

@@ -101,7 +101,7 @@ for _name, _kind in EXAMPLES.items():
         kind=_kind, module=f"revstore_{_name}.plugin", name=_name, quick=True
     )
     globals()[f"test_{_name}"] = SAMPLED(shipped_test(_example))
-# See tests/plugins/consensus/postgres for the one that is left out.
+# See tests/plugins/postgres for the one that is left out.
 for _name in sorted(BUILTIN.keys() - {"postgres"}):
     globals()[f"test_{_name}"] = shipped_test(find(_name))
 for _name, _options in VARIANTS.items():

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from revstore_api.inprocess import DirectCall
+from revstore_member.api.inprocess import DirectCall
 from revstore_sim import batches
 
 

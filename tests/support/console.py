@@ -9,8 +9,8 @@ from dataclasses import dataclass
 
 import aiohttp
 
-from revstore_console.server import open_console
-from revstore_ctl.commands import Flags
+from revstore_commands.console.server import open_console
+from revstore_commands.ctl.commands import Flags
 from tests.support.process import READY_S
 
 

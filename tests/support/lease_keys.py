@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from revstore.common.steps import finish
-from revstore_state.mvcc.store import Store
+from revstore_member.state.mvcc.store import Store
 
 
 def lease_keys(store: Store, lease: int) -> list[bytes]:

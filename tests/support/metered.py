@@ -3,9 +3,9 @@
 from collections import Counter
 
 from revstore.interfaces.backend import Snapshot
+from revstore_member.state.mvcc.options import StoreOptions
+from revstore_member.state.mvcc.store import Store
 from revstore_memory.backend import MemorySnapshot
-from revstore_state.mvcc.options import StoreOptions
-from revstore_state.mvcc.store import Store
 from tests.support.clock import ManualClock
 from tests.support.store import memory_backend
 

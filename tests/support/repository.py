@@ -27,9 +27,8 @@ def tracked() -> tuple[Path, ...]:
 
 
 def packages() -> list[Path]:
-    """Return the importable packages. Those in ``plugins`` are one folder deeper."""
-    folders = [root + "/*" * (root == "plugins") for root in ROOTS]
-    markers = (REPOSITORY.glob(f"{folder}/*/__init__.py") for folder in folders)
+    """Return the top-level packages."""
+    markers = (REPOSITORY.glob(f"{root}/*/__init__.py") for root in ROOTS)
     return sorted(path.parent for paths in markers for path in paths)
 
 

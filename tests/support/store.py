@@ -10,12 +10,12 @@ from revstore.common.steps import finish
 from revstore.errors import ApiError
 from revstore.proto.kv_pb2 import KeyValue
 from revstore.types import ApplyResult
+from revstore_member.state.mvcc.checks.hashing import hash_rows
+from revstore_member.state.mvcc.options import StoreOptions
+from revstore_member.state.mvcc.reads.query import RangeQuery
+from revstore_member.state.mvcc.store import Store
+from revstore_member.state.mvcc.tables import KEYSPACES, LEASE, lease_key_prefix
 from revstore_memory.backend import MemoryBackend
-from revstore_state.mvcc.checks.hashing import hash_rows
-from revstore_state.mvcc.options import StoreOptions
-from revstore_state.mvcc.reads.query import RangeQuery
-from revstore_state.mvcc.store import Store
-from revstore_state.mvcc.tables import KEYSPACES, LEASE, lease_key_prefix
 
 T = TypeVar("T")
 

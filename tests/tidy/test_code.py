@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from revstore.common.logs import logger_name
-from tests.support.repository import REPOSITORY, packages, relative
+from tests.support.repository import REPOSITORY, relative
 from tests.tidy.files import python_files, source_files, tree
 
 
@@ -135,7 +135,8 @@ def test_nothing_is_wired_by_assignment() -> None:
         if isinstance(node, ast.Attribute) and isinstance(node.ctx, ast.Store)
         if owners.search(ast.unparse(node.value))
         if not (
-            relative(path).startswith("plugins/member") and node.attr in shared_state
+            relative(path).startswith("plugins/revstore_member")
+            and node.attr in shared_state
         )
     ]
     assert not offenders, offenders
@@ -144,9 +145,9 @@ def test_nothing_is_wired_by_assignment() -> None:
 def test_the_manual_lists_every_logger() -> None:
     """Programs filter by these names, so moving a module must not change them unnoticed."""
     users = [
-        package.name
-        for package in packages()
-        if _grep(r"(logs\.get|get_logger|logger_name)\(__name__", package.rglob("*.py"))
+        relative(path).partition("/")[2].replace("/", ".")
+        for path in source_files()
+        if _grep(r"(logs\.get|get_logger|logger_name)\(__name__", [path])
     ]
     page = (REPOSITORY / "docs/monitoring.md").read_text()
     section = page.partition("### Filter by logger")[2].partition("\n#")[0]
@@ -157,7 +158,7 @@ def test_the_manual_lists_every_logger() -> None:
 
 def test_messages_name_public_modules() -> None:
     """An error or a public docstring must not send a user to a private import."""
-    private = r"revstore_library\.(codecs|recipes\.[{A-Z])|revstore_client\.admin`"
+    private = r"revstore_library\.(store\.(codecs|recipes\.[{A-Z])|client\.admin`)"
     assert not _grep(
         rf"^(?!\s*(from|import) ).*(use|see|in) `*({private})", source_files()
     )

@@ -27,15 +27,15 @@ def test_every_package_is_listed_everywhere() -> None:
     assert sorted(tool["check-wheel-contents"]["toplevel"]) == names
     assert sorted(tool["importlinter"]["root_packages"]) == names
     layers = " ".join(tool["importlinter"]["contracts"][0]["layers"])
-    assert sorted(re.findall(r"[a-z0-9_]+", layers)) == names
+    assert sorted(set(re.findall(r"revstore\w*", layers))) == names
 
 
 def test_every_plugin_has_an_entry_point() -> None:
     """Entry points and plugin modules match exactly."""
     modules = {
-        f"{package.name}.plugin"
+        ".".join(path.relative_to(package.parent).with_suffix("").parts)
         for package in packages()
-        if (package / "plugin.py").exists()
+        for path in package.rglob("plugin.py")
     }
     groups = _project()["project"]["entry-points"].values()
     registered = {module for group in groups for module in group.values()}

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from tests.support.repository import REPOSITORY
 
-LIBRARY = REPOSITORY / "plugins" / "library"
+LIBRARY = REPOSITORY / "plugins"
 
 HEADER = "# Generated from {source} by tests.tools.make_sync; do not edit.\n"
 
@@ -38,7 +38,10 @@ REPLACEMENTS = {
 
 def sources() -> list[Path]:
     """Return the asyncio modules to convert."""
-    patterns = ("revstore_embedded/**/*aio.py", "revstore_library/**/aio/*.py")
+    patterns = (
+        "revstore_library/embedded/**/*aio.py",
+        "revstore_library/store/**/aio/*.py",
+    )
     return [file for pattern in patterns for file in LIBRARY.glob(pattern)]
 
 

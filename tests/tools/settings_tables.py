@@ -6,9 +6,9 @@ from collections.abc import Iterator
 from itertools import groupby
 
 from revstore.plugin.listeners import listener_plugins
-from revstore_server.config import unsupported
-from revstore_server.config.flags import SETTINGS
-from revstore_server.config.formats import Format
+from revstore_member.server.config import unsupported
+from revstore_member.server.config.flags import SETTINGS
+from revstore_member.server.config.formats import Format
 
 _TYPES = {Format.RETENTION: "duration, hours or revisions"}
 _COMMAND_FLAGS = {

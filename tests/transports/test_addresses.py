@@ -16,8 +16,8 @@ import pytest
 from revstore.common import resolver
 from revstore.common.urls import same_urls
 from revstore.interfaces.channel import NotSent
-from revstore_client.endpoints import parse_endpoints
 from revstore_conformance.transport.server import until
+from revstore_library.client.endpoints import parse_endpoints
 from revstore_net.addresses import parse_http_url
 from tests.support.dns import FakeDns
 from tests.support.tls.authority import Authority

@@ -19,13 +19,6 @@ from revstore.interfaces.transport import (
     Transport,
     TransportCapabilities,
 )
-from revstore_api.inprocess import (
-    NO_METADATA,
-    DirectCall,
-    DirectStream,
-    invoke,
-    open_stream,
-)
 from revstore_conformance.harness import short_name
 from revstore_conformance.transport.server import (
     CHECKS,
@@ -36,6 +29,13 @@ from revstore_conformance.transport.server import (
 )
 from revstore_grpc.transport import GrpcTransport
 from revstore_grpcio.transport import GrpcioTransport
+from revstore_member.api.inprocess import (
+    NO_METADATA,
+    DirectCall,
+    DirectStream,
+    invoke,
+    open_stream,
+)
 
 
 class CrossHarness:

@@ -18,7 +18,7 @@ from revstore.interfaces.transport import TransportCapabilities
 from revstore.proto import rpc_pb2
 from revstore_grpc.plugin import CAPABILITIES
 from revstore_http2.codes import PREFACE
-from revstore_server.client_sockets import _descriptor_shares
+from revstore_member.server.client_sockets import _descriptor_shares
 from tests.support.http2.wire import settings
 from tests.support.server import start_server
 

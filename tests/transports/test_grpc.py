@@ -13,7 +13,6 @@ import pytest
 from revstore.errors import ApiError, Code, ConfigError
 from revstore.interfaces.channel import NotSent
 from revstore.interfaces.transport import Stream, StreamHandler
-from revstore_api.http import HttpRoutes
 from revstore_conformance.transport.server import (
     TIMEOUT_S,
     bidi,
@@ -25,6 +24,7 @@ from revstore_grpc.server import GrpcServer
 from revstore_http2.codes import PREFACE, ErrorCode
 from revstore_http2.frames import ping, rst_stream, settings
 from revstore_http2.limits import Limits
+from revstore_member.api.http import HttpRoutes
 from tests.transports.support import (
     ECHO,
     PARK,

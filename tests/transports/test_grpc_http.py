@@ -10,12 +10,12 @@ from typing import Any
 import pytest
 
 from revstore.interfaces.transport import HttpBody, ServeOptions
-from revstore_api.http import HttpCall, HttpRoutes
 from revstore_conformance.transport.server import TIMEOUT_S, until
 from revstore_grpc.http1 import EVENTS_PER_ITERATION, STALL_TIMEOUT_S
 from revstore_grpc.limits import HTTP_HEAD_BYTES_MAX, JSON_EXPANSION
 from revstore_grpc.server import GrpcServer, ServerLink
 from revstore_http2.limits import Limits
+from revstore_member.api.http import HttpCall, HttpRoutes
 from tests.support.tls.authority import Authority
 from tests.transports.support import LocalServer, assert_echoes, exchange, open_socket
 from tests.transports.virtual import Pipe, attach

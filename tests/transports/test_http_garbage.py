@@ -16,17 +16,17 @@ import hpack
 import pytest
 
 from revstore.interfaces.transport import SMALL_RESPONSE_BYTES, ServeOptions
-from revstore_api.http import HttpCall, HttpRoutes
-from revstore_api.inprocess import DirectCall, DirectStream
-from revstore_gateway.gateway import Exchange
-from revstore_gateway.plugin import UPLOAD_PATHS, add_gateway
-from revstore_gateway.requests import CHEAP_VALUES_MAX, INLINE_BYTES_MAX, Body
-from revstore_gateway.streams import StreamBody
-from revstore_gateway.uploads import UploadReader
+from revstore_features.gateway.gateway import Exchange
+from revstore_features.gateway.plugin import UPLOAD_PATHS, add_gateway
+from revstore_features.gateway.requests import CHEAP_VALUES_MAX, INLINE_BYTES_MAX, Body
+from revstore_features.gateway.streams import StreamBody
+from revstore_features.gateway.uploads import UploadReader
 from revstore_grpc.limits import PLAIN_REQUESTS_PER_TURN
 from revstore_grpc.plain_http import Http2Response
 from revstore_grpc.server import GrpcServer, connection_limits
 from revstore_http2.codes import PREFACE, FrameType, Setting
+from revstore_member.api.http import HttpCall, HttpRoutes
+from revstore_member.api.inprocess import DirectCall, DirectStream
 from tests.support.http2.wire import (
     END,
     END_HEADERS,

@@ -15,11 +15,11 @@ from urllib.parse import urlsplit
 import pytest
 import uvloop
 
-from revstore_api.http import HttpCall, HttpRoutes
 from revstore_conformance.transport.server import TIMEOUT_S, until
 from revstore_grpc.http1 import STALL_TIMEOUT_S, WRITE_BYTES
 from revstore_grpc.server import GrpcServer
 from revstore_http2.limits import Limits
+from revstore_member.api.http import HttpCall, HttpRoutes
 from revstore_net.idle_connections import SilentConnection, idle_connections
 from tests.support.tls.authority import Authority
 from tests.transports.support import LocalServer, exchange, open_socket

@@ -13,8 +13,8 @@ import pytest
 
 from revstore.errors import STOPPED, ApiError
 from revstore.interfaces.transport import Call, Method, MethodKind
-from revstore_api.http import HttpCall, HttpRoutes
 from revstore_http2.codes import PREFACE, FrameType
+from revstore_member.api.http import HttpCall, HttpRoutes
 from revstore_net import deadlines, inflight_requests
 from revstore_net.response_room import NO_ROOM, Claim
 from revstore_net.unread_responses import STALL_S, Backlog

@@ -8,8 +8,8 @@ import pytest
 from msgspec.structs import replace
 
 from revstore.plugin.manager import PluginManager
-from revstore_client.endpoints import parse_endpoints
-from revstore_server.client_sockets import make_listeners
+from revstore_library.client.endpoints import parse_endpoints
+from revstore_member.server.client_sockets import make_listeners
 from revstore_tcp.transport import TcpTransport
 from tests.support.config import load
 

@@ -15,9 +15,9 @@ from revstore_bench.record.program import PASSED_ON, observe_program
 from revstore_bench.record.servers import observe_server
 from revstore_bench.record.summary import summarize
 from revstore_bench.workload import Workload, to_toml
-from revstore_ctl.commands import CONNECTION_OPTIONS, Flags
-from revstore_ctl.commands.session import credentials_for, tls_for
-from revstore_embedded.settings import ENDPOINT
+from revstore_commands.ctl.commands import CONNECTION_OPTIONS, Flags
+from revstore_commands.ctl.commands.session import credentials_for, tls_for
+from revstore_library.embedded.settings import ENDPOINT
 
 LOGIN_FLAGS = ("--user", "--password", "--cacert", "--cert", "--key")
 STOPPED = (signal.SIGINT, *PASSED_ON)

@@ -12,10 +12,10 @@ from typing import Any
 from msgspec.structs import replace
 
 from revstore.errors import UsageError
-from revstore_api.recording.samples import CallSample, StoreFacts
 from revstore_bench.record.glimpse import Glimpse
 from revstore_bench.record.observation import Observation, mean_by_key
 from revstore_bench.record.scrape import PUTS, Metrics
+from revstore_member.api.recording.samples import CallSample, StoreFacts
 
 KEY_BYTES = 40
 """The assumed size of a key, which no metric reports."""

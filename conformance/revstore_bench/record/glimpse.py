@@ -14,10 +14,10 @@ from itertools import groupby
 from revstore import KeyValue, WatchCanceled, WatchEvent
 from revstore.client import AsyncClient
 from revstore.client.raw import ALL, Span
-from revstore_api.recording.effects import Effect, pair_effect
-from revstore_api.recording.samples import CallSample, Describer
 from revstore_bench.record.survey import KeyPart, survey
-from revstore_ctl.queries.reading import OPEN_END, readable_spans
+from revstore_commands.ctl.queries.reading import OPEN_END, readable_spans
+from revstore_member.api.recording.effects import Effect, pair_effect
+from revstore_member.api.recording.samples import CallSample, Describer
 
 KEYS_MAX = 500_000
 """A larger store is not surveyed: counting its keys would hold up etcd's writes."""

@@ -12,13 +12,13 @@ from collections.abc import Iterable
 from math import log, sqrt
 from typing import Any
 
-from revstore_api.recording.samples import CallSample
 from revstore_bench.record.observation import (
     Observation,
     rounded,
     touched_keys,
 )
 from revstore_bench.workload import SKEW_MAX
+from revstore_member.api.recording.samples import CallSample
 
 REPEATS_MIN = 20
 """Fewer samples that repeat an earlier one's key may be chance."""

@@ -10,11 +10,11 @@ import msgspec
 
 from revstore.activity.reports import MemberReport, Poll
 from revstore.client import AsyncClient
-from revstore_api.recording.samples import MemberSamples, StoreFacts
 from revstore_bench.record.observation import Observation
-from revstore_client.shared_files import SHARED_SCHEME
-from revstore_ctl.queries.activity import POLL_TIMEOUT_S, poll_question
-from revstore_ctl.queries.each_member import ActivityUnsupported, EachMember
+from revstore_commands.ctl.queries.activity import POLL_TIMEOUT_S, poll_question
+from revstore_commands.ctl.queries.each_member import ActivityUnsupported, EachMember
+from revstore_library.client.shared_files import SHARED_SCHEME
+from revstore_member.api.recording.samples import MemberSamples, StoreFacts
 
 INTERVAL_S = 1.0
 UNSUPPORTED = "does not sample its calls, as etcd and revstore 0.6 do not"

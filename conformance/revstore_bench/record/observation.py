@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import Literal
 
-from revstore_api.recording.samples import CallSample, StoreFacts
+from revstore_member.api.recording.samples import CallSample, StoreFacts
 
 SAMPLES_MAX = 200_000
 WRITES = ("put", "insert", "delete")

@@ -14,8 +14,8 @@ import msgspec
 
 from revstore.errors import UsageError
 from revstore_bench.record.observation import Observation
-from revstore_embedded.recording.sample_file import FILE_BYTES_MAX, SampleLine
-from revstore_embedded.settings import RECORD_VARIABLE
+from revstore_library.embedded.recording.sample_file import FILE_BYTES_MAX, SampleLine
+from revstore_library.embedded.settings import RECORD_VARIABLE
 
 PASSED_ON = (signal.SIGTERM, signal.SIGHUP)
 

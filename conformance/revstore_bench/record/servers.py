@@ -13,7 +13,7 @@ from revstore_bench.record.estimate import KEYS, estimate
 from revstore_bench.record.glimpse import Glimpse, take_glimpse
 from revstore_bench.record.observation import Observation
 from revstore_bench.record.scrape import read_metrics
-from revstore_ctl.queries.each_member import ActivityUnsupported
+from revstore_commands.ctl.queries.each_member import ActivityUnsupported
 
 CONNECT_TIMEOUT_S = 2.0
 GLIMPSE_SHARE = 0.25

@@ -8,7 +8,6 @@ from math import ceil, log2
 from typing import Any
 
 from revstore.errors import UsageError
-from revstore_api.recording.samples import CallSample
 from revstore_bench.record.hot_keys import fit_popularity
 from revstore_bench.record.observation import (
     WRITES,
@@ -19,6 +18,7 @@ from revstore_bench.record.observation import (
 )
 from revstore_bench.spread import Spread, largest, mean, smallest
 from revstore_bench.workload import BATCH_MAX, LIMITS, OPERATIONS, Workload
+from revstore_member.api.recording.samples import CallSample
 
 KEY_BYTES_MIN = 16
 TXN_OPS_MAX = 128

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from revstore.client import AsyncClient
 from revstore.client.raw import RANGE, Span, connection_of
 from revstore.proto import kv_pb2, rpc_pb2
-from revstore_ctl.queries.reading import OPEN_END
+from revstore_commands.ctl.queries.reading import OPEN_END
 
 RANGES_MAX = 400
 BYTES_MAX = 16 << 20

@@ -35,7 +35,7 @@ from revstore_conformance.backend.harness import (
 from revstore_conformance.deadline import CallThread
 from revstore_conformance.failures import ClauseError
 from revstore_conformance.magnitudes import draw, ladder, round_numbers
-from revstore_state.mvcc import tables
+from revstore_member.state.mvcc import tables
 
 RANGES_MAX = 10_000
 CHUNKS_MAX = 50

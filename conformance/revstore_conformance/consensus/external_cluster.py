@@ -37,8 +37,8 @@ from revstore.interfaces.external_log import (
 from revstore.types import ConfState, Entry, EntryType, HardState, SnapshotMeta
 from revstore_conformance.consensus.wire import transmit
 from revstore_conformance.failures import ClauseError
-from revstore_replica.peers.codec import MessageEncoder
-from revstore_state.apply.cluster import decode_conf_change
+from revstore_member.replica.peers.codec import MessageEncoder
+from revstore_member.state.apply.cluster import decode_conf_change
 
 T = TypeVar("T")
 

@@ -27,8 +27,8 @@ from revstore.types import Entry, EntryType
 from revstore_conformance.consensus import wire
 from revstore_conformance.consensus.disk import MARKER, Disk, Image
 from revstore_conformance.consensus.history import History, State, Violation
-from revstore_replica.peers.codec import MessageEncoder
-from revstore_state.apply.cluster import NO_CHANGE, decode_conf_change
+from revstore_member.replica.peers.codec import MessageEncoder
+from revstore_member.state.apply.cluster import NO_CHANGE, decode_conf_change
 
 CANCELED = b'{"id":0,"peerURLs":["http://canceled:2380"]}'
 """The context of a membership change that every shell cancels when it applies it."""

@@ -22,7 +22,7 @@ from revstore_conformance.consensus.cluster import (
     conf_change,
 )
 from revstore_conformance.consensus.leadership import progress
-from revstore_state.apply.cluster import NO_CHANGE, decode_conf_change
+from revstore_member.state.apply.cluster import NO_CHANGE, decode_conf_change
 
 
 def check_c15_voters_are_added_and_removed(cluster: ModelCluster) -> None:

@@ -35,7 +35,7 @@ from revstore_conformance.consensus.cluster import (
 from revstore_conformance.consensus.history import Violation, members_of
 from revstore_conformance.consensus.wire import may_be_duplicated
 from revstore_conformance.harness import PluginUnderTest
-from revstore_replica.peers.codec import message_lane
+from revstore_member.replica.peers.codec import message_lane
 
 MIB = 1 << 20
 BACKLOGS: tuple[Sequence[int], ...] = (

@@ -12,7 +12,7 @@ from revstore.interfaces.consensus import (
     MessageType,
 )
 from revstore_conformance.consensus.history import Violation
-from revstore_replica.peers.codec import MessageEncoder, decode_message
+from revstore_member.replica.peers.codec import MessageEncoder, decode_message
 
 TEXT_CHARACTERS_MAX = 300
 

@@ -1,6 +1,6 @@
 """The ``committed`` and ``vote`` commands, which test quorum decisions.
 
-etcd's versions also cross-check each result; ``tests/plugins/consensus/raft/test_properties.py``
+etcd's versions also cross-check each result; ``tests/plugins/raft/test_properties.py``
 does that here.
 """
 

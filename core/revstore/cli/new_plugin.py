@@ -18,10 +18,8 @@ EXAMPLES = {
 }
 """The example that ``plugins new`` copies for each kind of plugin."""
 
-_SHIPPED = """activity api archive audit backup bench client clients conformance console
-ctl demo embedded etcd gateway grpc grpcio http2 integrity library lmdb membership
-memory metrics net offline postgres raft render replica rocksdb security serve server
-sim solo state tcp wal"""
+_SHIPPED = """archive bench commands conformance etcd features grpc grpcio http2 library
+lmdb member memory net postgres raft rocksdb sim solo tcp wal"""
 """The names of revstore's own ``revstore_NAME`` packages."""
 _FILES = "README.md pyproject.toml .github/*/*.yml src/*/*.py src/*/py.typed tests/*.py"
 """An example in a clone may also hold build output or a virtual environment."""

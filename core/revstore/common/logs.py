@@ -41,6 +41,15 @@ _NAMES = {number: name for name, number in LEVELS.items()}
 JOURNAL = "systemd/journal"
 STDERR_NAMES = ("default", "stderr")
 _STREAMS = (*STDERR_NAMES, "stdout", JOURNAL)
+_LOGGER_PER_PART = (
+    "revstore_commands",
+    "revstore_features",
+    "revstore_library",
+    "revstore_member",
+)
+"""In these packages, each subpackage has a logger of its own name."""
+_PART_LOGGERS = {"store": "library"}
+"""The subpackages whose loggers have another name."""
 
 
 class Log(msgspec.Struct, frozen=True):
@@ -98,9 +107,12 @@ def logger_name(module: str) -> str:
 
     A handler on ``revstore`` thus gets every line, and a filter survives a moved module.
     """
-    package = module.partition(".")[0]
+    package, _, rest = module.partition(".")
     if package == "revstore":
         return package
+    if package in _LOGGER_PER_PART:
+        part = rest.partition(".")[0]
+        return f"revstore.{_PART_LOGGERS.get(part, part)}"
     return f"revstore.{package.removeprefix('revstore_')}"
 
 

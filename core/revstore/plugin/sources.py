@@ -33,25 +33,25 @@ keeps them in sync) so that startup need not scan every installed distribution.
 """
 
 SERVER_COMMANDS: dict[str, str] = {
-    "serve": "revstore_serve.plugin",
-    "restore": "revstore_offline.plugin",
-    "migrate": "revstore_offline.plugin",
-    "scale-down": "revstore_membership.plugin",
-    "check": "revstore_offline.plugin",
-    "config": "revstore_serve.plugin",
-    "ctl": "revstore_ctl.plugin",
+    "serve": "revstore_commands.serve.plugin",
+    "restore": "revstore_commands.offline.plugin",
+    "migrate": "revstore_commands.offline.plugin",
+    "scale-down": "revstore_features.membership.plugin",
+    "check": "revstore_commands.offline.plugin",
+    "config": "revstore_commands.serve.plugin",
+    "ctl": "revstore_commands.ctl.plugin",
 }
 """Like ``BUILTIN``, for the commands that run, maintain or call a server."""
 
 FEATURES: dict[str, str] = {
-    "membership": "revstore_membership.plugin",
-    "integrity": "revstore_integrity.plugin",
-    "audit": "revstore_audit.plugin",
-    "clients": "revstore_clients.plugin",
-    "activity": "revstore_activity.plugin",
-    "gateway": "revstore_gateway.plugin",
-    "metrics": "revstore_metrics.plugin",
-    "security": "revstore_security.plugin",
+    "membership": "revstore_features.membership.plugin",
+    "integrity": "revstore_features.integrity.plugin",
+    "audit": "revstore_features.audit.plugin",
+    "clients": "revstore_features.clients.plugin",
+    "activity": "revstore_features.activity.plugin",
+    "gateway": "revstore_features.gateway.plugin",
+    "metrics": "revstore_features.metrics.plugin",
+    "security": "revstore_features.security.plugin",
 }
 """Like ``BUILTIN``, for the plugins on the member's hooks, which are called in this order.
 

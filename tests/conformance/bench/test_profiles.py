@@ -8,7 +8,7 @@ from revstore_bench.answer import NETWORK_PROFILE
 from revstore_bench.disks import parse_disk
 from revstore_bench.plots import plan
 from revstore_bench.verdict import TIE_BREAK_MIN, choose, lead_over
-from revstore_server.config.profiles import PROFILES
+from revstore_member.server.config.profiles import PROFILES
 from tests.support.manual import section
 from tests.tools.backend_guide import PAGE, fill_in, load_run
 

@@ -11,7 +11,7 @@ from revstore_bench.results import Result
 from revstore_bench.rounds import Calls, Round, choose_round, next_calls
 from revstore_bench.timeline import Timeline
 from revstore_bench.workload import Workload
-from revstore_replica.settings import FLUSH_INTERVAL_S
+from revstore_member.replica.settings import FLUSH_INTERVAL_S
 
 PUTS = Workload(mix={"put": 1})
 

@@ -16,7 +16,7 @@ from revstore.interfaces.consensus import (
     Role,
 )
 from revstore.types import EntryType
-from revstore_state.apply.cluster import decode_conf_change
+from revstore_member.state.apply.cluster import decode_conf_change
 
 # ----- messages
 

@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from revstore.cli.main import main
-from revstore_replica.storage.log_appender import LogAppender
+from revstore_member.replica.storage.log_appender import LogAppender
 from revstore_sim import cli
 from revstore_sim.cli import parse_seeds
 from revstore_sim.mutants import MUTANTS, Mutant

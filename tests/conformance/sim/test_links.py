@@ -14,8 +14,8 @@ from msgspec.structs import replace
 from revstore.errors import TransportError
 from revstore.interfaces.consensus import Message, MessageType
 from revstore.interfaces.peers import Lane
-from revstore_replica.peers.codec import encode_message
-from revstore_replica.peers.peering import CALL
+from revstore_member.replica.peers.codec import encode_message
+from revstore_member.replica.peers.peering import CALL
 from revstore_sim import framings
 from revstore_sim.framings import TcpFraming
 from revstore_sim.network import Network

@@ -22,15 +22,15 @@ from revstore.interfaces.consensus import (
 from revstore.interfaces.peers import REMOVED, Lane
 from revstore.proto import membership_pb2, rpc_pb2
 from revstore.types import ApplyResult, ConfState
-from revstore_replica.peers import peering
-from revstore_replica.peers.peering import CALL, INTRODUCTION, Peering
+from revstore_member.replica.peers import peering
+from revstore_member.replica.peers.peering import CALL, INTRODUCTION, Peering
+from revstore_member.state.requests import MemberChange, MemberChangeKind, Tag
 from revstore_sim.cluster import SimCluster
 from revstore_sim.node import Node
 from revstore_sim.peers import SimulatedPeers
 from revstore_sim.profile import CALM
 from revstore_sim.run import redirect_logs
 from revstore_sim.world import World
-from revstore_state.requests import MemberChange, MemberChangeKind, Tag
 
 
 class StableCluster:

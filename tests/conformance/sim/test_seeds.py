@@ -10,11 +10,11 @@ from unittest.mock import Mock
 import pytest
 from msgspec.structs import replace
 
+from revstore_member.state.mvcc import store
+from revstore_member.state.mvcc.writes import write
+from revstore_member.state.mvcc.writes.tombstones import RangeTombstone
 from revstore_sim.profile import CALM, PROFILES, STANDARD
 from revstore_sim.run import Run
-from revstore_state.mvcc import store
-from revstore_state.mvcc.writes import write
-from revstore_state.mvcc.writes.tombstones import RangeTombstone
 
 pytestmark = pytest.mark.slow
 

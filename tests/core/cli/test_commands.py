@@ -16,9 +16,9 @@ from revstore.common import kernels, logs
 from revstore.errors import StorageError
 from revstore.plugin.sources import SERVER_COMMANDS
 from revstore.version import revstore_version
-from revstore_server.config.flags import SETTINGS
-from revstore_server.config.load import LoadedConfig
-from revstore_state.mvcc.rows import meta_row
+from revstore_member.server.config.flags import SETTINGS
+from revstore_member.server.config.load import LoadedConfig
+from revstore_member.state.mvcc.rows import meta_row
 from tests.support.cli import Cli
 from tests.support.process import run_command
 
@@ -213,7 +213,7 @@ def test_doctor_skips_what_is_not_installed(cli: Cli, monkeypatch: pytest.Monkey
 def server(monkeypatch: pytest.MonkeyPatch) -> Mock:
     """A mock for the function that runs the server."""
     mock = Mock()
-    monkeypatch.setattr("revstore_server.server.run", mock)
+    monkeypatch.setattr("revstore_member.server.server.run", mock)
     return mock
 
 

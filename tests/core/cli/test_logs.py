@@ -14,7 +14,7 @@ import pytest
 
 from revstore.common import logs
 from revstore.errors import ConfigError
-from revstore_server.server import explicit_settings
+from revstore_member.server.server import explicit_settings
 from tests.support.config import load
 
 log = logs.get("revstore_test.logs")

@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from revstore.plugin.listeners import listener_flags
-from revstore_server.config import unsupported
-from revstore_server.config.parser import KNOWN_FLAGS
+from revstore_member.server.config import unsupported
+from revstore_member.server.config.parser import KNOWN_FLAGS
 from tests.support.manual import page
 from tests.support.process import run_command
 from tests.support.repository import REPOSITORY

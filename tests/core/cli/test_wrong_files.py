@@ -14,8 +14,8 @@ import revstore
 from revstore.common.file_kinds import wrong_kind
 from revstore.common.text_files import read_text
 from revstore.proto.kv_pb2 import KeyValue
-from revstore_ctl.transfer.export import open_writer
-from revstore_ctl.transfer.target import Format, replace_file
+from revstore_commands.ctl.transfer.export import open_writer
+from revstore_commands.ctl.transfer.target import Format, replace_file
 from tests.support.stores.archives import open_store
 
 pytestmark = pytest.mark.slow

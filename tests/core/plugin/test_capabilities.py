@@ -11,9 +11,9 @@ from revstore.hookspecs import ConsensusPlugin
 from revstore.interfaces.consensus import ConsensusCapabilities, ConsensusStart
 from revstore.plugin.doctor import EmptyLog
 from revstore.types import ConfState, HardState
+from revstore_member.replica.settings import PluginChoice
+from revstore_member.state.requests import MemberChange, MemberChangeKind
 from revstore_raft.machine import RaftConsensus
-from revstore_replica.settings import PluginChoice
-from revstore_state.requests import MemberChange, MemberChangeKind
 from tests.support.members.virtual_shell import VirtualShell
 
 LEARNER = MemberChange(MemberChangeKind.ADD, peer_urls=("http://b:1",), is_learner=True)

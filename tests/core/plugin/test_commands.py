@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-import revstore_ctl.plugin
+import revstore_commands.ctl.plugin
 from revstore.cli import main as command_line
 from revstore.plugin.commands import find_commands
 
@@ -61,8 +61,8 @@ def test_missing_command_names_what_to_install(site: Any, capsys: Any) -> None:
 def test_own_commands_cannot_be_replaced_or_broken(site: Any) -> None:
     """``ctl`` is revstore's whatever is installed, and imports no other plugin."""
     site.distribution("aaa", {"aaa": "fake_aaa"}, group="revstore.commands")
-    source = Path(revstore_ctl.plugin.__file__).read_text()
-    site.module("fake_aaa", source.replace("revstore_ctl.", "fake_absent."))
+    source = Path(revstore_commands.ctl.plugin.__file__).read_text()
+    site.module("fake_aaa", source.replace("revstore_commands.ctl.", "fake_absent."))
     assert find_commands({}, name="ctl")[0]["ctl"].distribution == "revstore"
     assert "fake_aaa" not in sys.modules
     assert find_commands({})[1] == ["command 'ctl' from aaa is shadowed by revstore"]

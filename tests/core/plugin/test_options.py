@@ -19,11 +19,11 @@ from revstore_conformance.checks import run_check
 from revstore_conformance.harness import find
 from revstore_conformance.html_report import to_html
 from revstore_conformance.report import make_report
-from revstore_server.config.load import load_config
-from revstore_server.config.parser import parse_flags
-from revstore_server.config.plugins import plugin_problems
-from revstore_server.member_settings import member_settings
-from revstore_server.server import peer_settings
+from revstore_member.server.config.load import load_config
+from revstore_member.server.config.parser import parse_flags
+from revstore_member.server.config.plugins import plugin_problems
+from revstore_member.server.member_settings import member_settings
+from revstore_member.server.server import peer_settings
 
 PASSWORD = "hunter2-s3cret"
 DSN = f"db://admin:{PASSWORD}@example.invalid/main"

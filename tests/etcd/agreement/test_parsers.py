@@ -10,10 +10,10 @@ from google.protobuf.message import DecodeError
 
 from revstore.proto import rpc_pb2
 from revstore.proto.tags import tag, wrap
-from revstore_state.apply import wire
-from revstore_state.apply.requests import PARSERS, parse_txn, read_request
-from revstore_state.apply.wire import TXN_DEPTH_MAX
-from revstore_state.requests import Tag
+from revstore_member.state.apply import wire
+from revstore_member.state.apply.requests import PARSERS, parse_txn, read_request
+from revstore_member.state.apply.wire import TXN_DEPTH_MAX
+from revstore_member.state.requests import Tag
 from tests.etcd.agreement.encodings import odd_encoding
 from tests.support.process import run_command
 from tests.support.requests.random_logged import TAGS, Requests

@@ -12,12 +12,12 @@ from revstore.proto.auth_pb2 import Permission, Role
 from revstore.proto.membership_pb2 import ClusterMemberAttrSetRequest as Announcement
 from revstore.proto.raft_internal_pb2 import InternalRaftRequest
 from revstore.version import DIRECTORY_FORMAT
-from revstore_offline.replay import ScratchStore
-from revstore_server.apply_rules import choose_rules
-from revstore_server.old_releases import Program
-from revstore_state.apply.entries import RequestEncoder
-from revstore_state.auth.passwords import from_entry, verify_password
-from revstore_state.requests import Tag
+from revstore_commands.offline.replay import ScratchStore
+from revstore_member.server.apply_rules import choose_rules
+from revstore_member.server.old_releases import Program
+from revstore_member.state.apply.entries import RequestEncoder
+from revstore_member.state.auth.passwords import from_entry, verify_password
+from revstore_member.state.requests import Tag
 from tests.support.members.fixtures import member
 from tests.support.requests import log_entries
 from tests.support.stores import released_data

@@ -11,8 +11,8 @@ from revstore.common.closing import Closing
 from revstore.proto import rpc_pb2 as rpc
 from revstore.proto.auth_pb2 import Role, User
 from revstore.proto.lease_pb2 import Lease
-from revstore_backup import schema
-from revstore_backup.file import open_snapshot
+from revstore_member.backup import schema
+from revstore_member.backup.file import open_snapshot
 from tests.etcd.agreement.encodings import odd_encoding
 from tests.support.cluster import free_host
 from tests.support.differential.harness import SEED_VARIABLE

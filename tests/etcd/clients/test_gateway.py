@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from revstore_gateway.rules import RULES
+from revstore_features.gateway.rules import RULES
 from tests.etcd.clients.server_pair import start_servers
 from tests.support.programs import run_program
 

@@ -8,7 +8,7 @@ import pytest
 from h2.connection import H2Connection
 from h2.events import DataReceived
 
-from revstore_server.self_signed import self_signed_pair
+from revstore_member.server.self_signed import self_signed_pair
 from tests.support.etcd import free_ports, needs_tools, start_etcd, tool
 from tests.support.server import start_server
 

@@ -11,8 +11,8 @@ import pytest
 from google.protobuf.message import Message
 
 from revstore.proto import health_pb2, rpc_pb2
-from revstore_library import methods
-from revstore_library.methods import Method
+from revstore_library.store import methods
+from revstore_library.store.methods import Method
 from tests.etcd.clients.server_pair import rpc
 from tests.support.server import ServerProcess, start_server
 

@@ -12,8 +12,8 @@ import pytest
 
 from revstore.client import AsyncClient
 from revstore.proto import rpc_pb2
-from revstore_client.aio import connect
-from revstore_library import methods
+from revstore_library.client.aio import connect
+from revstore_library.store import methods
 from tests.etcd.clients.server_pair import start_servers
 from tests.support.server import ANY_PORT
 

@@ -10,8 +10,8 @@ from revstore.interfaces.consensus import Message, MessageType
 from revstore.proto import raft_pb2
 from revstore.types import Entry
 from revstore_etcd.framing import UINT64, AppendStream, MessageStream
+from revstore_member.replica.peers.codec import decode_message, encode_message
 from revstore_net.errors import ProtocolError
-from revstore_replica.peers.codec import decode_message, encode_message
 
 LOCAL, REMOTE, TERM, LIMIT = 0xA, 0xB, 7, 10_000
 

@@ -13,13 +13,13 @@ from urllib.request import ProxyHandler, build_opener
 import pytest
 
 from revstore.errors import ConfigError, TransportError
-from revstore_backup.file import open_snapshot
-from revstore_backup.load import load_cluster_version
-from revstore_replica.peers.peering import PeerSettings
-from revstore_replica.startup.conf_entries import draft_store
-from revstore_server.etcd.old_members import check_versions
-from revstore_server.etcd.versions import next_version
-from revstore_state.apply.cluster import ClusterState
+from revstore_member.backup.file import open_snapshot
+from revstore_member.backup.load import load_cluster_version
+from revstore_member.replica.peers.peering import PeerSettings
+from revstore_member.replica.startup.conf_entries import draft_store
+from revstore_member.server.etcd.old_members import check_versions
+from revstore_member.server.etcd.versions import next_version
+from revstore_member.state.apply.cluster import ClusterState
 from tests.support import etcd
 from tests.support.cluster import Cluster, free_host
 from tests.support.process import wait_for

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from revstore.types import Entry
-from revstore_state.apply.entries import encode_metadata
+from revstore_member.state.apply.entries import encode_metadata
 from revstore_wal.files import Files
 from revstore_wal.log import SegmentWal
 from revstore_wal.options import SegmentOptions

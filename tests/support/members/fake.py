@@ -21,31 +21,30 @@ from revstore.interfaces.consensus import Role
 from revstore.proto import rpc_pb2
 from revstore.proto.auth_pb2 import Permission
 from revstore.types import ApplyResult
-from revstore_activity.monitor import Activity
-from revstore_api.inprocess import DirectCall, DirectStream, invoke, open_stream
-from revstore_api.messages import message_types
-from revstore_api.service import Services, build_table
-from revstore_memory.backend import MemoryBackend
-from revstore_replica.components import Components, Events
-from revstore_replica.mode import server_mode
-from revstore_replica.replica import Replica
-from revstore_replica.scheduler import Scheduler
-from revstore_replica.serving.headers import Headers
-from revstore_replica.serving.leases import Leases
-from revstore_replica.serving.long_reads import LongReads
-from revstore_replica.serving.proposals import Proposer
-from revstore_replica.serving.reads import Reads
-from revstore_state.apply.alarms import Alarms
-from revstore_state.apply.cluster import ClusterState
-from revstore_state.apply.dispatch import StateMachine
-from revstore_state.apply.requests import PARSERS
-from revstore_state.auth.info import AuthInfo
-from revstore_state.auth.store import AuthStore
-from revstore_state.lease.lessor import Lessor
-from revstore_state.mvcc.store import Store
-from revstore_state.mvcc.tables import KEYSPACES
-from revstore_state.observers import Observers
-from revstore_state.requests import (
+from revstore_features.activity.monitor import Activity
+from revstore_member.api.inprocess import DirectCall, DirectStream, invoke, open_stream
+from revstore_member.api.messages import message_types
+from revstore_member.api.service import Services, build_table
+from revstore_member.replica.components import Components, Events
+from revstore_member.replica.mode import server_mode
+from revstore_member.replica.replica import Replica
+from revstore_member.replica.scheduler import Scheduler
+from revstore_member.replica.serving.headers import Headers
+from revstore_member.replica.serving.leases import Leases
+from revstore_member.replica.serving.long_reads import LongReads
+from revstore_member.replica.serving.proposals import Proposer
+from revstore_member.replica.serving.reads import Reads
+from revstore_member.state.apply.alarms import Alarms
+from revstore_member.state.apply.cluster import ClusterState
+from revstore_member.state.apply.dispatch import StateMachine
+from revstore_member.state.apply.requests import PARSERS
+from revstore_member.state.auth.info import AuthInfo
+from revstore_member.state.auth.store import AuthStore
+from revstore_member.state.lease.lessor import Lessor
+from revstore_member.state.mvcc.store import Store
+from revstore_member.state.mvcc.tables import KEYSPACES
+from revstore_member.state.observers import Observers
+from revstore_member.state.requests import (
     GroupReplies,
     MemberChange,
     MemberChangeKind,
@@ -55,7 +54,8 @@ from revstore_state.requests import (
     OnSnapshot,
     ReplicaStatus,
 )
-from revstore_state.watch.hub import WatchHub
+from revstore_member.state.watch.hub import WatchHub
+from revstore_memory.backend import MemoryBackend
 from tests.support.clock import ManualClock
 
 CLUSTER, MEMBER, TERM = 0xC1, 0xA1, 2

@@ -3,9 +3,9 @@
 from revstore.errors import ApiError
 from revstore.proto import rpc_pb2
 from revstore.proto.auth_pb2 import Permission
-from revstore_api.inprocess import DirectCall, invoke, open_stream
-from revstore_api.service import build_table
-from revstore_replica.settings import PluginChoice
+from revstore_member.api.inprocess import DirectCall, invoke, open_stream
+from revstore_member.api.service import build_table
+from revstore_member.replica.settings import PluginChoice
 from revstore_sim.batches import DirectBatch
 from tests.support.members.virtual_cluster import UNSYNCED_LOG
 from tests.support.members.virtual_shell import VirtualShell

@@ -10,13 +10,13 @@ from typing import Any
 from revstore.errors import ApiError
 from revstore.proto import rpc_pb2
 from revstore.types import ApplyResult
-from revstore_replica.peers.peering import PeerSettings
-from revstore_replica.settings import MemberSettings, PluginChoice
-from revstore_server.asyncio_shell import AsyncNode
-from revstore_server.config.flags import ServerConfig
-from revstore_server.hookspecs import Setup
-from revstore_server.opener import Opener
-from revstore_state.requests import Tag
+from revstore_member.replica.peers.peering import PeerSettings
+from revstore_member.replica.settings import MemberSettings, PluginChoice
+from revstore_member.server.asyncio_shell import AsyncNode
+from revstore_member.server.config.flags import ServerConfig
+from revstore_member.server.hookspecs import Setup
+from revstore_member.server.opener import Opener
+from revstore_member.state.requests import Tag
 from revstore_tcp.transport import TcpTransport
 from tests.support.cluster import free_host
 

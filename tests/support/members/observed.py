@@ -4,10 +4,10 @@ import msgspec
 from google.protobuf.wrappers_pb2 import BytesValue
 
 from revstore.activity.reports import POLL_PATH, MemberReport, Poll
-from revstore_activity.monitor import Activity
-from revstore_api.inprocess import DirectCall, invoke, open_stream
-from revstore_api.service import build_table
-from revstore_replica.settings import PluginChoice
+from revstore_features.activity.monitor import Activity
+from revstore_member.api.inprocess import DirectCall, invoke, open_stream
+from revstore_member.api.service import build_table
+from revstore_member.replica.settings import PluginChoice
 from revstore_sim.batches import DirectBatch
 from tests.support.members.virtual_cluster import UNSYNCED_LOG
 from tests.support.members.virtual_shell import VirtualShell

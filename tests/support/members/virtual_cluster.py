@@ -15,16 +15,16 @@ from revstore.common.closing import Closing
 from revstore.errors import ApiError
 from revstore.interfaces.consensus import Message, MessageType
 from revstore.proto import rpc_pb2
-from revstore_api.inprocess import DirectCall, DirectStream, invoke, open_stream
-from revstore_api.service import build_table
-from revstore_integrity.agreement.check import DigestCheck
-from revstore_replica.damage.repair_files import RepairFiles
-from revstore_replica.mode import Mode
-from revstore_replica.peers.codec import MessageEncoder, decode_message
-from revstore_replica.peers.links import Links
-from revstore_replica.replica import Replica
-from revstore_replica.settings import PluginChoice
-from revstore_replica.storage.snapshots import (
+from revstore_features.integrity.agreement.check import DigestCheck
+from revstore_member.api.inprocess import DirectCall, DirectStream, invoke, open_stream
+from revstore_member.api.service import build_table
+from revstore_member.replica.damage.repair_files import RepairFiles
+from revstore_member.replica.mode import Mode
+from revstore_member.replica.peers.codec import MessageEncoder, decode_message
+from revstore_member.replica.peers.links import Links
+from revstore_member.replica.replica import Replica
+from revstore_member.replica.settings import PluginChoice
+from revstore_member.replica.storage.snapshots import (
     IncomingSnapshot,
     OutgoingSnapshot,
     SnapshotRejected,

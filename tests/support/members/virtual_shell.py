@@ -11,12 +11,16 @@ from typing import Any, TypeVar
 
 from revstore.plugin.manager import PluginManager
 from revstore.proto import rpc_pb2
-from revstore_replica.mode import MANUAL
-from revstore_replica.replica import Replica
-from revstore_replica.settings import MemberSettings, PluginChoice
-from revstore_replica.startup.bootstrap import OpenMember, close_member, open_member
-from revstore_state.apply.requests import PARSERS
-from revstore_state.requests import Tag
+from revstore_member.replica.mode import MANUAL
+from revstore_member.replica.replica import Replica
+from revstore_member.replica.settings import MemberSettings, PluginChoice
+from revstore_member.replica.startup.bootstrap import (
+    OpenMember,
+    close_member,
+    open_member,
+)
+from revstore_member.state.apply.requests import PARSERS
+from revstore_member.state.requests import Tag
 from tests.support.clock import ManualClock
 
 T = TypeVar("T")

@@ -3,8 +3,8 @@
 from random import Random
 
 from revstore.proto import rpc_pb2 as rpc
-from revstore_state.apply.entries import RequestEncoder
-from revstore_state.auth.info import AuthInfo
+from revstore_member.state.apply.entries import RequestEncoder
+from revstore_member.state.auth.info import AuthInfo
 from tests.support.requests.random_logged import HASH, TAGS, Requests
 
 STALE, CURRENT = 1, 1 << 40

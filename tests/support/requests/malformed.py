@@ -11,7 +11,7 @@ from random import Random
 from typing import Any
 
 from revstore.proto.varint import varint
-from revstore_state.apply.wire import TXN_DEPTH_MAX
+from revstore_member.state.apply.wire import TXN_DEPTH_MAX
 
 # The pools are small, so that requests collide.
 VALID_KEYS = (b"a", b"b", b"c", b"ab", b"abc", b"\0", b"a\0b", b"z")

@@ -6,7 +6,7 @@ from typing import Any
 
 from revstore.common.steps import finish
 from revstore.proto.rpc_pb2 import RequestOp, TxnRequest
-from revstore_state.apply import validate
+from revstore_member.state.apply import validate
 
 
 def put(key: bytes, value: bytes = b"", **fields: Any) -> RequestOp:

@@ -7,9 +7,9 @@ in one transaction. Nothing locks root out.
 
 from revstore.proto import rpc_pb2 as rpc
 from revstore.proto.auth_pb2 import Permission
-from revstore_state.apply.requests import request_name
-from revstore_state.auth.passwords import hash_password, to_wire
-from revstore_state.requests import Tag
+from revstore_member.state.apply.requests import request_name
+from revstore_member.state.auth.passwords import hash_password, to_wire
+from revstore_member.state.requests import Tag
 
 PASSWORD = "pw"
 USERS = ("ann", "bob", "cy", "d\u00e9")

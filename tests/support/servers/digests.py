@@ -7,8 +7,8 @@ from contextlib import closing
 from http.client import HTTPConnection
 
 from revstore.interfaces.backend import Durability, WriteBatch
-from revstore_state.mvcc.checked import checked
-from revstore_state.mvcc.tables import CURRENT
+from revstore_member.state.mvcc.checked import checked
+from revstore_member.state.mvcc.tables import CURRENT
 from tests.support.process import wait_for
 from tests.support.stores.backends import open_backend
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from revstore.hookspecs import BackendPlugin
 from revstore.interfaces.backend import Backend
-from revstore_state.mvcc import tables
+from revstore_member.state.mvcc import tables
 
 
 def open_backend(name: str, directory: Path) -> Backend:

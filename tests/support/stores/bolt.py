@@ -1,7 +1,7 @@
 """Writes bbolt files from lists of rows."""
 
-from revstore_backup.bolt.writer import BucketRows, DatabaseWriter
-from revstore_state.mvcc.bulk.batches import RowBatch
+from revstore_member.backup.bolt.writer import BucketRows, DatabaseWriter
+from revstore_member.state.mvcc.bulk.batches import RowBatch
 
 
 def in_batches(pairs, rows):

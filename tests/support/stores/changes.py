@@ -1,7 +1,7 @@
 """Makes random changes to a store."""
 
 from revstore.common.steps import finish
-from revstore_state.mvcc.tables import LEASE
+from revstore_member.state.mvcc.tables import LEASE
 
 
 def change(store, rng, keys):

@@ -5,7 +5,7 @@ import sys
 from pathlib import Path
 
 import revstore
-from revstore_state.migrations import format_1, format_2
+from revstore_member.state.migrations import format_1, format_2
 from tests.support.stores.converting import FILLED
 from tests.support.stores.released_data import unpack
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from revstore.interfaces.backend import Durability, WriteBatch
 from revstore_conformance.backend.harness import contents
-from revstore_state.mvcc import tables
-from revstore_state.mvcc.checked import checked
-from revstore_state.mvcc.rows.meta_row import plain_state
+from revstore_member.state.mvcc import tables
+from revstore_member.state.mvcc.checked import checked
+from revstore_member.state.mvcc.rows.meta_row import plain_state
 
 
 def set_row(engine, keyspace, key, stored):

@@ -5,7 +5,7 @@ import shutil
 import pytest
 
 import revstore
-from revstore_library.values import WatchCanceled
+from revstore_library.store.values import WatchCanceled
 from tests.support.cluster import Cluster, MemberProcess, free_host
 from tests.support.etcd import needs_tools, tool
 from tests.support.process import READY_S, LoggingProcess

@@ -11,8 +11,8 @@ import pytest
 
 from revstore.interfaces.backend import Durability, WriteBatch
 from revstore.plugin.manager import PluginManager
-from revstore_state.mvcc import tables
-from revstore_state.mvcc.checked import checked
+from revstore_member.state.mvcc import tables
+from revstore_member.state.mvcc.checked import checked
 from tests.support.cluster import Cluster, MemberProcess
 from tests.support.process import wait_for
 

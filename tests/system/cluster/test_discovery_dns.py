@@ -10,7 +10,11 @@ from typing import Any
 import pytest
 
 from revstore.errors import ConfigError
-from revstore_membership.discovery.dns import Record, discover, find_local_record
+from revstore_features.membership.discovery.dns import (
+    Record,
+    discover,
+    find_local_record,
+)
 from tests.support.config import load
 
 RECORDS = {

@@ -10,8 +10,8 @@ import pytest
 
 import revstore.client
 from revstore.errors import ConfigError
-from revstore_membership.discovery.registry import discover
-from revstore_server.config.flags import ServerConfig
+from revstore_features.membership.discovery.registry import discover
+from revstore_member.server.config.flags import ServerConfig
 from tests.support.config import load
 from tests.support.server import start_server
 

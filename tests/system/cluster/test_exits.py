@@ -18,7 +18,7 @@ AS_FIRST_PROCESS = ["unshare", "--pid", "--fork", "--kill-child"]
 SLOW_START = """
 import sys, time
 from revstore.cli import main
-from revstore_serve import commands as serve
+from revstore_commands.serve import commands as serve
 
 def load_config(*arguments, **options):
     print("loading", flush=True)

@@ -11,8 +11,8 @@ import pytest
 
 from revstore.errors import ConfigError, TransportError
 from revstore.proto import rpc_pb2
-from revstore_server.join import request_membership
-from revstore_server.member_settings import member_settings
+from revstore_member.server.join import request_membership
+from revstore_member.server.member_settings import member_settings
 from tests.support.config import load
 from tests.support.dns import FakeDns
 

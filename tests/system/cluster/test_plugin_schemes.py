@@ -5,8 +5,8 @@ import pytest
 import revstore
 from revstore.cli.main import main
 from revstore.plugin import PluginManager
-from revstore_server.config.load import ConfigProblems
-from revstore_server.config.plugins import plugin_problems
+from revstore_member.server.config.load import ConfigProblems
+from revstore_member.server.config.plugins import plugin_problems
 from tests.support.cluster import Cluster, MemberProcess, free_host
 from tests.support.config import load
 from tests.support.etcdctl import ETCDCTL, NO_ETCDCTL

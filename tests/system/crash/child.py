@@ -24,13 +24,13 @@ from typing import Any
 import msgspec
 
 import revstore
-from revstore_embedded.sync import EmbeddedStore
-from revstore_library.calls import Call
-from revstore_library.methods import DELETE, TXN
+from revstore_library.embedded.sync import EmbeddedStore
+from revstore_library.store.calls import Call
+from revstore_library.store.methods import DELETE, TXN
 from revstore_lmdb import free_pages
-from revstore_replica.replica import Replica
+from revstore_member.replica.replica import Replica
+from revstore_member.state.requests import Tag
 from revstore_rocksdb import deleted_runs, ingest, journal
-from revstore_state.requests import Tag
 from revstore_wal import files
 from tests.system.crash.frames import (
     Begin,

@@ -33,7 +33,7 @@ from revstore.interfaces.backend import (
 from revstore.interfaces.wal import Wal, WalCapabilities
 from revstore.plugin.manager import PluginManager
 from revstore_conformance.simulated_disk import SimulatedFiles
-from revstore_replica.startup.datadir import ID_FILE, MANIFEST
+from revstore_member.replica.startup.datadir import ID_FILE, MANIFEST
 from revstore_wal.log import SegmentWal
 from revstore_wal.options import SegmentOptions
 

@@ -25,7 +25,7 @@ from typing import Self
 
 import msgspec
 
-from revstore_state.requests import Tag
+from revstore_member.state.requests import Tag
 from tests.support.repository import REPOSITORY
 from tests.system.crash.child import Plan
 from tests.system.crash.frames import (

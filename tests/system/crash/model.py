@@ -13,16 +13,16 @@ import msgspec
 
 from revstore.proto.raft_internal_pb2 import InternalRaftRequest
 from revstore.types import ApplyResult
+from revstore_member.state.apply.alarms import Alarms
+from revstore_member.state.apply.cluster import ClusterState
+from revstore_member.state.apply.dispatch import StateMachine
+from revstore_member.state.auth.store import AuthStore
+from revstore_member.state.lease.lessor import Lessor
+from revstore_member.state.mvcc import tables
+from revstore_member.state.mvcc.options import StoreOptions
+from revstore_member.state.mvcc.reads.query import RangeQuery
+from revstore_member.state.mvcc.store import Store
 from revstore_memory.backend import MemoryBackend
-from revstore_state.apply.alarms import Alarms
-from revstore_state.apply.cluster import ClusterState
-from revstore_state.apply.dispatch import StateMachine
-from revstore_state.auth.store import AuthStore
-from revstore_state.lease.lessor import Lessor
-from revstore_state.mvcc import tables
-from revstore_state.mvcc.options import StoreOptions
-from revstore_state.mvcc.reads.query import RangeQuery
-from revstore_state.mvcc.store import Store
 from tests.support.clock import ManualClock
 from tests.support.lease_keys import lease_keys
 

@@ -20,8 +20,8 @@ from typing import Any
 from revstore.errors import ApiError, StorageError
 from revstore.types import ApplyResult
 from revstore_conformance.simulated_disk import Operation
-from revstore_replica.settings import PluginChoice
-from revstore_state.mvcc.store import Store
+from revstore_member.replica.settings import PluginChoice
+from revstore_member.state.mvcc.store import Store
 from revstore_wal.options import SegmentOptions
 from tests.support.members.virtual_shell import VirtualShell
 from tests.system.crash.disk import BACKEND, LOG, Machine, Plugins

@@ -13,8 +13,8 @@ from revstore_conformance.system_calls import (
     record,
     unavailable_reason,
 )
-from revstore_replica.startup.manifest import manifest_backend
-from revstore_replica.startup.open_marker import remove_marker
+from revstore_member.replica.startup.manifest import manifest_backend
+from revstore_member.replica.startup.open_marker import remove_marker
 from tests.support.stores import released_data
 from tests.support.stores.converting import (
     FILLED,

@@ -15,7 +15,7 @@ import pytest
 import revstore
 from revstore import errors
 from revstore.errors import ApiError, PoisonedError, StorageError
-from revstore_replica.settings import MemberSettings
+from revstore_member.replica.settings import MemberSettings
 from revstore_wal.options import SegmentOptions
 from tests.system.crash.disk import Machine, Plugins
 from tests.system.crash.model import Model, Summary, summarize_recent

@@ -37,7 +37,7 @@ from revstore_conformance.system_calls import (
     record,
     unavailable_reason,
 )
-from revstore_replica.startup.open_marker import remove_marker
+from revstore_member.replica.startup.open_marker import remove_marker
 from tests.system.crash.child import Plan
 from tests.system.crash.frames import Begin, Done, Failed, Frame, split_frames
 from tests.system.crash.model import Model, Summary, summarize_recent

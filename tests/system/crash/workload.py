@@ -12,7 +12,7 @@ import msgspec
 from google.protobuf.message import Message
 
 from revstore.proto import rpc_pb2
-from revstore_state.requests import Tag
+from revstore_member.state.requests import Tag
 
 TTL_S = 100_000
 LEASE_BASE = 1_000_000

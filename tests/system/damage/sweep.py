@@ -38,11 +38,11 @@ from revstore.errors import (
     Unavailable,
 )
 from revstore.plugin.manager import PluginManager
-from revstore_embedded.settings import make_settings
-from revstore_offline.check import check
-from revstore_offline.salvage import salvage
-from revstore_replica.startup import open_marker
-from revstore_replica.startup.stopped_member import SourceOptions
+from revstore_commands.offline.check import check
+from revstore_commands.offline.salvage import salvage
+from revstore_library.embedded.settings import make_settings
+from revstore_member.replica.startup import open_marker
+from revstore_member.replica.startup.stopped_member import SourceOptions
 from tests.support.faults.damage import KINDS, damage, digest, files_by_kind
 
 BACKENDS = ("lmdb", "rocksdb")

@@ -25,20 +25,23 @@ from revstore.interfaces.consensus import (
 from revstore.interfaces.peers import Lane, PeerHandler, PeerOptions
 from revstore.plugin.manager import PluginManager
 from revstore.proto import rpc_pb2
-from revstore_offline.check import check
-from revstore_replica.damage import repair
-from revstore_replica.damage.repair_files import RepairFiles
-from revstore_replica.peers.peer_status import describe_status, encode_peer_status
-from revstore_replica.peers.peering import PeerSettings
-from revstore_replica.settings import MemberSettings, PluginChoice
-from revstore_replica.startup import layout
-from revstore_replica.startup.bootstrap import RejoinInfo
-from revstore_replica.storage import snapshots
-from revstore_replica.storage.snapshot_inbox import FileInbox
-from revstore_replica.storage.snapshots import OutgoingSnapshot
-from revstore_server import repair as server_repair
-from revstore_server.repair import Repairs
-from revstore_state.snapshot.writer import describe
+from revstore_commands.offline.check import check
+from revstore_member.replica.damage import repair
+from revstore_member.replica.damage.repair_files import RepairFiles
+from revstore_member.replica.peers.peer_status import (
+    describe_status,
+    encode_peer_status,
+)
+from revstore_member.replica.peers.peering import PeerSettings
+from revstore_member.replica.settings import MemberSettings, PluginChoice
+from revstore_member.replica.startup import layout
+from revstore_member.replica.startup.bootstrap import RejoinInfo
+from revstore_member.replica.storage import snapshots
+from revstore_member.replica.storage.snapshot_inbox import FileInbox
+from revstore_member.replica.storage.snapshots import OutgoingSnapshot
+from revstore_member.server import repair as server_repair
+from revstore_member.server.repair import Repairs
+from revstore_member.state.snapshot.writer import describe
 from tests.support.faults.damage import digest, flip_pattern
 from tests.support.members.nodes import make_setup
 from tests.support.members.repairs import (

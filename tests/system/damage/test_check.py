@@ -12,7 +12,7 @@ import pytest
 import revstore
 from revstore.cli.main import main
 from revstore.plugin.manager import PluginManager
-from revstore_offline.check import check
+from revstore_commands.offline.check import check
 from tests.support.faults.damage import digest, flip_pattern, overwrite
 from tests.system.damage.small_store import HOSTILE_KEY, PAIRS, create, read
 

@@ -21,7 +21,7 @@ from typing import NamedTuple
 
 import pytest
 
-from revstore_replica.startup.layout import HISTORY
+from revstore_member.replica.startup.layout import HISTORY
 from tests.support.cluster import Cluster, MemberProcess
 from tests.support.faults.damage import KINDS, damage, files_by_kind
 from tests.support.servers import members
@@ -37,7 +37,7 @@ FLAGS = (
 )
 EAGER_SCRUB = """
 import runpy, sys
-from revstore_replica.damage import scrubber
+from revstore_member.replica.damage import scrubber
 scrubber.TIME_SHARE_MAX = 0.5
 del sys.argv[0]
 runpy.run_path(sys.argv[0], run_name="__main__")

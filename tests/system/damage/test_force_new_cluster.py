@@ -11,8 +11,8 @@ import revstore
 from revstore.errors import ConfigError
 from revstore.interfaces.consensus import ConfChange, ConfChangeSingle, ConfChangeType
 from revstore.proto.membership_pb2 import Member, RaftAttributes
-from revstore_replica.startup.conf_entries import add_voter, append_changes
-from revstore_state.apply.entries import decode_metadata
+from revstore_member.replica.startup.conf_entries import add_voter, append_changes
+from revstore_member.state.apply.entries import decode_metadata
 from revstore_wal.log import SegmentWal
 from tests.support.cluster import Cluster
 from tests.support.etcdctl import ETCDCTL, NO_ETCDCTL

@@ -22,18 +22,18 @@ from revstore.errors import (
 from revstore.interfaces.backend import Durability, WriteBatch
 from revstore.plugin.manager import PluginManager
 from revstore.proto import rpc_pb2
-from revstore_offline.check import check
-from revstore_offline.defragment import defragment
-from revstore_offline.migrate import migrate
-from revstore_offline.restore import restore_snapshot
-from revstore_offline.salvage import Salvage, salvage
-from revstore_replica.damage import repair
-from revstore_replica.damage import repair_files as files
-from revstore_replica.settings import MemberSettings, PluginChoice
-from revstore_replica.startup import layout
-from revstore_replica.startup.datadir import has_data
-from revstore_state.mvcc import tables
-from revstore_state.requests import Tag
+from revstore_commands.offline.check import check
+from revstore_commands.offline.defragment import defragment
+from revstore_commands.offline.migrate import migrate
+from revstore_commands.offline.restore import restore_snapshot
+from revstore_commands.offline.salvage import Salvage, salvage
+from revstore_member.replica.damage import repair
+from revstore_member.replica.damage import repair_files as files
+from revstore_member.replica.settings import MemberSettings, PluginChoice
+from revstore_member.replica.startup import layout
+from revstore_member.replica.startup.datadir import has_data
+from revstore_member.state.mvcc import tables
+from revstore_member.state.requests import Tag
 from tests.support.faults.damage import digest, flip_pattern
 from tests.support.faults.tmpfs import mount_tmpfs
 from tests.support.members.repairs import announced, replace_files, set_aside_until

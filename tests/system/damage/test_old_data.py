@@ -12,8 +12,8 @@ import pytest
 import revstore
 from revstore.errors import CorruptionError
 from revstore.plugin.manager import PluginManager
-from revstore_embedded.settings import make_settings
-from revstore_offline.salvage import salvage
+from revstore_commands.offline.salvage import salvage
+from revstore_library.embedded.settings import make_settings
 from tests.support.faults.damage import digest
 from tests.support.process import REVSTORE, run_command
 from tests.support.stores.released_data import DATA, contents, expected, files, unpack

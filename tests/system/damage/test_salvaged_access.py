@@ -9,11 +9,11 @@ import revstore
 from revstore.interfaces.backend import Durability, WriteBatch
 from revstore.plugin.manager import PluginManager
 from revstore.proto.auth_pb2 import User
-from revstore_embedded.settings import make_settings
-from revstore_offline.salvage import salvage
-from revstore_state.auth import passwords
-from revstore_state.auth.state import AuthState
-from revstore_state.mvcc import tables
+from revstore_commands.offline.salvage import salvage
+from revstore_library.embedded.settings import make_settings
+from revstore_member.state.auth import passwords
+from revstore_member.state.auth.state import AuthState
+from revstore_member.state.mvcc import tables
 from tests.support.faults.damage import overwrite, page_start
 from tests.system.damage.small_store import PAIRS, create, read
 

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from revstore_replica.damage import repair_files as files
-from revstore_replica.startup import layout
+from revstore_member.replica.damage import repair_files as files
+from revstore_member.replica.startup import layout
 from tests.support.cluster import Cluster, MemberProcess
 from tests.support.faults.damage import digest, flip_pattern
 from tests.support.servers import members

@@ -10,7 +10,7 @@ import pytest
 import revstore
 from revstore.common.witness import WITNESS_NAME
 from revstore.errors import CorruptionError
-from revstore_replica.startup.manifest import SPARE
+from revstore_member.replica.startup.manifest import SPARE
 from tests.support.faults.damage import digest
 
 pytestmark = pytest.mark.slow

@@ -15,8 +15,8 @@ from urllib.request import ProxyHandler, build_opener
 import pytest
 import yaml
 
-from revstore_server.config.load import load_config
-from revstore_server.config.parser import parse_flags
+from revstore_member.server.config.load import load_config
+from revstore_member.server.config.parser import parse_flags
 from tests.support.etcd import free_ports, tool
 from tests.support.process import run_command, wait_for
 from tests.support.repository import REPOSITORY

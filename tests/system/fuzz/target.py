@@ -17,8 +17,8 @@ from revstore import errors
 from revstore.errors import ApiError
 from revstore.proto import health_pb2
 from revstore.proto import rpc_pb2 as rpc
-from revstore_api.messages import message_types
-from revstore_state.apply.requests import parse_txn
+from revstore_member.api.messages import message_types
+from revstore_member.state.apply.requests import parse_txn
 from tests.support.requests.malformed import nested_txn, number_field
 from tests.support.server import ServerProcess, start_server
 

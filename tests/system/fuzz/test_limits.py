@@ -13,7 +13,7 @@ import pytest
 
 from revstore import errors
 from revstore.proto import rpc_pb2 as rpc
-from revstore_api.watch import WATCH
+from revstore_member.api.watch import WATCH
 from revstore_net.unread_responses import STREAMS_BYTES_MAX
 from tests.support.process import wait_for
 from tests.support.requests.malformed import length_field, number_field, put_txn

@@ -19,12 +19,12 @@ from google.protobuf.message import Message
 from revstore.errors import ApiError
 from revstore.interfaces.backend import Pair
 from revstore.proto import rpc_pb2 as rpc
-from revstore_api.inprocess import DirectCall, DirectStream
-from revstore_replica.replica import Replica
-from revstore_state.apply.requests import PARSERS
-from revstore_state.mvcc import tables
-from revstore_state.mvcc.store import Store
-from revstore_state.requests import Tag
+from revstore_member.api.inprocess import DirectCall, DirectStream
+from revstore_member.replica.replica import Replica
+from revstore_member.state.apply.requests import PARSERS
+from revstore_member.state.mvcc import tables
+from revstore_member.state.mvcc.store import Store
+from revstore_member.state.requests import Tag
 from tests.support.members.virtual_cluster import VirtualCluster, VirtualMember
 from tests.support.requests.malformed import RequestGenerator
 from tests.system.fuzz.runs import SEED_VARIABLE

@@ -10,7 +10,7 @@ import grpc
 import pytest
 
 from revstore.proto import rpc_pb2 as rpc
-from revstore_api.watch import WATCH
+from revstore_member.api.watch import WATCH
 from tests.support.requests.malformed import (
     RequestGenerator,
     length_field,

@@ -4,7 +4,7 @@ import random
 
 from revstore.common.kernels import suspended
 from revstore.types import Event
-from revstore_state.watch.encode import event_fields
+from revstore_member.state.watch.encode import event_fields
 
 LONG_CASES = 200_000
 EVENTS = 300

@@ -9,8 +9,8 @@ from msgspec.structs import replace
 from revstore.common import kernels
 from revstore.interfaces.backend_tools import survey
 from revstore.plugin.manager import PluginManager
-from revstore_state.mvcc.store import Store
-from revstore_state.mvcc.tables import KEYSPACES
+from revstore_member.state.mvcc.store import Store
+from revstore_member.state.mvcc.tables import KEYSPACES
 from tests.support.stores.changes import change
 
 LONG_CASES = 1_000_000

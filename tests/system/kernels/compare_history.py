@@ -16,22 +16,22 @@ from revstore.common.steps import finish
 from revstore.errors import CorruptionError
 from revstore.plugin.manager import PluginManager
 from revstore_conformance.backend.harness import contents
-from revstore_state.mvcc.bulk import batches
-from revstore_state.mvcc.checks import hashing, scrub
-from revstore_state.mvcc.checks.checked_view import CheckedView
-from revstore_state.mvcc.checks.checksums import seal
-from revstore_state.mvcc.history.compaction import obsolete_keys
-from revstore_state.mvcc.history.log_pages import (
+from revstore_member.state.mvcc.bulk import batches
+from revstore_member.state.mvcc.checks import hashing, scrub
+from revstore_member.state.mvcc.checks.checked_view import CheckedView
+from revstore_member.state.mvcc.checks.checksums import seal
+from revstore_member.state.mvcc.history.compaction import obsolete_keys
+from revstore_member.state.mvcc.history.log_pages import (
     JOINED,
     NO_PREVIOUS,
     LogReader,
     Selection,
 )
-from revstore_state.mvcc.reads.key_ranges import ALL_KEYS, KeyRanges
-from revstore_state.mvcc.rows import changes
-from revstore_state.mvcc.rows.meta_row import read_ledger
-from revstore_state.mvcc.store import Store
-from revstore_state.mvcc.tables import CHANGES, KEYSPACES
+from revstore_member.state.mvcc.reads.key_ranges import ALL_KEYS, KeyRanges
+from revstore_member.state.mvcc.rows import changes
+from revstore_member.state.mvcc.rows.meta_row import read_ledger
+from revstore_member.state.mvcc.store import Store
+from revstore_member.state.mvcc.tables import CHANGES, KEYSPACES
 from tests.support.store import compact
 from tests.support.stores.rows import set_row
 

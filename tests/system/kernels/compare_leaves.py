@@ -7,9 +7,9 @@ from tempfile import TemporaryDirectory
 
 from revstore.common import kernels
 from revstore.errors import CorruptionError
-from revstore_backup.bolt.pages import PAGE_BYTES, join_rows
-from revstore_backup.bolt.reader import BoltFile
-from revstore_state.mvcc.bulk.batches import RowBatch
+from revstore_member.backup.bolt.pages import PAGE_BYTES, join_rows
+from revstore_member.backup.bolt.reader import BoltFile
+from revstore_member.state.mvcc.bulk.batches import RowBatch
 from tests.support.stores.bolt import write
 
 LONG_CASES = 100_000

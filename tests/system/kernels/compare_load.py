@@ -13,12 +13,12 @@ from revstore.common.steps import finish
 from revstore.errors import CorruptionError
 from revstore.interfaces.backend import Durability
 from revstore_conformance.backend.harness import contents
-from revstore_state.mvcc.bulk.log_loader import LogLoader
-from revstore_state.mvcc.bulk.refill import Refill
-from revstore_state.mvcc.reads import sorter
-from revstore_state.mvcc.rows.meta_row import StoreState
-from revstore_state.mvcc.rows.records import encode_kv, encode_tombstone
-from revstore_state.mvcc.tables import CURRENT, KEYSPACES, log_key
+from revstore_member.state.mvcc.bulk.log_loader import LogLoader
+from revstore_member.state.mvcc.bulk.refill import Refill
+from revstore_member.state.mvcc.reads import sorter
+from revstore_member.state.mvcc.rows.meta_row import StoreState
+from revstore_member.state.mvcc.rows.records import encode_kv, encode_tombstone
+from revstore_member.state.mvcc.tables import CURRENT, KEYSPACES, log_key
 from tests.support.store import memory_backend
 from tests.support.stores.bolt import in_batches
 

@@ -15,16 +15,16 @@ from revstore.common.steps import finish
 from revstore.errors import ApiError
 from revstore.plugin.manager import PluginManager
 from revstore.proto import rpc_pb2
-from revstore_api.range_stream import RangeStreamer
-from revstore_api.reads import range_response
-from revstore_replica.scheduler import Scheduler
-from revstore_replica.serving.long_reads import LongReads
-from revstore_state.apply.txn import read_txn
-from revstore_state.mvcc.reads.counts import CountCache
-from revstore_state.mvcc.rows import records
-from revstore_state.mvcc.store import Store
-from revstore_state.mvcc.tables import CURRENT, KEYSPACES
-from revstore_state.plans import make_query
+from revstore_member.api.range_stream import RangeStreamer
+from revstore_member.api.reads import range_response
+from revstore_member.replica.scheduler import Scheduler
+from revstore_member.replica.serving.long_reads import LongReads
+from revstore_member.state.apply.txn import read_txn
+from revstore_member.state.mvcc.reads.counts import CountCache
+from revstore_member.state.mvcc.rows import records
+from revstore_member.state.mvcc.store import Store
+from revstore_member.state.mvcc.tables import CURRENT, KEYSPACES
+from revstore_member.state.plans import make_query
 from tests.support.clock import ManualClock
 
 LONG_CASES = 1_000_000
@@ -86,7 +86,7 @@ def stream(store, request):
     )
     # The modes end a page at different rows only if values are huge or most are deleted.
     page_rows = 32 if records.RANGES.code else 7
-    with patch("revstore_api.range_stream.STREAM_READ_ROWS", page_rows):
+    with patch("revstore_member.api.range_stream.STREAM_READ_ROWS", page_rows):
         RangeStreamer(replica, call).on_message(request.SerializeToString())
     while steps:
         steps.pop()()

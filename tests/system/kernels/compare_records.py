@@ -12,7 +12,11 @@ from revstore.common import kernels
 from revstore.errors import InvariantViolation, TransportError
 from revstore.interfaces.consensus import Message, MessageType, Snapshot
 from revstore.types import Entry, EntryType
-from revstore_replica.peers.codec import SENT_TYPES, decode_message, encode_message
+from revstore_member.replica.peers.codec import (
+    SENT_TYPES,
+    decode_message,
+    encode_message,
+)
 from revstore_wal.encode import encode_entries, encode_record
 from revstore_wal.files import OsFiles
 from revstore_wal.syncer import make_syncer

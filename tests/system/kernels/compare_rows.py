@@ -6,7 +6,7 @@ from google.protobuf.message import DecodeError
 
 from revstore.common.kernels import suspended
 from revstore.proto import kv_pb2
-from revstore_embedded.rows import ROWS, decode_pair, decode_pairs
+from revstore_library.embedded.rows import ROWS, decode_pair, decode_pairs
 
 LONG_CASES = 200_000
 ROW_COUNT = 200

@@ -19,12 +19,12 @@ from revstore_lmdb.padding import PADDING, pad_range, unpad
 from revstore_lmdb.page_map import WALK
 from revstore_lmdb.pages import PageFile
 from revstore_lmdb.tree_check import TreeCheck
-from revstore_state.mvcc.bulk.batches import Column, read_in_place
-from revstore_state.mvcc.checked import checked
-from revstore_state.mvcc.checks.checked_view import CHECKS
-from revstore_state.mvcc.checks.checksums import checksums
-from revstore_state.mvcc.rows.records import RANGES
-from revstore_state.mvcc.tables import CURRENT, KEYSPACES
+from revstore_member.state.mvcc.bulk.batches import Column, read_in_place
+from revstore_member.state.mvcc.checked import checked
+from revstore_member.state.mvcc.checks.checked_view import CHECKS
+from revstore_member.state.mvcc.checks.checksums import checksums
+from revstore_member.state.mvcc.rows.records import RANGES
+from revstore_member.state.mvcc.tables import CURRENT, KEYSPACES
 
 LONG_CASES = 200_000
 FLIPS = 200

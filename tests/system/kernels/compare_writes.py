@@ -15,13 +15,13 @@ from unittest import mock
 from revstore.common import kernels
 from revstore.errors import ApiError
 from revstore.proto import rpc_pb2 as r
-from revstore_api.service import build_table
-from revstore_replica.serving.pending import Proposal
-from revstore_state.apply.dispatch import StateMachine
-from revstore_state.apply.entries import RequestEncoder
-from revstore_state.auth.info import AuthInfo
-from revstore_state.mvcc.tables import KEYSPACES
-from revstore_state.requests import Tag
+from revstore_member.api.service import build_table
+from revstore_member.replica.serving.pending import Proposal
+from revstore_member.state.apply.dispatch import StateMachine
+from revstore_member.state.apply.entries import RequestEncoder
+from revstore_member.state.auth.info import AuthInfo
+from revstore_member.state.mvcc.tables import KEYSPACES
+from revstore_member.state.requests import Tag
 from tests.support.batches import DirectBatch
 from tests.support.members.virtual_shell import VirtualShell
 

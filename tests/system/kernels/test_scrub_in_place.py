@@ -9,10 +9,10 @@ import pytest
 from revstore.common import kernels
 from revstore.interfaces.backend import Durability, WriteBatch
 from revstore_lmdb.pages import BIG_VALUE, PageFile
-from revstore_state.mvcc.bulk.batches import read_in_place
-from revstore_state.mvcc.checked import checked
-from revstore_state.mvcc.checks.scrub import verify_view
-from revstore_state.mvcc.tables import CURRENT, KEYSPACES
+from revstore_member.state.mvcc.bulk.batches import read_in_place
+from revstore_member.state.mvcc.checked import checked
+from revstore_member.state.mvcc.checks.scrub import verify_view
+from revstore_member.state.mvcc.tables import CURRENT, KEYSPACES
 from tests.support.kernels import needs_kernels
 from tests.system.kernels.compare_walk import PLUGINS, list_pages
 

@@ -11,9 +11,9 @@ from revstore.plugin.manager import PluginManager
 from revstore_lmdb.padding import PADDING
 from revstore_lmdb.pages import PageFile
 from revstore_lmdb.tree_check import TreeCheck
-from revstore_state.mvcc.checked import checked
-from revstore_state.mvcc.checks.checked_view import CHECKS
-from revstore_state.mvcc.tables import CURRENT, KEYSPACES
+from revstore_member.state.mvcc.checked import checked
+from revstore_member.state.mvcc.checks.checked_view import CHECKS
+from revstore_member.state.mvcc.tables import CURRENT, KEYSPACES
 from tests.support.kernels import needs_kernels
 
 KEYS = [b"%04d" % number for number in range(24)]

@@ -7,8 +7,8 @@ from revstore.cli.main import main
 
 def forcing_stays_with_the_survivor():
     """The members that join later do not learn that the operator chose the data."""
-    from revstore_integrity.identity.forced_recovery import RecoveryCheck
-    from revstore_replica.startup import conf_entries
+    from revstore_features.integrity.identity.forced_recovery import RecoveryCheck
+    from revstore_member.replica.startup import conf_entries
 
     conf_entries._record_entry = lambda forcing: b""
     RecoveryCheck._exchange_records = lambda self, statuses: None
@@ -24,7 +24,7 @@ def empty_archive_is_believed():
 
 def number_outlasts_the_disk():
     """A member without a past takes a leftover number for a request."""
-    from revstore_membership.automatic import forcing, newcomer
+    from revstore_features.membership.automatic import forcing, newcomer
 
     def create(self, settings, *arguments, create=newcomer.Newcomer.__init__):
         create(self, settings, *arguments)

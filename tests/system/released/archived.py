@@ -15,7 +15,7 @@ import revstore
 from revstore.common.steps import finish
 from revstore_archive.keys import new_key
 from revstore_archive.objects import FORMAT
-from revstore_backup.hashes import hash_state
+from revstore_member.backup.hashes import hash_state
 from tests.support.server import start_server
 from tests.support.stores.archives import files, wait_archived
 

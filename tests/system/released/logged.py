@@ -10,7 +10,7 @@ import sys
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from revstore_offline.replay import ScratchStore
+from revstore_commands.offline.replay import ScratchStore
 from tests.support.requests.log_entries import random_entries
 
 LOGS = Path(__file__).with_name("logs")

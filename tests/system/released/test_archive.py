@@ -11,7 +11,7 @@ from revstore_archive import catalog, merging
 from revstore_archive.objects import FORMAT
 from revstore_archive.plugin import open_history
 from revstore_archive.times import parse_time
-from revstore_offline.replay import ScratchStore
+from revstore_commands.offline.replay import ScratchStore
 from tests.support.releases import LEGACY_RELEASE, release
 from tests.support.stores.archives import (
     open_store,

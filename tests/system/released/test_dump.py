@@ -8,7 +8,7 @@ import pytest
 
 import revstore
 from revstore.errors import CorruptionError
-from revstore_backup.file import open_snapshot
+from revstore_member.backup.file import open_snapshot
 from tests.support.stores.released_data import DATA
 
 DUMP = gzip.decompress((DATA / "8fb6e99" / "backup.db.gz").read_bytes())

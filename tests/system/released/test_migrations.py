@@ -11,17 +11,17 @@ import pytest
 import revstore
 from revstore.errors import StorageError
 from revstore.plugin.manager import PluginManager
-from revstore_client.shared_files import SharedFiles
+from revstore_commands.offline.defragment import defragment
+from revstore_commands.offline.migrate import migrate
+from revstore_commands.offline.salvage import salvage
 from revstore_conformance.backend import harness
-from revstore_embedded.settings import make_settings
-from revstore_offline.defragment import defragment
-from revstore_offline.migrate import migrate
-from revstore_offline.salvage import salvage
-from revstore_state import migrations
-from revstore_state.apply.cluster import ClusterState
-from revstore_state.mvcc.rows.meta_row import oldest_format
-from revstore_state.mvcc.tables import ROW_KEYSPACES
-from revstore_state.snapshot.install import Installation
+from revstore_library.client.shared_files import SharedFiles
+from revstore_library.embedded.settings import make_settings
+from revstore_member.state import migrations
+from revstore_member.state.apply.cluster import ClusterState
+from revstore_member.state.mvcc.rows.meta_row import oldest_format
+from revstore_member.state.mvcc.tables import ROW_KEYSPACES
+from revstore_member.state.snapshot.install import Installation
 from tests.support.faults.damage import digest
 from tests.support.faults.tmpfs import mount_tmpfs
 from tests.support.process import run_command
@@ -64,7 +64,7 @@ with revstore.open(directory) as store:
 ENDLESS_CONVERSION = """
 import sys
 from revstore.cli.main import main
-from revstore_state.migrations import format_2
+from revstore_member.state.migrations import format_2
 
 def convert(engine, on_batch):
     while True:

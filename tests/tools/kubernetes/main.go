@@ -1,4 +1,4 @@
-// Prints the table of Kubernetes' kinds and fields that revstore_render reads, or with
+// Prints the table of Kubernetes' kinds and fields that revstore_commands.render reads, or with
 // -samples, objects of every kind as Kubernetes' own code encodes them.
 package main
 

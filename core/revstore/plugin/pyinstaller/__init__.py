@@ -13,10 +13,10 @@ BASE_PACKAGES = (
     "revstore",
     "revstore_http2",
     "revstore_net",
-    "revstore_state",
-    "revstore_replica",
-    "revstore_backup",
-    "revstore_embedded",
+    "revstore_member.state",
+    "revstore_member.replica",
+    "revstore_member.backup",
+    "revstore_library.embedded",
 )
 """No entry point names these, and they load kernels or other modules by name."""
 

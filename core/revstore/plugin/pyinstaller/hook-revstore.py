@@ -12,7 +12,7 @@ UNUSED = (
     "revstore.plugin.pyinstaller",
     "revstore.testing",
     "revstore_etcd",
-    "revstore_offline.commands",
+    "revstore_commands.offline.commands",
     "revstore_postgres",
 )
 

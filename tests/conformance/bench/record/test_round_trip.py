@@ -7,7 +7,6 @@ import msgspec
 import pytest
 
 from revstore.proto import rpc_pb2
-from revstore_api.recording.samples import MemberSamples
 from revstore_bench import remote
 from revstore_bench.engines import Revstore
 from revstore_bench.operations import Generator, Operation
@@ -17,8 +16,9 @@ from revstore_bench.record.summary import summarize
 from revstore_bench.spread import mean
 from revstore_bench.subjects import parse_subject
 from revstore_bench.workload import Workload, parse_workload, to_toml
-from revstore_embedded.recording import sample_file
-from revstore_embedded.settings import RECORD_VARIABLE
+from revstore_library.embedded.recording import sample_file
+from revstore_library.embedded.settings import RECORD_VARIABLE
+from revstore_member.api.recording.samples import MemberSamples
 from tests.support.members.observed import ObservedMember
 
 pytestmark = pytest.mark.slow

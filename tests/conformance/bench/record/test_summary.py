@@ -4,11 +4,11 @@ from random import Random
 
 import pytest
 
-from revstore_api.recording.samples import CallSample, StoreFacts
 from revstore_bench.record import observation
 from revstore_bench.record.observation import Observation
 from revstore_bench.record.summary import summarize
 from revstore_bench.workload import LIMITS, parse_workload, to_toml
+from revstore_member.api.recording.samples import CallSample, StoreFacts
 
 KINDS = ("get", "range", "count", "put", "insert", "delete", "grant", "revoke", "other")
 

@@ -7,9 +7,9 @@ import re
 import threading
 from contextlib import AsyncExitStack, contextmanager
 
-from revstore_console.server import open_console
-from revstore_ctl.changes.writing import Writer
-from revstore_ctl.commands import Flags
+from revstore_commands.console.server import open_console
+from revstore_commands.ctl.changes.writing import Writer
+from revstore_commands.ctl.commands import Flags
 from tests.support.process import READY_S, REVSTORE, LoggingProcess
 
 

@@ -12,8 +12,8 @@ from random import Random
 import pytest
 
 from revstore.cli.main import main
-from revstore_client.aio import connect
-from revstore_console import tracking, value_search
+from revstore_commands.console import tracking, value_search
+from revstore_library.client.aio import connect
 from tests.plugins.commands.console.api import WriteGate
 from tests.support.console import open_api
 from tests.support.stores.kubernetes_values import PASSWORD, leaks, secret_forms

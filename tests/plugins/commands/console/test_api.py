@@ -11,15 +11,15 @@ import pytest
 
 from revstore.interfaces.channel import ChannelTls
 from revstore.proto import rpc_pb2
-from revstore_client.aio import connect
-from revstore_client.caller import CallOptions
-from revstore_client.values import Member
-from revstore_console import listing, live, monitor
-from revstore_console.members import Probe
-from revstore_console.names import NameReader
-from revstore_console.scrape import Metrics
-from revstore_library.arguments import ALL
-from revstore_library.methods import ALARM
+from revstore_commands.console import listing, live, monitor
+from revstore_commands.console.members import Probe
+from revstore_commands.console.names import NameReader
+from revstore_commands.console.scrape import Metrics
+from revstore_library.client.aio import connect
+from revstore_library.client.caller import CallOptions
+from revstore_library.client.values import Member
+from revstore_library.store.arguments import ALL
+from revstore_library.store.methods import ALARM
 from tests.support.console import open_api
 from tests.support.server import start_server
 from tests.support.tls.certificates import make_identity

@@ -2,9 +2,9 @@
 
 from types import SimpleNamespace
 
-from revstore_console.archive_health import ArchiveHealth
-from revstore_console.members import Probe
-from revstore_console.scrape import Metrics
+from revstore_commands.console.archive_health import ArchiveHealth
+from revstore_commands.console.members import Probe
+from revstore_commands.console.scrape import Metrics
 
 NAMES = ("restorable_revision", "lag_seconds", "failures_total", "gaps_total")
 

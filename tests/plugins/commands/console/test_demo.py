@@ -7,8 +7,8 @@ import re
 import aiohttp
 import pytest
 
-from revstore_client.aio import connect
-from revstore_demo.samples import write_samples
+from revstore_commands.demo.samples import write_samples
+from revstore_library.client.aio import connect
 from tests.support.cluster import free_host
 from tests.support.console import Api
 from tests.support.process import REVSTORE, LoggingProcess

@@ -10,7 +10,7 @@ import pytest
 from selenium.webdriver import Keys
 
 import revstore
-from revstore_console import value_search
+from revstore_commands.console import value_search
 from tests.plugins.commands.console.api import WriteGate, console_thread
 from tests.support.browser import needs_chromium
 from tests.support.process import READY_S, wait_for
@@ -359,7 +359,7 @@ def test_read_only_console(page, visit, server, store, monkeypatch):
 
 def test_archive_cell(page, visit, tmp_path, monkeypatch):
     """The Cluster page has the restorable revision, and says when the archive fails."""
-    monkeypatch.setattr("revstore_console.archive_health.LAG_MAX_S", 0)
+    monkeypatch.setattr("revstore_commands.console.archive_health.LAG_MAX_S", 0)
     archive = tmp_path / "archive"
     flags = {"archive": archive.as_uri(), "archive_interval": "50ms"}
     with (

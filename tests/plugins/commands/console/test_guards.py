@@ -9,8 +9,8 @@ from urllib.parse import urlsplit
 import pytest
 
 from revstore.cli.main import main
-from revstore_console.api import ROUTES
-from revstore_console.command import ui
+from revstore_commands.console.api import ROUTES
+from revstore_commands.console.command import ui
 from tests.support.console import open_api
 
 pytestmark = pytest.mark.slow

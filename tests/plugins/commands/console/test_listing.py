@@ -9,7 +9,7 @@ import pytest
 
 from revstore.common.terminal import unescape
 from revstore.proto import rpc_pb2
-from revstore_console import listing
+from revstore_commands.console import listing
 
 
 class Keys:

@@ -12,7 +12,7 @@ import pytest
 from selenium.webdriver import Keys
 
 import revstore
-from revstore_client.aio import connect
+from revstore_library.client.aio import connect
 from tests.support.browser import needs_chromium
 from tests.support.process import REVSTORE, LoggingProcess, wait_for
 from tests.support.server import start_server

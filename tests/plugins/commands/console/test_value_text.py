@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from revstore_console import value_search, values
+from revstore_commands.console import value_search, values
 from tests.support.stores.kubernetes_values import config_map
 
 pytestmark = pytest.mark.slow

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from revstore_ctl.queries.identity import _common_name
+from revstore_commands.ctl.queries.identity import _common_name
 from tests.support.console import open_api
 from tests.support.etcd import (
     ETCD,

@@ -122,7 +122,7 @@ def test_every_answer_is_lost_once(store, ctl, monkeypatch):
         return result
 
     monkeypatch.setattr(AsyncClient, "txn", txn)
-    monkeypatch.setattr("revstore_ctl.batches.ITEMS_MAX", 15)
+    monkeypatch.setattr("revstore_commands.ctl.batches.ITEMS_MAX", 15)
     code, text, _ = ctl.run("move /app/ /new/ --prefix -y")
     assert (code, "wrote 151 keys, and deleted 151" in text) == (0, True)
     monkeypatch.undo()

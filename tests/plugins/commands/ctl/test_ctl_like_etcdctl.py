@@ -161,7 +161,7 @@ def test_lost_lock_stops_the_command(url, ours):
 
 def test_lock_lost_just_before_the_command_ends(url, ours, monkeypatch):
     """The exit code is 1, even if the command ends before the watch reports the loss."""
-    watch = "revstore_ctl.commands.concurrency._Holder._fail_when_lost"
+    watch = "revstore_commands.ctl.commands.concurrency._Holder._fail_when_lost"
     monkeypatch.setattr(watch, lambda *_: asyncio.Event().wait())
     delete = shlex.join([*REVSTORE, f"--endpoints={url}", "--dial-timeout=60s", "del"])
     ours(f"lock late -- sh -c {shlex.quote(f'{delete} $ETCD_LOCK_KEY; true')}", code=1)

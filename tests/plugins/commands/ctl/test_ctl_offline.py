@@ -11,12 +11,12 @@ import pytest
 from revstore import errors
 from revstore.cli.output import bytes_fields
 from revstore.errors import ApiError, Code, Unavailable, UsageError
-from revstore_client.retry import OutcomeUnknown
-from revstore_ctl.commands import duration
-from revstore_ctl.commands.session import HINTS, hint
-from revstore_ctl.commands.txn import parse
-from revstore_ctl.commands.values import decode, format_size
-from revstore_library.txn import Compare, Delete, Get, Put
+from revstore_commands.ctl.commands import duration
+from revstore_commands.ctl.commands.session import HINTS, hint
+from revstore_commands.ctl.commands.txn import parse
+from revstore_commands.ctl.commands.values import decode, format_size
+from revstore_library.client.retry import OutcomeUnknown
+from revstore_library.store.txn import Compare, Delete, Get, Put
 from tests.support.cli import Cli
 
 
@@ -24,7 +24,7 @@ from tests.support.cli import Cli
 def connect(monkeypatch: pytest.MonkeyPatch) -> AsyncMock:
     """A mock for ``connect``. Its client has no methods, so any request fails."""
     mock = AsyncMock(return_value=nullcontext())
-    monkeypatch.setattr("revstore_ctl.commands.session.connect", mock)
+    monkeypatch.setattr("revstore_commands.ctl.commands.session.connect", mock)
     return mock
 
 

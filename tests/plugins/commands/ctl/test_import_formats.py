@@ -17,18 +17,18 @@ from pyarrow import parquet
 
 from revstore.errors import ConfigError
 from revstore.proto.kv_pb2 import KeyValue
-from revstore_ctl.transfer import formats
-from revstore_ctl.transfer.base64_choice import Base64
-from revstore_ctl.transfer.findings import Findings
-from revstore_ctl.transfer.records import Record
-from revstore_ctl.transfer.target import FORMATS
+from revstore_commands.ctl.transfer import formats
+from revstore_commands.ctl.transfer.base64_choice import Base64
+from revstore_commands.ctl.transfer.findings import Findings
+from revstore_commands.ctl.transfer.records import Record
+from revstore_commands.ctl.transfer.target import FORMATS
 from tests.plugins.commands.ctl.transfers import export, plain, read
 
 AWKWARD = [*" a\"\\\0\n\r\x1a\x85\u2028\ufeff\U0001f600';,\t=", "\\x41", "1", "\xe9"]
 BYTES = st.binary() | st.lists(st.sampled_from(AWKWARD)).map("".join).map(str.encode)
 GOOD = '{"key": "a", "value": "\xe9\u2028"}\n\n {"key": "b", "value_base64": "/w=="}\n'
 PAIRS = {b"/app/cfg": b"true", b"/app/mode": b"on", b"/app/none": b"", b"/x": b"\xff"}
-BLOCK = "revstore_ctl.transfer.text.BLOCK_CHARACTERS"
+BLOCK = "revstore_commands.ctl.transfer.text.BLOCK_CHARACTERS"
 REVISIONS = {"create_revision": 2, "mod_revision": 3, "version": 2}
 
 
@@ -104,7 +104,7 @@ def test_json_is_read_at_any_block_size(name, monkeypatch):
     text = documents()[name]
     assert pairs_in(gzip.compress(text.encode("utf-16"))) == PAIRS
     monkeypatch.setattr(formats, "_HEAD_BYTES", 4)
-    monkeypatch.setattr("revstore_ctl.transfer.json_stream._LOOKAHEAD", 24)
+    monkeypatch.setattr("revstore_commands.ctl.transfer.json_stream._LOOKAHEAD", 24)
     for size in (1, 2, 7, 50):
         monkeypatch.setattr(BLOCK, size)
         assert pairs_in(text) == PAIRS

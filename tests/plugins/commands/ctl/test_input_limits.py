@@ -14,13 +14,13 @@ import pytest
 from pyarrow import parquet
 
 from revstore.errors import ConfigError, UsageError
-from revstore_ctl.commands import standard_input, txn
-from revstore_ctl.transfer import records
-from revstore_ctl.transfer.parquet import read_records
-from revstore_ctl.transfer.target import FORMATS
-from revstore_render import gzipped
-from revstore_render.kubernetes.hiding import hide_secrets
-from revstore_state.apply.size_limits import REQUEST_BYTES_MAX
+from revstore_commands.ctl.commands import standard_input, txn
+from revstore_commands.ctl.transfer import records
+from revstore_commands.ctl.transfer.parquet import read_records
+from revstore_commands.ctl.transfer.target import FORMATS
+from revstore_commands.render import gzipped
+from revstore_commands.render.kubernetes.hiding import hide_secrets
+from revstore_member.state.apply.size_limits import REQUEST_BYTES_MAX
 from tests.plugins.commands.ctl.transfers import export, plain, read
 
 SCALE = 1 << 12
@@ -36,7 +36,7 @@ LIMITS = {
 @pytest.fixture
 def small_limits(monkeypatch):
     """Divide every limit on sizes by ``SCALE``."""
-    modules = {n: import_module(f"revstore_ctl.transfer.{n}") for n in LIMITS}
+    modules = {n: import_module(f"revstore_commands.ctl.transfer.{n}") for n in LIMITS}
     for name, module in modules.items():
         for limit in LIMITS[name].split():
             monkeypatch.setattr(module, limit, getattr(module, limit) // SCALE)
@@ -120,7 +120,7 @@ def test_one_large_row_among_small_ones_is_refused(small_limits):
 def test_a_repeated_value_is_not_unpacked_for_many_rows_at_once(monkeypatch):
     """Parquet stores it once."""
     size = 100_000
-    monkeypatch.setattr("revstore_ctl.transfer.parquet._BATCH_BYTES_MAX", size)
+    monkeypatch.setattr("revstore_commands.ctl.transfer.parquet._BATCH_BYTES_MAX", size)
     table = pyarrow.table({"key": [b"a"] * 32, "value": [b"x" * size] * 32})
     parquet.write_table(table, file := io.BytesIO())
     tracemalloc.start()

@@ -6,11 +6,11 @@ from random import Random
 
 import pytest
 
-from revstore_ctl import line_diff
-from revstore_ctl.queries import tally
-from revstore_ctl.queries.usage_tree import Shape, TreeBuilder
-from revstore_ctl.rendering import diff_values
-from revstore_render import indented
+from revstore_commands.ctl import line_diff
+from revstore_commands.ctl.queries import tally
+from revstore_commands.ctl.queries.usage_tree import Shape, TreeBuilder
+from revstore_commands.ctl.rendering import diff_values
+from revstore_commands.render import indented
 
 
 def totals(node):

@@ -9,13 +9,13 @@ import pytest
 
 import revstore
 from revstore import aio, errors
-from revstore_ctl.commands.history import _ending
-from revstore_ctl.queries import events, reading, usage
-from revstore_ctl.queries.diff import diff_prefix
-from revstore_ctl.queries.history import KeyHistory, key_history
-from revstore_ctl.queries.stored_usage import measure_stored_usage
-from revstore_ctl.queries.usage import measure_usage
-from revstore_library.arguments import ALL
+from revstore_commands.ctl.commands.history import _ending
+from revstore_commands.ctl.queries import events, reading, usage
+from revstore_commands.ctl.queries.diff import diff_prefix
+from revstore_commands.ctl.queries.history import KeyHistory, key_history
+from revstore_commands.ctl.queries.stored_usage import measure_stored_usage
+from revstore_commands.ctl.queries.usage import measure_usage
+from revstore_library.store.arguments import ALL
 from tests.support.stores.released_data import DATA, unpack
 
 pytestmark = pytest.mark.slow

@@ -11,8 +11,8 @@ import pytest
 
 from revstore.client import AsyncClient
 from revstore.errors import RevstoreError
-from revstore_ctl.changes.receipts import KEPT_S
-from revstore_ctl.changes.writing import Writer
+from revstore_commands.ctl.changes.receipts import KEPT_S
+from revstore_commands.ctl.changes.writing import Writer
 from tests.plugins.commands.ctl.changes import contents, fill, run_undo
 from tests.support.servers.fixtures import TXN_OPS_MAX
 

@@ -8,11 +8,11 @@ import pytest
 import revstore
 from revstore import aio
 from revstore.errors import CompactedError
-from revstore_ctl.queries.events import read_events
-from revstore_ctl.queries.history import key_history
-from revstore_ctl.queries.readable import readable_runs
-from revstore_ctl.queries.reading import revision_bounds
-from revstore_ctl.queries.usage import measure_usage
+from revstore_commands.ctl.queries.events import read_events
+from revstore_commands.ctl.queries.history import key_history
+from revstore_commands.ctl.queries.readable import readable_runs
+from revstore_commands.ctl.queries.reading import revision_bounds
+from revstore_commands.ctl.queries.usage import measure_usage
 from tests.support.server import start_server
 
 pytestmark = pytest.mark.slow

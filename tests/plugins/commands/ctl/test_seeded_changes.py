@@ -13,12 +13,12 @@ import pytest
 import revstore.aio
 from revstore import errors
 from revstore.client import OutcomeUnknown
-from revstore_ctl.changes.plan import open_plan
-from revstore_ctl.changes.planning import State, plan_copy, plan_revert, select
-from revstore_ctl.changes.receipts import Receipts
-from revstore_ctl.changes.writing import ConflictError, Writer
-from revstore_ctl.queries.reading import current_revision
-from revstore_ctl.transfer.importer import Existing
+from revstore_commands.ctl.changes.plan import open_plan
+from revstore_commands.ctl.changes.planning import State, plan_copy, plan_revert, select
+from revstore_commands.ctl.changes.receipts import Receipts
+from revstore_commands.ctl.changes.writing import ConflictError, Writer
+from revstore_commands.ctl.queries.reading import current_revision
+from revstore_commands.ctl.transfer.importer import Existing
 from tests.plugins.commands.ctl.changes import run_undo
 from tests.support.servers.fixtures import TXN_OPS_MAX
 

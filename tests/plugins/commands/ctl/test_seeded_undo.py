@@ -47,8 +47,8 @@ class Stage:
             await self.interrupt(is_gentle=False)
 
         monkeypatch.setattr(AsyncClient, "txn", txn)
-        monkeypatch.setattr("revstore_ctl.batches.ITEMS_MAX", 3)
-        monkeypatch.setattr("revstore_ctl.changes.writing.ATOMIC_STEPS_MAX", 4)
+        monkeypatch.setattr("revstore_commands.ctl.batches.ITEMS_MAX", 3)
+        monkeypatch.setattr("revstore_commands.ctl.changes.writing.ATOMIC_STEPS_MAX", 4)
 
     def reset(self, seed):
         """Write a random history under new folders; return a revision within it."""

@@ -9,10 +9,10 @@ from tests.support.server import start_server
 
 UNUSED = (
     "importlib.metadata",
-    "revstore_embedded",
+    "revstore_library.embedded",
     "revstore_grpc.server",
     "revstore_net.tls",
-    "revstore_state",
+    "revstore_member.state",
 )
 
 

@@ -13,7 +13,7 @@ import psutil
 import pytest
 
 import revstore
-from revstore_ctl.copies import serve_copy
+from revstore_commands.ctl.copies import serve_copy
 from tests.plugins.commands.ctl.servers import ETCD_KIND, start
 from tests.support.etcd import needs_etcd
 from tests.support.process import wait_for

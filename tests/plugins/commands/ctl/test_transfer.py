@@ -11,8 +11,8 @@ from urllib.request import urlopen
 
 import pytest
 
-from revstore_ctl.transfer import importer
-from revstore_ctl.transfer.importer import Importer
+from revstore_commands.ctl.transfer import importer
+from revstore_commands.ctl.transfer.importer import Importer
 from tests.support.etcd import ETCD, needs_etcd, needs_tools, tool
 from tests.support.servers.fixtures import REQUEST_BYTES_MAX, TXN_OPS_MAX
 

@@ -3,9 +3,9 @@
 import io
 
 from revstore.proto.kv_pb2 import KeyValue
-from revstore_ctl.transfer.export import open_writer
-from revstore_ctl.transfer.staging import ReadOptions, stage_file
-from revstore_ctl.transfer.target import Format
+from revstore_commands.ctl.transfer.export import open_writer
+from revstore_commands.ctl.transfer.staging import ReadOptions, stage_file
+from revstore_commands.ctl.transfer.target import Format
 
 
 def read(content, **options):

@@ -9,10 +9,10 @@ import pytest
 import revstore
 from revstore.errors import CorruptionError, RevstoreError
 from revstore.plugin.manager import PluginManager
-from revstore_embedded.settings import make_settings
-from revstore_offline.check import check
-from revstore_offline.migrate import migrate
-from revstore_replica.startup import layout
+from revstore_commands.offline.check import check
+from revstore_commands.offline.migrate import migrate
+from revstore_library.embedded.settings import make_settings
+from revstore_member.replica.startup import layout
 
 pytestmark = pytest.mark.slow
 

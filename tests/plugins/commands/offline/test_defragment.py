@@ -10,7 +10,7 @@ import revstore
 from revstore.cli.main import main
 from revstore.errors import ConfigError, LockedError
 from revstore.plugin.manager import PluginManager
-from revstore_offline.defragment import defragment
+from revstore_commands.offline.defragment import defragment
 
 
 @pytest.mark.slow

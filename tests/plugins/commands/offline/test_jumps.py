@@ -12,15 +12,15 @@ from revstore.interfaces.recoveries import Recoveries, Restore
 from revstore.plugin.manager import PluginManager
 from revstore.proto import rpc_pb2
 from revstore.proto.membership_pb2 import ClusterMemberAttrSetRequest as Announcement
-from revstore_embedded.settings import make_settings
-from revstore_offline.check import check
-from revstore_offline.restore import Revisions, restore_snapshot
-from revstore_offline.salvage import salvage
-from revstore_replica.settings import MemberSettings, PluginChoice
-from revstore_state.apply.recoveries import jump_target
-from revstore_state.mvcc.history.skips import Skips
-from revstore_state.mvcc.reads.key_count import count_keys
-from revstore_state.mvcc.tables import ROW_KEYSPACES, SYSTEM_KEYSPACES
+from revstore_commands.offline.check import check
+from revstore_commands.offline.restore import Revisions, restore_snapshot
+from revstore_commands.offline.salvage import salvage
+from revstore_library.embedded.settings import make_settings
+from revstore_member.replica.settings import MemberSettings, PluginChoice
+from revstore_member.state.apply.recoveries import jump_target
+from revstore_member.state.mvcc.history.skips import Skips
+from revstore_member.state.mvcc.reads.key_count import count_keys
+from revstore_member.state.mvcc.tables import ROW_KEYSPACES, SYSTEM_KEYSPACES
 from tests.support.members.virtual_cluster import UNSYNCED_LOG, VirtualCluster
 from tests.support.stores.archives import open_store, restored, run
 

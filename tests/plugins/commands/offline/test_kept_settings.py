@@ -10,7 +10,7 @@ import pytest
 import revstore
 from revstore.errors import ConfigError
 from revstore.plugin.manager import PluginManager
-from revstore_replica.startup.manifest import read_manifest
+from revstore_member.replica.startup.manifest import read_manifest
 from tests.support.cli import cli
 
 __all__ = ["cli"]

@@ -9,9 +9,9 @@ import pytest
 
 from revstore.errors import ConfigError, LockedError
 from revstore.plugin.manager import PluginManager
-from revstore_embedded.settings import make_settings
-from revstore_offline.datadir import BuildResult
-from revstore_offline.migrate import migrate
+from revstore_commands.offline.datadir import BuildResult
+from revstore_commands.offline.migrate import migrate
+from revstore_library.embedded.settings import make_settings
 from tests.support.etcd import (
     ETCD,
     free_ports,

@@ -12,12 +12,12 @@ from revstore.plugin.manager import PluginManager
 from revstore.proto.auth_pb2 import Role, User
 from revstore.proto.lease_pb2 import Lease
 from revstore.proto.rpc_pb2 import AlarmMember
-from revstore_backup import schema
-from revstore_backup.file import open_snapshot
-from revstore_embedded.settings import make_settings
-from revstore_offline.restore import Revisions, restore_snapshot
-from revstore_state.mvcc.rows.records import encode_kv, encode_tombstone
-from revstore_state.mvcc.tables import log_key
+from revstore_commands.offline.restore import Revisions, restore_snapshot
+from revstore_library.embedded.settings import make_settings
+from revstore_member.backup import schema
+from revstore_member.backup.file import open_snapshot
+from revstore_member.state.mvcc.rows.records import encode_kv, encode_tombstone
+from revstore_member.state.mvcc.tables import log_key
 from tests.support.cluster import Cluster
 from tests.support.etcd import needs_tools, tool
 from tests.support.process import run_command, wait_for

@@ -6,7 +6,7 @@ import re
 import pytest
 
 import revstore
-from revstore_offline.ownership import keeping_owner
+from revstore_commands.offline.ownership import keeping_owner
 from tests.support.process import run_command
 from tests.support.stores.archives import open_store, run
 

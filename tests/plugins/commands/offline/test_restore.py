@@ -12,20 +12,20 @@ import pytest
 import revstore
 from revstore.errors import ConfigError, CorruptionError, StorageError
 from revstore.plugin.manager import PluginManager
-from revstore_embedded.settings import make_settings
-from revstore_offline.salvage import salvage
-from revstore_state.mvcc.rows.records import encode_kv
-from revstore_state.mvcc.tables import log_key
+from revstore_commands.offline.salvage import salvage
+from revstore_library.embedded.settings import make_settings
+from revstore_member.state.mvcc.rows.records import encode_kv
+from revstore_member.state.mvcc.tables import log_key
 from tests.support.process import run_command
 from tests.support.stores.bolt import write
 
 KILL_POINTS = (
-    "revstore_backup.load.load_history",
-    "revstore_backup.load.Alarms",
-    "revstore_offline.restore.add_member",
-    "revstore_offline.datadir.MemberBuilder.write_log",
+    "revstore_member.backup.load.load_history",
+    "revstore_member.backup.load.Alarms",
+    "revstore_commands.offline.restore.add_member",
+    "revstore_commands.offline.datadir.MemberBuilder.write_log",
     "revstore_wal.log.SegmentWal.save_snapshot",
-    "revstore_offline.datadir.DataDir.complete",
+    "revstore_commands.offline.datadir.DataDir.complete",
 )
 """The restore process is killed when it calls one of these."""
 
@@ -78,7 +78,7 @@ def test_failed_restore_leaves_nothing_behind(
     def interrupted(*_: object) -> None:
         raise KeyboardInterrupt
 
-    monkeypatch.setattr("revstore_offline.restore.add_member", interrupted)
+    monkeypatch.setattr("revstore_commands.offline.restore.add_member", interrupted)
     (tmp_path / "empty").mkdir()
     for target in (tmp_path / "new" / "data", tmp_path / "empty"):
         with pytest.raises(KeyboardInterrupt):

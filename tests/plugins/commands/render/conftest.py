@@ -2,7 +2,7 @@
 
 import pytest
 
-from revstore_ctl import rendering
+from revstore_commands.ctl import rendering
 from tests.support.cli import cli
 from tests.support.plugins.distributions import site
 from tests.support.servers.fixtures import own_store, revstore_url

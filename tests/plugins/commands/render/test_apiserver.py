@@ -10,8 +10,8 @@ import yaml
 
 import revstore
 from revstore.hookspecs import ProposedWrite
-from revstore_ctl.rendering import render
-from revstore_render.kubernetes.checks import check
+from revstore_commands.ctl.rendering import render
+from revstore_commands.render.kubernetes.checks import check
 from tests.support.kubernetes import needs_apiserver, start_apiserver
 from tests.support.process import wait_for
 from tests.support.server import start_server

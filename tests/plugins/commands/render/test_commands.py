@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from revstore_render.kubernetes.checks import UNREADABLE
+from revstore_commands.render.kubernetes.checks import UNREADABLE
 from tests.support.process import run_command
 from tests.support.stores.kubernetes_values import (
     PASSWORD,

@@ -6,9 +6,9 @@ import cbor2
 import pytest
 
 from revstore.hookspecs import RendererPlugin
-from revstore_ctl import renderers, rendering
-from revstore_ctl.render_process import Reply
-from revstore_ctl.rendering import diff_values, render, try_render
+from revstore_commands.ctl import renderers, rendering
+from revstore_commands.ctl.render_process import Reply
+from revstore_commands.ctl.rendering import diff_values, render, try_render
 from tests.support.stores.kubernetes_values import (
     PASSWORD,
     SECRET_KEY,

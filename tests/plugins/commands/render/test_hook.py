@@ -9,9 +9,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from revstore.hookspecs import RendererPlugin
-from revstore_ctl import render_process, renderers, rendering
-from revstore_ctl.render_process import Reply
-from revstore_ctl.rendering import diff_values, render
+from revstore_commands.ctl import render_process, renderers, rendering
+from revstore_commands.ctl.render_process import Reply
+from revstore_commands.ctl.rendering import diff_values, render
 from tests.support.repository import REPOSITORY
 from tests.support.stores.kubernetes_values import (
     PASSWORD,

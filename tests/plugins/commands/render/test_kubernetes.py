@@ -8,8 +8,8 @@ from random import Random
 import pytest
 import yaml
 
-from revstore_ctl.rendering import diff_values, render
-from revstore_render.kubernetes import renderer, schema
+from revstore_commands.ctl.rendering import diff_values, render
+from revstore_commands.render.kubernetes import renderer, schema
 from tests.plugins.commands.render.samples import SAMPLES, read_samples
 from tests.support.process import run_command
 from tests.support.repository import REPOSITORY

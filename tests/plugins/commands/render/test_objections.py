@@ -8,7 +8,7 @@ import pytest
 
 from revstore.cli import output
 from revstore.hookspecs import ProposedWrite
-from revstore_render.kubernetes import checks
+from revstore_commands.render.kubernetes import checks
 from tests.support.stores.kubernetes_values import config_map
 
 ENCRYPTED = b"k8s:enc:aesgcm:v1:key1:\x01\x02"

@@ -2,7 +2,7 @@
 
 import pytest
 
-from revstore_activity import meters
+from revstore_features.activity import meters
 from tests.support.cli import cli
 from tests.support.members.fixtures import cluster, make_cluster
 from tests.support.members.observed import ObservedMember

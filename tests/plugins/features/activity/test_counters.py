@@ -6,11 +6,11 @@ import pytest
 
 from revstore.common.steps import finish
 from revstore.proto import rpc_pb2 as pb
+from revstore_member.state.mvcc.reads.key_count import count_keys
+from revstore_member.state.mvcc.reads.query import RangeQuery
+from revstore_member.state.mvcc.store import Store
+from revstore_member.state.mvcc.tables import KEYSPACES
 from revstore_memory.backend import MemoryBackend
-from revstore_state.mvcc.reads.key_count import count_keys
-from revstore_state.mvcc.reads.query import RangeQuery
-from revstore_state.mvcc.store import Store
-from revstore_state.mvcc.tables import KEYSPACES
 
 
 def test_key_count():

@@ -4,7 +4,7 @@ import pytest
 
 from revstore.activity.reports import GRACE_S
 from revstore.proto import rpc_pb2
-from revstore_activity import recording
+from revstore_features.activity import recording
 from tests.support.programs import run_python
 
 PUT = rpc_pb2.PutRequest(key=b"secret-key", value=b"secret-value")
@@ -74,5 +74,5 @@ def test_start_loads_nothing_for_recordings(tmp_path):
         "print(*sys.modules)"
     )
     loaded = run_python("-c", script, cwd=tmp_path)
-    assert "revstore_activity.monitor" in loaded
+    assert "revstore_features.activity.monitor" in loaded
     assert ".recording" not in loaded

@@ -8,9 +8,9 @@ from revstore import errors
 from revstore.activity.reports import GRACE_S, Load
 from revstore.errors import ApiError
 from revstore.proto import rpc_pb2 as pb
-from revstore_activity import monitor, windows
-from revstore_activity.finished import KeyRange
-from revstore_ctl.queries.activity import merge_reports
+from revstore_commands.ctl.queries.activity import merge_reports
+from revstore_features.activity import monitor, windows
+from revstore_features.activity.finished import KeyRange
 
 EVERYTHING = pb.RangeRequest(key=b"\0", range_end=b"\0")
 

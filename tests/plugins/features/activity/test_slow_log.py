@@ -8,10 +8,10 @@ from google.protobuf.descriptor import FieldDescriptor
 from revstore.common import logs
 from revstore.proto import rpc_pb2 as pb
 from revstore.proto.raft_internal_pb2 import InternalRaftRequest
-from revstore_activity.finished import request_type
-from revstore_replica.serving import slow_requests
-from revstore_replica.serving.request_text import request_text
-from revstore_replica.storage import applier
+from revstore_features.activity.finished import request_type
+from revstore_member.replica.serving import slow_requests
+from revstore_member.replica.serving.request_text import request_text
+from revstore_member.replica.storage import applier
 from tests.support.members.observed import ADDRESS
 
 SECRET = b"hunter2"

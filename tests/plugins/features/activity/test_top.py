@@ -15,8 +15,8 @@ from rich.console import Console
 
 import revstore
 from revstore import aio
-from revstore_ctl.commands.activity_view import ReportView
-from revstore_ctl.queries.activity import (
+from revstore_commands.ctl.commands.activity_view import ReportView
+from revstore_commands.ctl.queries.activity import (
     LaggingWatcher,
     Load,
     MemberState,
@@ -132,7 +132,9 @@ def test_members_are_merged(servers):
 def test_a_secure_viewer_polls_no_plain_url(servers, monkeypatch):
     """Root's token must not leave TLS because a member advertises another scheme."""
     secure = servers[0].tcp_url
-    monkeypatch.setattr("revstore_client.endpoints._has_tls", lambda url: url == secure)
+    monkeypatch.setattr(
+        "revstore_library.client.endpoints._has_tls", lambda url: url == secure
+    )
 
     async def run():
         async with (

@@ -13,10 +13,10 @@ import pytest
 import revstore
 from revstore import errors
 from revstore.proto import rpc_pb2, v3lock_pb2
-from revstore_audit import auditor, writer
-from revstore_audit.auditor import Auditor
-from revstore_audit.outputs import SharedStream
-from revstore_audit.writer import AuditWriter
+from revstore_features.audit import auditor, writer
+from revstore_features.audit.auditor import Auditor
+from revstore_features.audit.outputs import SharedStream
+from revstore_features.audit.writer import AuditWriter
 from tests.support.cli import cli
 from tests.support.members.featured import ADDRESS, FeaturedMember
 from tests.support.process import wait_for

@@ -2,7 +2,7 @@
 
 import pytest
 
-from revstore_clients.plugin import attach_member
+from revstore_features.clients.plugin import attach_member
 from tests.support.cli import cli
 from tests.support.members.featured import FeaturedMember
 

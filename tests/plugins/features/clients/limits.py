@@ -2,8 +2,8 @@
 
 from revstore import errors
 from revstore.proto import rpc_pb2
-from revstore_clients import refusals
-from revstore_clients.roles import LimitRole
+from revstore_features.clients import refusals
+from revstore_features.clients.roles import LimitRole
 
 PUT = rpc_pb2.PutRequest(key=b"k")
 CREATE = rpc_pb2.WatchRequest(create_request={"key": b"k"})

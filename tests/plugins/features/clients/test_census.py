@@ -8,7 +8,7 @@ from revstore import errors
 from revstore.activity.reports import DISCONNECT_PATH, LIST_PATH, MemberConnections
 from revstore.errors import Code
 from revstore.proto import rpc_pb2
-from revstore_state.auth.tokens import TOKEN_TTL_S
+from revstore_member.state.auth.tokens import TOKEN_TTL_S
 
 CREATE = rpc_pb2.WatchRequest(create_request={"key": b"k"})
 PUT = rpc_pb2.PutRequest(key=b"k")

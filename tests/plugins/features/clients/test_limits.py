@@ -8,9 +8,14 @@ from hypothesis import strategies as st
 
 from revstore import errors
 from revstore.proto import health_pb2, rpc_pb2, v3election_pb2, v3lock_pb2
-from revstore_clients import refusals
-from revstore_clients.limiter import Limiter
-from revstore_clients.roles import LIMIT_MAX, LimitRole, effective_limits, limit_roles
+from revstore_features.clients import refusals
+from revstore_features.clients.limiter import Limiter
+from revstore_features.clients.roles import (
+    LIMIT_MAX,
+    LimitRole,
+    effective_limits,
+    limit_roles,
+)
 from tests.plugins.features.clients.limits import CREATE, PUT, limit, served
 from tests.support.members.featured import ADDRESS
 
@@ -48,7 +53,9 @@ def test_no_frame_without_a_limit(member):
             member.batch("KV/Put", [PUT, PUT])
         finally:
             sys.setprofile(None)
-        return [f for f in files if "revstore_clients" in f or "interception" in f]
+        return [
+            f for f in files if "revstore_features/clients" in f or "interception" in f
+        ]
 
     assert not frames()
     limit(member, "ann", requests=1)

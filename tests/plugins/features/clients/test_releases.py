@@ -6,12 +6,12 @@ import pytest
 
 from revstore import errors
 from revstore.proto import rpc_pb2
-from revstore_api.inprocess import invoke
-from revstore_api.messages import message_types
-from revstore_api.service import build_table
-from revstore_clients import refusals, releases
-from revstore_clients.plugin import attach_member
-from revstore_clients.roles import LimitRole
+from revstore_features.clients import refusals, releases
+from revstore_features.clients.plugin import attach_member
+from revstore_features.clients.roles import LimitRole
+from revstore_member.api.inprocess import invoke
+from revstore_member.api.messages import message_types
+from revstore_member.api.service import build_table
 from tests.plugins.features.clients.limits import CREATE, limit, served
 from tests.support.members.featured import full_path
 from tests.support.members.virtual_cluster import VirtualCluster

@@ -14,8 +14,8 @@ from revstore.interfaces.transport import Method, MethodKind, ServeOptions
 from revstore.plugin.manager import PluginManager
 from revstore.proto import rpc_pb2
 from revstore.recipes import Queue
-from revstore_clients.idle_streams import IDLE_MAX, TOO_MANY_STREAMS
-from revstore_clients.registry import KEEP_ALIVE
+from revstore_features.clients.idle_streams import IDLE_MAX, TOO_MANY_STREAMS
+from revstore_features.clients.registry import KEEP_ALIVE
 from tests.support.cluster import Cluster
 from tests.support.etcd import needs_tools
 from tests.support.process import wait_for

@@ -4,9 +4,9 @@ import pytest
 
 from revstore import errors
 from revstore.proto import health_pb2, rpc_pb2
-from revstore_clients import account, idle_streams, paced_watch, refusals
-from revstore_clients.idle_streams import IDLE_PER_CONNECTION, TOO_MANY_STREAMS
-from revstore_clients.limiter import Limiter
+from revstore_features.clients import account, idle_streams, paced_watch, refusals
+from revstore_features.clients.idle_streams import IDLE_PER_CONNECTION, TOO_MANY_STREAMS
+from revstore_features.clients.limiter import Limiter
 from tests.plugins.features.clients.limits import CREATE, PUT, limit
 
 IDLE_MAX = 8

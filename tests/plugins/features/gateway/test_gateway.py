@@ -16,12 +16,10 @@ from revstore import errors
 from revstore.common.steps import finish
 from revstore.interfaces.transport import HttpBody
 from revstore.proto import rpc_pb2
-from revstore_api.http import HttpRoutes
-from revstore_api.inprocess import QUEUE_BYTES_MAX, DirectStream
-from revstore_gateway import requests as gateway_requests
-from revstore_gateway.conversions import Conversions
-from revstore_gateway.gateway import extract_metadata
-from revstore_gateway.json_messages import (
+from revstore_features.gateway import requests as gateway_requests
+from revstore_features.gateway.conversions import Conversions
+from revstore_features.gateway.gateway import extract_metadata
+from revstore_features.gateway.json_messages import (
     ROWS_PER_STEP,
     VALUES_PER_STEP,
     from_json,
@@ -30,10 +28,16 @@ from revstore_gateway.json_messages import (
     to_json_at_once,
     write_value,
 )
-from revstore_gateway.plugin import add_gateway
-from revstore_gateway.requests import CHEAP_VALUES_MAX, INLINE_BYTES_MAX, VALUES_MAX
-from revstore_gateway.rules import RULES
-from revstore_gateway.streams import STREAM_MESSAGES_MAX, StreamBody
+from revstore_features.gateway.plugin import add_gateway
+from revstore_features.gateway.requests import (
+    CHEAP_VALUES_MAX,
+    INLINE_BYTES_MAX,
+    VALUES_MAX,
+)
+from revstore_features.gateway.rules import RULES
+from revstore_features.gateway.streams import STREAM_MESSAGES_MAX, StreamBody
+from revstore_member.api.http import HttpRoutes
+from revstore_member.api.inprocess import QUEUE_BYTES_MAX, DirectStream
 from tests.support.members.fake import FakeMember
 
 REQUEST_BYTES_MAX = 100_000

@@ -6,9 +6,9 @@ from random import Random
 import pytest
 
 from revstore.interfaces.transport import HttpReply, HttpUpload
-from revstore_api.http import HttpRoutes
-from revstore_gateway.plugin import UPLOAD_PATHS, add_gateway
-from revstore_gateway.rules import RULES
+from revstore_features.gateway.plugin import UPLOAD_PATHS, add_gateway
+from revstore_features.gateway.rules import RULES
+from revstore_member.api.http import HttpRoutes
 
 
 class Request(HttpReply, HttpUpload):

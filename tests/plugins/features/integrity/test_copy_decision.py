@@ -7,7 +7,7 @@ from itertools import product
 import pytest
 from msgspec.structs import replace
 
-from revstore_integrity.identity.copy_decision import (
+from revstore_features.integrity.identity.copy_decision import (
     CopyAction,
     CopyFindings,
     GivenFlags,
@@ -15,7 +15,7 @@ from revstore_integrity.identity.copy_decision import (
     Responder,
     decide_copy,
 )
-from revstore_replica.settings import MemberSettings, PluginChoice
+from revstore_member.replica.settings import MemberSettings, PluginChoice
 from tests.support.members.virtual_cluster import (
     UNSYNCED_LOG,
     VirtualCluster,

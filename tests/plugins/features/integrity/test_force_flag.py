@@ -11,19 +11,19 @@ from msgspec.structs import replace
 
 from revstore.errors import ConfigError
 from revstore.proto import rpc_pb2
-from revstore_integrity.identity.copy_decision import RecordedFlags
-from revstore_integrity.identity.force_flag import ForceFlag
-from revstore_replica.damage import repair
-from revstore_replica.damage.repair_files import RepairFiles
-from revstore_replica.peers.peer_status import (
+from revstore_features.integrity.identity.copy_decision import RecordedFlags
+from revstore_features.integrity.identity.force_flag import ForceFlag
+from revstore_member.replica.damage import repair
+from revstore_member.replica.damage.repair_files import RepairFiles
+from revstore_member.replica.peers.peer_status import (
     KnownMember,
     PeerStatus,
     encode_peer_status,
 )
-from revstore_replica.peers.standing import Standing
-from revstore_replica.settings import MemberSettings
-from revstore_replica.startup import layout
-from revstore_replica.startup.force_record import FlagRecord
+from revstore_member.replica.peers.standing import Standing
+from revstore_member.replica.settings import MemberSettings
+from revstore_member.replica.startup import layout
+from revstore_member.replica.startup.force_record import FlagRecord
 from tests.support.clock import ManualClock
 
 CLUSTER, OWN = 7, 1

@@ -8,13 +8,13 @@ import pytest
 
 from revstore.common.steps import finish
 from revstore.interfaces.backend import Durability, WriteBatch
-from revstore_state.mvcc.bulk.export_import import StoreView
-from revstore_state.mvcc.bulk.log_loader import LogLoader
-from revstore_state.mvcc.checks.key_sums import KeySums
-from revstore_state.mvcc.options import StoreOptions
-from revstore_state.mvcc.store import Store
-from revstore_state.mvcc.tables import REPLACED, put_key
-from revstore_state.mvcc.writes import write
+from revstore_member.state.mvcc.bulk.export_import import StoreView
+from revstore_member.state.mvcc.bulk.log_loader import LogLoader
+from revstore_member.state.mvcc.checks.key_sums import KeySums
+from revstore_member.state.mvcc.options import StoreOptions
+from revstore_member.state.mvcc.store import Store
+from revstore_member.state.mvcc.tables import REPLACED, put_key
+from revstore_member.state.mvcc.writes import write
 from tests.support.stores.backends import open_backend
 
 

@@ -8,11 +8,11 @@ from revstore import errors
 from revstore.errors import ApiError
 from revstore.proto import health_pb2
 from revstore.proto import rpc_pb2 as r
-from revstore_api import gate
-from revstore_api.inprocess import open_stream
-from revstore_replica.damage.rebuild import COPY
-from revstore_replica.settings import PluginChoice
-from revstore_replica.startup.layout import OUTVOTED
+from revstore_member.api import gate
+from revstore_member.api.inprocess import open_stream
+from revstore_member.replica.damage.rebuild import COPY
+from revstore_member.replica.settings import PluginChoice
+from revstore_member.replica.startup.layout import OUTVOTED
 from tests.plugins.features.integrity.trial import (
     HASHED_KINDS,
     KINDS,

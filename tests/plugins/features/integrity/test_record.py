@@ -8,10 +8,10 @@ import msgspec
 import pytest
 
 from revstore.interfaces.recoveries import Findings, Forcing, Recoveries, decide
-from revstore_integrity.identity.forced_recovery import find_forcing
-from revstore_replica.peers.peer_status import PeerStatus
-from revstore_replica.peers.standing import Standing
-from revstore_replica.startup import layout
+from revstore_features.integrity.identity.forced_recovery import find_forcing
+from revstore_member.replica.peers.peer_status import PeerStatus
+from revstore_member.replica.peers.standing import Standing
+from revstore_member.replica.startup import layout
 from tests.support.members.virtual_cluster import VirtualCluster
 
 OUT = {"is_forced_out": True}

@@ -11,10 +11,10 @@ import pytest
 
 from revstore import errors
 from revstore.proto import rpc_pb2 as r
-from revstore_integrity.agreement import differences, digests, hashes
-from revstore_replica.cluster.blame import WHOLE_CLUSTER
-from revstore_state.lease.apply import apply_checkpoint
-from revstore_state.requests import Tag
+from revstore_features.integrity.agreement import differences, digests, hashes
+from revstore_member.replica.cluster.blame import WHOLE_CLUSTER
+from revstore_member.state.lease.apply import apply_checkpoint
+from revstore_member.state.requests import Tag
 from tests.plugins.features.integrity.trial import (
     HASHED_KINDS,
     KINDS,

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from revstore.proto import rpc_pb2 as r
 from revstore.proto.auth_pb2 import Permission, Role, User
-from revstore_integrity.agreement import digests
-from revstore_state.lease.apply import apply_grant
+from revstore_features.integrity.agreement import digests
+from revstore_member.state.lease.apply import apply_grant
 from tests.support.members.virtual_cluster import VirtualCluster
 
 SLOW_TICKS = {"heartbeat_s": 1.0, "election_timeout_s": 10.0, "scrub_interval_s": 0}

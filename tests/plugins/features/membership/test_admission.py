@@ -7,19 +7,19 @@ from msgspec.structs import replace
 
 from revstore.proto import rpc_pb2
 from revstore.version import revstore_version
-from revstore_membership.automatic.admission import unlisted_urls
-from revstore_membership.automatic.messages import (
+from revstore_features.membership.automatic.admission import unlisted_urls
+from revstore_features.membership.automatic.messages import (
     Proposal,
     Query,
     Report,
     decode,
     encode,
 )
-from revstore_membership.automatic.resident import Resident
-from revstore_replica.peers.calls import NOT_SENT, PeerCalls
-from revstore_replica.peers.peering import Peering
-from revstore_server.old_releases import PROGRAM, serve_program
-from revstore_state.requests import MemberChange, MemberChangeKind
+from revstore_features.membership.automatic.resident import Resident
+from revstore_member.replica.peers.calls import NOT_SENT, PeerCalls
+from revstore_member.replica.peers.peering import Peering
+from revstore_member.server.old_releases import PROGRAM, serve_program
+from revstore_member.state.requests import MemberChange, MemberChangeKind
 from tests.support.members.virtual_cluster import VirtualCluster
 
 POD = "http://db-0.db-peers.prod.svc:2380"

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from revstore_server.config.load import ConfigProblems, load_config
-from revstore_server.config.parser import parse_flags
+from revstore_member.server.config.load import ConfigProblems, load_config
+from revstore_member.server.config.parser import parse_flags
 
 
 @pytest.mark.parametrize(

@@ -7,9 +7,9 @@ import shutil
 import pytest
 
 import revstore
-from revstore_membership.automatic.forcing import ForceRequest
-from revstore_replica.damage.repair_files import RepairFiles
-from revstore_replica.startup.layout import FORCE_FLAG, FORCED
+from revstore_features.membership.automatic.forcing import ForceRequest
+from revstore_member.replica.damage.repair_files import RepairFiles
+from revstore_member.replica.startup.layout import FORCE_FLAG, FORCED
 
 SMALL_LOG = {"segment_bytes": 1 << 20}
 

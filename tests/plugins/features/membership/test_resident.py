@@ -4,15 +4,15 @@ from unittest.mock import Mock
 
 import pytest
 
-from revstore_membership.automatic.messages import (
+from revstore_features.membership.automatic.messages import (
     Proposal,
     Query,
     Report,
     decode,
     encode,
 )
-from revstore_membership.automatic.resident import Resident
-from revstore_state.requests import MemberChange, MemberChangeKind
+from revstore_features.membership.automatic.resident import Resident
+from revstore_member.state.requests import MemberChange, MemberChangeKind
 from tests.support.members.virtual_cluster import VirtualCluster
 
 

@@ -10,9 +10,9 @@ import pytest
 from revstore import errors
 from revstore.interfaces.transport import HttpBody
 from revstore.proto import rpc_pb2
-from revstore_api.http import HttpRoutes
-from revstore_api.http_version import add_version
-from revstore_metrics.probes import add_probes
+from revstore_features.metrics.probes import add_probes
+from revstore_member.api.http import HttpRoutes
+from revstore_member.api.http_version import add_version
 from tests.support.members.fake import FakeMember
 
 

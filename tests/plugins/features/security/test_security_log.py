@@ -14,17 +14,17 @@ from revstore import errors
 from revstore.errors import ApiError
 from revstore.interfaces.transport import Method, MethodKind
 from revstore.proto import rpc_pb2, v3election_pb2, v3lock_pb2
-from revstore_api.inprocess import invoke, open_stream
-from revstore_api.messages import message_types
-from revstore_api.service import build_table
-from revstore_replica.serving.request_text import show
-from revstore_security import repeats
-from revstore_security.changes import CHANGES, DOWNLOAD, OPERATIONS, SNAPSHOT
-from revstore_security.security_log import SecurityLog
-from revstore_state.auth.checks import RANGE as RANGE_TAG
-from revstore_state.auth.denial import DenialError
-from revstore_state.auth.info import AuthInfo
-from revstore_state.requests import Tag
+from revstore_features.security import repeats
+from revstore_features.security.changes import CHANGES, DOWNLOAD, OPERATIONS, SNAPSHOT
+from revstore_features.security.security_log import SecurityLog
+from revstore_member.api.inprocess import invoke, open_stream
+from revstore_member.api.messages import message_types
+from revstore_member.api.service import build_table
+from revstore_member.replica.serving.request_text import show
+from revstore_member.state.auth.checks import RANGE as RANGE_TAG
+from revstore_member.state.auth.denial import DenialError
+from revstore_member.state.auth.info import AuthInfo
+from revstore_member.state.requests import Tag
 from tests.support.cli import cli
 from tests.support.members.featured import full_path
 from tests.support.members.observed import ADDRESS, ObservedMember

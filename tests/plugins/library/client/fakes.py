@@ -20,8 +20,8 @@ from revstore.common.closing import AsyncOpening
 from revstore.errors import ApiError, Code
 from revstore.interfaces.channel import NO_METADATA, Channel, ChannelStream, NotSent
 from revstore.proto import rpc_pb2
-from revstore_client.aio import AsyncClient, connect
-from revstore_library.methods import HEALTH, KEEP_ALIVE, WATCH
+from revstore_library.client.aio import AsyncClient, connect
+from revstore_library.store.methods import HEALTH, KEEP_ALIVE, WATCH
 
 SERVING = b"\x08\x01"
 CONNECTION_LOST = ApiError(Code.UNAVAILABLE, "connection lost")

@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from revstore_client.balancer import Balancer, Health
+from revstore_library.client.balancer import Balancer, Health
 
 DOWN, DEGRADED, HEALTHY = Health
 

@@ -10,7 +10,7 @@ from revstore import errors
 from revstore.client import AsyncClient, OutcomeUnknown
 from revstore.errors import ApiError, Code, Unavailable, UsageError
 from revstore.proto import rpc_pb2
-from revstore_client.endpoints import parse_endpoints
+from revstore_library.client.endpoints import parse_endpoints
 from tests.plugins.library.client.fakes import (
     CONNECTION_LOST,
     SERVING,

@@ -11,7 +11,7 @@ import pytest
 import revstore
 from revstore import errors
 from revstore.proto import rpc_pb2
-from revstore_client import watch_session
+from revstore_library.client import watch_session
 from tests.plugins.library.client.fakes import (
     CONNECTION_LOST,
     WatchServer,
@@ -208,7 +208,7 @@ def test_another_store(kind, tmp_path):
 def test_a_quiet_watch_survives_a_restart(kind, tmp_path, monkeypatch):
     """revstore reports progress as it stops; etcd only when the client asks."""
     interval_s = 0.01 if kind == "etcd" else 3600
-    monkeypatch.setattr("revstore_client.watch.ADVANCE_S", interval_s)
+    monkeypatch.setattr("revstore_library.client.watch.ADVANCE_S", interval_s)
     with (
         start(kind, tmp_path / "data") as server,
         revstore.connect(server.url) as store,

@@ -111,8 +111,8 @@ def test_interrupted_event_loop(
 ) -> None:
     """The client still works after its loop is interrupted anywhere in our code."""
     # Most interrupts break the connection, so reconnect quickly.
-    monkeypatch.setattr("revstore_client.balancer.PROBE_BACKOFF_MIN_S", 0.001)
-    monkeypatch.setattr("revstore_client.retry.BACKOFF_MIN_S", 0.001)
+    monkeypatch.setattr("revstore_library.client.balancer.PROBE_BACKOFF_MIN_S", 0.001)
+    monkeypatch.setattr("revstore_library.client.retry.BACKOFF_MIN_S", 0.001)
     url = urls[scheme]
     loop = asyncio.new_event_loop()
     client = loop.run_until_complete(revstore.client.connect(url, timeout_s=None))
@@ -171,7 +171,7 @@ def test_fork(url: str) -> None:
 
 FORK_IN_WAIT = """
 import asyncio, os, sys, threading
-from revstore_client.loopthread import LoopThread
+from revstore_library.client.loopthread import LoopThread
 from revstore.errors import Unavailable
 def fork(frame, event, function):
     if event == "c_call" and function.__name__ == "acquire":

@@ -10,8 +10,8 @@ import revstore.aio
 from revstore import errors
 from revstore.proto import rpc_pb2
 from revstore.recipes import AsyncLock
-from revstore_client.claim_watch import FIRST_CHECK_S, RETRY_S
-from revstore_library.methods import WATCH
+from revstore_library.client.claim_watch import FIRST_CHECK_S, RETRY_S
+from revstore_library.store.methods import WATCH
 from tests.plugins.library.client.fakes import (
     SERVING,
     LeaseServer,

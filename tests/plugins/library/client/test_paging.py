@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from revstore.proto import kv_pb2, rpc_pb2
-from revstore_library.calls import FIRST_PAGE_ROWS, TARGET_PAGE_BYTES, paginate
+from revstore_library.store.calls import FIRST_PAGE_ROWS, TARGET_PAGE_BYTES, paginate
 
 DESCEND = rpc_pb2.RangeRequest.DESCEND
 EVERYTHING = rpc_pb2.RangeRequest(key=b"\x00", range_end=b"\x00")

@@ -6,7 +6,7 @@ import pytest
 
 import revstore
 from revstore.errors import ClosedError
-from revstore_client.process_thread import UNPICKLED_MAX
+from revstore_library.client.process_thread import UNPICKLED_MAX
 from tests.support.programs import run_python
 from tests.support.tls.server import serve_tls
 

@@ -4,7 +4,7 @@ import pytest
 
 from revstore import errors
 from revstore.proto.rpc_pb2 import WatchRequest, WatchResponse
-from revstore_client.progress import PROBE_REVISION, ProgressFilter
+from revstore_library.client.progress import PROBE_REVISION, ProgressFilter
 
 PROGRESS = WatchRequest(progress_request={})
 

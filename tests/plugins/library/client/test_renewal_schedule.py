@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from revstore_client.renewal_schedule import RenewalSchedule
+from revstore_library.client.renewal_schedule import RenewalSchedule
 
 LEASE = 7
 

@@ -11,16 +11,16 @@ from revstore import errors
 from revstore.client import OutcomeUnknown
 from revstore.errors import ApiError, Code
 from revstore.interfaces.channel import NotSent
-from revstore_client.balancer import Health
-from revstore_client.retry import (
+from revstore_library.client.balancer import Health
+from revstore_library.client.retry import (
     RetryAction,
     backoff_s,
     decide_retry,
     final_error,
     health_after_call,
 )
-from revstore_library import methods
-from revstore_library.methods import RetryPolicy
+from revstore_library.store import methods
+from revstore_library.store.methods import RetryPolicy
 from tests.plugins.library.client.fakes import CONNECTION_LOST
 
 NOT_SENT = NotSent("connection refused")

@@ -11,8 +11,8 @@ import revstore
 from revstore import errors
 from revstore.client import AsyncClient
 from revstore.errors import Unavailable
-from revstore_client import watch_session
-from revstore_library.methods import WATCH
+from revstore_library.client import watch_session
+from revstore_library.store.methods import WATCH
 from tests.plugins.library.client.fakes import (
     CONNECTION_LOST,
     AuthServer,

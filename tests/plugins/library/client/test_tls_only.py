@@ -10,7 +10,7 @@ import revstore.aio
 from revstore.client import ChannelTls
 from revstore.client.raw import preferred_urls
 from revstore.errors import UsageError
-from revstore_client.values import Member
+from revstore_library.client.values import Member
 from tests.support.cli import cli
 from tests.support.console import open_api
 from tests.support.server import start_server

@@ -12,8 +12,8 @@ import pytest
 
 from revstore import errors
 from revstore.proto import rpc_pb2
-from revstore_client.watch_session import ClientWatch, WatchSession
-from revstore_library.values import WatchBatch
+from revstore_library.client.watch_session import ClientWatch, WatchSession
+from revstore_library.store.values import WatchBatch
 from tests.plugins.library.client.fakes import (
     event_responses,
     raises_api_error,

@@ -9,8 +9,8 @@ import pytest
 import revstore
 from revstore.errors import CompactedError
 from revstore.recipes import Queue
-from revstore_embedded import history_warning, retention
-from revstore_library import ttl_leases
+from revstore_library.embedded import history_warning, retention
+from revstore_library.store import ttl_leases
 
 HOUR = 3600.0
 

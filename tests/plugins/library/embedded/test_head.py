@@ -12,8 +12,8 @@ import pytest
 
 import revstore
 from revstore.errors import InvariantViolation
-from revstore_embedded.lock_free_reads import FALLBACK, ROWS_MAX, HeadReader
-from revstore_replica.mode import server_mode
+from revstore_library.embedded.lock_free_reads import FALLBACK, ROWS_MAX, HeadReader
+from revstore_member.replica.mode import server_mode
 
 ROUNDS = 150
 READERS = 3

@@ -9,9 +9,9 @@ from types import SimpleNamespace
 import pytest
 
 import revstore
-from revstore_embedded import mass_expiry
-from revstore_library import ttl_leases
-from revstore_replica.settings import MemberSettings
+from revstore_library.embedded import mass_expiry
+from revstore_library.store import ttl_leases
+from revstore_member.replica.settings import MemberSettings
 
 HOUR = 3600
 
@@ -86,7 +86,7 @@ def test_timeouts_do_not_end_the_wait(tmp_path, clock, monkeypatch, keys_min):
     monkeypatch.setattr(mass_expiry, "KEYS_MIN", keys_min)
     monkeypatch.setattr(MemberSettings, "request_timeout_s", 0.0)
     monkeypatch.setattr(
-        "revstore_state.mvcc.store.Store.overloaded",
+        "revstore_member.state.mvcc.store.Store.overloaded",
         lambda store: bool(store.layers.active.events or store.layers.flushing),
     )
     with revstore.open(tmp_path, heartbeat_s=0.001, flush_interval_s=0.01) as store:

@@ -7,7 +7,7 @@ import pytest
 
 import revstore
 from revstore.errors import CompactedError, StorageError
-from revstore_embedded import range_feed
+from revstore_library.embedded import range_feed
 
 pytestmark = pytest.mark.slow
 

@@ -3,9 +3,9 @@
 import pytest
 
 import revstore
-from revstore_replica.damage.repair_files import RepairFiles
-from revstore_replica.settings import MemberSettings
-from revstore_replica.startup.layout import OUTVOTED
+from revstore_member.replica.damage.repair_files import RepairFiles
+from revstore_member.replica.settings import MemberSettings
+from revstore_member.replica.startup.layout import OUTVOTED
 
 
 @pytest.mark.parametrize("shared", [False, True])

@@ -6,8 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from revstore_embedded import polling
-from revstore_embedded.polling import PAUSE_S, POLL_S, JobPoller
+from revstore_library.embedded import polling
+from revstore_library.embedded.polling import PAUSE_S, POLL_S, JobPoller
 from tests.support.kernels import needs_kernels
 
 

@@ -8,8 +8,8 @@ import pytest
 import revstore
 from revstore.errors import DiskFullError, LimitError
 from revstore.proto import rpc_pb2
-from revstore_embedded import disk_guard
-from revstore_state.requests import Tag
+from revstore_library.embedded import disk_guard
+from revstore_member.state.requests import Tag
 from tests.support.process import wait_for
 
 pytestmark = pytest.mark.slow

@@ -10,8 +10,8 @@ import pytest
 import revstore
 from revstore.errors import ConfigError, LimitError, PluginError, UsageError
 from revstore.plugin import PluginManager
-from revstore_embedded.settings import make_settings
-from revstore_server.config.profiles import PROFILES
+from revstore_library.embedded.settings import make_settings
+from revstore_member.server.config.profiles import PROFILES
 
 FILES = {
     "server.toml": "max-txn-ops = 2\nquota-backend-bytes = 2147483648\n",

@@ -2,12 +2,12 @@
 
 import pytest
 
-from revstore_replica.startup.preload import DEFERRED
+from revstore_member.replica.startup.preload import DEFERRED
 from tests.support.programs import run_python
 
 SCRIPT = """
 import sys, revstore
-from revstore_embedded import store_thread
+from revstore_library.embedded import store_thread
 
 store_thread.SHORT_SCRIPT_S = 1e9  # The machine may be busy.
 with revstore.open("data") as store:
@@ -16,7 +16,7 @@ print(*sys.modules)
 """
 NO_IMPORTS = """
 import sys, revstore
-from revstore_embedded import store_thread
+from revstore_library.embedded import store_thread
 
 class Unreadable:
     def find_spec(self, name, path, target=None):
@@ -32,7 +32,7 @@ with revstore.open("data") as store:
     assert store.get("a").value == b"b"
     store.put("a", "c")
 """
-OWN_MODULES_MAX = 340
+OWN_MODULES_MAX = 342
 """Each costs every script about 0.2 ms. Import a rarely used one where it is needed."""
 UNUSED = {
     "_hashlib",
@@ -40,11 +40,11 @@ UNUSED = {
     "concurrent.futures",
     "google.protobuf.descriptor_pool",
     "importlib.metadata",
-    "revstore_api.maintenance",
-    "revstore_client",
-    "revstore_server",
+    "revstore_member.api.maintenance",
+    "revstore_library.client",
+    "revstore_member.server",
     "socket",
-    "revstore_library.codecs",
+    "revstore_library.store.codecs",
 }
 
 

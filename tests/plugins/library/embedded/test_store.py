@@ -15,8 +15,8 @@ from revstore import aio as revstore_aio
 from revstore import errors
 from revstore.proto import rpc_pb2
 from revstore.types import Entry
-from revstore_embedded.feeds import QUEUE_BYTES_MAX, QUEUE_MAX, WatchFeed
-from revstore_replica.storage.applier import Applier
+from revstore_library.embedded.feeds import QUEUE_BYTES_MAX, QUEUE_MAX, WatchFeed
+from revstore_member.replica.storage.applier import Applier
 from revstore_wal.log import SegmentWal
 
 

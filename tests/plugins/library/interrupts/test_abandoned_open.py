@@ -7,7 +7,7 @@ import pytest
 
 import revstore
 from revstore.errors import ClosedError
-from revstore_embedded.store_thread import EmbeddedShell
+from revstore_library.embedded.store_thread import EmbeddedShell
 from tests.support.library import get_value
 
 STEPS = ("_open_member", "_run_once")

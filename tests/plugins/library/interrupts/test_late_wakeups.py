@@ -12,8 +12,8 @@ import pytest
 
 import revstore
 from revstore.errors import ClosedError, LeaseNotFoundError
-from revstore_client import loopthread
-from revstore_embedded import promises, store_thread
+from revstore_library.client import loopthread
+from revstore_library.embedded import promises, store_thread
 
 
 @pytest.fixture

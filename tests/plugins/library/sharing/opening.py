@@ -5,8 +5,8 @@ from contextlib import suppress
 import psutil
 
 import revstore
-from revstore_client.shared_files import SharedFiles
-from revstore_embedded.sharing import launch
+from revstore_library.client.shared_files import SharedFiles
+from revstore_library.embedded.sharing import launch
 
 
 def shared(path, **options):

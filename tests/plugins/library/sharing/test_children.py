@@ -125,8 +125,8 @@ os._exit(0)
 """
 COPIES = """
 import pickle, signal, time, unittest, revstore
-from revstore_client.process_thread import UNPICKLED_MAX
-from revstore_embedded.open_stores import stores
+from revstore_library.client.process_thread import UNPICKLED_MAX
+from revstore_library.embedded.open_stores import stores
 
 signal.alarm(60)
 for _ in range(UNPICKLED_MAX + 3):

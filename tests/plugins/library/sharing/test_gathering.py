@@ -2,7 +2,11 @@
 
 from types import SimpleNamespace
 
-from revstore_embedded.sharing.gathering import PROBE_BATCHES, WAIT_MAX_S, Gathering
+from revstore_library.embedded.sharing.gathering import (
+    PROBE_BATCHES,
+    WAIT_MAX_S,
+    Gathering,
+)
 
 
 def test_waits_only_for_writers_that_it_has_seen():

@@ -9,12 +9,12 @@ import pytest
 import revstore
 from revstore import errors
 from revstore.codecs import Json
-from revstore_client.shared_files import SharedFiles
-from revstore_embedded.services import LocalCall
-from revstore_embedded.sharing import local_copy, stamps
-from revstore_embedded.sharing.local_copy import UNKNOWN, LocalCopy
-from revstore_embedded.sharing.service import OwnerService
-from revstore_library import ttl_leases
+from revstore_library.client.shared_files import SharedFiles
+from revstore_library.embedded.services import LocalCall
+from revstore_library.embedded.sharing import local_copy, stamps
+from revstore_library.embedded.sharing.local_copy import UNKNOWN, LocalCopy
+from revstore_library.embedded.sharing.service import OwnerService
+from revstore_library.store import ttl_leases
 from tests.plugins.library.sharing.opening import shared
 from tests.support.process import wait_for
 from tests.support.programs import run_python
@@ -32,7 +32,7 @@ WRITES = {
 }
 FORK = """
 import os, revstore
-from revstore_embedded.sharing import local_copy
+from revstore_library.embedded.sharing import local_copy
 
 local_copy.TRUST_S = 1e9
 with revstore.open("data", shared=True), revstore.open("data", shared=True) as store:
@@ -52,7 +52,7 @@ GREEN_POLLING = """
 from gevent import monkey
 monkey.patch_all()
 import gevent, revstore
-from revstore_embedded.sharing import local_copy
+from revstore_library.embedded.sharing import local_copy
 
 local_copy.TRUST_S = 1e9
 with revstore.open("data", shared=True), revstore.open("data", shared=True) as store:

@@ -13,13 +13,13 @@ import psutil
 import pytest
 
 import revstore
-import revstore_embedded
+import revstore_library.embedded
 from revstore import errors
 from revstore.plugin.manager import PluginManager
 from revstore.recipes import Lock, Queue
-from revstore_client.shared_files import SharedFiles, is_locked
-from revstore_embedded.settings import make_settings
-from revstore_embedded.sharing import client_files, client_shell, launch
+from revstore_library.client.shared_files import SharedFiles, is_locked
+from revstore_library.embedded.settings import make_settings
+from revstore_library.embedded.sharing import client_files, client_shell, launch
 from tests.plugins.library.sharing.opening import (
     client,
     has_other_owner,
@@ -59,7 +59,7 @@ def test_last_close_frees_the_directory(tmp_path):
 
 
 SLOW_CLOSE = """
-from revstore_embedded.sharing.shell import SharedShell
+from revstore_library.embedded.sharing.shell import SharedShell
 close = SharedShell._close_member
 SharedShell._close_member = lambda self: (open({gate!r}).read(), close(self))"""
 
@@ -232,7 +232,9 @@ def test_old_owner_ends_with_the_old_clients(tmp_path, monkeypatch):
 def test_owner_ends_with_the_clients_of_its_installation(tmp_path, monkeypatch):
     """A deployment deletes the last one's files, and an owner imports some only later."""
     data, old_files = tmp_path / "data", tmp_path / "old"
-    shutil.copytree(revstore_embedded.__path__[0], old_files / "revstore_embedded")
+    shutil.copytree(
+        revstore_library.embedded.__path__[0], old_files / "revstore_library.embedded"
+    )
     with monkeypatch.context() as patch:
         patch.setenv("PYTHONPATH", f"{old_files}")
         patch.chdir(old_files)

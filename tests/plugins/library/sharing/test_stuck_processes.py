@@ -10,10 +10,10 @@ import pytest
 import revstore
 from revstore.common.platform import try_lock
 from revstore.errors import Unavailable
-from revstore_client.shared_files import SharedFiles, is_locked
-from revstore_embedded import store_thread
-from revstore_embedded.sharing import client_shell, launch
-from revstore_embedded.sharing.client_files import ClientFile
+from revstore_library.client.shared_files import SharedFiles, is_locked
+from revstore_library.embedded import store_thread
+from revstore_library.embedded.sharing import client_shell, launch
+from revstore_library.embedded.sharing.client_files import ClientFile
 from tests.plugins.library.sharing.opening import (
     client,
     has_other_owner,
@@ -27,7 +27,7 @@ pytestmark = pytest.mark.slow
 
 BEFORE_OPENING = """
 import mmap, signal, time
-from revstore_embedded.sharing.shell import SharedShell
+from revstore_library.embedded.sharing.shell import SharedShell
 def delay():
     {code}
 open_member = SharedShell._open_member

@@ -20,7 +20,7 @@ pytestmark = pytest.mark.slow
 @pytest.mark.parametrize("backend", ["lmdb", "rocksdb", "memory"])
 def test_watches_and_locks_survive(tmp_path, backend, end, monkeypatch):
     """That includes an idle watch whose start was compacted, before and afterwards."""
-    monkeypatch.setattr("revstore_client.watch.ADVANCE_S", 3600)
+    monkeypatch.setattr("revstore_library.client.watch.ADVANCE_S", 3600)
     with Sharer(tmp_path, backend=backend) as owner, shared(tmp_path) as store:
         with store.watch("idle") as watcher, Lock(store, "lock"):
             owner.evaluate("[store.put('a', '').revision for _ in range(3)]")

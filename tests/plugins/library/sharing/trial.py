@@ -33,7 +33,7 @@ class Trial:
         self._seed = seed
         self._numbers = count()
         self._context = multiprocessing.get_context("forkserver")
-        preloaded = [program.__name__, "revstore_embedded.sharing.sync"]
+        preloaded = [program.__name__, "revstore_library.embedded.sharing.sync"]
         self._context.set_forkserver_preload(preloaded)
 
     def fill(self):

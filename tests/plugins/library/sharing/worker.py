@@ -13,8 +13,8 @@ from threading import Thread
 import revstore
 from revstore import errors
 from revstore.proto import rpc_pb2
-from revstore_library import methods
-from revstore_library.calls import Call
+from revstore_library.store import methods
+from revstore_library.store.calls import Call
 from revstore_sim.requests import Requests
 
 METHODS = {

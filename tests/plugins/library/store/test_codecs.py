@@ -17,8 +17,8 @@ from hypothesis import strategies as st
 
 from revstore.codecs import Json, MsgPack, Text
 from revstore.errors import CodecError
-from revstore_library.conversion import CodecConverter
-from revstore_library.round_trip import RoundTrip
+from revstore_library.store.conversion import CodecConverter
+from revstore_library.store.round_trip import RoundTrip
 
 
 @dataclass

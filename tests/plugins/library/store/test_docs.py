@@ -16,7 +16,7 @@ import pytest
 
 import revstore
 from revstore import errors
-from revstore_client import admin
+from revstore_library.client import admin
 from tests.support.manual import page, section
 from tests.support.programs import run_python
 from tests.support.repository import REPOSITORY
@@ -242,7 +242,7 @@ def test_memory_stores_are_temporary(
 def test_import_is_lazy() -> None:
     """``import revstore`` loads no heavy dependencies, yet exposes every name."""
     modules = run_python("-c", "import sys, revstore; print(*sys.modules)").split()
-    assert {"revstore_embedded", "revstore_server"}.isdisjoint(modules)
+    assert {"revstore_library.embedded", "revstore_member.server"}.isdisjoint(modules)
     assert {"google.protobuf", "msgspec", "asyncio"}.isdisjoint(modules)
     assert set(revstore.__all__) == set(dir(revstore))
     assert all(getattr(revstore, name) is not None for name in revstore.__all__)

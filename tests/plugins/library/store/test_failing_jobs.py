@@ -9,8 +9,8 @@ import revstore
 from revstore.codecs import Json
 from revstore.errors import LimitError, UsageError
 from revstore.recipes import Queue
-from revstore_library.recipes.attempts import Attempts, JobPolicy
-from revstore_library.recipes.sync.queue import CANDIDATES
+from revstore_library.store.recipes.attempts import Attempts, JobPolicy
+from revstore_library.store.recipes.sync.queue import CANDIDATES
 from tests.plugins.library.store.stores import make_recipe
 
 CLAIM = f"jobs/claims/{1:016}"

@@ -8,7 +8,7 @@ import pytest
 import revstore
 from revstore.codecs import Json
 from revstore.errors import CompactedError, UsageError
-from revstore_embedded import sync as embedded
+from revstore_library.embedded import sync as embedded
 
 
 async def test_results_match_the_keys(store):

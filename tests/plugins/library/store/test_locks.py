@@ -10,7 +10,7 @@ import revstore
 from revstore.aio import AsyncStore
 from revstore.errors import UsageError
 from revstore.recipes import AsyncLock, Lock, LockLostError
-from revstore_library.ttl_leases import DEADLINE_IDS, SERVER_IDS
+from revstore_library.store.ttl_leases import DEADLINE_IDS, SERVER_IDS
 from tests.plugins.library.store.stores import make_recipe
 
 

@@ -17,11 +17,11 @@ HOUR = 3600
 
 @pytest.fixture(autouse=True)
 def short_checks(monkeypatch):
-    monkeypatch.setattr("revstore_client.claim_watch.FIRST_CHECK_S", 0.001)
-    monkeypatch.setattr("revstore_embedded.feeds.CLAIM_CHECK_S", 0.001)
+    monkeypatch.setattr("revstore_library.client.claim_watch.FIRST_CHECK_S", 0.001)
+    monkeypatch.setattr("revstore_library.embedded.feeds.CLAIM_CHECK_S", 0.001)
     for api in ("aio", "sync"):
         monkeypatch.setattr(
-            f"revstore_library.recipes.{api}.contender.LOSS_CHECK_S", 0.01
+            f"revstore_library.store.recipes.{api}.contender.LOSS_CHECK_S", 0.01
         )
 
 

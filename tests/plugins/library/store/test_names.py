@@ -49,7 +49,9 @@ def test_a_name_must_be_a_key(revstore_store, recipe):
 )
 async def test_jobs_under_the_printed_name_are_delivered(name, text, monkeypatch):
     """They come first, can fail and be retried, and also reach a worker that waits."""
-    monkeypatch.setattr("revstore_library.recipes.aio.queue.FORMER_CHECK_S", 0.001)
+    monkeypatch.setattr(
+        "revstore_library.store.recipes.aio.queue.FORMER_CHECK_S", 0.001
+    )
     async with revstore.aio.open(":memory:") as store:
         former = make_recipe("Queue", store, text)
         queue = make_recipe("Queue", store, name, max_attempts=1)

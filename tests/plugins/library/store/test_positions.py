@@ -5,7 +5,7 @@ import pytest
 import revstore
 from revstore import Position
 from revstore.errors import UsageError
-from revstore_client.connection import AsyncClusterConnection
+from revstore_library.client.connection import AsyncClusterConnection
 
 
 async def test_a_new_watcher_is_at_its_start(store):

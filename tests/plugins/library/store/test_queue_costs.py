@@ -11,11 +11,11 @@ import pytest
 
 import revstore
 from revstore.recipes import AsyncQueue, Queue
-from revstore_library.aio.connection import AsyncConnection
-from revstore_library.recipes.aio import idle_worker, search
-from revstore_library.recipes.attempts import QueueKeys
-from revstore_library.recipes.queue_hints import hints_for
-from revstore_library.recipes.sync import search as sync_search
+from revstore_library.store.aio.connection import AsyncConnection
+from revstore_library.store.recipes.aio import idle_worker, search
+from revstore_library.store.recipes.attempts import QueueKeys
+from revstore_library.store.recipes.queue_hints import hints_for
+from revstore_library.store.recipes.sync import search as sync_search
 from tests.plugins.library.store.stores import make_recipe
 
 pytestmark = pytest.mark.slow
@@ -59,7 +59,7 @@ def no_timers(monkeypatch):
     """The counts must not depend on the machine's speed."""
     chance = random.Random(0)
     monkeypatch.setattr(search, "SystemRandom", lambda: chance)
-    monkeypatch.setattr("revstore_library.recipes.queue_hints.SPREAD_S", HOUR)
+    monkeypatch.setattr("revstore_library.store.recipes.queue_hints.SPREAD_S", HOUR)
     monkeypatch.setattr(idle_worker, "CROWDED_S", HOUR)
     monkeypatch.setattr(idle_worker, "STANDBY_S", HOUR)
     monkeypatch.setattr(idle_worker, "PLACE_TTL_S", HOUR)

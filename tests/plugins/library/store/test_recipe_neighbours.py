@@ -12,7 +12,7 @@ import revstore
 from revstore import OutcomeUnknown, Put
 from revstore.errors import Code
 from revstore.recipes import Counter, Lock, Queue
-from revstore_library.methods import RetryPolicy
+from revstore_library.store.methods import RetryPolicy
 from tests.support.etcd import NO_TOOLS, tool
 from tests.support.process import wait_for
 from tests.support.programs import run_program, run_python
@@ -116,9 +116,9 @@ def test_a_child_holds_nothing_of_its_parent(tmp_path):
 
 def test_beside_the_previous_release(server_urls, tmp_path, monkeypatch):
     """Both count the same attempts, and a bookmark follows what the old worker does."""
-    monkeypatch.setattr("revstore_library.recipes.sync.search.FEW_CLAIMS", 0)
+    monkeypatch.setattr("revstore_library.store.recipes.sync.search.FEW_CLAIMS", 0)
     monkeypatch.setattr(
-        "revstore_library.recipes.sync.search.REVISIONS_PER_CLAIM", 1000
+        "revstore_library.store.recipes.sync.search.REVISIONS_PER_CLAIM", 1000
     )
     monkeypatch.delenv("REVSTORE_PREVIOUS", raising=False)
     *environment, _ = release(RELEASE, tmp_path)

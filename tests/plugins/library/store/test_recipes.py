@@ -17,7 +17,7 @@ from revstore.aio import AsyncStore
 from revstore.client import OutcomeUnknown
 from revstore.codecs import Json
 from revstore.errors import ClosedError, JobLostError, UsageError
-from revstore_library.ttl_leases import is_ttl_lease
+from revstore_library.store.ttl_leases import is_ttl_lease
 from tests.plugins.library.store.stores import as_async, make_recipe
 
 WAIT_S = 20.0

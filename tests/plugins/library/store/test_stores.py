@@ -26,7 +26,7 @@ from revstore import (
 from revstore.aio import AsyncStore
 from revstore.codecs import Json, MsgPack, Pickle, Text
 from revstore.errors import Unavailable, UsageError
-from revstore_embedded.settings import TUNABLE
+from revstore_library.embedded.settings import TUNABLE
 from tests.plugins.library.store.stores import Open, make_recipe
 from tests.support.library import get_value
 

@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 import revstore
 from revstore.errors import UsageError
 from revstore.recipes import Lock, Queue
-from revstore_library import ttl_leases
-from revstore_library.ttl_leases import DEADLINE_IDS, TICKS_PER_S, deadline_tick
+from revstore_library.store import ttl_leases
+from revstore_library.store.ttl_leases import DEADLINE_IDS, TICKS_PER_S, deadline_tick
 from tests.support.sharer import Sharer
 
 HOUR = 3600
@@ -96,7 +96,7 @@ def test_bad_ttls(revstore_store):
 @pytest.mark.parametrize("shared", [False, True])
 def test_deadlines_survive_closing(tmp_path, clock, monkeypatch, shared):
     """Exactly the expired keys are gone when ``open`` returns; explicit leases stay."""
-    monkeypatch.setattr("revstore_embedded.deadlines.BATCH_LEASES_MAX", 2)
+    monkeypatch.setattr("revstore_library.embedded.deadlines.BATCH_LEASES_MAX", 2)
     with revstore.open(tmp_path, shared=shared) as store:
         store.put("leased", "", lease=store.lease(HOUR))
         for hours in range(1, 8):

@@ -10,9 +10,9 @@ import revstore
 from revstore import Get, Put
 from revstore.codecs import Json
 from revstore.errors import CodecError
-from revstore_library.conversion import CodecConverter
-from revstore_library.values import EventType, KeyValue, WatchBatch, WatchEvent
-from revstore_library.watch_cursor import WatchCursor
+from revstore_library.store.conversion import CodecConverter
+from revstore_library.store.values import EventType, KeyValue, WatchBatch, WatchEvent
+from revstore_library.store.watch_cursor import WatchCursor
 
 WAIT_S = 20
 

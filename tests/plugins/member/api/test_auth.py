@@ -11,8 +11,8 @@ from revstore import errors
 from revstore.errors import ApiError
 from revstore.proto import rpc_pb2 as rpc
 from revstore.proto.auth_pb2 import Permission
-from revstore_state.auth.store import AuthStore
-from revstore_state.mvcc.store import Store
+from revstore_member.state.auth.store import AuthStore
+from revstore_member.state.mvcc.store import Store
 from tests.support.members.fake import FakeMember
 
 

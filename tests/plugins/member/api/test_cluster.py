@@ -9,8 +9,8 @@ import pytest
 from revstore import errors
 from revstore.errors import ApiError
 from revstore.proto import rpc_pb2 as r
-from revstore_api.cluster import SINGLE_MEMBER, is_peer_url
-from revstore_state.requests import MemberChange, MemberChangeKind
+from revstore_member.api.cluster import SINGLE_MEMBER, is_peer_url
+from revstore_member.state.requests import MemberChange, MemberChangeKind
 from tests.support.members.fake import MEMBER, FakeMember
 
 NEW_URL = "http://127.0.0.1:12380"

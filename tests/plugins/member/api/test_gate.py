@@ -6,7 +6,7 @@ import pytest
 
 from revstore import errors
 from revstore.proto import rpc_pb2 as r
-from revstore_api.inprocess import invoke, open_stream
+from revstore_member.api.inprocess import invoke, open_stream
 from tests.support.members.fake import FakeMember
 
 BAD_UTF8 = "3.6\udcff"

@@ -6,7 +6,7 @@ import pytest
 
 from revstore.errors import ApiError, Code
 from revstore.proto import health_pb2
-from revstore_api.inprocess import invoke
+from revstore_member.api.inprocess import invoke
 from tests.support.members.fake import FakeMember
 
 CHECK = "/grpc.health.v1.Health/Check"

@@ -10,11 +10,11 @@ from google.protobuf.message import Message
 
 from revstore import errors
 from revstore.proto import rpc_pb2 as r
-from revstore_api import kv
-from revstore_api import range_stream as ranges
-from revstore_api.messages import join_in_steps
-from revstore_state.mvcc.writes.layers import PAGE_ROWS
-from revstore_state.requests import Tag
+from revstore_member.api import kv
+from revstore_member.api import range_stream as ranges
+from revstore_member.api.messages import join_in_steps
+from revstore_member.state.mvcc.writes.layers import PAGE_ROWS
+from revstore_member.state.requests import Tag
 from tests.plugins.member.api.content import fill, set_up_auth
 from tests.support.members.fake import FakeMember
 

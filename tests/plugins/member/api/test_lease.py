@@ -13,9 +13,9 @@ from revstore.errors import ApiError, Code
 from revstore.proto import rpc_pb2 as r
 from revstore.proto.auth_pb2 import Permission
 from revstore.types import ApplyResult
-from revstore_api import lease as lease_api
-from revstore_api.inprocess import DirectStream, open_stream
-from revstore_state.requests import OnApplied, OnResponse, Tag
+from revstore_member.api import lease as lease_api
+from revstore_member.api.inprocess import DirectStream, open_stream
+from revstore_member.state.requests import OnApplied, OnResponse, Tag
 from tests.support.members.fake import FakeMember
 
 KEEP_ALIVE = "/etcdserverpb.Lease/LeaseKeepAlive"

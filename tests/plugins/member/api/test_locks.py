@@ -7,8 +7,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from revstore.proto import v3lock_pb2
-from revstore_api.inprocess import DirectStream
-from revstore_api.messages import message_types
+from revstore_member.api.inprocess import DirectStream
+from revstore_member.api.messages import message_types
 from tests.support.members.fake import FakeMember
 
 CLIENTS = 4

@@ -11,9 +11,9 @@ import pytest
 from revstore import errors
 from revstore.proto import kv_pb2
 from revstore.proto import rpc_pb2 as r
-from revstore_api.read_views import READ_VIEWS_MAX, ReadViews
-from revstore_api.snapshot_stream import BLOB_BYTES
-from revstore_backup.bolt.reader import BoltFile
+from revstore_member.api.read_views import READ_VIEWS_MAX, ReadViews
+from revstore_member.api.snapshot_stream import BLOB_BYTES
+from revstore_member.backup.bolt.reader import BoltFile
 from tests.plugins.member.api.content import fill, set_up_auth
 from tests.support.members.fake import FakeMember
 

@@ -6,8 +6,8 @@ from itertools import count
 
 import pytest
 
-from revstore_api import origins
-from revstore_api.http import HttpRoutes
+from revstore_member.api import origins
+from revstore_member.api.http import HttpRoutes
 from tests.support.config import load
 
 APP = "https://app.example"

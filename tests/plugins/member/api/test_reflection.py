@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from revstore_api.inprocess import open_stream
-from revstore_api.reflection import PATHS
-from revstore_api.service import build_table
+from revstore_member.api.inprocess import open_stream
+from revstore_member.api.reflection import PATHS
+from revstore_member.api.service import build_table
 from tests.support.members.fake import FakeMember
 
 

@@ -11,9 +11,9 @@ import pytest
 from revstore import errors
 from revstore.interfaces.transport import HttpReply, OnRoom
 from revstore.proto import rpc_pb2 as r
-from revstore_api.http import HttpRoutes
-from revstore_api.inprocess import DirectCall, DirectStream, invoke
-from revstore_gateway.plugin import add_gateway
+from revstore_features.gateway.plugin import add_gateway
+from revstore_member.api.http import HttpRoutes
+from revstore_member.api.inprocess import DirectCall, DirectStream, invoke
 from tests.support.members.fake import FakeMember
 
 ALL = {"key": b"k", "range_end": b"l"}

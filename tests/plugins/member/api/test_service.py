@@ -7,8 +7,8 @@ import pytest
 from revstore.errors import ApiError, Code, PluginError
 from revstore.interfaces.transport import Method, MethodKind
 from revstore.proto import rpc_pb2
-from revstore_api.inprocess import invoke, open_stream
-from revstore_api.service import Services, build_table
+from revstore_member.api.inprocess import invoke, open_stream
+from revstore_member.api.service import Services, build_table
 from tests.support.members.fake import FakeMember
 
 

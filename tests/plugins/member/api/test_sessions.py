@@ -18,7 +18,7 @@ from google.protobuf.text_format import MessageToString, Parse
 
 from revstore.errors import ApiError, Code
 from revstore.proto import rpc_pb2
-from revstore_api.inprocess import open_stream
+from revstore_member.api.inprocess import open_stream
 from tests.support.members.fake import FakeMember
 from tests.support.requests.sessions import SESSIONS
 

@@ -10,8 +10,8 @@ from revstore import errors
 from revstore.errors import ApiError
 from revstore.proto import rpc_pb2 as r
 from revstore.proto.auth_pb2 import Permission
-from revstore_api import watch as watch_api
-from revstore_api.inprocess import DirectStream, open_stream
+from revstore_member.api import watch as watch_api
+from revstore_member.api.inprocess import DirectStream, open_stream
 from tests.support.members.fake import FakeMember
 
 

@@ -14,10 +14,10 @@ import pytest
 
 from revstore.errors import CorruptionError
 from revstore.interfaces.backend import Pair
-from revstore_backup.bolt import pages
-from revstore_backup.bolt.pages import PAGE_BYTES
-from revstore_backup.bolt.reader import BoltFile
-from revstore_state.mvcc.bulk.batches import RowBatch
+from revstore_member.backup.bolt import pages
+from revstore_member.backup.bolt.pages import PAGE_BYTES
+from revstore_member.backup.bolt.reader import BoltFile
+from revstore_member.state.mvcc.bulk.batches import RowBatch
 from tests.support.etcd import NO_TOOLS, tool
 from tests.support.process import run_command
 from tests.support.stores.bolt import write

@@ -9,10 +9,10 @@ import pytest
 from revstore.errors import ApiError, StorageError, Unavailable
 from revstore.interfaces.consensus import Message, MessageType
 from revstore.proto import rpc_pb2 as r
-from revstore_api.inprocess import open_stream
-from revstore_backup.feed import MemberFeed
+from revstore_member.api.inprocess import open_stream
+from revstore_member.backup.feed import MemberFeed
+from revstore_member.server.external.transfers import snapshot_to_save
 from revstore_rocksdb import cutoff
-from revstore_server.external.transfers import snapshot_to_save
 from tests.support.clock import ManualClock
 from tests.support.members.virtual_cluster import VirtualCluster
 

@@ -14,9 +14,9 @@ from revstore.cli.main import main
 from revstore.errors import ConfigError, UsageError
 from revstore.plugin import PluginManager
 from revstore_bench.workload import find_workload
-from revstore_server.config.flags import SETTINGS
-from revstore_server.config.load import load_config
-from revstore_server.config.parser import parse_flags
+from revstore_member.server.config.flags import SETTINGS
+from revstore_member.server.config.load import load_config
+from revstore_member.server.config.parser import parse_flags
 
 URL = "http://localhost:2380"
 SPELLINGS = [

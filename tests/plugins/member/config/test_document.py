@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from revstore_server.config import unsupported
-from revstore_server.config.flags import SETTINGS
-from revstore_server.config.formats import format_value
-from revstore_server.config.load import RESERVED_VARIABLES, load_config
-from revstore_server.config.profiles import PROFILES
+from revstore_member.server.config import unsupported
+from revstore_member.server.config.flags import SETTINGS
+from revstore_member.server.config.formats import format_value
+from revstore_member.server.config.load import RESERVED_VARIABLES, load_config
+from revstore_member.server.config.profiles import PROFILES
 from tests.support.manual import page, section
 
 

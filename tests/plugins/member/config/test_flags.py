@@ -12,11 +12,11 @@ from pathlib import Path
 
 import pytest
 
-from revstore_server.config import unsupported
-from revstore_server.config.flags import SETTINGS
-from revstore_server.config.formats import Format, parse_value
-from revstore_server.config.load import ConfigProblems, load_config
-from revstore_server.config.parser import KNOWN_FLAGS
+from revstore_member.server.config import unsupported
+from revstore_member.server.config.flags import SETTINGS
+from revstore_member.server.config.formats import Format, parse_value
+from revstore_member.server.config.load import ConfigProblems, load_config
+from revstore_member.server.config.parser import KNOWN_FLAGS
 from tests.support.config import load
 from tests.support.etcd import needs_tools, tool
 from tests.support.process import run_command

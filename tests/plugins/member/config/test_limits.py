@@ -12,9 +12,9 @@ from revstore.common.url_secrets import split_url
 from revstore.common.urls import same_urls
 from revstore.errors import ConfigError
 from revstore.redaction import add_argument_secrets
-from revstore_server.config import limits
-from revstore_server.config.formats import Format, parse_value
-from revstore_server.config.load import load_config
+from revstore_member.server.config import limits
+from revstore_member.server.config.formats import Format, parse_value
+from revstore_member.server.config.load import load_config
 
 VALUES, CHARACTERS = "limit is 10,000 values", "limit is 4,194,304 characters"
 

@@ -13,12 +13,12 @@ from revstore_percall.plugin import revstore_register_transport
 
 from revstore.errors import ConfigError, UsageError
 from revstore.plugin import OptionText, PluginManager
-from revstore_server.config.flags import SETTINGS
-from revstore_server.config.formats import Format, format_value, parse_value
-from revstore_server.config.load import ConfigProblems
-from revstore_server.config.parser import parse_flags
-from revstore_server.config.plugins import plugin_problems
-from revstore_server.config.profiles import PROFILES
+from revstore_member.server.config.flags import SETTINGS
+from revstore_member.server.config.formats import Format, format_value, parse_value
+from revstore_member.server.config.load import ConfigProblems
+from revstore_member.server.config.parser import parse_flags
+from revstore_member.server.config.plugins import plugin_problems
+from revstore_member.server.config.profiles import PROFILES
 from tests.support.config import load
 
 TLS = "--cert-file=a --key-file=b --listen-client-urls=https://127.0.0.1:1"

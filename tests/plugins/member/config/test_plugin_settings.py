@@ -8,9 +8,9 @@ from revstore.cli.main import main
 from revstore.hookspecs import NoOptions
 from revstore.interfaces.consensus import ConsensusCapabilities
 from revstore.plugin import PluginManager
-from revstore_server.client_sockets import make_listeners
-from revstore_server.config.plugins import plugin_problems, plugin_warnings
-from revstore_server.member_settings import plugin_choice
+from revstore_member.server.client_sockets import make_listeners
+from revstore_member.server.config.plugins import plugin_problems, plugin_warnings
+from revstore_member.server.member_settings import plugin_choice
 from tests.support.config import load
 from tests.support.plugins.distributions import site
 

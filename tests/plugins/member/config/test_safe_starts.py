@@ -7,9 +7,9 @@ import pytest
 
 from revstore import redaction
 from revstore.errors import ConfigError, UsageError
-from revstore_server.config.flags import SECRETS, SETTINGS
-from revstore_server.config.parser import KNOWN_FLAGS
-from revstore_server.server import explicit_settings
+from revstore_member.server.config.flags import SECRETS, SETTINGS
+from revstore_member.server.config.parser import KNOWN_FLAGS
+from revstore_member.server.server import explicit_settings
 from tests.support.cli import cli
 from tests.support.config import load
 

@@ -7,10 +7,10 @@ import json
 import pytest
 
 from revstore.errors import ConfigError
-from revstore_server.config import setting
-from revstore_server.config.etcd_file import SECTIONS
-from revstore_server.config.flags import RESTRICTIONS, SETTINGS
-from revstore_server.config.load import load_config
+from revstore_member.server.config import setting
+from revstore_member.server.config.etcd_file import SECTIONS
+from revstore_member.server.config.flags import RESTRICTIONS, SETTINGS
+from revstore_member.server.config.load import load_config
 
 TLS = {
     "listen-client-urls": "https://127.0.0.1:1",

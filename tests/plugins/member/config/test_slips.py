@@ -8,9 +8,9 @@ import pytest
 
 from revstore.cli.main import main
 from revstore.errors import UsageError
-from revstore_server.config.etcd_file import SECTIONS
-from revstore_server.config.load import load_config
-from revstore_server.config.parser import parse_flags
+from revstore_member.server.config.etcd_file import SECTIONS
+from revstore_member.server.config.load import load_config
+from revstore_member.server.config.parser import parse_flags
 from tests.plugins.member.config.yaml_file import SAMPLE, load
 from tests.support.server import start_server
 

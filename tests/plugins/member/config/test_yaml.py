@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from revstore.errors import ConfigError
-from revstore_server.config.load import load_config
+from revstore_member.server.config.load import load_config
 from tests.plugins.member.config.yaml_file import SAMPLE, load
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from revstore.cli.main import main
 from revstore.errors import ConfigError
-from revstore_server.config.etcd_file import SECTIONS
+from revstore_member.server.config.etcd_file import SECTIONS
 from tests.plugins.member.config.yaml_file import load
 from tests.support.etcd import free_ports, needs_tools, tool
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from revstore_server.config.load import LoadedConfig, load_config
-from revstore_server.config.parser import parse_flags
+from revstore_member.server.config.load import LoadedConfig, load_config
+from revstore_member.server.config.parser import parse_flags
 
 SAMPLE = """\
 name: 'm1'

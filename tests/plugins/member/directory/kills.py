@@ -18,7 +18,7 @@ from pathlib import Path
 from types import FrameType
 from typing import Any
 
-from revstore_replica.settings import PluginChoice
+from revstore_member.replica.settings import PluginChoice
 from tests.support.members.virtual_shell import VirtualShell
 
 TRACED_PATHS = (

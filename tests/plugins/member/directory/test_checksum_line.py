@@ -2,7 +2,7 @@
 
 import pytest
 
-from revstore_replica.startup.checksum_line import ChecksumLine
+from revstore_member.replica.startup.checksum_line import ChecksumLine
 
 BODY = b"123456789"
 STORED = {

@@ -8,12 +8,12 @@ import pytest
 
 from revstore.errors import ClosedError, ConfigError, LockedError, StorageError
 from revstore.plugin.manager import PluginManager
-from revstore_embedded.settings import make_settings
-from revstore_replica.startup import conversion
-from revstore_server.config.load import load_config
-from revstore_state.mvcc.bulk.batches import RowBatch
-from revstore_state.mvcc.bulk.refill import Refill
-from revstore_state.mvcc.tables import CURRENT
+from revstore_library.embedded.settings import make_settings
+from revstore_member.replica.startup import conversion
+from revstore_member.server.config.load import load_config
+from revstore_member.state.mvcc.bulk.batches import RowBatch
+from revstore_member.state.mvcc.bulk.refill import Refill
+from revstore_member.state.mvcc.tables import CURRENT
 from tests.support.faults.tmpfs import mount_tmpfs
 from tests.support.stores.converting import backends_of, convert, fill, open_store
 from tests.support.stores.released_data import contents

@@ -6,7 +6,7 @@ from urllib.request import urlopen
 
 import pytest
 
-from revstore_replica.startup.manifest import MANIFEST, SPARE
+from revstore_member.replica.startup.manifest import MANIFEST, SPARE
 from tests.support.cluster import Cluster
 from tests.support.servers import members
 from tests.support.stores.converting import backends_of
@@ -17,7 +17,7 @@ DATA = {b"key": b"value"}
 ENDLESS_COPY = """
 import sys
 from revstore.cli.main import main
-from revstore_replica.startup import conversion
+from revstore_member.replica.startup import conversion
 
 def copy_rows(source, target, progress):
     while True:

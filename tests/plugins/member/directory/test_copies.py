@@ -12,7 +12,7 @@ import pytest
 
 import revstore
 from revstore.errors import CorruptionError
-from revstore_replica.startup import open_marker
+from revstore_member.replica.startup import open_marker
 from tests.support.process import run_command
 
 CRASH_SCRIPT = """

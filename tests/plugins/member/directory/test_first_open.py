@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from revstore.errors import ConfigError, PluginError, RevstoreError, StorageError
-from revstore_replica.startup.datadir import MANIFEST, UNFINISHED, has_data
+from revstore_member.replica.startup.datadir import MANIFEST, UNFINISHED, has_data
 from tests.plugins.member.directory.kills import LOG, open_and_close, put_once
 from tests.support.members.virtual_shell import VirtualShell
 from tests.support.process import run_command

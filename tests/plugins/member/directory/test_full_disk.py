@@ -15,7 +15,7 @@ import pytest
 
 import revstore
 from revstore.errors import DiskFullError, PoisonedError, RevstoreError, StorageError
-from revstore_embedded.disk_guard import DiskGuard
+from revstore_library.embedded.disk_guard import DiskGuard
 from tests.support.faults.tmpfs import mount_tmpfs
 
 pytestmark = pytest.mark.slow

@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 from revstore.errors import ConfigError
-from revstore_replica.settings import MemberSettings, PluginChoice
-from revstore_replica.startup.neighbors import check_no_store_nearby
+from revstore_member.replica.settings import MemberSettings, PluginChoice
+from revstore_member.replica.startup.neighbors import check_no_store_nearby
 
 MARKS = {"etcd": "member/snap/db", "revstore": "revstore.json"}
 

@@ -12,13 +12,13 @@ import pytest
 from revstore.common.paths import AnyPath, absolute_path
 from revstore.errors import ConfigError, UsageError
 from revstore.plugin.options import OptionText, convert_options
-from revstore_client.endpoints import parse_endpoints
-from revstore_embedded.settings import make_settings
+from revstore_library.client.endpoints import parse_endpoints
+from revstore_library.embedded.settings import make_settings
+from revstore_member.server.config.builder import ConfigBuilder
+from revstore_member.server.config.flags import SETTINGS
+from revstore_member.server.config.formats import Format, convert_toml, parse_value
+from revstore_member.server.config.load import load_config
 from revstore_net.addresses import parse_url
-from revstore_server.config.builder import ConfigBuilder
-from revstore_server.config.flags import SETTINGS
-from revstore_server.config.formats import Format, convert_toml, parse_value
-from revstore_server.config.load import load_config
 from tests.support.process import run_command
 from tests.support.repository import REPOSITORY
 

@@ -115,12 +115,12 @@ def test_rocksdb_needs_a_full_sync_on_macos(tmp_path, monkeypatch, ingests):
 OLD_PROCESSOR_SCRIPT = """
 import sys
 import revstore
-from revstore_state.snapshot.format import arrow, require_arrow
+from revstore_member.state.snapshot.format import arrow, require_arrow
 if sys.argv[1] == "pretend":
     sys.modules["revstore.common.extras"]._lacks_sse42 = lambda: True
 with revstore.open(":memory:") as store:
     store.put("key", "value")
-    parquet = lambda: __import__("revstore_ctl.transfer.parquet")
+    parquet = lambda: __import__("revstore_commands.ctl.transfer.parquet")
     for use in (require_arrow, arrow, store.to_arrow, parquet):
         try:
             use()

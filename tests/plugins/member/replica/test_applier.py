@@ -10,12 +10,12 @@ import pytest
 from revstore import errors
 from revstore.proto import rpc_pb2 as r
 from revstore.types import ApplyResult
-from revstore_replica.mode import Mode
-from revstore_replica.storage.applier import DEFERRED_MAX
-from revstore_state.mvcc.reads.query import RangeQuery
-from revstore_state.mvcc.reads.view import MidTxnView
-from revstore_state.mvcc.writes import layers, write
-from revstore_state.requests import Tag
+from revstore_member.replica.mode import Mode
+from revstore_member.replica.storage.applier import DEFERRED_MAX
+from revstore_member.state.mvcc.reads.query import RangeQuery
+from revstore_member.state.mvcc.reads.view import MidTxnView
+from revstore_member.state.mvcc.writes import layers, write
+from revstore_member.state.requests import Tag
 from tests.support.lease_keys import lease_keys
 from tests.support.members.virtual_shell import VirtualShell
 from tests.support.members.watch_sink import Sink
@@ -261,7 +261,9 @@ def test_large_overlay_is_freed_after_its_flush(
     shell: VirtualShell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Freeing a flushed overlay in steps does not affect reads or history."""
-    monkeypatch.setattr("revstore_replica.storage.flusher.FREE_INLINE_MAX", KEYS // 2)
+    monkeypatch.setattr(
+        "revstore_member.replica.storage.flusher.FREE_INLINE_MAX", KEYS // 2
+    )
     store = shell.replica.store
     overlay, history = store.layers.active, store.events(1, KEYS, 1 << 30)
     assert len(overlay.events) == KEYS

@@ -9,9 +9,9 @@ import pytest
 from revstore import errors
 from revstore.interfaces.consensus import Message, MessageType, ProposalDropped
 from revstore.types import Entry
-from revstore_replica.serving import proposals
-from revstore_replica.serving.proposals import Backlog
-from revstore_replica.settings import PluginChoice
+from revstore_member.replica.serving import proposals
+from revstore_member.replica.serving.proposals import Backlog
+from revstore_member.replica.settings import PluginChoice
 from tests.support.members.virtual_shell import VirtualShell
 
 UNCOMMITTED_BYTES_MAX = 50_000

@@ -7,9 +7,9 @@ from unittest import mock
 
 import pytest
 
-from revstore_replica.mode import Mode, server_mode
-from revstore_replica.replica import Replica
-from revstore_replica.serving.batching import (
+from revstore_member.replica.mode import Mode, server_mode
+from revstore_member.replica.replica import Replica
+from revstore_member.replica.serving.batching import (
     DELAY_MAX_S,
     FULL_BATCH_WITH_PEERS,
     QUIET_ITERATIONS,
@@ -21,13 +21,13 @@ from revstore_replica.serving.batching import (
     BatchDelay,
     Pump,
 )
-from revstore_replica.serving.busy_wait import (
+from revstore_member.replica.serving.busy_wait import (
     BACKOFF_FACTOR,
     BUSY_WAIT_S,
     GAP_MAX_S,
     BusyWait,
 )
-from revstore_replica.serving.proposals import FULL_BATCH
+from revstore_member.replica.serving.proposals import FULL_BATCH
 from tests.support.members.virtual_shell import VirtualShell
 
 

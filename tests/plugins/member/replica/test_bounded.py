@@ -12,9 +12,9 @@ from google.protobuf.message import Message
 from revstore import errors
 from revstore.interfaces.backend import Pair
 from revstore.proto import rpc_pb2 as r
+from revstore_member.state.mvcc.reads.past_counts import STEP_CHANGES
+from revstore_member.state.mvcc.writes.layers import COUNT_KEYS, PAGE_ROWS
 from revstore_memory.backend import MemorySnapshot
-from revstore_state.mvcc.reads.past_counts import STEP_CHANGES
-from revstore_state.mvcc.writes.layers import COUNT_KEYS, PAGE_ROWS
 from tests.support.members.fake import FakeMember
 
 KEYS = 10_000

@@ -3,11 +3,11 @@
 import pytest
 
 from revstore.proto import rpc_pb2 as r
-from revstore_replica.mode import Mode
-from revstore_state.mvcc.reads.query import RangeQuery
-from revstore_state.mvcc.reads.ranges import Totals
-from revstore_state.mvcc.writes import pace
-from revstore_state.requests import Tag
+from revstore_member.replica.mode import Mode
+from revstore_member.state.mvcc.reads.query import RangeQuery
+from revstore_member.state.mvcc.reads.ranges import Totals
+from revstore_member.state.mvcc.writes import pace
+from revstore_member.state.requests import Tag
 from tests.support.batches import DirectBatch
 from tests.support.members.fake import FakeMember
 from tests.support.metered import Meter

@@ -9,14 +9,14 @@ import pytest
 
 from revstore import errors
 from revstore.proto import rpc_pb2 as r
-from revstore_replica.cluster import corruption
-from revstore_replica.cluster.blame import WHOLE_CLUSTER
-from revstore_replica.cluster.corruption import (
+from revstore_member.replica.cluster import corruption
+from revstore_member.replica.cluster.blame import WHOLE_CLUSTER
+from revstore_member.replica.cluster.corruption import (
     ComparisonResult,
     HashReport,
 )
-from revstore_replica.replica import Replica
-from revstore_state.requests import Tag
+from revstore_member.replica.replica import Replica
+from revstore_member.state.requests import Tag
 from tests.support.members.virtual_cluster import MakeCluster, VirtualCluster
 
 PERIOD_S = 10.0

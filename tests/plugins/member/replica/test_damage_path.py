@@ -11,16 +11,16 @@ import pytest
 from revstore.errors import ApiError, CorruptionError
 from revstore.interfaces.transport import Traffic
 from revstore.proto import rpc_pb2
-from revstore_activity.monitor import Activity
-from revstore_api.service import build_table
-from revstore_clients.limiter import Limiter
-from revstore_clients.registry import ClientRegistry
-from revstore_integrity.agreement.check import DigestCheck
-from revstore_metrics.page import MetricsPage
-from revstore_replica.peers.calls import PeerCalls
-from revstore_replica.settings import PluginChoice
-from revstore_server.hookspecs import Serving
-from revstore_state.requests import Tag
+from revstore_features.activity.monitor import Activity
+from revstore_features.clients.limiter import Limiter
+from revstore_features.clients.registry import ClientRegistry
+from revstore_features.integrity.agreement.check import DigestCheck
+from revstore_features.metrics.page import MetricsPage
+from revstore_member.api.service import build_table
+from revstore_member.replica.peers.calls import PeerCalls
+from revstore_member.replica.settings import PluginChoice
+from revstore_member.server.hookspecs import Serving
+from revstore_member.state.requests import Tag
 from tests.support.members.virtual_cluster import UNSYNCED_LOG
 from tests.support.members.virtual_shell import VirtualShell
 

@@ -8,7 +8,7 @@ import pytest
 
 from revstore.common import kernels
 from revstore.proto.rpc_pb2 import PutRequest, PutResponse
-from revstore_state.mvcc.checks.checked_view import CheckedView
+from revstore_member.state.mvcc.checks.checked_view import CheckedView
 from tests.support.members.virtual_cluster import VirtualCluster
 
 PUT = PutRequest(key=b"k", value=b"new", prev_kv=True)

@@ -3,7 +3,7 @@
 import pytest
 
 from revstore.proto import rpc_pb2
-from revstore_replica.mode import Mode
+from revstore_member.replica.mode import Mode
 from tests.support.members.watch_sink import Sink
 
 

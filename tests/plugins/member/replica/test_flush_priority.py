@@ -2,8 +2,8 @@
 
 import pytest
 
-from revstore_replica.mode import Mode
-from revstore_replica.storage.flush_priority import (
+from revstore_member.replica.mode import Mode
+from revstore_member.replica.storage.flush_priority import (
     BEHIND_SHARE,
     POLL_S,
     SILENCE_S,

@@ -7,8 +7,8 @@ from random import Random
 
 import pytest
 
-from revstore_replica.storage import flush_sizes
-from revstore_replica.storage.flush_sizes import FlushSizes, FlushTimes
+from revstore_member.replica.storage import flush_sizes
+from revstore_member.replica.storage.flush_sizes import FlushSizes, FlushTimes
 
 EVENTS = 4000
 """The changes in a flush of the configured size."""

@@ -14,11 +14,11 @@ import pytest
 from revstore import errors
 from revstore.errors import ApiError
 from revstore.proto import rpc_pb2
-from revstore_api.inprocess import DirectCall
-from revstore_replica.serving.pending import ProposalGroup, Proposals
-from revstore_state.apply.entries import RequestEncoder
-from revstore_state.plans import PutPlan
-from revstore_state.requests import Tag
+from revstore_member.api.inprocess import DirectCall
+from revstore_member.replica.serving.pending import ProposalGroup, Proposals
+from revstore_member.state.apply.entries import RequestEncoder
+from revstore_member.state.plans import PutPlan
+from revstore_member.state.requests import Tag
 from tests.support.batches import DirectBatch
 from tests.support.members.virtual_cluster import PACKAGE, VirtualCluster, VirtualMember
 from tests.support.requests import ops

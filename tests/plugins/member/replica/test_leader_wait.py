@@ -8,8 +8,8 @@ from revstore import errors
 from revstore.common.call_metadata import FAIL_FAST
 from revstore.proto import rpc_pb2 as r
 from revstore.proto.v3lock_pb2 import LockRequest
-from revstore_api import leader_wait
-from revstore_api.inprocess import invoke, open_stream
+from revstore_member.api import leader_wait
+from revstore_member.api.inprocess import invoke, open_stream
 from tests.support.members.virtual_cluster import MakeCluster, VirtualCluster
 
 PUT = r.PutRequest(key=b"k")

@@ -7,7 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 from revstore import errors
-from revstore_replica.cluster.leadership import Leadership
+from revstore_member.replica.cluster.leadership import Leadership
 
 
 def make_replica(member_id: int) -> Mock:

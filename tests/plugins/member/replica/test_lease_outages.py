@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from revstore_replica.settings import PluginChoice
+from revstore_member.replica.settings import PluginChoice
 from tests.plugins.member.replica.leases import (
     LEASE,
     KeepAliveStream,

@@ -3,7 +3,7 @@
 import pytest
 
 from revstore.proto import rpc_pb2
-from revstore_replica.settings import PluginChoice
+from revstore_member.replica.settings import PluginChoice
 from tests.support.members.virtual_cluster import VirtualCluster
 
 pytestmark = pytest.mark.slow

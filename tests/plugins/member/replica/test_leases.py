@@ -8,7 +8,7 @@ from revstore import errors
 from revstore.proto import raft_internal_pb2
 from revstore.proto import rpc_pb2 as r
 from revstore.types import EntryType
-from revstore_state.lease import lessor
+from revstore_member.state.lease import lessor
 from tests.plugins.member.replica.leases import (
     LEASE,
     UNKNOWN,

@@ -12,9 +12,9 @@ from revstore.errors import StorageError
 from revstore.interfaces.consensus import Persist
 from revstore.interfaces.wal import Wal
 from revstore.types import Entry
-from revstore_replica.mode import LOOP_SYNC_MAX_S, server_mode
-from revstore_replica.shell_interface import Shell
-from revstore_replica.storage.log_appender import (
+from revstore_member.replica.mode import LOOP_SYNC_MAX_S, server_mode
+from revstore_member.replica.shell_interface import Shell
+from revstore_member.replica.storage.log_appender import (
     LOOP_SYNC_BACKOFF_FACTOR,
     LogAppender,
 )

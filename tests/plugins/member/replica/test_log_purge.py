@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 import revstore
-from revstore_replica.replica import Replica
+from revstore_member.replica.replica import Replica
 
 SEGMENT_BYTES = 1 << 20
 

@@ -12,8 +12,8 @@ from revstore import errors
 from revstore.common.steps import Steps, off_loop
 from revstore.errors import StorageError
 from revstore.interfaces.transport_tools import INTERNAL_ERROR
-from revstore_replica.scheduler import SLICE_S, Scheduler
-from revstore_replica.serving.long_reads import (
+from revstore_member.replica.scheduler import SLICE_S, Scheduler
+from revstore_member.replica.serving.long_reads import (
     SHORT_TURNS,
     STARTED_MAX,
     TURN_S,

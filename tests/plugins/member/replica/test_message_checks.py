@@ -5,7 +5,7 @@ from unittest import mock
 import pytest
 
 from revstore.interfaces.consensus import Message, MessageType
-from revstore_replica.components import Component
+from revstore_member.replica.components import Component
 
 
 class RefusesInMethod(Component):

@@ -12,9 +12,9 @@ from hypothesis import strategies as st
 
 from revstore import errors
 from revstore.errors import ApiError, InvariantViolation
-from revstore_replica.peers import calls
-from revstore_replica.peers.calls import NOT_SENT, PeerCalls
-from revstore_state.requests import OnResponse
+from revstore_member.replica.peers import calls
+from revstore_member.replica.peers.calls import NOT_SENT, PeerCalls
+from revstore_member.state.requests import OnResponse
 from tests.support.clock import ManualClock
 
 

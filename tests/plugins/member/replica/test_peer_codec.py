@@ -14,14 +14,14 @@ from revstore.interfaces.consensus import Message, MessageType, Snapshot
 from revstore.interfaces.peers import Lane
 from revstore.proto import raft_pb2
 from revstore.types import ConfState, Entry, EntryType, SnapshotMeta
-from revstore_net.peers.backoff import Backoff
-from revstore_replica.peers.codec import (
+from revstore_member.replica.peers.codec import (
     SENT_TYPES,
     MessageEncoder,
     decode_message,
     encode_message,
     message_lane,
 )
+from revstore_net.peers.backoff import Backoff
 
 NUMBERS = st.integers(0, 2**64 - 1)
 IDS = st.lists(NUMBERS, max_size=4).map(tuple)

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from revstore.errors import MEMBER_NOT_ENOUGH_STARTED, UNHEALTHY
-from revstore_replica.cluster.membership import quorum_error
-from revstore_state.requests import MemberChange, MemberChangeKind
+from revstore_member.replica.cluster.membership import quorum_error
+from revstore_member.state.requests import MemberChange, MemberChangeKind
 
 ADD, REMOVE = MemberChangeKind.ADD, MemberChangeKind.REMOVE
 PROMOTE = MemberChangeKind.PROMOTE

@@ -9,14 +9,14 @@ import pytest
 from revstore.errors import UNHEALTHY, ConfigError
 from revstore.interfaces.consensus import Message, MessageType
 from revstore.proto import membership_pb2, rpc_pb2
-from revstore_replica.cluster import ids
-from revstore_replica.peers.codec import decode_message
-from revstore_replica.peers.peer_status import (
+from revstore_member.replica.cluster import ids
+from revstore_member.replica.peers.codec import decode_message
+from revstore_member.replica.peers.peer_status import (
     decode_peer_status,
     describe_status,
     encode_peer_status,
 )
-from revstore_state.requests import MemberChange, MemberChangeKind, Tag
+from revstore_member.state.requests import MemberChange, MemberChangeKind, Tag
 from tests.support.members.repairs import announced, replace_files, value
 from tests.support.members.virtual_cluster import (
     MakeCluster,

@@ -13,8 +13,8 @@ from revstore import errors
 from revstore.errors import ApiError, ConfigError, CorruptionError, StorageError
 from revstore.proto import membership_pb2, rpc_pb2
 from revstore.types import ApplyResult
-from revstore_replica.settings import PluginChoice
-from revstore_state.requests import Tag
+from revstore_member.replica.settings import PluginChoice
+from revstore_member.state.requests import Tag
 from tests.support.members.virtual_shell import VirtualShell
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from unittest import mock
 
 from revstore.proto.rpc_pb2 import TxnRequest
-from revstore_state.mvcc.writes.layers import Layers
+from revstore_member.state.mvcc.writes.layers import Layers
 from tests.support.batches import DirectBatch
 from tests.support.members.virtual_cluster import PACKAGE, VirtualCluster
 from tests.support.requests import ops

@@ -5,9 +5,9 @@ from collections import Counter, deque
 import pytest
 
 from revstore.common.steps import Job
-from revstore_replica.mode import server_mode
-from revstore_replica.scheduler import SLICE_S, Scheduler, Task
-from revstore_replica.serving.batching import Pump
+from revstore_member.replica.mode import server_mode
+from revstore_member.replica.scheduler import SLICE_S, Scheduler, Task
+from revstore_member.replica.serving.batching import Pump
 from tests.support.clock import ManualClock
 
 

@@ -8,9 +8,9 @@ import pytest
 
 from revstore.errors import ApiError, Code, CorruptionError
 from revstore.proto import rpc_pb2
-from revstore_api.inprocess import invoke
-from revstore_api.service import build_table
-from revstore_replica.settings import PluginChoice
+from revstore_member.api.inprocess import invoke
+from revstore_member.api.service import build_table
+from revstore_member.replica.settings import PluginChoice
 from tests.support.faults.damage import flip_pattern
 from tests.support.members.virtual_cluster import UNSYNCED_LOG
 from tests.support.members.virtual_shell import VirtualShell

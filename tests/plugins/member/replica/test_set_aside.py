@@ -15,12 +15,12 @@ import pytest
 import revstore
 from revstore.errors import ConfigError, LockedError
 from revstore.plugin.manager import PluginManager
-from revstore_offline.check import check
-from revstore_replica.damage import repair
-from revstore_replica.damage import repair_files as files
-from revstore_replica.settings import PluginChoice
-from revstore_replica.startup import layout
-from revstore_replica.startup.datadir import DataDir, has_data
+from revstore_commands.offline.check import check
+from revstore_member.replica.damage import repair
+from revstore_member.replica.damage import repair_files as files
+from revstore_member.replica.settings import PluginChoice
+from revstore_member.replica.startup import layout
+from revstore_member.replica.startup.datadir import DataDir, has_data
 from tests.support.faults.damage import digest
 from tests.support.faults.tmpfs import mount_tmpfs
 from tests.support.members.repairs import BACKEND, set_aside_until

@@ -6,7 +6,7 @@ from unittest.mock import patch
 
 import pytest
 
-from revstore_replica.storage import applier
+from revstore_member.replica.storage import applier
 from tests.support.members.virtual_shell import VirtualShell
 
 

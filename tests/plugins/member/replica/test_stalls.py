@@ -11,9 +11,9 @@ import pytest
 
 from revstore import errors
 from revstore.proto import rpc_pb2 as r
-from revstore_api.inprocess import DirectCall
-from revstore_replica.mode import Mode
-from revstore_replica.storage.stalls import Part
+from revstore_member.api.inprocess import DirectCall
+from revstore_member.replica.mode import Mode
+from revstore_member.replica.storage.stalls import Part
 from tests.plugins.member.replica.leases import (
     LEASE,
     KeepAliveStream,

@@ -6,7 +6,7 @@ import pytest
 
 from revstore import errors
 from revstore.proto import rpc_pb2 as r
-from revstore_api import gate
+from revstore_member.api import gate
 from tests.support.members.virtual_cluster import (
     MakeCluster,
     VirtualCluster,

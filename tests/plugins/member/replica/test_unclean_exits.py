@@ -5,7 +5,7 @@ from contextlib import closing
 
 import pytest
 
-from revstore_replica.settings import PluginChoice
+from revstore_member.replica.settings import PluginChoice
 from tests.support.members.virtual_cluster import VirtualCluster
 from tests.support.members.virtual_shell import VirtualShell
 

@@ -3,9 +3,9 @@
 import pytest
 
 from revstore.proto import rpc_pb2 as r
-from revstore_replica.mode import Mode
-from revstore_state.requests import Tag
-from revstore_state.watch.options import WatchOptions
+from revstore_member.replica.mode import Mode
+from revstore_member.state.requests import Tag
+from revstore_member.state.watch.options import WatchOptions
 from tests.support.members.watch_sink import Sink
 
 VALUE = bytes(20_000)

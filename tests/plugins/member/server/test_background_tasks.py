@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 from revstore.errors import Unavailable
-from revstore_integrity.identity.monitor import IdentityMonitor
-from revstore_server.apply_rules import RulesMonitor
-from revstore_server.old_releases import ReleaseCheck
+from revstore_features.integrity.identity.monitor import IdentityMonitor
+from revstore_member.server.apply_rules import RulesMonitor
+from revstore_member.server.old_releases import ReleaseCheck
 from tests.support.members.nodes import TIMEOUT_S, make_urls, open_node
 
 

@@ -14,11 +14,11 @@ import pytest
 import revstore
 from revstore.errors import PluginError
 from revstore.plugin.sources import FEATURES, REQUIRED_FEATURES
-from revstore_api.http import HttpRoutes
-from revstore_api.inprocess import invoke
-from revstore_api.service import build_table
-from revstore_replica.settings import MemberSettings
-from revstore_server.features import Features
+from revstore_member.api.http import HttpRoutes
+from revstore_member.api.inprocess import invoke
+from revstore_member.api.service import build_table
+from revstore_member.replica.settings import MemberSettings
+from revstore_member.server.features import Features
 from tests.support.members.nodes import make_urls, open_alone, open_node, put
 from tests.support.process import REVSTORE
 from tests.support.repository import REPOSITORY

@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from revstore_server import interpreter
+from revstore_member.server import interpreter
 
 
 def test_full_collections_wait_for_watchers_to_go(

@@ -9,11 +9,11 @@ from unittest.mock import patch
 import pytest
 
 from revstore.errors import ApiError, Code, ConfigError, CorruptionError
-from revstore_replica.cluster.corruption import Corruption
-from revstore_replica.settings import MemberSettings, PluginChoice
-from revstore_server.asyncio_shell import AsyncNode
-from revstore_state.requests import MemberChange, MemberChangeKind
-from revstore_state.snapshot import format as layout
+from revstore_member.replica.cluster.corruption import Corruption
+from revstore_member.replica.settings import MemberSettings, PluginChoice
+from revstore_member.server.asyncio_shell import AsyncNode
+from revstore_member.state.requests import MemberChange, MemberChangeKind
+from revstore_member.state.snapshot import format as layout
 from tests.support.members.nodes import (
     TIMEOUT_S,
     make_urls,

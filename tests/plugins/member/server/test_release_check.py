@@ -7,9 +7,9 @@ import pytest
 
 from revstore.interfaces.consensus import Message, MessageType
 from revstore.version import revstore_version
-from revstore_server import old_releases
-from revstore_server.etcd.calls import EtcdCalls
-from revstore_server.old_releases import PROGRAM, Program, ReleaseCheck
+from revstore_member.server import old_releases
+from revstore_member.server.etcd.calls import EtcdCalls
+from revstore_member.server.old_releases import PROGRAM, Program, ReleaseCheck
 
 PEER = 2
 

@@ -15,15 +15,18 @@ from revstore.errors import (
     OutdatedError,
     TransportError,
 )
-from revstore_replica.damage import repair
-from revstore_replica.damage import repair_files as files
-from revstore_replica.peers.peer_status import describe_status, encode_peer_status
-from revstore_replica.peers.peering import PeerSettings
-from revstore_replica.settings import MemberSettings
-from revstore_replica.startup import layout
-from revstore_server.asyncio_shell import AsyncNode
-from revstore_server.opener import Opener
-from revstore_server.repair import Repairs
+from revstore_member.replica.damage import repair
+from revstore_member.replica.damage import repair_files as files
+from revstore_member.replica.peers.peer_status import (
+    describe_status,
+    encode_peer_status,
+)
+from revstore_member.replica.peers.peering import PeerSettings
+from revstore_member.replica.settings import MemberSettings
+from revstore_member.replica.startup import layout
+from revstore_member.server.asyncio_shell import AsyncNode
+from revstore_member.server.opener import Opener
+from revstore_member.server.repair import Repairs
 from tests.support.members.nodes import make_setup, open_alone
 from tests.support.members.repairs import announced
 from tests.support.members.virtual_cluster import MakeCluster

@@ -9,13 +9,13 @@ import pytest
 from revstore.errors import ConfigError
 from revstore.interfaces.transport import TransportCapabilities
 from revstore.plugin.manager import PluginManager
-from revstore_server.client_sockets import groups_calls, make_listeners
-from revstore_server.config.load import LoadedConfig, load_config
-from revstore_server.config.parser import parse_flags
-from revstore_server.member_settings import member_settings
-from revstore_server.security_warnings import security_warnings
-from revstore_server.server import peer_settings
-from revstore_server.tls_settings import client_tls, peer_tls
+from revstore_member.server.client_sockets import groups_calls, make_listeners
+from revstore_member.server.config.load import LoadedConfig, load_config
+from revstore_member.server.config.parser import parse_flags
+from revstore_member.server.member_settings import member_settings
+from revstore_member.server.security_warnings import security_warnings
+from revstore_member.server.server import peer_settings
+from revstore_member.server.tls_settings import client_tls, peer_tls
 
 TLS = ["--peer-cert-file=c", "--peer-key-file=k"]
 SECURE = "--listen-peer-urls=https://127.0.0.1:1"

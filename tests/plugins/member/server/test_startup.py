@@ -6,38 +6,35 @@ from urllib.request import urlopen
 
 import pytest
 
-from revstore.plugin.sources import FEATURES
 from tests.support.server import start_server
 
 ON_FIRST_USE = {
     "/version": ("h11", "revstore_grpc.http1"),
-    "/metrics": ("prometheus_client", "revstore_metrics.page"),
+    "/metrics": ("prometheus_client", "revstore_features.metrics.page"),
     "/v3/maintenance/status": (
-        "revstore_gateway.gateway",
-        "revstore_gateway.json_messages",
+        "revstore_features.gateway.gateway",
+        "revstore_features.gateway.json_messages",
     ),
 }
 PACKAGES = {
     *("bcrypt", "click", "google", "google_crc32c", "lmdb", "msgspec", "pluggy"),
     *("typing_extensions", "uvloop", "revstore", "revstore_grpc", "revstore_http2"),
     *("revstore_lmdb", "revstore_net", "revstore_raft", "revstore_tcp", "revstore_wal"),
-    *("revstore_api", "revstore_replica", "revstore_serve", "revstore_server"),
-    "revstore_state",
-    *(module.partition(".")[0] for module in FEATURES.values()),
+    *("revstore_commands", "revstore_features", "revstore_member"),
 }
 """All packages outside the standard library that a default start may load."""
 UNUSED = (
     *("email", "http.client", "importlib.metadata", "tomllib", "urllib.request"),
-    *("difflib", "revstore_backup", "revstore_client", "revstore_embedded"),
-    *("revstore_library", "revstore_offline", "revstore_server.external"),
-    *("revstore_audit.auditor", "revstore_clients.enforcer"),
+    *("difflib", "revstore_member.backup", "revstore_library"),
+    *("revstore_commands.offline", "revstore_member.server.external"),
+    *("revstore_features.audit.auditor", "revstore_features.clients.enforcer"),
     *(
         "revstore_net.tls",
         "revstore_net.x509",
-        "revstore_integrity.agreement.migration_check",
+        "revstore_features.integrity.agreement.migration_check",
     ),
 )
-MODULES_MAX, KERNELS_MAX = 497, 15
+MODULES_MAX, KERNELS_MAX = 500, 15
 """Limits on revstore's own modules, each of which costs up to a millisecond."""
 
 

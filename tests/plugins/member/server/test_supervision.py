@@ -13,7 +13,7 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
-from revstore_server.supervisor import feed_watchdog
+from revstore_member.server.supervisor import feed_watchdog
 from tests.support.process import REVSTORE
 from tests.support.server import ANY_PORT, start_server
 

@@ -17,8 +17,8 @@ from pathlib import Path
 import pytest
 
 from revstore.plugin.manager import PluginManager
-from revstore_replica.serving.headers import WATCH_HEADERS_MAX
-from revstore_state.auth.tokens import _Token
+from revstore_member.replica.serving.headers import WATCH_HEADERS_MAX
+from revstore_member.state.auth.tokens import _Token
 from tests.support.cluster import Cluster
 from tests.support.tls.certificates import make_identity
 from tests.system.faults.churn import probe

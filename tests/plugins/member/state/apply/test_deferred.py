@@ -10,17 +10,17 @@ import pytest
 
 from revstore.common.steps import Steps, advance, finish
 from revstore.proto import rpc_pb2
-from revstore_state.apply import comparisons, kv, txn
-from revstore_state.apply.deferred_responses import DeferredResult
-from revstore_state.apply.dispatch import InProgress
-from revstore_state.mvcc import store as store_module
-from revstore_state.mvcc.rows import system
-from revstore_state.mvcc.writes import layers, write
-from revstore_state.mvcc.writes.flush import FlushJob
-from revstore_state.plans import plan_compare
-from revstore_state.requests import Tag
-from revstore_state.watch.hub import WatchHub
-from revstore_state.watch.options import WatchOptions
+from revstore_member.state.apply import comparisons, kv, txn
+from revstore_member.state.apply.deferred_responses import DeferredResult
+from revstore_member.state.apply.dispatch import InProgress
+from revstore_member.state.mvcc import store as store_module
+from revstore_member.state.mvcc.rows import system
+from revstore_member.state.mvcc.writes import layers, write
+from revstore_member.state.mvcc.writes.flush import FlushJob
+from revstore_member.state.plans import plan_compare
+from revstore_member.state.requests import Tag
+from revstore_member.state.watch.hub import WatchHub
+from revstore_member.state.watch.options import WatchOptions
 from tests.support.clock import ManualClock
 from tests.support.lease_keys import lease_keys
 from tests.support.members.fake import FakeMember

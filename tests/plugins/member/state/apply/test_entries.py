@@ -13,15 +13,15 @@ from revstore import errors
 from revstore.errors import ApiError, StorageError
 from revstore.proto import rpc_pb2
 from revstore.types import ApplyResult, Entry, EntryType
-from revstore_api.service import build_table
-from revstore_state.apply import entries, kv, size_limits, txn
-from revstore_state.apply.cluster import NO_CHANGE, decode_conf_change
-from revstore_state.apply.requests import PARSERS, parse_txn
-from revstore_state.apply.wire import TXN_DEPTH_MAX
-from revstore_state.mvcc.rows.records import FIELDS
-from revstore_state.mvcc.store import Store
-from revstore_state.plans import plan_txn
-from revstore_state.requests import Tag
+from revstore_member.api.service import build_table
+from revstore_member.state.apply import entries, kv, size_limits, txn
+from revstore_member.state.apply.cluster import NO_CHANGE, decode_conf_change
+from revstore_member.state.apply.requests import PARSERS, parse_txn
+from revstore_member.state.apply.wire import TXN_DEPTH_MAX
+from revstore_member.state.mvcc.rows.records import FIELDS
+from revstore_member.state.mvcc.store import Store
+from revstore_member.state.plans import plan_txn
+from revstore_member.state.requests import Tag
 from tests.plugins.member.state.apply.member import open_member
 from tests.support.batches import DirectBatch
 from tests.support.members.virtual_shell import VirtualShell
@@ -213,7 +213,7 @@ def test_failed_put_does_not_fail_its_group(
             raise ValueError("a bug")
         return FIELDS(row, position)
 
-    monkeypatch.setattr("revstore_state.mvcc.writes.write.FIELDS", broken)
+    monkeypatch.setattr("revstore_member.state.mvcc.writes.write.FIELDS", broken)
     keys = [b"a", b"a", b"bad", b"b", b"a"]
     puts = [rpc_pb2.PutRequest(key=key, value=b"2") for key in keys]
     calls = put_together(shell, puts)

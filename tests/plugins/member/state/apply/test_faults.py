@@ -11,9 +11,9 @@ from google.protobuf.message import DecodeError
 from revstore import errors
 from revstore.errors import CorruptionError, StorageError
 from revstore.types import Entry, EntryType
-from revstore_state.apply import cluster, entries, txn
-from revstore_state.mvcc.writes.layers import Layers
-from revstore_state.requests import Tag
+from revstore_member.state.apply import cluster, entries, txn
+from revstore_member.state.mvcc.writes.layers import Layers
+from revstore_member.state.requests import Tag
 from tests.plugins.member.state.apply.member import open_member
 from tests.support.requests import ops
 

@@ -7,7 +7,7 @@ import pytest
 from revstore.interfaces.consensus import ConfChange, ConfChangeSingle, ConfChangeType
 from revstore.proto import membership_pb2
 from revstore.types import ConfState
-from revstore_state.apply.cluster import ClusterState, member_context
+from revstore_member.state.apply.cluster import ClusterState, member_context
 from tests.support.store import memory_store
 
 

@@ -21,14 +21,14 @@ from revstore.proto.rpc_pb2 import (
     RequestOp,
     TxnRequest,
 )
-from revstore_api.kv import decode_range
-from revstore_embedded.jobs import encode_puts
-from revstore_state import plans
-from revstore_state.apply import txn
-from revstore_state.apply.requests import PARSERS, parse_txn, read_request
-from revstore_state.apply.validate import check_range_request
-from revstore_state.plans import PutPlan, make_query, plan_txn
-from revstore_state.requests import Tag
+from revstore_library.embedded.jobs import encode_puts
+from revstore_member.api.kv import decode_range
+from revstore_member.state import plans
+from revstore_member.state.apply import txn
+from revstore_member.state.apply.requests import PARSERS, parse_txn, read_request
+from revstore_member.state.apply.validate import check_range_request
+from revstore_member.state.plans import PutPlan, make_query, plan_txn
+from revstore_member.state.requests import Tag
 from tests.support.members.fake import FakeMember
 from tests.support.requests import ops
 from tests.support.requests.malformed import RequestGenerator

@@ -11,14 +11,14 @@ from revstore.common.steps import finish
 from revstore.errors import ApiError
 from revstore.proto import rpc_pb2
 from revstore.types import ApplyResult
-from revstore_state.apply import kv
-from revstore_state.apply.txn import (
+from revstore_member.state.apply import kv
+from revstore_member.state.apply.txn import (
     apply_txn,
     is_serializable,
     read_txn,
 )
-from revstore_state.mvcc.store import Store
-from revstore_state.plans import plan_txn
+from revstore_member.state.mvcc.store import Store
+from revstore_member.state.plans import plan_txn
 from tests.support.requests.ops import check_txn_request, delete, get, nested, put, txn
 from tests.support.requests.random_kv import Generator
 from tests.support.store import (

@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Any
 
 from revstore.errors import ApiError
-from revstore_state.apply.requests import PARSERS
-from revstore_state.auth.passwords import hash_password, to_wire
-from revstore_state.requests import Tag
+from revstore_member.state.apply.requests import PARSERS
+from revstore_member.state.auth.passwords import hash_password, to_wire
+from revstore_member.state.requests import Tag
 from tests.support.members.fake import FakeMember
 
 

@@ -9,9 +9,9 @@ import pytest
 from revstore import errors
 from revstore.proto import rpc_pb2
 from revstore.proto.auth_pb2 import Permission
-from revstore_state.auth.checks import AUTH_STATUS, RANGE
-from revstore_state.auth.info import AuthInfo
-from revstore_state.requests import Tag
+from revstore_member.state.auth.checks import AUTH_STATUS, RANGE
+from revstore_member.state.auth.info import AuthInfo
+from revstore_member.state.requests import Tag
 from tests.plugins.member.state.auth.support import apply, try_apply
 from tests.support.members.fake import FakeMember
 from tests.support.requests.ops import delete, get, nested, put, txn

@@ -8,8 +8,8 @@ from collections.abc import Callable
 import pytest
 
 from revstore import errors
-from revstore_state.auth import hash_queue
-from revstore_state.auth.hash_queue import HashJob, HashQueue, Source
+from revstore_member.state.auth import hash_queue
+from revstore_member.state.auth.hash_queue import HashJob, HashQueue, Source
 
 CROWDS = {
     "one user on one host": lambda number: Source("h", "old", 1),

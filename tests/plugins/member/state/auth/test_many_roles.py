@@ -6,9 +6,9 @@ from random import Random
 import pytest
 
 from revstore.proto.auth_pb2 import Permission, Role
-from revstore_state.auth import go_sort, roles
-from revstore_state.auth.state import AuthState
-from revstore_state.requests import Tag
+from revstore_member.state.auth import go_sort, roles
+from revstore_member.state.auth.state import AuthState
+from revstore_member.state.requests import Tag
 from tests.plugins.member.state.auth.support import apply, try_apply
 from tests.support.members.fake import FakeMember
 

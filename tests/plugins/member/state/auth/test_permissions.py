@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from revstore.proto.auth_pb2 import Permission
-from revstore_state.auth.permissions import (
+from revstore_member.state.auth.permissions import (
     OPEN_END,
     Access,
     RangeSet,

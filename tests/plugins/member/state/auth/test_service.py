@@ -9,12 +9,12 @@ import pytest
 
 from revstore import errors
 from revstore.proto import rpc_pb2
-from revstore_api import auth as auth_api
-from revstore_api.inprocess import DirectCall
-from revstore_state.auth import hash_queue, passwords
-from revstore_state.auth.hash_queue import JOB_OVERHEAD_BYTES
-from revstore_state.auth.passwords import hash_password, to_wire
-from revstore_state.requests import Tag
+from revstore_member.api import auth as auth_api
+from revstore_member.api.inprocess import DirectCall
+from revstore_member.state.auth import hash_queue, passwords
+from revstore_member.state.auth.hash_queue import JOB_OVERHEAD_BYTES
+from revstore_member.state.auth.passwords import hash_password, to_wire
+from revstore_member.state.requests import Tag
 from tests.plugins.member.state.auth.support import apply, change_password
 from tests.support.members.fake import FakeMember
 

@@ -14,9 +14,9 @@ import pytest
 
 from revstore import errors
 from revstore.errors import ApiError, ConfigError
-from revstore_state.auth.info import AuthInfo
-from revstore_state.auth.token_kinds import make_tokens
-from revstore_state.auth.tokens import TokenProvider
+from revstore_member.state.auth.info import AuthInfo
+from revstore_member.state.auth.token_kinds import make_tokens
+from revstore_member.state.auth.tokens import TokenProvider
 from tests.support.clock import ManualClock
 from tests.support.store import outcome
 

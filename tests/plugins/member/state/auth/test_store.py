@@ -13,12 +13,12 @@ from revstore import errors
 from revstore.errors import ApiError, ConfigError
 from revstore.proto import raft_internal_pb2, rpc_pb2
 from revstore.proto.auth_pb2 import Permission, UserAddOptions
-from revstore_state.auth import state
-from revstore_state.auth.info import AuthInfo
-from revstore_state.auth.passwords import to_wire
-from revstore_state.auth.store import AUTH_APPLY, AuthStore
-from revstore_state.mvcc.tables import AUTH
-from revstore_state.requests import Tag
+from revstore_member.state.auth import state
+from revstore_member.state.auth.info import AuthInfo
+from revstore_member.state.auth.passwords import to_wire
+from revstore_member.state.auth.store import AUTH_APPLY, AuthStore
+from revstore_member.state.mvcc.tables import AUTH
+from revstore_member.state.requests import Tag
 from tests.plugins.member.state.auth.support import (
     apply,
     build,

@@ -6,12 +6,12 @@ from revstore import errors
 from revstore.proto import rpc_pb2 as r
 from revstore.proto import v3election_pb2, v3lock_pb2
 from revstore.proto.auth_pb2 import Permission
-from revstore_api.stream_access import LOGIN_REQUIRED
-from revstore_replica.settings import PluginChoice
-from revstore_state.apply.requests import PARSERS
-from revstore_state.auth.store import CERTIFICATE_NAME, GATEWAY_HEADER
-from revstore_state.requests import Tag
-from revstore_state.watch.visits import Visits
+from revstore_member.api.stream_access import LOGIN_REQUIRED
+from revstore_member.replica.settings import PluginChoice
+from revstore_member.state.apply.requests import PARSERS
+from revstore_member.state.auth.store import CERTIFICATE_NAME, GATEWAY_HEADER
+from revstore_member.state.requests import Tag
+from revstore_member.state.watch.visits import Visits
 from tests.plugins.member.state.auth.support import apply, change_password
 from tests.support.members.virtual_cluster import UNSYNCED_LOG, VirtualCluster
 

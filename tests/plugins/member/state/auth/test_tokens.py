@@ -10,8 +10,8 @@ import pytest
 from revstore import errors
 from revstore.errors import ConfigError
 from revstore.proto import rpc_pb2
-from revstore_state.auth.token_kinds import make_tokens
-from revstore_state.auth.tokens import SimpleTokens, get_token, looks_simple
+from revstore_member.state.auth.token_kinds import make_tokens
+from revstore_member.state.auth.tokens import SimpleTokens, get_token, looks_simple
 from tests.support.members.fake import FakeMember
 from tests.support.store import outcome
 
@@ -68,7 +68,7 @@ def test_expired_tokens_are_evicted(member: FakeMember) -> None:
 
 def test_table_is_bounded(member: FakeMember, monkeypatch: pytest.MonkeyPatch) -> None:
     """At the limit, the least recently used token is evicted."""
-    monkeypatch.setattr("revstore_state.auth.tokens.TOKENS_MAX", 2)
+    monkeypatch.setattr("revstore_member.state.auth.tokens.TOKENS_MAX", 2)
     tokens = make_provider(member)
     one, two = (tokens.assign("u", prefix, 1, 1) for prefix in "ab")
     assert owner(tokens, one) == "u"

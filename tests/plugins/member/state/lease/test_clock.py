@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from revstore_state.lease.clock import LeaseClock
+from revstore_member.state.lease.clock import LeaseClock
 from tests.support.clock import ManualClock
 
 GAP_MAX_S = 0.5

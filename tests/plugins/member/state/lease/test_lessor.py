@@ -13,12 +13,16 @@ from revstore.common.steps import finish
 from revstore.proto import rpc_pb2
 from revstore.proto.lease_pb2 import Lease as LeaseRow
 from revstore.types import ApplyResult
-from revstore_state.apply.kv import apply_put
-from revstore_state.lease import lessor as lessor_module
-from revstore_state.lease.apply import apply_checkpoint, apply_grant, apply_revoke
-from revstore_state.lease.lessor import Lessor
-from revstore_state.mvcc.tables import LEASE
-from revstore_state.plans import PutPlan
+from revstore_member.state.apply.kv import apply_put
+from revstore_member.state.lease import lessor as lessor_module
+from revstore_member.state.lease.apply import (
+    apply_checkpoint,
+    apply_grant,
+    apply_revoke,
+)
+from revstore_member.state.lease.lessor import Lessor
+from revstore_member.state.mvcc.tables import LEASE
+from revstore_member.state.plans import PutPlan
 from tests.support.clock import ManualClock
 from tests.support.lease_keys import lease_keys
 from tests.support.store import memory_store, outcome, put
@@ -385,7 +389,7 @@ def test_leases_are_listed_by_expiry(
     leases: Leases, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The lease that expires first is listed first, even across sort steps."""
-    monkeypatch.setattr("revstore_state.lease.lessor.SORT_STEP_LEASES", 2)
+    monkeypatch.setattr("revstore_member.state.lease.lessor.SORT_STEP_LEASES", 2)
     leases.grant(1, 30)
     leases.grant(2, 10)
     leases.grant(3, 20)

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from revstore.interfaces.backend import Backend
-from revstore_state.mvcc.store import Store
+from revstore_member.state.mvcc.store import Store
 from tests.plugins.member.state.mvcc.harness import MakeBackend
 from tests.support.metered import Meter
 from tests.support.store import memory_store

@@ -8,15 +8,15 @@ from random import Random
 from revstore.common.steps import finish
 from revstore.errors import CorruptionError
 from revstore.types import ConfState
-from revstore_backup.save import Backup
-from revstore_state.apply.cluster import ClusterState
-from revstore_state.mvcc import tables
-from revstore_state.mvcc.checked import checked
-from revstore_state.mvcc.checks.hashing import hash_rows
-from revstore_state.mvcc.checks.scrub import Scrub, check_view
-from revstore_state.mvcc.reads.query import RangeQuery
-from revstore_state.mvcc.store import Store
-from revstore_state.snapshot.writer import describe, write_snapshot
+from revstore_member.backup.save import Backup
+from revstore_member.state.apply.cluster import ClusterState
+from revstore_member.state.mvcc import tables
+from revstore_member.state.mvcc.checked import checked
+from revstore_member.state.mvcc.checks.hashing import hash_rows
+from revstore_member.state.mvcc.checks.scrub import Scrub, check_view
+from revstore_member.state.mvcc.reads.query import RangeQuery
+from revstore_member.state.mvcc.store import Store
+from revstore_member.state.snapshot.writer import describe, write_snapshot
 from tests.support.store import ALL, all_keys, delete, put
 
 

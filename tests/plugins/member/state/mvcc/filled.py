@@ -1,8 +1,8 @@
 """A store with two flushed versions of many keys."""
 
 from revstore.plugin.manager import PluginManager
-from revstore_state.mvcc.store import Store
-from revstore_state.mvcc.tables import KEYSPACES
+from revstore_member.state.mvcc.store import Store
+from revstore_member.state.mvcc.tables import KEYSPACES
 from tests.plugins.member.state.mvcc.damaged import key_of
 from tests.support.store import put
 

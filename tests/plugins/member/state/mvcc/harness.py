@@ -13,18 +13,18 @@ from revstore.proto import rpc_pb2
 from revstore.proto.kv_pb2 import KeyValue
 from revstore.types import ApplyResult
 from revstore_conformance.backend.harness import contents
-from revstore_state.apply import kv, txn
-from revstore_state.apply.deferred_responses import Applied
-from revstore_state.mvcc import tables
-from revstore_state.mvcc.bulk.export_import import StoreView
-from revstore_state.mvcc.checks.scrub import check_view
-from revstore_state.mvcc.options import StoreOptions
-from revstore_state.mvcc.reads.query import RangeResult, range_body
-from revstore_state.mvcc.reads.ranges import read_range
-from revstore_state.mvcc.rows.records import decode_key
-from revstore_state.mvcc.store import Store
-from revstore_state.mvcc.writes import write
-from revstore_state.mvcc.writes.flush import FlushJob
+from revstore_member.state.apply import kv, txn
+from revstore_member.state.apply.deferred_responses import Applied
+from revstore_member.state.mvcc import tables
+from revstore_member.state.mvcc.bulk.export_import import StoreView
+from revstore_member.state.mvcc.checks.scrub import check_view
+from revstore_member.state.mvcc.options import StoreOptions
+from revstore_member.state.mvcc.reads.query import RangeResult, range_body
+from revstore_member.state.mvcc.reads.ranges import read_range
+from revstore_member.state.mvcc.rows.records import decode_key
+from revstore_member.state.mvcc.store import Store
+from revstore_member.state.mvcc.writes import write
+from revstore_member.state.mvcc.writes.flush import FlushJob
 from tests.plugins.member.state.mvcc.model import Model
 from tests.support.lease_keys import lease_keys
 from tests.support.requests.random_kv import KEYS

@@ -7,12 +7,12 @@ from unittest.mock import Mock, patch
 
 import pytest
 
-from revstore_state.auth.lease_keys import find_lease_key_outside
-from revstore_state.auth.permissions import RangeSet
-from revstore_state.mvcc.history.log_pages import LogReader
-from revstore_state.mvcc.rows import changes
-from revstore_state.mvcc.store import Store
-from revstore_state.mvcc.writes import layers
+from revstore_member.state.auth.lease_keys import find_lease_key_outside
+from revstore_member.state.auth.permissions import RangeSet
+from revstore_member.state.mvcc.history.log_pages import LogReader
+from revstore_member.state.mvcc.rows import changes
+from revstore_member.state.mvcc.store import Store
+from revstore_member.state.mvcc.writes import layers
 from tests.support.lease_keys import lease_keys
 from tests.support.store import compact, delete, put
 

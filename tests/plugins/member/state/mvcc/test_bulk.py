@@ -15,13 +15,13 @@ from revstore import errors
 from revstore.common.steps import finish
 from revstore.errors import StorageError
 from revstore_lmdb.snapshot import LmdbSnapshot
-from revstore_state.mvcc.bulk import batches
-from revstore_state.mvcc.checks.checked_view import CheckedView
-from revstore_state.mvcc.history import compaction
-from revstore_state.mvcc.history.changes_reader import log_batches
-from revstore_state.mvcc.history.log_pages import JoinHints
-from revstore_state.mvcc.reads.key_ranges import KeyRanges
-from revstore_state.mvcc.tables import CHANGES, CURRENT
+from revstore_member.state.mvcc.bulk import batches
+from revstore_member.state.mvcc.checks.checked_view import CheckedView
+from revstore_member.state.mvcc.history import compaction
+from revstore_member.state.mvcc.history.changes_reader import log_batches
+from revstore_member.state.mvcc.history.log_pages import JoinHints
+from revstore_member.state.mvcc.reads.key_ranges import KeyRanges
+from revstore_member.state.mvcc.tables import CHANGES, CURRENT
 from tests.plugins.member.state.mvcc.damaged import change, key_of
 from tests.plugins.member.state.mvcc.filled import KEYS, open_filled
 from tests.support.kernels import needs_kernels
@@ -201,7 +201,7 @@ def test_reader_thread_survives_maintenance(tmp_path, kind, closes_view):
 
 CUT_SHORT = """
 import os, pathlib, sys, threading
-from revstore_state.mvcc.history.changes_reader import log_batches
+from revstore_member.state.mvcc.history.changes_reader import log_batches
 from tests.plugins.member.state.mvcc.filled import open_filled
 path = pathlib.Path(sys.argv[1])
 pages = log_batches(open_filled(path).layers.snapshot, rows=100)

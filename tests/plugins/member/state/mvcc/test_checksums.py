@@ -16,14 +16,14 @@ from revstore.errors import CorruptionError, StorageError
 from revstore.interfaces.backend import Snapshot
 from revstore_conformance.backend.harness import contents, write_pairs
 from revstore_lmdb.padding import PADDING
-from revstore_state.mvcc import tables
-from revstore_state.mvcc.checked import checked
-from revstore_state.mvcc.checks import checked_view
-from revstore_state.mvcc.checks.scrub import check_view
-from revstore_state.mvcc.rows.meta_row import STATE_KEY
-from revstore_state.mvcc.rows.records import encode_kv
-from revstore_state.mvcc.store import Store
-from revstore_state.mvcc.tables import CURRENT, META, REPLACED
+from revstore_member.state.mvcc import tables
+from revstore_member.state.mvcc.checked import checked
+from revstore_member.state.mvcc.checks import checked_view
+from revstore_member.state.mvcc.checks.scrub import check_view
+from revstore_member.state.mvcc.rows.meta_row import STATE_KEY
+from revstore_member.state.mvcc.rows.records import encode_kv
+from revstore_member.state.mvcc.store import Store
+from revstore_member.state.mvcc.tables import CURRENT, META, REPLACED
 from tests.plugins.member.state.mvcc import damaged
 from tests.plugins.member.state.mvcc.damaged import (
     answers,

@@ -12,11 +12,11 @@ import pytest
 from revstore import errors
 from revstore.interfaces.backend import Backend, Pair, Snapshot
 from revstore.proto import rpc_pb2
-from revstore_state.mvcc.options import StoreOptions
-from revstore_state.mvcc.reads.query import RangeQuery
-from revstore_state.mvcc.rows.records import decode_kv
-from revstore_state.mvcc.store import Store
-from revstore_state.mvcc.tables import CHANGES, REPLACED, VERSIONS
+from revstore_member.state.mvcc.options import StoreOptions
+from revstore_member.state.mvcc.reads.query import RangeQuery
+from revstore_member.state.mvcc.rows.records import decode_kv
+from revstore_member.state.mvcc.store import Store
+from revstore_member.state.mvcc.tables import CHANGES, REPLACED, VERSIONS
 from tests.plugins.member.state.mvcc.harness import Harness
 from tests.support.store import (
     ALL,

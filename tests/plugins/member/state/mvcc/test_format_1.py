@@ -19,15 +19,15 @@ import pytest
 from revstore.errors import CorruptionError, FormatError, StorageError
 from revstore.interfaces.backend import Backend
 from revstore_conformance.backend.harness import contents, write_pairs
-from revstore_state.migrations import migrate
-from revstore_state.migrations.copies import ConvertingRefill
-from revstore_state.migrations.old_rows import open_view
-from revstore_state.mvcc.bulk.batches import RowBatch
-from revstore_state.mvcc.bulk.export_import import StoreView
-from revstore_state.mvcc.store import Store
-from revstore_state.mvcc.tables import FORMAT_1_INDEX, FORMAT_1_LOG, KEYSPACES
-from revstore_state.snapshot.install import Installation
-from revstore_state.snapshot.writer import describe, write_rows
+from revstore_member.state.migrations import migrate
+from revstore_member.state.migrations.copies import ConvertingRefill
+from revstore_member.state.migrations.old_rows import open_view
+from revstore_member.state.mvcc.bulk.batches import RowBatch
+from revstore_member.state.mvcc.bulk.export_import import StoreView
+from revstore_member.state.mvcc.store import Store
+from revstore_member.state.mvcc.tables import FORMAT_1_INDEX, FORMAT_1_LOG, KEYSPACES
+from revstore_member.state.snapshot.install import Installation
+from revstore_member.state.snapshot.writer import describe, write_rows
 from tests.support.store import all_keys, finish_compaction, memory_backend
 from tests.support.stores.migrating import use_small_batches
 from tests.support.stores.rows import set_row

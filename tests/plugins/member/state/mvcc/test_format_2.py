@@ -9,10 +9,10 @@ import pytest
 
 from revstore.errors import ClosedError, CorruptionError, FormatError, StorageError
 from revstore_conformance.backend.harness import contents, write_pairs
-from revstore_state.migrations import is_due, migrate, progress
-from revstore_state.migrations.old_rows import check_view
-from revstore_state.mvcc import tables
-from revstore_state.mvcc.store import Store
+from revstore_member.state.migrations import is_due, migrate, progress
+from revstore_member.state.migrations.old_rows import check_view
+from revstore_member.state.mvcc import tables
+from revstore_member.state.mvcc.store import Store
 from tests.plugins.member.state.mvcc import damaged
 from tests.support.store import memory_backend
 from tests.support.stores import rows

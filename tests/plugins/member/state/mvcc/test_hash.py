@@ -9,9 +9,9 @@ import pytest
 from revstore import errors
 from revstore.interfaces.backend import Backend
 from revstore.proto import rpc_pb2
-from revstore_state.mvcc.checks.checked_view import CheckedView
-from revstore_state.mvcc.options import StoreOptions
-from revstore_state.mvcc.store import Store
+from revstore_member.state.mvcc.checks.checked_view import CheckedView
+from revstore_member.state.mvcc.options import StoreOptions
+from revstore_member.state.mvcc.store import Store
 from tests.plugins.member.state.mvcc.harness import Harness
 from tests.support.store import (
     compact,

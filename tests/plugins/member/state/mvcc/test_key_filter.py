@@ -10,9 +10,9 @@ import pytest
 from revstore.errors import CorruptionError
 from revstore.interfaces.backend import Durability, WriteBatch
 from revstore.plugin.manager import PluginManager
-from revstore_state.mvcc.checked import checked
-from revstore_state.mvcc.checks import key_filter
-from revstore_state.mvcc.tables import CURRENT, KEYSPACES
+from revstore_member.state.mvcc.checked import checked
+from revstore_member.state.mvcc.checks import key_filter
+from revstore_member.state.mvcc.tables import CURRENT, KEYSPACES
 
 
 @pytest.fixture

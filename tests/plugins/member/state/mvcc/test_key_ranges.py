@@ -3,7 +3,7 @@
 from itertools import product
 from random import Random
 
-from revstore_state.mvcc.reads.key_ranges import KeyRanges
+from revstore_member.state.mvcc.reads.key_ranges import KeyRanges
 
 KEYS = [bytes(key) for size in range(3) for key in product(b"\0ab", repeat=size)]
 

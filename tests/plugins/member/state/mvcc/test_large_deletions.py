@@ -6,10 +6,10 @@ import pytest
 
 from revstore.common.steps import finish
 from revstore.proto.rpc_pb2 import DeleteRangeRequest
-from revstore_state.apply.kv import apply_delete_range
-from revstore_state.mvcc.reads.query import RangeQuery
-from revstore_state.mvcc.writes import write
-from revstore_state.mvcc.writes.tombstones import RangeTombstone
+from revstore_member.state.apply.kv import apply_delete_range
+from revstore_member.state.mvcc.reads.query import RangeQuery
+from revstore_member.state.mvcc.writes import write
+from revstore_member.state.mvcc.writes.tombstones import RangeTombstone
 from tests.support.store import memory_store, put, put_keys
 
 KEYS = 300

@@ -13,15 +13,15 @@ from revstore.common.steps import finish
 from revstore.errors import CorruptionError, StorageError
 from revstore.interfaces.backend import Durability
 from revstore_conformance.backend.harness import contents
-from revstore_state.mvcc import tables
-from revstore_state.mvcc.bulk import refill
-from revstore_state.mvcc.bulk.batches import RowBatch
-from revstore_state.mvcc.bulk.export_import import StoreView
-from revstore_state.mvcc.bulk.log_loader import LogLoader
-from revstore_state.mvcc.checked import checked
-from revstore_state.mvcc.reads import sorter
-from revstore_state.mvcc.rows.meta_row import StoreState
-from revstore_state.mvcc.store import Store
+from revstore_member.state.mvcc import tables
+from revstore_member.state.mvcc.bulk import refill
+from revstore_member.state.mvcc.bulk.batches import RowBatch
+from revstore_member.state.mvcc.bulk.export_import import StoreView
+from revstore_member.state.mvcc.bulk.log_loader import LogLoader
+from revstore_member.state.mvcc.checked import checked
+from revstore_member.state.mvcc.reads import sorter
+from revstore_member.state.mvcc.rows.meta_row import StoreState
+from revstore_member.state.mvcc.store import Store
 from tests.support.store import memory_backend
 from tests.support.stores.bolt import in_batches
 from tests.support.stores.changes import change

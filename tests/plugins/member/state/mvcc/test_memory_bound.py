@@ -7,8 +7,8 @@ from concurrent.futures import ProcessPoolExecutor
 
 import pytest
 
-from revstore_state.mvcc.history import changes_reader
-from revstore_state.mvcc.options import StoreOptions
+from revstore_member.state.mvcc.history import changes_reader
+from revstore_member.state.mvcc.options import StoreOptions
 from tests.support.store import memory_store, put
 
 FLUSH_BYTES = 128 << 10

@@ -10,13 +10,13 @@ from tempfile import gettempdir
 import pytest
 
 from revstore.proto import rpc_pb2
-from revstore_state.apply import txn
-from revstore_state.mvcc.bulk.export_import import StoreView
-from revstore_state.mvcc.bulk.log_loader import LogLoader
-from revstore_state.mvcc.reads import counts
-from revstore_state.mvcc.store import Store
-from revstore_state.mvcc.tables import LEASE
-from revstore_state.mvcc.writes import flush, layers, write
+from revstore_member.state.apply import txn
+from revstore_member.state.mvcc.bulk.export_import import StoreView
+from revstore_member.state.mvcc.bulk.log_loader import LogLoader
+from revstore_member.state.mvcc.reads import counts
+from revstore_member.state.mvcc.store import Store
+from revstore_member.state.mvcc.tables import LEASE
+from revstore_member.state.mvcc.writes import flush, layers, write
 from tests.plugins.member.state.mvcc.harness import Harness, MakeBackend
 from tests.support.requests.random_kv import Generator
 from tests.support.store import memory_backend

@@ -4,10 +4,10 @@ from random import Random
 
 import pytest
 
-from revstore_state.mvcc.reads import counts, page_ends, past_counts
-from revstore_state.mvcc.reads.query import RangeQuery
-from revstore_state.mvcc.rows.records import decode_key
-from revstore_state.mvcc.writes import layers
+from revstore_member.state.mvcc.reads import counts, page_ends, past_counts
+from revstore_member.state.mvcc.reads.query import RangeQuery
+from revstore_member.state.mvcc.rows.records import decode_key
+from revstore_member.state.mvcc.writes import layers
 from tests.support.store import delete, put, put_keys
 
 KEYS = [b"k%04d" % number for number in range(0, 2400, 2)]

@@ -5,11 +5,11 @@ from random import Random
 import pytest
 
 from revstore.common.steps import finish
-from revstore_state.mvcc.history.history import PAGE_BYTES
-from revstore_state.mvcc.reads import past_pages
-from revstore_state.mvcc.reads.query import RangeQuery
-from revstore_state.mvcc.rows.records import decode_key
-from revstore_state.mvcc.writes import write
+from revstore_member.state.mvcc.history.history import PAGE_BYTES
+from revstore_member.state.mvcc.reads import past_pages
+from revstore_member.state.mvcc.reads.query import RangeQuery
+from revstore_member.state.mvcc.rows.records import decode_key
+from revstore_member.state.mvcc.writes import write
 from tests.support.store import all_keys, delete, put, put_keys
 
 JOBS = 1500

@@ -8,10 +8,10 @@ from hypothesis import strategies as st
 
 from revstore.proto.kv_pb2 import KeyValue
 from revstore.proto.varint import varint, varints
-from revstore_state.mvcc import tables
-from revstore_state.mvcc.reads.query import bounds
-from revstore_state.mvcc.rows import changes, records
-from revstore_state.mvcc.rows.changes import Change
+from revstore_member.state.mvcc import tables
+from revstore_member.state.mvcc.reads.query import bounds
+from revstore_member.state.mvcc.rows import changes, records
+from revstore_member.state.mvcc.rows.changes import Change
 
 I64 = st.integers(1, 2**63 - 1)
 LEASE = st.integers(-(2**63), 2**63 - 1)

@@ -9,10 +9,10 @@ import pytest
 
 from revstore.common import kernels
 from revstore.errors import CorruptionError
-from revstore_state.mvcc.checks import scan_hash
-from revstore_state.mvcc.checks.checked_view import CheckedView
-from revstore_state.mvcc.store import Store
-from revstore_state.mvcc.tables import CHANGES, put_key
+from revstore_member.state.mvcc.checks import scan_hash
+from revstore_member.state.mvcc.checks.checked_view import CheckedView
+from revstore_member.state.mvcc.store import Store
+from revstore_member.state.mvcc.tables import CHANGES, put_key
 from tests.support.kernels import needs_kernels
 from tests.support.store import compact, delete, put, put_keys
 from tests.support.stores.backends import open_backend

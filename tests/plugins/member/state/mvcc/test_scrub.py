@@ -9,9 +9,9 @@ from unittest.mock import patch
 
 import pytest
 
-from revstore_state.mvcc.checks.scrub import Scrub
-from revstore_state.mvcc.store import Store
-from revstore_state.snapshot.install import Installation
+from revstore_member.state.mvcc.checks.scrub import Scrub
+from revstore_member.state.mvcc.store import Store
+from revstore_member.state.snapshot.install import Installation
 from tests.plugins.member.state.mvcc import damaged
 from tests.plugins.member.state.mvcc.damaged import exports
 from tests.support.store import compact, memory_backend, put

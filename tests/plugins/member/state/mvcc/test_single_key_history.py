@@ -7,9 +7,9 @@ import pytest
 
 from revstore.common.steps import finish
 from revstore.errors import ApiError
-from revstore_state.mvcc.history import changes_reader
-from revstore_state.mvcc.history.log_pages import LogReader
-from revstore_state.mvcc.reads.key_ranges import KeyRanges
+from revstore_member.state.mvcc.history import changes_reader
+from revstore_member.state.mvcc.history.log_pages import LogReader
+from revstore_member.state.mvcc.reads.key_ranges import KeyRanges
 from tests.support.store import compact, delete, memory_store, put
 
 KEYS = [b"a", b"a\0", b"b", b"c"]

@@ -15,16 +15,22 @@ from revstore.common.steps import finish
 from revstore.errors import CorruptionError, FormatError, StorageError
 from revstore.interfaces.backend import Backend
 from revstore_conformance.backend.harness import write_pairs
-from revstore_state.mvcc.history.history import PAGE_BYTES
-from revstore_state.mvcc.options import StoreOptions
-from revstore_state.mvcc.reads import counts, past_counts, past_pages
-from revstore_state.mvcc.reads.query import RangeQuery
-from revstore_state.mvcc.reads.ranges import Totals
-from revstore_state.mvcc.rows.records import decode_kv
-from revstore_state.mvcc.store import Store
-from revstore_state.mvcc.tables import CURRENT, LEASE, LEASE_KEY, META, SUPERSEDED
-from revstore_state.mvcc.writes.flush import FlushJob
-from revstore_state.mvcc.writes.overlay import Overlay
+from revstore_member.state.mvcc.history.history import PAGE_BYTES
+from revstore_member.state.mvcc.options import StoreOptions
+from revstore_member.state.mvcc.reads import counts, past_counts, past_pages
+from revstore_member.state.mvcc.reads.query import RangeQuery
+from revstore_member.state.mvcc.reads.ranges import Totals
+from revstore_member.state.mvcc.rows.records import decode_kv
+from revstore_member.state.mvcc.store import Store
+from revstore_member.state.mvcc.tables import (
+    CURRENT,
+    LEASE,
+    LEASE_KEY,
+    META,
+    SUPERSEDED,
+)
+from revstore_member.state.mvcc.writes.flush import FlushJob
+from revstore_member.state.mvcc.writes.overlay import Overlay
 from tests.support.lease_keys import lease_keys
 from tests.support.store import (
     ALL,

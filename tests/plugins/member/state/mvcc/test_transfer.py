@@ -8,13 +8,13 @@ import pytest
 
 from revstore.errors import CorruptionError
 from revstore.interfaces.backend import Backend
-from revstore_state.mvcc.bulk.batches import RowBatch
-from revstore_state.mvcc.bulk.export_import import StoreView
-from revstore_state.mvcc.bulk.log_loader import LogLoader
-from revstore_state.mvcc.rows.meta_row import StoreState
-from revstore_state.mvcc.rows.records import encode_kv, encode_tombstone
-from revstore_state.mvcc.store import Store
-from revstore_state.mvcc.tables import log_key
+from revstore_member.state.mvcc.bulk.batches import RowBatch
+from revstore_member.state.mvcc.bulk.export_import import StoreView
+from revstore_member.state.mvcc.bulk.log_loader import LogLoader
+from revstore_member.state.mvcc.rows.meta_row import StoreState
+from revstore_member.state.mvcc.rows.records import encode_kv, encode_tombstone
+from revstore_member.state.mvcc.store import Store
+from revstore_member.state.mvcc.tables import log_key
 from tests.support.lease_keys import lease_keys
 from tests.support.store import compact, memory_backend
 

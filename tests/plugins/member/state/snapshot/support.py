@@ -9,13 +9,13 @@ from pathlib import Path
 from revstore.interfaces.backend import Backend, Pair
 from revstore.plugin.manager import PluginManager
 from revstore.types import ConfState
-from revstore_replica.storage.snapshot_inbox import FileInbox
-from revstore_state.apply.cluster import ClusterState
-from revstore_state.mvcc.checked import checked
-from revstore_state.mvcc.rows.meta_row import plain_state
-from revstore_state.mvcc.store import Store
-from revstore_state.mvcc.tables import KEYSPACES
-from revstore_state.snapshot.writer import describe, write_snapshot
+from revstore_member.replica.storage.snapshot_inbox import FileInbox
+from revstore_member.state.apply.cluster import ClusterState
+from revstore_member.state.mvcc.checked import checked
+from revstore_member.state.mvcc.rows.meta_row import plain_state
+from revstore_member.state.mvcc.store import Store
+from revstore_member.state.mvcc.tables import KEYSPACES
+from revstore_member.state.snapshot.writer import describe, write_snapshot
 
 BACKENDS = ("memory", "lmdb", "rocksdb")
 CLUSTER_ID = 0xC1

@@ -18,17 +18,17 @@ from revstore.errors import ConfigError, CorruptionError, FormatError
 from revstore.interfaces.backend import Pair
 from revstore.types import ConfState
 from revstore_conformance.backend.harness import write_pairs
-from revstore_state.mvcc.bulk.batches import RowBatch
-from revstore_state.mvcc.checked import checked
-from revstore_state.mvcc.tables import CURRENT, KEYSPACES, META
-from revstore_state.snapshot import format as layout
-from revstore_state.snapshot import writer
-from revstore_state.snapshot.format import (
+from revstore_member.state.mvcc.bulk.batches import RowBatch
+from revstore_member.state.mvcc.checked import checked
+from revstore_member.state.mvcc.tables import CURRENT, KEYSPACES, META
+from revstore_member.state.snapshot import format as layout
+from revstore_member.state.snapshot import writer
+from revstore_member.state.snapshot.format import (
     ChecksumVerifier,
     SnapshotHeader,
     decode_header,
 )
-from revstore_state.snapshot.reader import SnapshotReader, verify_snapshot
+from revstore_member.state.snapshot.reader import SnapshotReader, verify_snapshot
 from tests.plugins.member.state.snapshot.support import (
     fill,
     open_backend,

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from revstore.errors import StorageError
-from revstore_replica.storage.snapshot_inbox import FileInbox
+from revstore_member.replica.storage.snapshot_inbox import FileInbox
 from tests.plugins.member.state.snapshot.support import read_pending
 
 

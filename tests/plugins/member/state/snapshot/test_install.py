@@ -15,13 +15,13 @@ import pytest
 from revstore.errors import CorruptionError
 from revstore.interfaces.backend import Backend, Durability
 from revstore.types import SnapshotMeta
-from revstore_replica.storage.snapshot_inbox import FileInbox
-from revstore_replica.storage.snapshots import finish_install
-from revstore_state.mvcc.bulk import refill
-from revstore_state.mvcc.rows.meta_row import decode_state
-from revstore_state.mvcc.tables import META
-from revstore_state.snapshot.install import Installation
-from revstore_state.snapshot.writer import describe, write_snapshot
+from revstore_member.replica.storage.snapshot_inbox import FileInbox
+from revstore_member.replica.storage.snapshots import finish_install
+from revstore_member.state.mvcc.bulk import refill
+from revstore_member.state.mvcc.rows.meta_row import decode_state
+from revstore_member.state.mvcc.tables import META
+from revstore_member.state.snapshot.install import Installation
+from revstore_member.state.snapshot.writer import describe, write_snapshot
 from tests.plugins.member.state.snapshot.support import (
     BACKENDS,
     content,
@@ -91,7 +91,7 @@ def test_crash_at_any_step(
 ) -> None:
     """Wherever the install crashes, recovery restores exactly the snapshot's data."""
     monkeypatch.setattr(refill, "BATCH_BYTES", 10_000)
-    monkeypatch.setattr("revstore_state.snapshot.format.BATCH_BYTES", 4_000)
+    monkeypatch.setattr("revstore_member.state.snapshot.format.BATCH_BYTES", 4_000)
     snapshot, expected = take_snapshot(source), plain_content(source)
     steps, finished = 0, False
     while not finished:

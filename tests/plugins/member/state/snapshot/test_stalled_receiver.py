@@ -7,7 +7,7 @@ from unittest import mock
 
 import pytest
 
-from revstore_replica.peers import snapshot_streams
+from revstore_member.replica.peers import snapshot_streams
 
 
 @pytest.mark.parametrize("step", ["write", "finish"])

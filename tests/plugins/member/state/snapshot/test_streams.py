@@ -14,10 +14,10 @@ import pytest
 from revstore.errors import TransportError
 from revstore.interfaces.peers import OutgoingStream
 from revstore.types import ApplyResult
-from revstore_replica.peers.snapshot_streams import SnapshotStreams
-from revstore_replica.settings import PluginChoice
-from revstore_server.asyncio_shell import AsyncNode
-from revstore_state.requests import MemberChange, MemberChangeKind
+from revstore_member.replica.peers.snapshot_streams import SnapshotStreams
+from revstore_member.replica.settings import PluginChoice
+from revstore_member.server.asyncio_shell import AsyncNode
+from revstore_member.state.requests import MemberChange, MemberChangeKind
 from tests.plugins.member.state.snapshot.support import assert_same_data, flip_bit
 from tests.support.members.nodes import TIMEOUT_S, make_urls, open_node, put
 

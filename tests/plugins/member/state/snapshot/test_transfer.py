@@ -16,17 +16,17 @@ from revstore.errors import ApiError, CorruptionError
 from revstore.interfaces.consensus import Message, MessageType, Snapshot
 from revstore.proto import rpc_pb2
 from revstore.types import SnapshotMeta
-from revstore_replica.settings import PluginChoice
-from revstore_replica.storage import snapshots
-from revstore_replica.storage.snapshots import (
+from revstore_member.replica.settings import PluginChoice
+from revstore_member.replica.storage import snapshots
+from revstore_member.replica.storage.snapshots import (
     LOG_RETENTION_S,
     IncomingSnapshot,
     Offer,
     OutgoingSnapshot,
     SnapshotRejected,
 )
-from revstore_state.mvcc.reads.query import RangeQuery
-from revstore_state.snapshot.format import decode_header, encode_header
+from revstore_member.state.mvcc.reads.query import RangeQuery
+from revstore_member.state.snapshot.format import decode_header, encode_header
 from tests.plugins.member.state.snapshot.support import assert_same_data, flip_bit
 from tests.support.members.virtual_cluster import (
     UNSYNCED_LOG,

@@ -9,12 +9,12 @@ from typing import Any
 from revstore.common.steps import Steps
 from revstore.proto import rpc_pb2
 from revstore.types import Event
+from revstore_member.state.mvcc.store import Store
+from revstore_member.state.mvcc.tables import KEYSPACES
+from revstore_member.state.watch.hub import WatchHub
+from revstore_member.state.watch.options import WatchOptions
+from revstore_member.state.watch.stream import WatchStream
 from revstore_memory.backend import MemoryBackend
-from revstore_state.mvcc.store import Store
-from revstore_state.mvcc.tables import KEYSPACES
-from revstore_state.watch.hub import WatchHub
-from revstore_state.watch.options import WatchOptions
-from revstore_state.watch.stream import WatchStream
 from tests.support.clock import ManualClock
 from tests.support.members.watch_sink import Sink
 

@@ -7,7 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from revstore_state.watch.registry import Registry
+from revstore_member.state.watch.registry import Registry
 from tests.plugins.member.state.watch.support import Member, create
 
 COUNT = 120

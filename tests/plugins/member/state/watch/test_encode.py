@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 
 from revstore.proto import kv_pb2, rpc_pb2
 from revstore.types import Event
-from revstore_state.watch import encode
-from revstore_state.watch.stream import make_spec
+from revstore_member.state.watch import encode
+from revstore_member.state.watch.stream import make_spec
 from tests.plugins.member.state.watch.support import RecordingStore, create
 
 IDS = st.integers(-(2**63), 2**63 - 1)

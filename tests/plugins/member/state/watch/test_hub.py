@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from revstore_state.watch.stream import WatchStream
+from revstore_member.state.watch.stream import WatchStream
 from tests.plugins.member.state.watch.support import NODELETE, NOPUT, Member, Op, create
 from tests.support.members.watch_sink import Sink
 

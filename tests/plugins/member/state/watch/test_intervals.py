@@ -9,7 +9,7 @@ import pytest
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from revstore_state.watch.intervals import IntervalIndex
+from revstore_member.state.watch.intervals import IntervalIndex
 
 KEYS = st.binary(max_size=2) | st.sampled_from([b"a", b"b", b"c", b"a\0", b"\xff\xff"])
 

@@ -5,7 +5,7 @@ from unittest.mock import create_autospec
 
 import pytest
 
-from revstore_state.watch.encode import Batch
+from revstore_member.state.watch.encode import Batch
 from tests.plugins.member.state.watch.support import Member, create
 
 

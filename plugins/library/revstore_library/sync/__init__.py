@@ -1,2 +1,0 @@
-# Generated from revstore_library/aio/__init__.py by tests.tools.make_sync; do not edit.
-"""The synchronous API."""

@@ -1,0 +1,1 @@
+"""The commands of ``revstore``, and the renderers that they show values with."""

@@ -1,0 +1,85 @@
+"""Finds the settings of a stopped member and of its copy, for the offline commands."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from pathlib import Path
+
+from revstore.cli import output
+from revstore_commands.offline.member_files import inspect_manifest
+from revstore_member.replica.settings import MemberSettings
+from revstore_member.replica.startup.stopped_member import SourceOptions
+from revstore_member.server.config.builder import DEFAULT_ORIGIN
+from revstore_member.server.config.load import OPTION_PREFIX, LoadedConfig, load_config
+from revstore_member.server.member_settings import member_settings
+
+Flags = Mapping[str, str | list[str]]
+
+STORED_KINDS = ("backend", "wal")
+"""The kinds of plugin that a data directory records."""
+
+
+def source_settings(path: Path, flags: Flags) -> MemberSettings:
+    """Load the settings for a command that works on ``path``; report those it ignores."""
+    loaded = source_config(path, flags)
+    output.warn(*loaded.warnings)
+    for kind in STORED_KINDS:
+        actual = loaded.config.get(kind)
+        if flags.get(kind, actual) != actual:
+            output.warn(f"--{kind} has no effect: {path} has {kind} {actual}")
+    warn_of_other_directory(path, loaded)
+    return member_settings(loaded)
+
+
+def source_config(path: Path, flags: Flags) -> LoadedConfig:
+    """Load the settings as ``serve`` would, with the plugins that ``path`` uses."""
+    if path.is_dir():
+        manifest = inspect_manifest(path)
+        flags = {**flags, "backend": manifest["backend"], "wal": manifest["wal"]}
+    return load_config(flags)
+
+
+def warn_of_other_directory(path: Path, loaded: LoadedConfig) -> None:
+    """A member's flags may be pasted whole, but its directory is not the one in use."""
+    is_flag = loaded.origins["data-dir"].startswith("flag ")
+    if is_flag and Path(loaded.config.data_dir).resolve() != path.resolve():
+        output.warn(f"--data-dir has no effect: this command reads {path}")
+
+
+def source_options(settings: MemberSettings) -> SourceOptions:
+    """Return the settings that locate a member's data."""
+    return SourceOptions(
+        settings.backend.options, settings.wal.options, settings.wal_dir
+    )
+
+
+def split_flags(
+    path: Path, flags: Flags, *, follows_profile: bool
+) -> tuple[Flags, Flags]:
+    """Return the flags for a stopped member, and those for its copy.
+
+    The copy keeps the member's plugins unless others are set; a profile counts only with
+    ``follows_profile``. Each side gets the options of its own plugins.
+    """
+    manifest = inspect_manifest(path)
+    # Options cannot be checked before the plugins are known.
+    environ = {k: v for k, v in os.environ.items() if not k.startswith(OPTION_PREFIX)}
+    given = load_config({**flags, "set": []}, environ)
+    kept = {
+        kind: manifest[kind]
+        for kind in STORED_KINDS
+        if given.origins[kind] == DEFAULT_ORIGIN
+        or (given.origins[kind].startswith("profile ") and not follows_profile)
+    }
+    old = {manifest[kind] for kind in STORED_KINDS}
+    new = {kept.get(kind, given.config.get(kind)) for kind in STORED_KINDS}
+    plugins = {text: _plugin_of(text) for text in flags.get("set", [])}
+    old_options = [text for text, name in plugins.items() if name in old]
+    new_options = [text for text, name in plugins.items() if name not in old - new]
+    return {**flags, "set": old_options}, {**flags, **kept, "set": new_options}
+
+
+def _plugin_of(option: str) -> str:
+    """Return the plugin in ``[kind.]plugin.option=value``; empty if it is malformed."""
+    return "".join(option.partition("=")[0].split(".")[-2:-1]).strip().lower()

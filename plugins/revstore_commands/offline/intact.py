@@ -1,0 +1,74 @@
+"""Keeps ``restore`` and ``migrate`` from taking over what ``check`` calls damaged.
+
+A copy gets new checksums, so its damage could never be found again.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from revstore.common.damage import ADVICE
+from revstore.errors import CorruptionError
+from revstore.plugin.manager import PluginManager
+from revstore_commands.offline.check import check
+from revstore_member.backup import schema
+from revstore_member.backup.file import (
+    Database,
+    Progress,
+    is_bare,
+    may_be_backup,
+    open_snapshot,
+)
+from revstore_member.replica.startup.stopped_member import SourceOptions
+
+
+@contextmanager
+def intact_backup(
+    file: Path, *, may_lack_checksum: bool, progress: Progress
+) -> Iterator[Database]:
+    """Open a backup for loading, which checks its history. Raises: StorageError."""
+    is_unverified = is_bare(file)
+    if not may_be_backup(file) or (is_unverified and not may_lack_checksum):
+        # This fails, and the error says what the file is.
+        open_snapshot(file).close()
+    with (
+        advising_salvage(file),
+        open_snapshot(file, skip_hash_check=is_unverified, progress=progress) as backup,
+    ):
+        check_small_buckets(backup)
+        yield backup
+
+
+def check_small_buckets(database: Database) -> None:
+    """Read all buckets but the history, even those that no store needs.
+
+    Raises: CorruptionError.
+    """
+    for bucket in database.buckets:
+        if bucket != schema.KEY:
+            deque(database.batches(bucket), maxlen=0)
+
+
+@contextmanager
+def advising_salvage(path: Path) -> Iterator[None]:
+    """Add the way out to an error about a database file or a data directory."""
+    try:
+        yield
+    except CorruptionError as exc:
+        problem = f"{exc}".removesuffix(f"; {ADVICE}")
+        exc.args = (f"{problem}\n{_advice(path)}",)
+        raise
+
+
+def check_directory(path: Path, options: SourceOptions, plugins: PluginManager) -> None:
+    """Raise CorruptionError unless a stopped member's directory is intact."""
+    if problems := check(path, plugins, options).problems:
+        more = f" (and {len(problems) - 1} more problems)" if problems[1:] else ""
+        raise CorruptionError(f"{problems[0]}{more}\n{_advice(path)}")
+
+
+def _advice(path: Path) -> str:
+    return f"to save what is readable, run 'revstore check {path} --salvage NEW_DIR'"

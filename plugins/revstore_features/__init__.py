@@ -1,0 +1,1 @@
+"""The features that join a server through the member's hooks."""

@@ -1,0 +1,151 @@
+"""Tracks the peers whose data differs from this member's, and names the odd ones.
+
+Invariants:
+
+1. A difference stands until that aspect has been compared again, or the peer has been
+   removed. A peer that is down does not clear it.
+2. Each aspect is judged by itself (``blame``), so that a difference between all members
+   in one does not hide the odd member in another.
+3. Values change with the index, so only a comparison's sides are kept. Peers are on one
+   side if they had the same value when they were last compared together.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Hashable, Mapping
+
+from revstore.common import logs
+from revstore_features.integrity.agreement.digests import HARMLESS_ASPECTS
+from revstore_member.replica.cluster.blame import Blame, blame, find_majority
+from revstore_member.replica.shared_state import ReplicaView
+
+LOG = logs.get(__name__)
+
+REPEAT_S = 300.0
+"""Interval at which a lasting difference is logged again."""
+DIFFERS = (
+    "a member's data differs from the majority's; save a snapshot of it. Unless other "
+    "members are reported too, remove it from the cluster, delete its data directory and "
+    "add it again"
+)
+UNDECIDED = (
+    "a member's data differs from another's, and no majority shows which is right; "
+    "start any stopped members, or save a snapshot of each side and compare them. Then "
+    "remove the wrong member, delete its data directory and add it again"
+)
+CLEARED = "a member is no longer reported as different"
+
+Matches = Mapping[str, bool]
+"""For each aspect that could be compared with a peer, whether it was equal."""
+Values = Mapping[str, Hashable]
+"""A peer's value for each aspect. Only those of one comparison can be compared."""
+Votes = dict[str, bool]
+"""For each aspect that has a majority, whether a member is part of it."""
+Side = frozenset[int]
+"""The peers that had one value."""
+OUR_SIDE: Side = frozenset()
+
+
+class Differences:
+    """The results of a member's comparisons."""
+
+    def __init__(self, replica: ReplicaView) -> None:
+        self._replica = replica
+        self._sides: dict[str, dict[int, Side]] = {}
+        """For each aspect, the side of each peer that has been compared."""
+        self._repeat_at = 0.0
+        self._reported: dict[int, str] = {}
+        """The message for each odd member."""
+        self.compared_at: dict[int, float] = {}
+        """The Unix time of each peer's last comparison."""
+        self.blames: dict[str, Blame] = {}
+        """By aspect. This member may be among the blamed."""
+
+    @property
+    def odd_members(self) -> set[int]:
+        return set(self._reported)
+
+    def votes(self, member: int) -> Votes:
+        """Return the aspects in which a majority is known to share a value."""
+        replica = self._replica
+        voters, votes = replica.voter_ids(), {}
+        for aspect in self._sides.keys() - HARMLESS_ASPECTS:
+            sides = {replica.member_id: OUR_SIDE, **self._sides[aspect]}
+            majority = find_majority(sides, voters)
+            if majority and member in sides:
+                votes[aspect] = member in majority
+        return votes
+
+    def record(
+        self, index: int, results: Mapping[int, Matches], values: Mapping[int, Values]
+    ) -> None:
+        """Add the results of one comparison, by peer."""
+        for aspect in {aspect for matches in results.values() for aspect in matches}:
+            compared = {peer for peer in results if aspect in results[peer]}
+            equal = {peer for peer in compared if results[peer][aspect]}
+            others = {peer: values[peer][aspect] for peer in compared - equal}
+            self._record_aspect(aspect, equal, others)
+        for peer in results:
+            self.compared_at[peer] = self._replica.wall_now()
+        self._report(index)
+
+    def _record_aspect(
+        self, aspect: str, equal: set[int], others: Mapping[int, Hashable]
+    ) -> None:
+        sides = self._sides.setdefault(aspect, {})
+        was_odd = self.blames.get(aspect) == Blame(frozenset({self._replica.member_id}))
+        if was_odd and any(sides.get(peer) for peer in equal):
+            # It is this member that has changed, so older results no longer apply.
+            sides.update(dict.fromkeys(sides, OUR_SIDE))
+        sides.update(dict.fromkeys(equal, OUR_SIDE))
+        compared = equal | others.keys()
+        for peer, value in others.items():
+            side = frozenset(other for other in others if others[other] == value)
+            # A side keeps the peers that are absent, unless it has split or grown.
+            if sides.get(peer, OUR_SIDE) & compared != side:
+                sides[peer] = side
+
+    def retain(self, peers: Collection[int]) -> None:
+        """Forget all peers but these."""
+        if others := self.compared_at.keys() - peers:
+            for peer in others:
+                del self.compared_at[peer]
+                for sides in self._sides.values():
+                    sides.pop(peer, None)
+            self._report(self._replica.applied)
+
+    def _report(self, index: int) -> None:
+        replica = self._replica
+        voters = replica.voter_ids()
+        self.blames = {
+            aspect: blame({replica.member_id: OUR_SIDE, **sides}, voters)
+            for aspect, sides in self._sides.items()
+        }
+        previous = self._reported
+        self._reported = self._messages()
+        for member in sorted(previous.keys() - self._reported):
+            LOG.info(CLEARED, member=f"{member:x}")
+        now = replica.clock.now()
+        if previous != self._reported or now >= self._repeat_at:
+            self._repeat_at = now + REPEAT_S
+            for member in sorted(self._reported):
+                self._log(member, index)
+
+    def _messages(self) -> dict[int, str]:
+        messages: dict[int, str] = {}
+        for members, has_majority in self.blames.values():
+            for member in members:
+                if has_majority or member not in messages:
+                    messages[member] = DIFFERS if has_majority else UNDECIDED
+        return messages
+
+    def _log(self, member: int, index: int) -> None:
+        names = {each.ID: each.name for each in self._replica.members()}
+        aspects = [name for name, each in self.blames.items() if member in each.members]
+        LOG.error(
+            self._reported[member],
+            member=f"{member:x}",
+            name=names.get(member, ""),
+            differs=",".join(sorted(aspects)),
+            index=index,
+        )

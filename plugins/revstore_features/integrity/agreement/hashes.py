@@ -1,0 +1,143 @@
+"""Compares HashKV with peers that have no digest, which are etcd's members.
+
+Invariants:
+
+1. A hash reads the whole store, so the pause after it is ``PAUSE_FACTOR`` times as long
+   as this member has worked on it. Only a new mismatch is checked again sooner.
+2. A peer responds after it has applied what this member had at the start, and this
+   member then does a linearizable read. The peer's revisions must therefore lie between
+   this member's at the start and at the end.
+3. A mismatch counts only if the next comparison confirms it. The hash of a store without
+   live keys changes while etcd deletes its compacted rows.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping
+from functools import partial
+from typing import NamedTuple
+
+from revstore.errors import ApiError
+from revstore_features.integrity.agreement.differences import Matches, Values
+from revstore_features.integrity.agreement.digests import Aspect
+from revstore_member.replica.cluster.corruption import (
+    ComparisonResult,
+    Corruption,
+    HashReport,
+    HashRequest,
+)
+from revstore_member.replica.serving.reads import Reads
+from revstore_member.replica.shared_state import ReplicaView
+
+PAUSE_FACTOR = 50
+HEAD = 0
+"""As a revision: each member hashes its current one."""
+
+
+class _Start(NamedTuple):
+    """This member's state when a comparison began."""
+
+    applied: int
+    revision: int
+    compact_revision: int
+
+
+class HashCheck:
+    """Runs one comparison at a time."""
+
+    def __init__(
+        self,
+        replica: ReplicaView,
+        corruption: Corruption,
+        reads: Reads,
+        record: Callable[[int, Mapping[int, Matches], Mapping[int, Values]], None],
+    ) -> None:
+        self._replica = replica
+        self._corruption = corruption
+        self._reads = reads
+        self._record = record
+        self._is_running = False
+        self._due_at = 0.0
+        self._last_revision = 0
+        self._was_refused = False
+        self._suspects: dict[int, set[str]] = {}
+        """The aspects that differed when they were last compared, by peer."""
+
+    def start_if_due(self, peers: Collection[int]) -> None:
+        """Start a comparison, unless it would exceed the budget (invariant 1)."""
+        replica, store = self._replica, self._replica.store
+        if self._is_running or replica.installing or replica.clock.now() < self._due_at:
+            return
+        self._is_running = True
+        start = _Start(replica.applied, store.revision, store.compact_revision)
+        # A named revision is refused if the peer has compacted past it, and is answered
+        # from a cache if it has compacted exactly there, as idle clusters do.
+        is_idle = store.revision in (self._last_revision, store.compact_revision)
+        revision = HEAD if is_idle or self._was_refused else store.revision
+        self._last_revision = store.revision
+        earlier_s = self._corruption.hashing_s
+
+        def on_compared(result: ComparisonResult | None) -> None:
+            if result is None:
+                self._is_running = False
+                return
+            is_complete = len(result.other_reports) == len(peers)
+            self._was_refused = revision != HEAD and not is_complete
+            # Waits do not count, or an election would put off the next check for long.
+            hashing_s = self._corruption.hashing_s - earlier_s
+            self._due_at = replica.clock.now() + PAUSE_FACTOR * hashing_s
+            self._reads.read(partial(self._finish, start, result))
+
+        request = HashRequest(revision, start.applied, must_catch_up=True)
+        self._corruption.collect_hashes(request, peers, on_compared)
+
+    def _finish(
+        self, start: _Start, result: ComparisonResult, error: ApiError | None
+    ) -> None:
+        self._is_running = False
+        if error is None:
+            results = {
+                peer: self._confirmed(peer, self._match(start, result, report))
+                for peer, report in result.other_reports.items()
+            }
+            reports = result.other_reports
+            values = {peer: _values(start, reports[peer]) for peer in reports}
+            self._record(start.applied, results, values)
+
+    def _match(
+        self, start: _Start, result: ComparisonResult, peer: HashReport
+    ) -> Matches:
+        """Compare what can be compared (invariant 2)."""
+        store, local = self._replica.store, result.local_report
+        if peer.missing or not start.revision <= peer.revision <= store.revision:
+            return {Aspect.REVISION: False}
+        matches: dict[str, bool] = {Aspect.REVISION: True}
+        if result.revision != HEAD and store.compact_revision >= result.revision:
+            return matches  # A cached hash has the previous compact revision.
+        low, high = start.compact_revision, max(store.compact_revision, 0)
+        matches[Aspect.COMPACTION] = low <= max(peer.compact_revision, 0) <= high
+        has_moved = {local.revision, peer.revision} != {start.revision}
+        is_same_revision = result.revision != HEAD or not has_moved
+        if is_same_revision and peer.compact_revision == local.compact_revision:
+            matches[Aspect.KEYS] = peer.hash == local.hash
+        return matches
+
+    def _confirmed(self, peer: int, matches: Matches) -> Matches:
+        """Return the matches, or nothing if they show a first mismatch (invariant 3)."""
+        previous = self._suspects.pop(peer, set())
+        different = {name for name, is_equal in matches.items() if not is_equal}
+        if suspects := different | (previous - matches.keys()):
+            self._suspects[peer] = suspects
+        if different and not previous:
+            self._due_at = 0.0
+            return {}
+        return matches
+
+
+def _values(start: _Start, report: HashReport) -> Values:
+    return {
+        # Equal peers respond at different revisions under load, so only the side counts.
+        Aspect.REVISION: report.missing or report.revision < start.revision,
+        Aspect.COMPACTION: report.compact_revision,
+        Aspect.KEYS: report.hash,
+    }

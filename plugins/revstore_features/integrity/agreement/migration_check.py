@@ -1,0 +1,119 @@
+"""Keeps a member that was migrated from etcd from serving data that its peers lack.
+
+It keeps etcd's cluster ID, which says nothing about the state that the member started
+from. So it serves only once a majority of the voters is known to have the same data.
+
+Until then it sends no snapshot, which would overwrite the data that is to be compared.
+A majority needs none, because it has every entry that any member has applied.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from functools import partial
+
+from revstore.common import logs
+from revstore.errors import DivergedError, Unavailable
+from revstore_features.integrity.agreement.check import DigestCheck
+from revstore_features.integrity.agreement.differences import Matches
+from revstore_features.integrity.agreement.digests import Aspect
+from revstore_member.replica.components import Component
+from revstore_member.replica.damage import repair
+from revstore_member.replica.replica import Replica
+from revstore_member.replica.startup import layout
+
+LOG = logs.get(__name__)
+
+POLL_S = 0.25
+ASPECTS = (
+    Aspect.REVISION,
+    Aspect.KEYS,
+    Aspect.LEASES,
+    Aspect.AUTH_ENABLED,
+    Aspect.USERS,
+    Aspect.ROLES,
+)
+"""The current data. Other differences, such as etcd 3.4's salts, allow the start."""
+
+
+class MigrationCheck(Component):
+    """For a member whose directory has the note ``MIGRATED``."""
+
+    def __init__(
+        self, replica: Replica, files: repair.Files, digest_check: DigestCheck
+    ) -> None:
+        self._replica = replica
+        self._files = files
+        self._digest_check = digest_check
+        self._has_passed = not replica.settings.digest_check_s
+        self._lagging: set[int] = set()
+
+    async def before_serving(self) -> None:
+        """See ``_wait_for_equal_majority``."""
+        if not self._has_passed:
+            await _wait_for_equal_majority(self._replica, self._digest_check)
+            self._has_passed = True
+        repair.try_note(self._files, layout.MIGRATED, None)
+
+    def withholds_snapshot(self, member: int) -> bool:
+        if self._has_passed:
+            return False
+        if member not in self._lagging:
+            self._lagging.add(member)
+            LOG.warn(
+                "a lagging member waits until a majority has confirmed the migrated "
+                "data; start all members. If that is not possible or they differ, start "
+                "the one with the right data and the lagging one once with "
+                "--digest-check-time 0",
+                member=f"{member:x}",
+            )
+        self._replica.schedule(partial(self._report_failure, member), POLL_S)
+        return True
+
+    def _report_failure(self, member: int) -> None:
+        """Let consensus ask for the snapshot again."""
+        if not self._replica.stopped:
+            self._replica.consensus.report_snapshot(member, False)
+
+
+async def _wait_for_equal_majority(replica: Replica, digest_check: DigestCheck) -> None:
+    """Wait until a majority of the voters has this member's data.
+
+    Raises:
+        DivergedError: too many of them have other data.
+        Unavailable: the member has stopped.
+    """
+    is_equal = {replica.member_id: True}
+
+    def record(results: Mapping[int, Matches]) -> None:
+        for peer, matches in results.items():
+            if not all(matches.get(aspect, True) for aspect in ASPECTS):
+                is_equal[peer] = False
+            elif Aspect.KEYS in matches:
+                is_equal[peer] = True
+
+    LOG.info("comparing the migrated data with the other members'")
+    digest_check.compared.add(record)
+    try:
+        while not _has_majority(replica, is_equal):
+            digest_check.hurry()
+            await asyncio.sleep(POLL_S)
+    finally:
+        digest_check.compared.discard(record)
+
+
+def _has_majority(replica: Replica, is_equal: Mapping[int, bool]) -> bool:
+    if replica.stopped:
+        raise Unavailable("the member stopped while starting")
+    voters = [member.ID for member in replica.members() if not member.isLearner]
+    equal = [voter for voter in voters if is_equal.get(voter)]
+    different = [f"{voter:x}" for voter in voters if is_equal.get(voter) is False]
+    if different and 2 * len(different) >= len(voters):
+        raise DivergedError(
+            f"the data that was migrated from etcd differs from that of members "
+            f"{', '.join(different)}. If they serve the right data, remove this member, "
+            "delete its data directory and add it again; otherwise restore every member "
+            "from the same snapshot"
+        )
+    return 2 * len(equal) > len(voters)

@@ -1,0 +1,180 @@
+"""Keeps a member that runs on a copy of another's data from calling its peers.
+
+A copy has the original's IDs, so its connections would displace the original's. A
+starting member therefore first asks who responds at the URLs that its peers call it at.
+``copy_decision`` has the rules; this module gathers the findings and acts.
+"""
+
+from __future__ import annotations
+
+from math import inf
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from revstore.common import logs
+from revstore.errors import ConfigError
+from revstore_features.integrity.identity.copy_decision import (
+    DEFAULT_FLAGS,
+    CopyAction,
+    CopyFindings,
+    CopyVerdict,
+    GivenFlags,
+    RecordedFlags,
+    Responder,
+    decide_copy,
+)
+from revstore_member.replica.damage import repair
+from revstore_member.replica.peers.peer_status import (
+    PeerStatus,
+    ask_for_status,
+    peer_urls,
+)
+from revstore_member.replica.replica import Replica
+from revstore_member.replica.startup import layout
+from revstore_member.state.requests import MemberChange, MemberChangeKind
+
+if TYPE_CHECKING:
+    from revstore_member.replica.peers.messenger import Messenger
+
+LOG = logs.get(__name__)
+
+ASK_TIMEOUTS = 2
+"""Election timeouts between the questions of a member that has no proof yet."""
+REMINDER_S = 60.0
+ADVICE = (
+    "To serve the copy as a new cluster, start one member with --force-new-cluster (or "
+    "--force-new-cluster-once), and the others with empty data directories. To move the "
+    "member here instead, stop the original and give its peers this member's URLs with "
+    "'member update'. If the original cluster is gone, delete deployment.json from each "
+    "data directory"
+)
+
+
+class CopyCheck:
+    """Holds the links back, so create it before the replica has any."""
+
+    def __init__(
+        self, replica: Replica, files: repair.Files, messenger: Messenger, process: int
+    ) -> None:
+        self._replica = replica
+        self._files = files
+        self._messenger = messenger
+        self._process = process
+        self._flags = GivenFlags.of(replica.settings)
+        recorded = repair.read_note(files, layout.DEPLOYMENT, RecordedFlags)
+        self._recorded = recorded or self._flags.update(DEFAULT_FLAGS)
+        self._is_settled = False
+        self._ask_at = self._remind_at = -inf
+        self._is_called = False
+        replica.events.peer_connected.add(self._on_called)
+        replica.hold_links()
+
+    def _on_called(self, member: int) -> None:
+        self._is_called = True
+
+    async def run_once(self) -> None:
+        """Take the next step. Raises: StorageError."""
+        replica = self._replica
+        if self._is_settled or replica.forks.is_forcing:
+            return
+        found = self._local_findings()
+        if not found.is_certain and replica.clock.now() >= self._ask_at:
+            responder, is_linked = await self._ask(found.listed_urls)
+            if replica.stopped or replica.installing:
+                return
+            found = self._local_findings()._replace(
+                responder=responder, is_linked_elsewhere=is_linked
+            )
+        self._obey(decide_copy(found))
+
+    def _local_findings(self) -> CopyFindings:
+        replica = self._replica
+        is_alone = replica.member_ids == [replica.member_id] or replica.is_standalone()
+        return CopyFindings(
+            self._flags,
+            self._recorded,
+            self._listed_urls(),
+            is_called=self._is_called,
+            is_alone=is_alone,
+            is_forced=replica.settings.force_new_cluster,
+            has_links=not replica.may_be_copy,
+        )
+
+    def _listed_urls(self) -> frozenset[str]:
+        replica = self._replica
+        member = replica.cluster.member(replica.member_id)
+        if member is None:
+            return self._recorded.peer_urls
+        return frozenset(member.raft_attributes.peer_urls)
+
+    async def _ask(self, urls: frozenset[str]) -> tuple[Responder, bool]:
+        """Return the findings ``responder`` and ``is_linked_elsewhere``."""
+        replica = self._replica
+        statuses = await ask_for_status(self._messenger, replica, urls)
+        responder, is_linked = Responder.NONE, False
+        if any(map(self._is_own, statuses)):
+            responder = Responder.ITSELF
+            # The peers matter only then, and a dead one would delay the start.
+            if self._flags.has_new_token(self._recorded):
+                is_linked = await self._is_linked_elsewhere()
+        elif any(map(self._is_original, statuses)):
+            responder = Responder.ORIGINAL
+        pause_s = ASK_TIMEOUTS * replica.settings.election_timeout_s
+        self._ask_at = replica.clock.now() + pause_s
+        return responder, is_linked
+
+    async def _is_linked_elsewhere(self) -> bool:
+        replica = self._replica
+        statuses = await ask_for_status(self._messenger, replica, peer_urls(replica))
+        standings = filter(None, (status.standing for status in statuses))
+        return any(replica.member_id in standing.linked for standing in standings)
+
+    def _is_own(self, status: PeerStatus) -> bool:
+        return status.standing is not None and status.standing.process == self._process
+
+    def _is_original(self, status: PeerStatus) -> bool:
+        # A stale DNS record can lead the original to a waiting copy.
+        is_waiting = status.standing is not None and status.standing.may_be_copy
+        return status.member_id == self._replica.member_id and not is_waiting
+
+    def _obey(self, verdict: CopyVerdict) -> None:
+        self._record(verdict.record)
+        match verdict.action:
+            case CopyAction.ACCEPT:
+                self._is_settled = True
+                self._replica.release_links()
+            case CopyAction.PRESUME:
+                self._replica.release_links()
+            case CopyAction.WAIT:
+                self._report(verdict.reason)
+            case CopyAction.TAKE_OWN_URLS:
+                self._take_own_urls()
+            case CopyAction.EXIT:
+                text = f"this member runs on a copy, because {verdict.reason}. {ADVICE}"
+                self._replica.fail(ConfigError(text))
+
+    def _record(self, record: RecordedFlags) -> None:
+        self._recorded = record
+        note = msgspec.json.encode(record, order="deterministic")
+        repair.try_note(self._files, layout.DEPLOYMENT, note)
+
+    def _take_own_urls(self) -> None:
+        """Propose the change; the next step sees its result."""
+        replica = self._replica
+        if replica.is_leader:
+            urls = tuple(replica.settings.peer_urls)
+            LOG.warn(
+                "this member is a cluster of its own; updating its URLs", urls=urls
+            )
+            change = MemberChange(MemberChangeKind.UPDATE, replica.member_id, urls)
+            replica.change_members(change, lambda error: None)
+
+    def _report(self, evidence: str) -> None:
+        now = self._replica.clock.now()
+        if now >= self._remind_at:
+            self._remind_at = now + REMINDER_S
+            LOG.error(
+                f"this member runs on a copy, and leaves its peers alone. {ADVICE}",
+                reason=evidence,
+            )

@@ -1,0 +1,53 @@
+"""Logs the changes of members that arrive at the peer port, with their caller."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from revstore import errors
+from revstore.common import logs
+from revstore.common.question_sender import QUESTION_SENDER
+from revstore.errors import ApiError
+from revstore_member.replica.replica import Replica
+from revstore_member.replica.serving.request_text import show_name
+from revstore_member.state.requests import MemberChange, MemberChangeKind
+
+# These are the lines that a change through the client port gets.
+LOG = logs.get("revstore_features.security")
+MESSAGES = {
+    MemberChangeKind.ADD: "requested a new member",
+    MemberChangeKind.REMOVE: "requested the removal of a member",
+    MemberChangeKind.UPDATE: "requested new peer URLs for a member",
+    MemberChangeKind.PROMOTE: "requested the promotion of a member",
+}
+
+
+def make_logger(
+    replica: Replica, change: MemberChange
+) -> Callable[[ApiError | None], None]:
+    """Return a function that logs a change's outcome. Call it in ``on_question``."""
+    sender = QUESTION_SENDER.get()
+    fields = {"remote": show_name(sender.address), "user": "", "port": "peer"}
+    if sender.common_name:
+        fields["certificate"] = show_name(sender.common_name)
+    if change.member_id:
+        fields["member"] = f"{change.member_id:x}"
+
+    def log(error: ApiError | None) -> None:
+        if error is None:
+            LOG.info(MESSAGES[change.kind], **fields | _find_urls(replica, change))
+        elif error == errors.TIMEOUT:
+            LOG.warn(
+                "an operation has an unknown outcome", error=error.message, **fields
+            )
+
+    return log
+
+
+def _find_urls(replica: Replica, change: MemberChange) -> dict[str, str]:
+    """Return the URLs that a change has stored, and the ID of their member."""
+    for member in replica.members():
+        if not set(member.peerURLs).isdisjoint(change.peer_urls):
+            urls = show_name(",".join(member.peerURLs))
+            return {"member": f"{member.ID:x}", "peer-urls": urls}
+    return {}

@@ -1,0 +1,259 @@
+"""Decides when to found a cluster, join one, vote, serve and leave.
+
+These are pure functions of the peers' reports. docs/design/auto-membership.md explains
+the rules:
+
+1. Only the founder, the first name in the roster, creates a cluster.
+2. It does so only if every peer reports that it is empty. Silence is no such report.
+3. The peers include everyone that a peer names, and every sender of a query.
+4. The same processes must report that in consecutive surveys.
+5. A member without a log takes its own seat, or else a new one as a learner. Its log
+   counts as a replacement (``rebuild``), since an earlier one may have made promises.
+6. A learner is promoted once it has caught up durably.
+7. A new member serves once the voters are a majority of its roster.
+8. A member is removed only on request, and only if the requester's roster omits it.
+9. A removal leaves a healthy majority.
+10. With authentication, a new seat needs a certificate or a listed URL (``admission``).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from typing import NamedTuple
+
+from revstore_features.membership.automatic.messages import (
+    Proposal,
+    Report,
+    Roster,
+    Seat,
+    roster_urls,
+)
+from revstore_member.replica.startup.bootstrap import JoinInfo, RejoinInfo
+from revstore_member.state.requests import MemberChange, MemberChangeKind
+
+EMPTY_SURVEYS = 6
+"""Two satisfy rule 4. The others give members outside the roster time to call."""
+RECOVERY = (
+    "start the other members, or if a majority has lost its data, start the one with "
+    "the newest data with --force-new-cluster-once=NUMBER (in the Helm chart, that is "
+    "the pod's annotation force-new-cluster)"
+)
+SILENT_LEADER = (
+    "the cluster has a leader, but it does not respond; check that it is reachable, and "
+    "runs with --auto-membership and the same --initial-cluster-token"
+)
+UNFOUNDED = (
+    "every member that responds is empty, and one that is down may have the only data; "
+    "start all members with the full list (with Helm, roll back a scale-down), or if "
+    "there has never been any data, start over (with Helm, uninstall, delete the "
+    "claims, and install)"
+)
+
+Survey = Mapping[str, Report | None]
+"""The response from each URL that was asked."""
+
+
+class Wait(NamedTuple):
+    """Survey the peers again."""
+
+    reason: str
+
+
+class Propose(NamedTuple):
+    """Send a change to the leader, then survey again."""
+
+    leader: Report
+    proposal: Proposal
+
+
+class Found(NamedTuple):
+    """Create a cluster that has only this member."""
+
+    nonce: int
+
+
+def founder(roster: Roster) -> str:
+    return min(roster, default="")
+
+
+def named_urls(report: Report) -> set[str]:
+    """Return the URLs that a report adds to the next survey (rule 3)."""
+    return roster_urls(report.roster).union(*(seat.urls for seat in report.seats))
+
+
+def find_leader(survey: Survey) -> Report | None:
+    return next((report for report in _reports(survey) if report.is_leader), None)
+
+
+def has_leader(survey: Survey) -> bool:
+    """Return whether a peer has a leader, even if that one does not respond."""
+    return any(report.is_leader or report.is_healthy for report in _reports(survey))
+
+
+# ----- a member without a log
+
+
+def decide_start(
+    own: Report, surveys: Sequence[Survey], *, may_found: bool
+) -> Wait | Propose | Found | JoinInfo:
+    """Return the next step, given the recent surveys with the newest one last."""
+    survey = surveys[-1]
+    for url in own.urls:
+        if (report := survey.get(url)) and report.nonce != own.nonce:
+            return Wait(f"another process serves {url}; stop it, or use another URL")
+    clusters = {report.cluster_id for report in _reports(survey) if report.member_id}
+    if len(clusters) > 1:
+        return Wait(
+            "the peers belong to different clusters; empty the data directories of "
+            f"those that are obsolete: {_describe_clusters(survey)}"
+        )
+    if leader := find_leader(survey):
+        return _decide_join(own, leader)
+    if has_leader(survey):
+        return Wait(SILENT_LEADER)
+    if obstacle := _founding_obstacle(own, survey):
+        return Wait(obstacle)
+    if not may_found:
+        return Wait("all members are empty, but the flags require existing data")
+    if not is_founder(own, survey):
+        return Wait(
+            f"all members are empty; {founder(own.roster)} creates the cluster if it is "
+            "the first name in everyone's --initial-cluster"
+        )
+    if not is_confirmed(own, surveys):
+        return Wait("confirming that all members are empty")
+    return Found(own.nonce)
+
+
+def is_founder(own: Report, survey: Survey) -> bool:
+    """Rule 1."""
+    rosters = [report.roster for report in (own, *_reports(survey))]
+    return all(set(each.get(founder(each), ())) == set(own.urls) for each in rosters)
+
+
+def silent_urls(own: Report, survey: Survey) -> list[str]:
+    """Return the URLs of the peers that have responded at none of theirs (rule 2)."""
+    heard = {url for report in (own, *_reports(survey)) for url in report.urls}
+    return sorted(survey.keys() - heard)
+
+
+def is_confirmed(own: Report, surveys: Sequence[Survey]) -> bool:
+    """Rule 4: there was a moment at which all peers were empty together.
+
+    In a single survey, data can move from a peer that is asked late to one that has
+    already responded. A process that gets data never reports its nonce again.
+    """
+    processes = [
+        {report.nonce for report in (own, *_reports(survey))}
+        for survey in surveys[-EMPTY_SURVEYS:]
+    ]
+    return processes.count(processes[-1]) == EMPTY_SURVEYS
+
+
+def take_seat(seat: Seat, leader: Report) -> JoinInfo:
+    """Rule 5."""
+    return RejoinInfo(seat.id, leader.cluster_id)
+
+
+def _decide_join(own: Report, leader: Report) -> Wait | Propose | JoinInfo:
+    if own.cluster_id not in (0, leader.cluster_id):
+        return Wait(
+            f"the data directory is from cluster {own.cluster_id:x}, but the peers run "
+            f"cluster {leader.cluster_id:x}; to join them, empty it and start again"
+        )
+    if seat := leader.find(own.urls):
+        return take_seat(seat, leader)
+    change = MemberChange(MemberChangeKind.ADD, peer_urls=own.urls, is_learner=True)
+    return Propose(leader, Proposal(change, leader.seats))
+
+
+def _founding_obstacle(own: Report, survey: Survey) -> str:
+    reports = (own, *_reports(survey))
+    if holders := {url for each in reports if not each.is_empty for url in each.urls}:
+        return f"{', '.join(sorted(holders))} has data, but no leader; {RECOVERY}"
+    if silent := silent_urls(own, survey):
+        return (
+            f"{', '.join(silent)} may have data, but does not respond; start it with "
+            "--auto-membership and the same --initial-cluster-token"
+        )
+    return ""
+
+
+def _describe_clusters(survey: Survey) -> str:
+    return ", ".join(
+        f"{url} is in {report.cluster_id:x}"
+        for url, report in survey.items()
+        if report and report.member_id
+    )
+
+
+# ----- a member with a log
+
+
+def decide_promotion(own: Report, survey: Survey) -> Wait | Propose:
+    """Rule 6. The leader also checks that the learner is not far behind."""
+    leader = find_leader(survey)
+    if leader is None or not own.is_healthy:
+        return Wait("this learner is catching up")
+    change = MemberChange(MemberChangeKind.PROMOTE, own.member_id)
+    return Propose(leader, Proposal(change, leader.seats))
+
+
+def may_begin_serving(own: Report) -> bool:
+    """Rule 7: a founder acknowledges no write that only its own disk has."""
+    voters = [seat.id for seat in own.seats if not seat.is_learner]
+    return own.member_id in voters and len(voters) > len(own.roster) // 2
+
+
+# ----- scaling down
+
+
+def surplus(report: Report, roster: Roster) -> list[Seat]:
+    """Rule 8."""
+    return [seat for seat in report.seats if not seat.is_in(roster)]
+
+
+def keeps_quorum(seats: Collection[Seat], healthy: Collection[int]) -> bool:
+    """Rule 9."""
+    voters = {seat.id for seat in seats if not seat.is_learner}
+    return len(voters.intersection(healthy)) > len(voters) // 2
+
+
+def is_unfounded(survey: Survey) -> bool:
+    """Return whether peers respond, and none of them has data."""
+    reports = _reports(survey)
+    return bool(reports) and all(report.is_empty for report in reports)
+
+
+def decide_removal(
+    roster: Roster, survey: Survey, only: int = 0
+) -> Wait | Propose | None:
+    """Return the next step to remove the surplus, or ``only`` one; None if it is gone."""
+    reports = _reports(survey)
+    if not reports:
+        return Wait(f"no member with --auto-membership responds at {', '.join(survey)}")
+    if is_unfounded(survey):
+        return Wait(UNFOUNDED)
+    if (leader := find_leader(survey)) is None:
+        if has_leader(survey):
+            return Wait(SILENT_LEADER)
+        return Wait(f"there is no leader; {RECOVERY}")
+    unwanted = surplus(leader, roster)
+    candidates = [seat for seat in unwanted if only in (0, seat.id)]
+    if not candidates:
+        return None
+    healthy = {report.member_id for report in reports if report.is_healthy}
+    # Failed members go first, because they only raise the quorum; the leader goes last.
+    target = min(candidates, key=lambda s: (s.id in healthy, s.id == leader.member_id))
+    remaining = [seat for seat in leader.seats if seat != target]
+    staying = [seat for seat in leader.seats if seat not in unwanted]
+    is_safe = keeps_quorum(remaining, healthy) and keeps_quorum(staying, healthy)
+    if not is_safe and not target.is_learner:
+        return Wait("too few of the members that stay are healthy; start them")
+    successors = (s.id for s in staying if s.id in healthy and not s.is_learner)
+    change = MemberChange(MemberChangeKind.REMOVE, target.id)
+    return Propose(leader, Proposal(change, leader.seats, next(successors, 0)))
+
+
+def _reports(survey: Survey) -> list[Report]:
+    return [report for report in survey.values() if report is not None]

@@ -1,0 +1,93 @@
+"""The query that is sent to a peer URL, and the report that answers it."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from typing import TypeVar
+
+import msgspec
+
+from revstore_member.replica.settings import MemberSettings
+from revstore_member.state.requests import MemberChange
+
+T = TypeVar("T")
+
+Roster = Mapping[str, tuple[str, ...]]
+"""The value of ``--initial-cluster``: the wanted members' peer URLs by name."""
+
+
+class Seat(msgspec.Struct, frozen=True):
+    """An entry in the cluster's member list."""
+
+    id: int
+    name: str
+    urls: tuple[str, ...]
+    is_learner: bool
+
+    def is_in(self, roster: Roster) -> bool:
+        # A member has no name until it has served, and its URLs can be updated.
+        return self.name in roster or not roster_urls(roster).isdisjoint(self.urls)
+
+
+class Report(msgspec.Struct, frozen=True, kw_only=True):
+    """A process's description of itself."""
+
+    token: str
+    urls: tuple[str, ...]
+    roster: Roster
+    nonce: int = 0
+    """Identifies a process that has no open member."""
+    is_empty: bool = False
+    member_id: int = 0
+    cluster_id: int = 0
+    seats: tuple[Seat, ...] = ()
+    is_leader: bool = False
+    is_healthy: bool = False
+    """The member has a leader, and could vote even after a power failure."""
+    rejects_sender: bool = False
+    """The query's ``member_id`` has been removed."""
+    refusal: str = ""
+    """The reason why the query's change was not proposed."""
+
+    def find(self, urls: Collection[str]) -> Seat | None:
+        """Return the seat that has one of these URLs."""
+        return next((seat for seat in self.seats if set(seat.urls) & set(urls)), None)
+
+
+class Proposal(msgspec.Struct, frozen=True):
+    """A membership change for the leader to make."""
+
+    change: MemberChange
+    seats: tuple[Seat, ...]
+    """The member list that the change was decided on."""
+    successor: int = 0
+    """The member that takes over if the change removes the leader."""
+
+
+class Query(msgspec.Struct, frozen=True):
+    """Requests a report, and introduces its sender."""
+
+    token: str
+    urls: tuple[str, ...] = ()
+    member_id: int = 0
+    proposal: Proposal | None = None
+
+
+encode = msgspec.msgpack.encode
+
+
+def decode(payload: bytes, kind: type[T]) -> T | None:
+    """Return a message, or None for anything else, such as another release's reply."""
+    try:
+        return msgspec.msgpack.decode(payload, type=kind)
+    except (msgspec.MsgspecError, UnicodeDecodeError):
+        return None
+
+
+def roster_urls(roster: Roster) -> set[str]:
+    return {url for urls in roster.values() for url in urls}
+
+
+def own_urls(settings: MemberSettings) -> tuple[str, ...]:
+    """Return this member's peer URLs, spelled as in the roster."""
+    return settings.initial_cluster.get(settings.name, settings.peer_urls)

@@ -1,0 +1,113 @@
+"""Finds the identity of a member that has no log, or only a removed member's."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from revstore.common import logs
+from revstore.interfaces.peers import PeerHandler
+from revstore_features.membership.automatic import decision
+from revstore_features.membership.automatic.decision import Found, Propose, Survey, Wait
+from revstore_features.membership.automatic.messages import (
+    Query,
+    Report,
+    decode,
+    encode,
+    own_urls,
+)
+from revstore_features.membership.automatic.surveyor import Surveyor
+from revstore_member.replica.damage import repair
+from revstore_member.replica.damage.repair import Contacts, Files
+from revstore_member.replica.peers.messenger import Messenger
+from revstore_member.replica.settings import MemberSettings
+from revstore_member.replica.startup import layout
+from revstore_member.replica.startup.bootstrap import JoinInfo
+
+LOG = logs.get(__name__)
+
+
+def removed_identity(files: Files) -> Contacts | None:
+    """Return the IDs of the directory's member, if it has been removed."""
+    return repair.read_note(files, layout.REMOVED, Contacts)
+
+
+def needs_identity(files: Files) -> bool:
+    """Return whether a start must begin with ``Newcomer.run``."""
+    return files.is_empty() or files.is_set_aside() or bool(removed_identity(files))
+
+
+def opening_settings(
+    settings: MemberSettings, outcome: Found | JoinInfo | None
+) -> MemberSettings:
+    """Return the settings to open the member with; they never bootstrap the roster."""
+    if not isinstance(outcome, Found):
+        return replace(
+            settings,
+            initial_cluster_state="existing",
+            force_new_cluster=settings.force_new_cluster and outcome is None,
+        )
+    # The IDs derive from the token, and must not fit a volume of an earlier cluster.
+    return replace(
+        settings,
+        initial_cluster={settings.name: own_urls(settings)},
+        cluster_token=f"{settings.cluster_token}/{outcome.nonce:x}",
+    )
+
+
+class Newcomer(PeerHandler):
+    """Surveys the peers. Meanwhile, it must respond at the member's peer URLs."""
+
+    def __init__(
+        self, settings: MemberSettings, files: Files, messenger: Messenger, nonce: int
+    ) -> None:
+        """``nonce`` is random, and not 0."""
+        self._files = files
+        # A flag for forcing is no obstacle: it is left over if all members are empty.
+        self._may_found = settings.initial_cluster_state == "new"
+        former = removed_identity(files)
+        former = former or repair.read_note(files, layout.CONTACTS, Contacts)
+        self._own = Report(
+            token=settings.cluster_token,
+            urls=own_urls(settings),
+            roster=settings.initial_cluster,
+            nonce=nonce,
+            is_empty=former is None and not files.is_set_aside(),
+            cluster_id=former.cluster_id if former else 0,
+        )
+        query = Query(self._own.token, self._own.urls)
+        self._surveyor = Surveyor(settings, messenger, query)
+
+    def on_question(self, question: bytes) -> bytes:
+        """See ``PeerHandler``."""
+        query = decode(question, Query)
+        if query is None or query.token != self._own.token:
+            return b""
+        self._surveyor.include(query.urls)
+        return encode(self._own)
+
+    async def run(self) -> Found | JoinInfo:
+        """Wait until the member can be opened. Raises: StorageError."""
+        surveys: list[Survey] = []
+        while True:
+            surveys.append(await self._surveyor.survey())
+            del surveys[: -decision.EMPTY_SURVEYS]
+            step = decision.decide_start(self._own, surveys, may_found=self._may_found)
+            if not isinstance(step, Wait | Propose):
+                break
+            await self._surveyor.perform(step)
+        if isinstance(step, Found):
+            LOG.warn("all members are empty; creating a cluster")
+        else:
+            self._clear_directory()
+            LOG.info("joining the cluster", member=f"{step.member_id:x}")
+        return step
+
+    def _clear_directory(self) -> None:
+        files = self._files
+        if files.is_set_aside() or not files.is_empty():
+            files.set_aside(keep_log=False)
+            LOG.warn("moved the former member's files to the subdirectory 'damaged'")
+        # Last, so that the old log is never opened after a crash.
+        for note in (layout.CONTACTS, layout.REMOVED):
+            if files.read_note(note) is not None:
+                files.write_note(note, None)

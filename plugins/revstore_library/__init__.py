@@ -1,0 +1,1 @@
+"""The library: the ``Store`` API, over an embedded member or a client."""

@@ -1,0 +1,260 @@
+"""Converts ``open`` arguments to member settings."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from revstore.common import logs
+from revstore.common.closing import caller_location
+from revstore.common.durations import parse_seconds
+from revstore.common.paths import AnyPath, absolute_path
+from revstore.errors import UsageError
+from revstore.plugin.kinds import Kind
+from revstore.plugin.manager import PluginManager
+from revstore_library.embedded.defaults import DURABLE, TEMPORARY
+from revstore_library.embedded.store_thread import EmbeddedShell
+from revstore_library.store.arguments import deadline_after
+from revstore_member.replica.settings import MemberSettings, PluginChoice
+from revstore_member.replica.startup.datadir import has_data, read_manifest
+
+if TYPE_CHECKING:
+    from revstore_library.embedded.configured import Configuration
+    from revstore_library.embedded.sharing.standby import StandbyShell
+
+LOG = logs.get(__name__)
+
+PROCESS = "process"
+MEMORY = ":memory:"
+"""Special path for a store that is deleted on close. Its WAL still uses files."""
+RECORD_VARIABLE = "REVSTORE_RECORD"
+"""``revstore bench record`` sets it to the file that it expects samples in."""
+ENDPOINT = re.compile(r"://|^[^/]+:\d+$")
+TUNABLE = {
+    field.name: field.type
+    for field in msgspec.structs.fields(MemberSettings)
+    if field.name
+    not in ("data_dir", "backend", "wal", "consensus", "certificate_users")
+    and field.name not in ("listener_flags", "deployment")
+}
+"""The settings that a program may change, with their types."""
+CHOICES = {
+    "auto_compaction_mode": ("periodic", "revision"),
+    "initial_cluster_state": ("new", "existing"),
+}
+RETENTION = "auto_compaction_retention"
+BARE_RETENTION_MIN_S = 60
+"""A smaller number was probably meant as hours, which is its unit in a file."""
+
+
+def make_shell(
+    path: AnyPath | None,
+    *,
+    plugins: PluginManager | None = None,
+    timeout_s: float | None = 0.0,
+    **options: Any,
+) -> EmbeddedShell:
+    """Create the shell without starting it. Accepts the same arguments as ``open``."""
+    deadline = deadline_after(timeout_s)
+    if "call_timeout_s" in options:
+        raise UsageError('call_timeout_s needs shared=True or "process"')
+    temporary = path == MEMORY
+    settings = _checked_settings(path, options)
+    if temporary:
+        from tempfile import mkdtemp  # Slow to import.
+
+        directory = mkdtemp(prefix="revstore-")
+        settings = msgspec.structs.replace(settings, data_dir=Path(directory))
+    shell = EmbeddedShell(settings, plugins, caller_location(), deadline)
+    shell.temporary = temporary
+    return shell
+
+
+def make_shared_shell(
+    path: AnyPath | None,
+    *,
+    shared: object = True,
+    plugins: PluginManager | None = None,
+    timeout_s: float | None = 0.0,
+    call_timeout_s: float | None = 10.0,
+    **options: Any,
+) -> StandbyShell:
+    """Like ``make_shell``, for a shared store."""
+    from revstore_library.embedded.sharing.client_shell import ClientShell
+    from revstore_library.embedded.sharing.shell import SharedShell
+
+    if isinstance(shared, str) and shared != PROCESS:  # Any true value has worked.
+        LOG.warn(f'shared={shared!r} counts as True; did you mean "{PROCESS}"?')
+    deadline = deadline_after(timeout_s)
+    if deadline_after(call_timeout_s, "call_timeout_s") is None:
+        call_timeout_s = None
+    if call_timeout_s == 0:
+        raise UsageError("call_timeout_s must be above 0; None waits forever")
+    if path == MEMORY:
+        raise UsageError(f'"{MEMORY}" cannot be shared; pass a directory')
+    settings = _checked_settings(path, options)
+    shell_type = ClientShell if shared == PROCESS else SharedShell
+    return shell_type(settings, plugins, caller_location(), deadline, call_timeout_s)
+
+
+def _checked_settings(
+    path: AnyPath | None, options: Mapping[str, Any]
+) -> MemberSettings:
+    if isinstance(path, str) and ENDPOINT.search(path):
+        raise UsageError(
+            f"{path!r} looks like a server address: use revstore.connect or "
+            "revstore.aio.connect, or prefix it with './' if it is a directory"
+        )
+    settings = make_settings(path, **options)
+    if settings.listener_flags:  # Most programs never need this module.
+        from revstore.plugin.listeners import check_embedded
+
+        check_embedded(settings.listener_flags)
+    return settings
+
+
+def make_settings(
+    path: AnyPath | None,
+    *,
+    profile: str | None = None,
+    config: AnyPath | None = None,
+    backend: str | None = None,
+    backend_options: Mapping[str, Any] | None = None,
+    wal: str | None = None,
+    wal_options: Mapping[str, Any] | None = None,
+    consensus: str | None = None,
+    **settings: Any,
+) -> MemberSettings:
+    """Build the settings.
+
+    Precedence, from highest to lowest: arguments, the file, the plugins that the
+    directory already uses, the profile, the defaults. With ``convert_backend``, the
+    profile's backend goes before the directory's.
+
+    Raises:
+        UsageError, ConfigError: a setting is unknown, or its value is invalid.
+        FormatError: the directory was written by a newer version.
+    """
+    flags = _take_listener_flags(settings)
+    _check(settings)
+    source = _configuration(profile, config)
+    if path is None:
+        if source is None or config is None:
+            raise UsageError('open needs a path, ":memory:" or config=FILE')
+        path = source.data_dir()
+    directory = absolute_path(path)
+    defaults = TEMPORARY if path == MEMORY else DURABLE
+    chosen: dict[Kind, Any] = {"backend": backend, "wal": wal, "consensus": consensus}
+    stored = _stored_plugins(directory)
+    from_profile = source.plugins(from_profile=True) if source else {}
+    converts = settings.get("convert_backend", source and source.converts_backend)
+    layers: list[Mapping[Kind, Any]] = [
+        chosen,
+        source.plugins(from_profile=False) if source else {},
+        {"backend": from_profile.get("backend")} if converts else {},
+        stored,
+        from_profile,
+        defaults.plugins,
+    ]
+    names = {kind: next(x[kind] for x in layers if x.get(kind)) for kind in chosen}
+    is_chosen = any(layer.get("backend") for layer in layers[:2])
+    wanted = from_profile.get("backend", names["backend"])
+    if not is_chosen and wanted != names["backend"]:
+        LOG.warn(
+            f"the profile selects backend {wanted!r}, but {directory} keeps "
+            f"{names['backend']!r}; convert_backend=True would convert it"
+        )
+    fields: dict[str, Any] = {"quota_bytes": 0}
+    fields |= source.settings(names) if source else {}
+    if source and converts and stored["backend"]:
+        fields["old_backend_options"] = source.backend_options(stored["backend"])
+    if path == MEMORY:
+        fields.pop("wal_dir", None)  # That directory belongs to a durable store.
+    given = {"backend": backend_options, "wal": wal_options}
+    for kind, name in names.items():
+        options = {
+            **defaults.options.get((kind, name), {}),
+            **fields.get(kind, PluginChoice(name)).options,
+            **(given.get(kind) or {}),
+        }
+        fields[kind] = PluginChoice(name, options)
+    # Calls run as "root"; see ``services``.
+    fields |= {**settings, "data_dir": directory, "certificate_users": True}
+    fields["listener_flags"] = {**fields.get("listener_flags", {}), **flags}
+    if fields.get("wal_dir") is not None:
+        fields["wal_dir"] = absolute_path(fields["wal_dir"])
+    if RETENTION in settings:
+        by_revision = fields.get("auto_compaction_mode") == "revision"
+        fields[RETENTION] = _retention(settings[RETENTION], by_revision)
+    elif "auto_compaction_mode" in settings and RETENTION not in fields:
+        LOG.warn(f"auto_compaction_mode has no effect without {RETENTION}")
+    return MemberSettings(**fields)
+
+
+def _retention(given: str | float, by_revision: bool) -> float:
+    """Convert the argument to seconds or revisions. Raises: UsageError."""
+    invalid = f"{RETENTION}={given!r} is invalid"
+    if isinstance(given, str) and by_revision:
+        raise UsageError(f"{invalid}: revision mode expects a number of revisions")
+    try:
+        amount = parse_seconds(given) if isinstance(given, str) else given
+        msgspec.convert(amount, TUNABLE[RETENTION])
+    except (ValueError, msgspec.ValidationError) as exc:
+        raise UsageError(f"{invalid}: {exc}") from None
+    is_bare_time = not by_revision and not isinstance(given, str)
+    if is_bare_time and 0 < amount < BARE_RETENTION_MIN_S:
+        raise UsageError(
+            f"{RETENTION}={given!r} would be seconds here, but hours in a configuration "
+            f'file; write "{amount:g}h" or "{amount:g}s"'
+        )
+    return amount
+
+
+def _take_listener_flags(settings: dict[str, Any]) -> dict[str, Any]:
+    if settings.keys() <= TUNABLE.keys():
+        return {}
+    from revstore.plugin.listeners import take_listener_flags
+
+    return take_listener_flags(settings, TUNABLE)
+
+
+def _configuration(profile: str | None, file: AnyPath | None) -> Configuration | None:
+    if profile is None and file is None:
+        return None
+    # Most programs never need the modules that read a configuration.
+    from revstore_library.embedded.configured import Configuration
+
+    return Configuration(profile, file)
+
+
+def _stored_plugins(directory: Path) -> dict[Kind, Any]:
+    manifest = read_manifest(directory) if has_data(directory) else {}
+    return {"backend": manifest.get("backend"), "wal": manifest.get("wal")}
+
+
+def _check(settings: Mapping[str, Any]) -> None:
+    if "read_only" in settings:
+        raise UsageError(
+            "there is no read-only mode; to use a store from several processes, open it "
+            "with shared=True in each, or use 'revstore serve' and revstore.connect"
+        )
+    unknown = settings.keys() - TUNABLE.keys()
+    if unknown:
+        raise UsageError(
+            f"unknown setting {', '.join(sorted(unknown))}; "
+            f"valid settings: {', '.join(sorted(TUNABLE))}"
+        )
+    for setting, value in settings.items():
+        if setting in ("wal_dir", RETENTION):
+            continue  # ``absolute_path`` and ``_retention`` check them.
+        if setting in CHOICES and value not in CHOICES[setting]:
+            choices = " or ".join(map(repr, CHOICES[setting]))
+            raise UsageError(f"{setting}={value!r} is invalid: expected {choices}")
+        try:
+            msgspec.convert(value, TUNABLE[setting])
+        except msgspec.ValidationError as exc:
+            raise UsageError(f"{setting}={value!r} is invalid: {exc}") from None

@@ -1,0 +1,565 @@
+"""The ``Store`` API, for embedded stores and for clients of revstore or etcd."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any, Generic, SupportsIndex
+
+from revstore import errors
+from revstore.common.closing import AsyncClosing, opening
+from revstore.common.paths import AnyPath
+from revstore.errors import UsageError
+from revstore.proto import rpc_pb2
+from revstore_library.store import calls
+from revstore_library.store.aio.connection import AsyncConnection
+from revstore_library.store.aio.expiry import (
+    call_with_ttls,
+    check_renewable,
+    grant_ordinary,
+    revoke,
+    write_with_ttl,
+)
+from revstore_library.store.aio.lease import AsyncLease, renew
+from revstore_library.store.aio.watch import AsyncWatcher
+from revstore_library.store.api_errors import typed_error
+from revstore_library.store.arguments import (
+    Span,
+    make_explicit_span,
+    make_span,
+    to_number,
+)
+from revstore_library.store.codec_interface import Codec
+from revstore_library.store.conversion import BYTES, CodecConverter, Converter
+from revstore_library.store.rows import AsyncRows
+from revstore_library.store.txn import Compare, ExpiringPuts, Operation, Put
+from revstore_library.store.values import (
+    DeleteResult,
+    HashResult,
+    Key,
+    KeyValue,
+    LeaseInfo,
+    Position,
+    PutResult,
+    T,
+    TxnResult,
+    V,
+    W,
+    WatchCanceled,
+    WatchEvent,
+    to_bytes,
+    to_key,
+)
+
+PROGRESS_RETRY_S = 0.05
+"""Interval between progress requests; etcd ignores them until a watch catches up."""
+BATCH_KEYS_MAX = 128
+"""Keys in each request of ``get_many``; the default of ``max_txn_ops``."""
+COMPACTION_RETRIES = 5
+
+
+class AsyncView(Generic[V]):
+    """Read-only view of a store at one revision, returned by ``store.at``.
+
+    All methods select keys the same way: a single ``key``, all keys with a ``prefix``,
+    or the range ``start <= key < end``, where either bound can be omitted. They raise
+    CompactedError or FutureRevisionError if the revision is not available.
+    """
+
+    def __init__(
+        self, connection: AsyncConnection, converter: Converter[V], revision: int = 0
+    ) -> None:
+        self._connection = connection
+        self._converter = converter
+        self._revision = revision
+
+    async def get(self, key: Key, *, revision: int = 0) -> KeyValue[V] | None:
+        """Return the key's value and revisions, or None if the key does not exist.
+
+        Pass ``revision`` to read the key as of an earlier revision.
+        """
+        converter = self._converter
+        if revision := revision or self._revision:
+            return await self._connection.call(calls.get(key, revision, converter))
+        # This is the library's hottest path, so it avoids calls that change nothing.
+        raw = key if type(key) is bytes and key else to_key(key)
+        pair: KeyValue[Any] | None = await self._connection.get(raw)
+        return pair if pair is None or converter.codec is None else converter.load(pair)
+
+    async def get_many(
+        self, keys: Iterable[Key], *, revision: int = 0
+    ) -> list[KeyValue[V] | None]:
+        """Return what ``get`` would for each key, in order, all at the same revision.
+
+        The number of keys is not limited.
+        """
+        if isinstance(keys, str | bytes) or not isinstance(keys, Iterable):
+            raise UsageError("get_many expects a list of keys; use get for one key")
+        raw_keys = list(map(to_key, keys))
+        revision = to_number(revision or self._revision, "revision")
+        if not revision:
+            if (pairs := await self._connection.get_at_once(raw_keys)) is not None:
+                return self._converter.load_all(pairs)
+            for _ in range(COMPACTION_RETRIES):
+                with suppress(errors.CompactedError):  # Between two batches.
+                    return await self._get_in_batches(raw_keys, 0)
+        return await self._get_in_batches(raw_keys, revision)
+
+    async def _get_in_batches(
+        self, keys: list[bytes], revision: int
+    ) -> list[KeyValue[V] | None]:
+        pairs: list[KeyValue[V] | None] = []
+        size = BATCH_KEYS_MAX
+        while batch := keys[len(pairs) : len(pairs) + size]:
+            call = calls.get_all(batch, revision, self._converter)
+            try:
+                revision, found = await self._connection.call(call)
+            except errors.ApiError as error:
+                # A client cannot ask for the limits of the server or the transport.
+                is_too_large = (
+                    isinstance(error, errors.LimitError)
+                    or error.code == errors.Code.RESOURCE_EXHAUSTED
+                )
+                if not is_too_large or len(batch) == 1:
+                    raise
+                size = len(batch) // 2
+            else:
+                pairs += found
+        return pairs
+
+    def range(
+        self,
+        key: Key | None = None,
+        *,
+        prefix: Key | None = None,
+        start: Key | None = None,
+        end: Key | None = None,
+        revision: int = 0,
+        limit: int = 0,
+        reverse: bool = False,
+        keys_only: bool = False,
+    ) -> AsyncRows[KeyValue[V]]:
+        """Iterate over the selected pairs (by default, all of them) in key order.
+
+        All pairs are read at the same revision, even if the store changes in the
+        meantime. A ``limit`` of 0 means no limit. With ``keys_only``, every value is
+        ``b""``, even if the store has a codec.
+        """
+        span = make_span(key, prefix, start, end)
+        request = rpc_pb2.RangeRequest(
+            key=span[0],
+            range_end=span[1],
+            revision=to_number(revision or self._revision, "revision"),
+            limit=to_number(limit, "limit"),
+            sort_order="DESCEND" if reverse else "NONE",
+            keys_only=keys_only,
+        )
+        raw = keys_only or self._converter.codec is None
+        decode = None if raw else self._converter.load
+        return AsyncRows(self._connection.read(request), decode)
+
+    async def count(
+        self,
+        key: Key | None = None,
+        *,
+        prefix: Key | None = None,
+        start: Key | None = None,
+        end: Key | None = None,
+        revision: int = 0,
+    ) -> int:
+        """Count the selected keys (by default, all of them)."""
+        call = calls.count(
+            make_span(key, prefix, start, end), revision or self._revision
+        )
+        return await self._connection.call(call)
+
+    def history(
+        self,
+        key: Key | None = None,
+        *,
+        prefix: Key | None = None,
+        start: Key | None = None,
+        end: Key | None = None,
+        since: int = 0,
+    ) -> AsyncRows[WatchEvent[V]]:
+        """Iterate over historical events for the selected keys, oldest first.
+
+        Starts at revision ``since``, which defaults to the oldest one available.
+        """
+        span = make_span(key, prefix, start, end)
+        decode = None if self._converter.codec is None else self._converter.event
+        return AsyncRows(self._events(span, to_number(since, "since")), decode)
+
+    async def _events(
+        self, span: Span, since: int
+    ) -> AsyncIterator[Sequence[WatchEvent]]:
+        latest = await self._connection.call(calls.latest_revision(span))
+        latest = min(self._revision or latest, latest)
+        first = since or 1
+        while first <= latest:
+            request = calls.watch(span, first)
+            watcher = AsyncWatcher(self._connection, request, None, BYTES)
+            try:
+                async with watcher:
+                    while watcher.revision < latest:
+                        watcher.request_progress()
+                        batch = await watcher.next_batch(PROGRESS_RETRY_S)
+                        if batch is not None and batch.events:
+                            since = first
+                            yield [e for e in batch.events if e.revision <= latest]
+                return
+            except WatchCanceled as canceled:
+                if not canceled.compact_revision:
+                    raise
+                if since:
+                    raise typed_error(errors.COMPACTED) from canceled
+                first = canceled.compact_revision
+
+    async def to_arrow(
+        self,
+        key: Key | None = None,
+        *,
+        prefix: Key | None = None,
+        start: Key | None = None,
+        end: Key | None = None,
+        since: int | None = None,
+    ) -> Any:
+        """Return the selected pairs as a ``pyarrow.Table``, for DuckDB or pandas.
+
+        With ``since``, return the events from that revision on, as ``history`` does.
+        The return type is Any because pyarrow has no type hints.
+
+        Raises:
+            PluginError: pyarrow is not installed.
+            CodecError: the values have no common Arrow type.
+        """
+        from revstore_library.store.arrow import events_table, pairs_table
+
+        if since is None:
+            pairs = self.range(key, prefix=prefix, start=start, end=end)
+            return pairs_table([pair async for pair in pairs], self._converter.codec)
+        events = self.history(key, prefix=prefix, start=start, end=end, since=since)
+        return events_table([event async for event in events], self._converter.codec)
+
+
+class AsyncBaseStore(AsyncView[V], AsyncClosing, Generic[V, W]):
+    """Base class of ``AsyncStore`` and ``AsyncTypedStore``."""
+
+    @property
+    def revision(self) -> int:
+        """The current revision; for a client, the highest one seen (initially 0)."""
+        return self._connection.revision
+
+    @property
+    def plain(self) -> AsyncStore:
+        """The same store without its codec: values are bytes."""
+        return AsyncStore(self._connection)
+
+    async def put(
+        self,
+        key: Key,
+        value: W,
+        *,
+        lease: SupportsIndex = 0,
+        prev_kv: bool = False,
+        ttl_s: float | None = None,
+    ) -> PutResult[V]:
+        """Set the value of a key. The change is durable when this returns.
+
+        With ``ttl_s``, the key is deleted after that many seconds, unless it is written
+        again. An embedded store also counts the time for which it is closed.
+
+        If ``lease`` (a lease or its ID) is given, the key is deleted when the lease
+        expires or is revoked. With ``prev_kv``, the result includes the previous pair.
+
+        Raises:
+            LeaseNotFoundError: the lease has expired or was revoked.
+            LimitError: the pair is too large, or the store is full.
+        """
+        if ttl_s is not None:
+            put = partial(
+                calls.put, key, value, prev_kv=prev_kv, converter=self._converter
+            )
+            return await write_with_ttl(self._connection, ttl_s, lease, put)
+        call = calls.put(key, value, lease, prev_kv, self._converter)
+        try:
+            return await self._connection.call(call)
+        except errors.LeaseNotFoundError:
+            self._connection.known_leases.note_ended(int(lease))
+            raise
+
+    async def replace(
+        self,
+        key: Key,
+        value: W,
+        *,
+        if_revision: int,
+        lease: SupportsIndex = 0,
+        ttl_s: float | None = None,
+    ) -> PutResult[V] | None:
+        """Set a key only if it has not changed; return None if it has.
+
+        ``if_revision`` is the key's expected ``mod_revision``, or 0 if the key must not
+        exist yet. The other arguments and the errors are those of ``put``, so pass the
+        pair's ``lease`` to keep its deadline.
+        """
+        unchanged = Compare.mod(key, "=", if_revision)
+
+        def make_call(lease: SupportsIndex) -> calls.Call[TxnResult[V]]:
+            put = Put(key, value, lease)
+            return calls.txn([unchanged], [put], (), self._converter, [])
+
+        if ttl_s is None:
+            try:
+                result = await self._connection.call(make_call(lease))
+            except errors.LeaseNotFoundError:
+                self._connection.known_leases.note_ended(int(lease))
+                raise
+        else:
+            result = await write_with_ttl(self._connection, ttl_s, lease, make_call)
+        return PutResult(result.revision) if result.succeeded else None
+
+    async def put_many(
+        self,
+        pairs: Mapping[str, W] | Mapping[bytes, W] | Iterable[tuple[Key, W]],
+        /,
+        *,
+        ttl_s: float | None = None,
+    ) -> PutResult[V]:
+        """Set several keys in one transaction, given a dict or (key, value) tuples.
+
+        With ``ttl_s``, they expire together; see ``put``.
+
+        Raises:
+            ApiError: the same key appears more than once.
+            LimitError: there are too many pairs, or they are too large.
+        """
+        tuples: list[Any] = list(pairs.items() if isinstance(pairs, Mapping) else pairs)
+        if not {*map(type, tuples)} <= {tuple, list}:
+            raise UsageError("put_many expects a dict or (key, value) tuples")
+        dump, raw = self._converter.dump, self._converter.codec is None
+        items = [
+            (
+                key if type(key) is bytes else to_bytes(key),
+                value if raw and type(value) is bytes else dump(value),
+                0,
+            )
+            for key, value in tuples
+        ]
+        if ttl_s is not None:
+            put_all = partial(calls.put_all, items)
+            return PutResult(await write_with_ttl(self._connection, ttl_s, 0, put_all))
+        return PutResult(await self._connection.put_all(items))
+
+    async def delete(
+        self,
+        key: Key | None = None,
+        *,
+        prefix: Key | None = None,
+        start: Key | None = None,
+        end: Key | None = None,
+        prev_kv: bool = False,
+    ) -> DeleteResult[V]:
+        """Delete the selected keys in one revision; ``prefix=""`` deletes all keys.
+
+        With ``prev_kv`` the result includes the deleted pairs.
+
+        Raises:
+            UsageError: no key, prefix or range was given.
+        """
+        span = make_explicit_span(key, prefix, start, end)
+        return await self._connection.call(calls.delete(span, prev_kv, self._converter))
+
+    async def txn(
+        self,
+        compare: Sequence[Compare[W]] = (),
+        success: Sequence[Operation[W]] = (),
+        failure: Sequence[Operation[W]] = (),
+    ) -> TxnResult[V]:
+        """Atomically run ``success`` if all comparisons hold, or else ``failure``.
+
+        Raises:
+            ApiError: two operations change the same key.
+            LimitError: there are too many operations, or they are too large.
+        """
+        expiring: ExpiringPuts = []
+        call = calls.txn(compare, success, failure, self._converter, expiring)
+        if expiring:
+            return await call_with_ttls(self._connection, call, expiring)
+        return await self._connection.call(call)
+
+    async def compact(
+        self, revision: int | None = None, *, physical: bool = False
+    ) -> None:
+        """Discard the history before a revision; current values are kept.
+
+        Defaults to the current revision, in which case it is always safe to repeat.
+        With ``physical``, waits until the history has been removed from the backend.
+        A store that was opened with ``quota_bytes`` always waits, so that the next
+        write finds the room.
+
+        Raises:
+            CompactedError: the given revision was already compacted.
+            FutureRevisionError: the store has not reached the revision.
+        """
+        call = self._connection.call
+        physical = physical or self._connection.has_quota
+        if revision is not None:
+            await call(calls.compact(revision, physical))
+            return
+        latest = await call(calls.latest_revision((b"\0", b"")))
+        with suppress(errors.CompactedError):
+            await call(calls.compact(latest, physical))
+
+    def at(self, revision: int) -> AsyncView[V]:
+        """Return a read-only view of the store as it was at a revision."""
+        revision = to_number(revision, "revision", 1)
+        return AsyncView(self._connection, self._converter, revision)
+
+    def watch(
+        self,
+        key: Key | None = None,
+        *,
+        prefix: Key | None = None,
+        start: Key | None = None,
+        end: Key | None = None,
+        start_revision: int = 0,
+        after: Position | None = None,
+        prev_kv: bool = False,
+        puts: bool = True,
+        deletes: bool = True,
+        progress: bool = False,
+    ) -> AsyncWatcher[V]:
+        """Watch the selected keys (by default, all); use the result in a with block.
+
+        Events are delivered in order, exactly once. The watch starts now, at
+        ``start_revision``, or after an event you have already processed
+        (``after=event.position``). ``puts=False`` and ``deletes=False`` filter events,
+        ``prev_kv`` adds the previous pair, and ``progress`` requests periodic progress
+        notifications. The watcher raises WatchCanceled if the start revision has been
+        compacted, or if the store has gone back before its position.
+        """
+        request = calls.watch(make_span(key, prefix, start, end), start_revision, after)
+        request.prev_kv, request.progress_notify = prev_kv, progress
+        if not puts:
+            request.filters.append(request.NOPUT)
+        if not deletes:
+            request.filters.append(request.NODELETE)
+        return AsyncWatcher(self._connection, request, after, self._converter)
+
+    @opening
+    async def lease(
+        self, ttl_s: int, *, lease_id: int = 0, keep: bool = False
+    ) -> AsyncLease:
+        """Grant a lease. When it expires or is revoked, its keys are deleted.
+
+        ``ttl_s`` is rounded up to the store's minimum, 2 seconds by default. With
+        ``keep``, the lease is renewed in the background. Use the call in a with block
+        to revoke the lease at the end.
+
+        Raises:
+            ApiError: the ID is in use, or the TTL is too long.
+        """
+        connection = self._connection
+        sent_at = connection.clock()
+        granted = await grant_ordinary(connection, ttl_s, lease_id)
+        lease = AsyncLease(connection, *granted, sent_at)
+        return lease.keep() if keep else lease
+
+    async def revoke(self, lease: SupportsIndex) -> None:
+        """Revoke a lease and delete its keys.
+
+        For the deadline of a key with a ``ttl_s``, it only deletes that key.
+
+        Raises:
+            LeaseNotFoundError: it has ended already.
+            UsageError: it is the deadline of several keys that have a ``ttl_s``.
+        """
+        connection, lease_id = self._connection, to_number(lease, "lease")
+        try:
+            await revoke(connection, lease_id)
+        except errors.LeaseNotFoundError:
+            connection.known_leases.note_ended(lease_id)
+            raise
+        connection.known_leases.note_ended(lease_id)
+
+    async def keep_alive(self, lease: SupportsIndex) -> int:
+        """Renew a lease once; return its TTL, or 0 if it no longer exists.
+
+        Raises UsageError if it is the deadline of keys that have a ``ttl_s``.
+        """
+        lease_id = to_number(lease, "lease")
+        check_renewable(self._connection, lease_id)
+        return await renew(self._connection, lease_id)
+
+    async def time_to_live(
+        self, lease: SupportsIndex, *, keys: bool = False
+    ) -> LeaseInfo:
+        """Return a lease's remaining TTL and, optionally, its keys."""
+        info = await self._connection.call(calls.time_to_live(lease, keys))
+        if not info.granted_ttl_s:
+            self._connection.known_leases.note_ended(int(lease))
+        return info
+
+    async def leases(self) -> list[int]:
+        """Return the IDs of all leases."""
+        return await self._connection.call(calls.leases())
+
+    async def hash_kv(self, revision: int = 0) -> HashResult:
+        """Return a checksum of the history (etcd's HashKV), for comparing stores.
+
+        Raises CompactedError or FutureRevisionError if the revision is not available.
+        """
+        return await self._connection.call(calls.hash_kv(revision))
+
+    async def backup(self, path: AnyPath) -> int:
+        """Save a backup for ``revstore.restore`` and return its size in bytes.
+
+        Writes can continue in the meantime. The file is created atomically and durably.
+
+        Raises:
+            StorageError: the file cannot be written, or the disk failed.
+        """
+        return await self._connection.backup(path)
+
+    async def sync(self) -> None:
+        """Flush an embedded store to its backend now.
+
+        This is never needed for durability. It has no effect on a server.
+        """
+        await self._connection.sync()
+
+    async def close(self) -> None:
+        """Close the store. Idempotent.
+
+        Raises:
+            StorageError: the last write to the backend failed. No data is lost: the
+                next ``open`` replays the log.
+        """
+        await self._connection.close()
+
+    async def __aexit__(self, *_: object) -> None:
+        if not self._connection.forked:
+            await self.close()
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self._connection}>"
+
+
+class AsyncStore(AsyncBaseStore[bytes, bytes | str]):
+    """A key-value store: embedded, or a client of revstore or etcd.
+
+    Keys and values are bytes; a str is encoded as UTF-8.
+    """
+
+    def __init__(self, connection: AsyncConnection) -> None:
+        super().__init__(connection, BYTES)
+
+    def with_codec(self, codec: Codec[T]) -> AsyncTypedStore[T]:
+        """Return the same store with a codec; see ``revstore.codecs``."""
+        return AsyncTypedStore(self._connection, CodecConverter(codec))
+
+
+class AsyncTypedStore(AsyncBaseStore[T, T]):
+    """A store with a codec; returned by ``with_codec`` or ``open(..., codec=...)``."""

@@ -1,0 +1,74 @@
+"""The ways in which all recipes use a store."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from random import SystemRandom
+from typing import Any
+
+from revstore import errors
+from revstore.errors import (
+    OutcomeUnknown,
+    UsageError,
+)
+from revstore_library.store import calls
+from revstore_library.store.aio.lease import AsyncLease
+from revstore_library.store.aio.store import AsyncBaseStore, AsyncStore
+from revstore_library.store.ttl_leases import CLAIM_IDS
+from revstore_library.store.txn import Compare, Operation
+from revstore_library.store.values import TxnResult, WatchCanceled
+
+
+def plain_store(recipe: object, store: AsyncBaseStore[Any, Any]) -> AsyncStore:
+    """Strip the store's codec; raise UsageError on a sync/async mismatch."""
+    if isinstance(store, AsyncBaseStore):
+        return store.plain
+    name = type(recipe).__name__
+    other = name[5:] if name.startswith("Async") else f"Async{name}"
+    raise UsageError(f"{name} cannot use {store!r}; use revstore.recipes.{other}")
+
+
+async def claim_lease(store: AsyncStore, ttl_s: int) -> AsyncLease:
+    """Grant the lease for a lock or a job.
+
+    An ordinary lease starts over whenever a store is opened, so programs that run for
+    less than ``ttl_s`` would never get what a dead process has left claimed.
+    """
+    connection = store._connection
+    if not connection.ends_claims:
+        return await store.lease(ttl_s)
+    while True:
+        grant = calls.repeatable_grant(ttl_s, SystemRandom().choice(CLAIM_IDS))
+        sent_at = connection.clock()
+        try:
+            return AsyncLease(connection, *await connection.call(grant), sent_at)
+        except errors.ApiError as error:
+            if error != errors.LEASE_EXIST:
+                raise
+
+
+async def write_once(
+    store: AsyncStore, compare: Sequence[Compare], writes: Sequence[Operation]
+) -> TxnResult:
+    """Run a transaction whose writes make ``compare`` false, so it is safe to repeat.
+
+    Raises:
+        OutcomeUnknown: a response was lost, and repeating did not settle the outcome.
+    """
+    try:
+        return await store.txn(compare, writes)
+    except OutcomeUnknown as unknown:
+        if unknown.code != errors.Code.DEADLINE_EXCEEDED:
+            # Any other error would tell the caller that nothing was written.
+            with suppress(errors.RevstoreError):
+                result = await store.txn(compare, writes)
+                if result.succeeded:
+                    return result
+        raise
+
+
+def raise_unless_compacted(canceled: WatchCanceled) -> None:
+    """Raise the cause, because the watch is an implementation detail of the recipe."""
+    if not canceled.compact_revision:
+        raise canceled.__cause__ or canceled

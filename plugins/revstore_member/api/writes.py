@@ -1,0 +1,202 @@
+"""The route of a write: decode, check quota, validate, authorize, propose.
+
+Invariants:
+
+1. The entry holds the request in an encoding that every parser reads alike (``wire``),
+   and the plan that is decoded here is the one that this member applies.
+2. Calls that arrive together are proposed as one group if all are small and valid.
+   Otherwise each is served alone, with the same result.
+3. The quota check is only an early one; at apply time, the NOSPACE alarm decides.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import msgspec
+from google.protobuf.message import DecodeError
+
+from revstore import errors
+from revstore.common.steps import Steps, finish
+from revstore.errors import ApiError, StorageError
+from revstore.interfaces.transport import Call, CallBatch, Method, MethodKind
+from revstore.proto import rpc_pb2
+from revstore.types import ApplyResult
+from revstore_member.api.messages import check_sent_size, on_success, reply_callback
+from revstore_member.replica.replica import Replica
+from revstore_member.state.apply.requests import (
+    decode_valid,
+    maybe_decode_valid,
+    read_request,
+)
+from revstore_member.state.auth.info import AuthInfo
+from revstore_member.state.plans import PutPlan, TxnPlan, is_small, plan_txn
+from revstore_member.state.requests import OnApplied, Tag
+
+PUT_COST = 256
+"""etcd's estimate of the bytes that a put adds, on top of its key and value."""
+LEASE_COST = 64
+LARGE_TXN_BYTES = 8192
+"""Nested transactions larger than this are validated in steps."""
+
+Check = Callable[[Any], Steps[None] | None]
+"""Validates a plan, or returns steps that do. Raises: ApiError."""
+
+
+class Writes:
+    """Serves one kind of write."""
+
+    def __init__(self, replica: Replica, tag: Tag, check: Check) -> None:
+        self.replica = replica
+        self._tag = int(tag)
+        self._check = check
+
+    def method(self, path: str) -> Method:
+        return Method(path, MethodKind.UNARY, self.serve, batch=self.serve_batch)
+
+    def serve(self, call: Call, message: bytes, plan: Any = None) -> None:
+        """Serve one call. Pass ``plan`` if this process has encoded the message from it."""
+        replica = self.replica
+        try:
+            is_valid = False
+            if plan is None:
+                # The kernel validates as it decodes, so its plans skip ``_check``.
+                plan = maybe_decode_valid(self._tag, message, replica.max_txn_ops)
+                is_valid = plan is not None
+            if plan is None:
+                message, plan = self.read(message)
+            # As in etcd, a full store is reported before an invalid request.
+            if not self._has_space(len(message), (plan,)):
+                replica.reject_over_quota(call.fail)
+            elif is_valid:
+                self._admit(call, message, plan)
+            else:
+                self._validate_and_admit(call, message, plan)
+        except ApiError as error:
+            call.fail(error)
+        except DecodeError as error:
+            call.fail(errors.bad_request(str(error)))
+        except StorageError as error:
+            call.fail(errors.storage_failure(error))
+
+    def serve_batch(self, calls: CallBatch, messages: Sequence[bytes]) -> bool:
+        """Serve calls together, unless one would be rejected; see ``Method.batch``."""
+        messages = list(messages)
+        try:
+            plans, declined = decode_valid(
+                self._tag, messages, self.replica.max_txn_ops
+            )
+            for position in declined:
+                messages[position], plans[position] = self.read(messages[position])
+                if self._check(plans[position]):
+                    return False  # Its check needs steps.
+            if not self._has_space(max(map(len, messages)), plans):
+                return False
+            info = self._authorize(calls, plans)
+        except (ApiError, DecodeError, StorageError):
+            return False  # ``serve`` then gives each call its own response.
+        payloads = self.payloads(messages, plans)
+        if not self.maybe_submit_all(calls, payloads, plans, info):
+            for call, payload, plan in zip(calls.split(), payloads, plans, strict=True):
+                self.submit(call, payload, plan, info)
+        return True
+
+    def read(self, message: bytes) -> tuple[bytes, Any]:
+        """Return the message for ``payloads``, and its plan; see ``read_request``."""
+        payload, plan = read_request(self._tag, message, self.replica.max_txn_ops)
+        # The proposer checks the size too, but sees only the payload.
+        if len(payload) < len(message) and not getattr(plan, "is_read_only", False):
+            check_sent_size(self.replica, message)
+        return payload, plan
+
+    def payloads(
+        self, messages: Sequence[bytes], plans: Sequence[Any]
+    ) -> Sequence[bytes]:
+        """Return the bytes to propose."""
+        return messages
+
+    def submit(
+        self, call: Call, payload: bytes, plan: Any, info: AuthInfo | None
+    ) -> None:
+        """Propose an authorized request."""
+        replica = self.replica
+        replica.propose(self._tag, payload, plan, reply_callback(replica, call), info)
+
+    def maybe_submit_all(
+        self,
+        calls: CallBatch,
+        data: Sequence[bytes],
+        plans: list[Any],
+        info: AuthInfo | None,
+    ) -> bool:
+        """Propose authorized requests as a group, or return False."""
+        return all(map(is_small, plans)) and self.replica.propose_group(
+            self._tag, data, plans, _Replies(self.replica, calls), info
+        )
+
+    def _validate_and_admit(self, call: Call, message: bytes, plan: Any) -> None:
+        steps = self._check(plan)
+        if steps and len(message) > LARGE_TXN_BYTES:
+            # In one go, this check would hold up all other clients.
+            done = on_success(call, lambda _: self._admit(call, message, plan))
+            self.replica.long_reads.run(steps, done, call.cancelled)
+            return
+        if steps:
+            finish(steps)
+        self._admit(call, message, plan)
+
+    def _admit(self, call: Call, message: bytes, plan: Any) -> None:
+        info = self._authorize(call, (plan,))
+        (payload,) = self.payloads((message,), (plan,))
+        self.submit(call, payload, plan, info)
+
+    def _has_space(self, size_max: int, plans: Sequence[Any]) -> bool:
+        """Check the quota. Like etcd, ignore writes in flight, and so each other."""
+        has_space = self.replica.has_space
+        # A put takes at least four bytes, which gives an upper bound on the cost.
+        if has_space(PUT_COST + size_max * (1 + PUT_COST // 4)):
+            return True
+        cost = max(map(_cost, plans))
+        return not cost or has_space(cost)
+
+    def _authorize(
+        self, caller: Call | CallBatch, plans: Sequence[Any]
+    ) -> AuthInfo | None:
+        """Keep forbidden writes out of the log. Applying them checks once more."""
+        auth = self.replica.auth
+        if not auth.enabled:
+            return None
+        info = self.replica.authenticate(caller.metadata())
+        if not auth.may_write_anything(info):
+            for plan in plans:
+                auth.check_call(info, self._tag, plan)
+        return info
+
+
+class _Replies(msgspec.Struct):
+    """Implements ``GroupReplies``."""
+
+    replica: Replica
+    calls: CallBatch
+
+    def finish(self, results: list[ApplyResult | ApiError]) -> None:
+        applied = [result for result in results if type(result) is ApplyResult]
+        if len(applied) < len(results):
+            for done, result in zip(self.split(), results, strict=True):
+                done(result)
+            return
+        self.calls.reply(self.replica.responses(applied))
+
+    def split(self) -> list[OnApplied]:
+        return [reply_callback(self.replica, call) for call in self.calls.split()]
+
+
+def _cost(plan: object) -> int:
+    """Estimate the bytes that a request adds; a transaction by its larger branch."""
+    if type(plan) is PutPlan:
+        return PUT_COST + len(plan.key) + len(plan.value)
+    if isinstance(plan, TxnPlan | rpc_pb2.TxnRequest):
+        txn = plan_txn(plan)
+        return max(sum(map(_cost, txn.success)), sum(map(_cost, txn.failure)))
+    return LEASE_COST if type(plan) is rpc_pb2.LeaseGrantRequest else 0

@@ -1,0 +1,77 @@
+"""Ignores members that have this cluster's IDs, but continue another history.
+
+Raft takes entries with the same index and term to be equal, so it would merge the two
+histories unnoticed. There are two ways to get such members:
+
+1. A majority starts over with new logs, empty or restored from the backup that the
+   cluster once started from. Its leader's log ID is not the one that it has published.
+2. ``--force-new-cluster`` removes members that are still running.
+"""
+
+from __future__ import annotations
+
+from revstore.common import logs
+from revstore.interfaces.consensus import Message
+from revstore_member.replica.damage.rebuild import REPLICATION_TYPES, matches_published
+from revstore_member.replica.shared_state import ReplicaView
+
+LOG = logs.get(__name__)
+
+
+class Forks:
+    """Filters the messages for consensus."""
+
+    def __init__(self, replica: ReplicaView) -> None:
+        self._replica = replica
+        self._log_ids: dict[int, int] = {}
+        """The log ID that each member sent last, if it needs no further check."""
+        self._started_over: set[int] = set()
+        self._reported: set[int] = set()
+        is_forced = replica.settings.force_new_cluster and not replica.has_external_log
+        self._forced_index = replica.wal.last_index() if is_forced else 0
+        """The last forced removal, until ``_forced_out`` is known."""
+        self._forced_out: frozenset[int] = frozenset()
+
+    @property
+    def is_forcing(self) -> bool:
+        """True until this member has applied the removals that it was forced to make."""
+        return self._replica.applied < self._forced_index
+
+    def admits(self, message: Message) -> bool:
+        """Return whether consensus may see a message. Raises: StorageError."""
+        sender = message.sender
+        if self._forced_index:
+            # The links reject removed members too, but only after a grace period.
+            if self.is_forcing:
+                return False
+            self._forced_out = frozenset(self._replica.cluster.removed())
+            self._forced_index = 0
+        if message.vote and message.vote != self._log_ids.get(sender):
+            self._check_log_id(sender, message.vote)
+        # As a follower, such a member does no harm, and learns that it must stop.
+        if sender in self._started_over and message.type in REPLICATION_TYPES:
+            self._report(sender)
+            return False
+        return sender not in self._forced_out
+
+    def _check_log_id(self, member: int, log_id: int) -> None:
+        cluster = self._replica.cluster
+        known = cluster.member(member)
+        # The entry that publishes the ID may not be applied yet.
+        is_final = known is not None and known.member_attributes.log_id != 0
+        self._log_ids[member] = log_id if is_final else 0
+        if matches_published(cluster, member, log_id):
+            self._started_over.discard(member)
+        else:
+            self._started_over.add(member)
+
+    def _report(self, leader: int) -> None:
+        if leader not in self._reported:
+            self._reported.add(leader)
+            LOG.error(
+                "refusing a leader that was restored or emptied without this member. To "
+                "keep the leader's data, start this member with an empty data directory "
+                "and --initial-cluster-state existing; to keep this member's, stop the "
+                "others and start it with --force-new-cluster",
+                member=f"{leader:x}",
+            )

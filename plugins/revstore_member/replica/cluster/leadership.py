@@ -1,0 +1,150 @@
+"""Tracks leader changes, hands over, detects leader loss, and classifies timeouts."""
+
+from __future__ import annotations
+
+from math import inf
+
+from revstore import errors
+from revstore.errors import ApiError
+from revstore.interfaces.consensus import Role
+from revstore_member.replica.shared_state import ReplicaView
+from revstore_member.state.observers import Observers
+
+LEADER_LOST_TIMEOUTS = 3
+"""Election timeouts without a leader before ``Events.leader_lost``."""
+FAILURE_TIMEOUTS = 2
+"""Longest expected gap between two leaders, in election timeouts."""
+MAJORITY_LOST_TIMEOUTS = 5
+"""Election timeouts without a leader, after which the majority counts as lost."""
+
+
+class Leadership:
+    """A member's view of the leader."""
+
+    def __init__(self, replica: ReplicaView) -> None:
+        self._replica = replica
+        self._elected_at = -inf
+        self._leaderless_since: float | None = None
+        """None while there is a leader; infinite once its loss has been reported."""
+        self._led_since = self._led_until = -inf
+        """The latest period without a loss of the majority."""
+        self._leader = 0
+        self._term = replica.term
+        self.changes = 0
+        """Number of leader changes."""
+        self.leader_found: Observers[[]] = Observers()
+        """Notified during a pump, so observers must only schedule their work."""
+
+    def on_leader_changed(self) -> None:
+        """Record that the leader has changed."""
+        replica = self._replica
+        leader = replica.leader
+        now = replica.clock.now()
+        if leader:
+            self._elected_at = now
+            if leader != self._leader:
+                self.changes += 1
+            self.leader_found.notify()
+        if self._leader and replica.term > self._term:
+            # The leader was not just lost: its successor is being elected.
+            self._expect_new_leader()
+        self._leader = leader
+        self._term = replica.term
+
+    def _expect_new_leader(self) -> None:
+        """Let requests wait for the election, instead of failing for lack of a leader."""
+        replica = self._replica
+        timeout_s = replica.settings.election_timeout_s
+        replica.leader_changes_until = replica.clock.now() + timeout_s
+
+    def successors(self, index: int = 0) -> list[int]:
+        """Return the active voters that have stored ``index``, the best one first."""
+        replica = self._replica
+        status = replica.consensus.status()
+        voters = set(status.conf_state.voters) - {replica.member_id}
+        peers = [
+            peer
+            for peer in status.progress
+            if peer.id in voters and peer.recent_active and peer.match >= index
+        ]
+        # A member that has just stopped still counts as active, so prefer connected
+        # ones. Then prefer the longest log: writes wait while the target catches up.
+        peers.sort(key=lambda peer: (not replica.is_reachable(peer.id), -peer.match))
+        return [peer.id for peer in peers]
+
+    def hand_over(self, successor: int) -> None:
+        """Start a transfer to one of the ``successors``; needs ``transfer_leader``."""
+        self._expect_new_leader()
+        self._replica.consensus.transfer_leader(successor)
+        self._replica.shell.request_pump()
+
+    def tick(self, now: float) -> None:
+        """Campaign if this is the only voter, and report leader loss."""
+        if self._replica.leader:
+            self._leaderless_since = None
+            if self._is_majority_lost(now):
+                self._led_since = now
+            self._led_until = now
+            return
+        self._campaign_if_only_voter()
+        self._report_lost_leader(now)
+
+    def majority_s(self) -> float:
+        """Return for how long this member has known a working majority."""
+        now = self._replica.clock.now()
+        return 0.0 if self._is_majority_lost(now) else now - self._led_since
+
+    def inherit_majority(self, majority_s: float) -> None:
+        """Take over a peer's ``majority_s``, so that it outlasts a rolling restart."""
+        if majority_s > self.majority_s():
+            self._led_until = self._replica.clock.now()
+            self._led_since = self._led_until - majority_s
+
+    def _is_majority_lost(self, now: float) -> bool:
+        timeout = self._replica.settings.election_timeout_s
+        return now > self._led_until + MAJORITY_LOST_TIMEOUTS * timeout
+
+    def _campaign_if_only_voter(self) -> None:
+        """Skip the election timeout, since there is no other leader to wait for."""
+        replica = self._replica
+        status = replica.consensus.status()
+        is_only_voter = status.conf_state.voters == (replica.member_id,)
+        # A candidate is waiting for its vote to be durable. Starting over on each tick
+        # would keep a member with a slow disk from winning.
+        if is_only_voter and status.role == Role.FOLLOWER:
+            replica.consensus.campaign()
+
+    def _report_lost_leader(self, now: float) -> None:
+        """Report the loss once, when an election should have ended."""
+        replica = self._replica
+        if self._leaderless_since is None:
+            self._leaderless_since = now
+        timeout = replica.settings.election_timeout_s
+        lost_at = self._leaderless_since + LEADER_LOST_TIMEOUTS * timeout
+        if now >= lost_at and replica.events.leader_lost:
+            self._leaderless_since = inf
+            replica.events.leader_lost.notify()
+
+    def timeout_error(self, started_at: float) -> ApiError:
+        """Return a timeout error with its likely cause (etcd: parseProposeCtxErr)."""
+        timeout = self._replica.settings.election_timeout_s
+        failed_at = self._elected_at - FAILURE_TIMEOUTS * timeout
+        if failed_at < started_at < self._elected_at:
+            return errors.TIMEOUT_DUE_TO_LEADER_FAIL
+        if self._is_disconnected():
+            return errors.TIMEOUT_DUE_TO_CONNECTION_LOST
+        return errors.TIMEOUT
+
+    def _is_disconnected(self) -> bool:
+        """Return whether we cannot reach the leader (or a quorum, if we are leader)."""
+        replica = self._replica
+        is_reachable = replica.is_reachable
+        if replica.links is None or not replica.leader:
+            return False
+        if not replica.is_leader:
+            return not is_reachable(replica.leader)
+        voters = replica.consensus.status().conf_state.voters
+        reachable = sum(
+            voter == replica.member_id or is_reachable(voter) for voter in voters
+        )
+        return reachable <= len(voters) // 2

@@ -1,0 +1,108 @@
+"""A running member's part in the record of restores and forcings.
+
+A restored store serves only once it has skipped the revisions that clients may have seen.
+Its members may have been restored at different times, so the leader chooses the new
+revision, in the first request of its term.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from msgspec.structs import replace
+
+from revstore.common import logs
+from revstore.errors import ApiError
+from revstore.interfaces.recoveries import Recoveries, Restore
+from revstore.types import ApplyResult
+from revstore_member.replica.components import Component
+from revstore_member.replica.serving.proposals import Proposer
+from revstore_member.replica.shared_state import ReplicaView
+from revstore_member.replica.storage.flusher import Flusher
+from revstore_member.state.apply.recoveries import (
+    add_forcings,
+    jump_target,
+    make_request,
+)
+from revstore_member.state.requests import Tag
+
+LOG = logs.get(__name__)
+
+
+class RecoveryRecord(Component):
+    """Proposes the additions to the record."""
+
+    def __init__(
+        self, replica: ReplicaView, proposer: Proposer, flusher: Flusher
+    ) -> None:
+        self._replica = replica
+        self._proposer = proposer
+        self._flusher = flusher
+        self._is_proposing = False
+        self._has_news = False
+        """True while a peer's record may lack a forcing that this member's has."""
+
+    def may_serve(self) -> bool:
+        return not self._has_news and self._pending_restore() is None
+
+    def tick(self, now: float) -> None:
+        self.propose_if_due()
+
+    def spread(self, other: Recoveries) -> None:
+        """Add another record's forcings to this member's, and then to all the others'."""
+        add_forcings(self._replica.store, other)
+        self._has_news = True
+        self.propose_if_due()
+
+    def propose_if_due(self) -> None:
+        """Call this as soon as the member leads, before it can expire a lease."""
+        replica = self._replica
+        if self._is_proposing or not replica.leader:
+            return
+        if replica.is_leader and (restore := self._pending_restore()):
+            target = jump_target(restore.revision, replica.wall_now())
+            LOG.warn(
+                "skipping the revisions that clients may have seen before the restore",
+                restored=restore.revision,
+                revision=target,
+            )
+            self._is_proposing = True
+            jump = Recoveries((replace(restore, jumped_to=target),))
+            self.propose(jump, self._on_jump_finished)
+        elif self._has_news:
+            self._is_proposing = True
+            forcings = replace(replica.store.recoveries, restores=())
+            self.propose(forcings, self._on_spread_finished)
+
+    def propose(self, additions: Recoveries, done: Callable[[bool], None]) -> None:
+        """Add to every member's record. ``done`` gets True if that is known to be done."""
+
+        def on_result(result: ApplyResult | ApiError) -> None:
+            is_applied = isinstance(result, ApplyResult)
+            if is_applied:
+                # A restarting member uses the record before it has replayed its log.
+                self._flusher.sync_soon()
+            done(is_applied)
+
+        request = make_request(additions)
+        self._proposer.propose_internal(Tag.LEASE_CHECKPOINT, request, on_result)
+
+    def _on_jump_finished(self, is_applied: bool) -> None:
+        self._is_proposing = False
+
+    def _on_spread_finished(self, is_applied: bool) -> None:
+        self._is_proposing = False
+        self._has_news = not is_applied
+
+    def _pending_restore(self) -> Restore | None:
+        store = self._replica.store
+        restore = store.recoveries.last_restore
+        if restore is None or restore.jumped_to:
+            return None
+        # A release without the record has then served the store, and may still be among
+        # its members. It would ignore the jump.
+        has_served = store.revision != restore.revision or any(
+            member.member_attributes.log_id
+            for member in self._replica.cluster.members()
+        )
+        return None if has_served else restore

@@ -1,0 +1,260 @@
+"""The files that repairs keep in a data directory; docs/design/repair.md lists them.
+
+The log, the backend or all of ``member`` may be on another file system. Their files then
+go to ``.damaged`` in their own directory, and ``damaged`` has a link to that.
+
+Invariants:
+
+1. Files are only renamed, so setting them aside needs no space and loses nothing.
+2. At most one damaged copy is kept.
+3. After a crash at any step, the log is either in place, or ``is_set_aside`` holds and
+   ``set_aside`` can be called again to finish.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import shutil
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+from pathlib import Path
+
+from revstore.common.directory_lock import DirectoryLock
+from revstore.common.platform import make_durable, sync_directory
+from revstore.errors import ConfigError, StorageError
+from revstore_member.replica.damage import repair
+from revstore_member.replica.damage.repair import Contacts, Sizes
+from revstore_member.replica.settings import MemberSettings
+from revstore_member.replica.startup import layout, open_marker
+from revstore_member.replica.startup.datadir import (
+    ID_FILE,
+    LOCK,
+    MANIFEST,
+    MEMBER,
+    UNFINISHED,
+    has_data,
+    list_contents,
+    write_file,
+)
+from revstore_member.replica.startup.manifest import DAMAGED, Manifest, read_manifest
+from revstore_member.replica.storage.snapshot_inbox import FileInbox
+
+MOVING = f"{DAMAGED}.tmp"
+ELSEWHERE = ".damaged"
+
+
+class RepairFiles:
+    """``repair.Files`` on a real disk."""
+
+    def __init__(
+        self, path: Path, wal_dir: Path | None = None, backend: str = ""
+    ) -> None:
+        self._path, self._member = path, path / MEMBER
+        self.backend_path = self._member / backend
+        self._wal_path = wal_dir or self._member / "wal"
+        self._places = self._member, self.backend_path, self._wal_path
+        """The directories for the first three ``Sizes``."""
+
+    @classmethod
+    def of(cls, settings: MemberSettings) -> RepairFiles:
+        return cls(settings.data_dir, settings.wal_dir, settings.backend.name)
+
+    def make_inbox(self) -> FileInbox:
+        return FileInbox(self._member / "snapshot.in", partial(repair.make_room, self))
+
+    def read_note(self, name: str) -> bytes | None:
+        try:
+            return (self._path / name).read_bytes()
+        except OSError:  # An unreadable mark still counts.
+            return b"" if os.path.lexists(self._path / name) else None
+
+    def write_note(self, name: str, content: bytes | None) -> None:
+        with self._errors(f"write {name}"):
+            if content is not None:
+                (self._path / name).touch(0o600)  # A mark counts even on a full disk.
+                write_file(self._path / name, content)
+            else:
+                (self._path / name).unlink(missing_ok=True)
+                sync_directory(self._path)
+
+    def sizes(self) -> Sizes:
+        parts = self.backend_path, self._wal_path, self._path / DAMAGED
+        with self._errors("measure the snapshots"):
+            inbox = sum(map(os.path.getsize, self._member.glob("snapshot.*")))
+        return Sizes(inbox, *(_usage(part).total() for part in parts))
+
+    def missing_bytes(self, needs: Sizes, *, keep_damaged: bool) -> int:
+        free = Counter[int]() if keep_damaged else _usage(self._path / DAMAGED)
+        disks = {}
+        with self._errors("measure the free space"):
+            for place, size in zip(self._places, needs, strict=False):
+                path = place if place.exists() else self._path
+                disks[device := path.stat().st_dev] = shutil.disk_usage(path).free
+                free[device] -= size
+        return sum(max(-free[device] - size, 0) for device, size in disks.items())
+
+    def is_empty(self) -> bool:
+        return _is_empty(self._path)
+
+    def is_set_aside(self) -> bool:
+        return is_set_aside(self._path)
+
+    def set_aside(self, *, keep_log: bool) -> None:
+        """With ``keep_log``, the caller has locked the directory. Raises: LockedError."""
+        with self._errors("set the files aside"):
+            if keep_log:
+                # What remains is a damaged or empty backend, so a crash needs no marker.
+                self.drop_damaged()
+                make_durable(kept := self._path / DAMAGED / MEMBER)
+                _move_contents(self.backend_path, kept / self.backend_path.name)
+                return
+            lock = DirectoryLock(self._path / LOCK)
+            try:
+                self._move_all()
+            finally:
+                lock.release()
+
+    def drop_damaged(self) -> None:
+        with self._errors("delete the damaged files"):
+            for path in (self._path / DAMAGED, *(p / ELSEWHERE for p in self._places)):
+                _remove(path)
+
+    def _move_all(self) -> None:
+        data_dir, member, moving = self._path, self._member, self._path / MOVING
+        if not moving.is_dir():
+            if is_set_aside(data_dir):
+                return
+            self.drop_damaged()
+            make_durable(moving)
+        # The manifest and its spare go first, so that a part never looks like the whole.
+        names = (MANIFEST, open_marker.NAME, layout.SUSPECT, layout.OUTDATED)
+        _move(data_dir, [data_dir / name for name in names], moving)
+        make_durable(member)
+        _make_target(member, moving / MEMBER)
+        parts = {self.backend_path.name: self.backend_path, "wal": self._wal_path}
+        places = {path.resolve() for path in parts.values()}
+        if os.path.lexists(member / "wal") and (member / "wal").resolve() not in places:
+            (member / "wal").rename(member / "wal.unused")
+        others = [
+            path for path in list_contents(member) if path.resolve() not in places
+        ]
+        _move(member, others, moving / MEMBER)
+        for name, path in parts.items():
+            _move_contents(path, moving / MEMBER / name)
+        for path in (self.backend_path, member / "wal", member):
+            with suppress(OSError):  # Links and mount points stay, for the new files.
+                path.rmdir()
+        moving.rename(data_dir / DAMAGED)
+        sync_directory(data_dir)
+
+    @contextmanager
+    def _errors(self, action: str) -> Iterator[None]:
+        try:
+            yield
+        except OSError as exc:
+            raise StorageError(f"cannot {action} in {self._path}: {exc}") from exc
+
+
+def read_contacts(data_dir: Path) -> Contacts | None:
+    """Return the saved contacts, or None if they are missing or unreadable."""
+    return repair.read_note(RepairFiles(data_dir), layout.CONTACTS, Contacts)
+
+
+def replace_notes(data_dir: Path, source: Path | None) -> None:
+    """Give a new member the notes of ``source``, or none. Raises: StorageError."""
+    for name in layout.NOTES:
+        content = None if source is None else RepairFiles(source).read_note(name)
+        RepairFiles(data_dir).write_note(name, content)
+
+
+def is_moving(data_dir: Path) -> bool:
+    """Return whether ``set_aside`` was interrupted."""
+    return (data_dir / MOVING).is_dir()
+
+
+def check_in_place(data_dir: Path) -> None:
+    """Raise ConfigError if a repair has moved some or all of the files."""
+    if is_moving(data_dir):
+        raise ConfigError(
+            f"a repair was interrupted while it moved the files of {data_dir}; start "
+            f"the member once, which moves the rest to {data_dir / DAMAGED}"
+        )
+    if is_set_aside(data_dir):
+        raise ConfigError(
+            f"{data_dir} has no data: a repair has moved it to {data_dir / DAMAGED}"
+        )
+
+
+def is_set_aside(data_dir: Path) -> bool:
+    """Return whether a repair has begun to move files, but not yet replaced them."""
+    if is_moving(data_dir):
+        return True
+    return (data_dir / DAMAGED).is_dir() and _is_empty(data_dir)
+
+
+def find_manifest(data_dir: Path) -> Manifest | None:
+    """Return the manifest, even in the middle of a repair. Raises: StorageError."""
+    places = [data_dir]
+    if is_set_aside(data_dir):
+        places += [data_dir / MOVING, data_dir / DAMAGED]
+    return next(map(read_manifest, filter(has_data, places)), None)
+
+
+def _is_empty(data_dir: Path) -> bool:
+    """Return whether there is no member, or only the remains of creating one."""
+    if has_data(data_dir):
+        return False
+    has_files = any(data_dir.glob(f"{MEMBER}/*/{ID_FILE}"))
+    return not has_files or (data_dir / UNFINISHED).exists()
+
+
+def _usage(directory: Path) -> Counter[int]:
+    """Return the bytes that a directory's files take, by device."""
+    usage = Counter[int]()
+    for parent, children, names in os.walk(directory, followlinks=True):
+        children[:] = set(children) - {ELSEWHERE}
+        for name in names:
+            with suppress(OSError):  # An engine may delete it meanwhile.
+                status = Path(parent, name).stat()
+                usage[status.st_dev] += status.st_blocks * 512
+    return usage
+
+
+def _move_contents(source: Path, target: Path) -> None:
+    if source.is_dir():
+        _make_target(source, target)
+        _move(source, list_contents(source), target)
+
+
+def _make_target(source: Path, target: Path) -> None:
+    """Make ``target`` lead to a directory on the file system of ``source``."""
+    if target.is_dir():
+        return
+    local = source.resolve() / ELSEWHERE
+    _remove(local)
+    make_durable(local)
+    try:
+        # Only an attempt is reliable: two mounts may have the same device number.
+        local.rename(target)
+    except OSError as exc:
+        if exc.errno != errno.EXDEV:
+            raise
+        target.symlink_to(local)
+    sync_directory(target.parent)
+
+
+def _move(source: Path, paths: list[Path], target: Path) -> None:
+    for path in paths:
+        with suppress(FileNotFoundError):
+            path.rename(target / path.name)
+    sync_directory(target)
+    sync_directory(source)
+
+
+def _remove(directory: Path) -> None:
+    if directory.exists():
+        shutil.rmtree(directory)
+        sync_directory(directory.parent)

@@ -1,0 +1,115 @@
+"""The background scrub: reads all stored data, so that damage does not lie dormant.
+
+A pass verifies every row of the backend, then the entries that the log retains. The
+first one starts when the member does. The scrub runs in short steps, within
+``scrub_rate_bytes`` and ``TIME_SHARE_MAX``. Rows are read off the loop.
+"""
+
+from __future__ import annotations
+
+from contextlib import closing
+from functools import partial
+from typing import Any
+
+from revstore.common.steps import Job, Steps, off_loop
+from revstore.interfaces.backend import Backend
+from revstore_member.replica.shared_state import ReplicaView
+from revstore_member.state.mvcc.checks.scrub import Scrub
+
+TIME_SHARE_MAX = 0.02
+"""The fraction of the time that the scrub may use."""
+STEPS_PER_HEARTBEAT_MAX = 16
+STEP_ROWS = 256
+STEP_LOG_ENTRIES = 64
+STEP_LOG_BYTES = 64 << 10
+"""The log belongs to the loop, so its steps are smaller."""
+
+
+def verify_rows(backend: Backend) -> None:
+    """Verify all rows of a stopped member. Raises: CorruptionError, StorageError."""
+    from revstore_member.state.migrations.old_rows import (
+        check_view,  # Not needed at startup.
+    )
+
+    with backend.snapshot() as snapshot:
+        for part in check_view(snapshot):
+            if part.findings:
+                raise part.findings[0].error()
+
+
+class Scrubber:
+    """Schedules a member's scrubs. Damage is raised as CorruptionError."""
+
+    def __init__(self, replica: ReplicaView) -> None:
+        self._replica = replica
+        self._steps: Steps[None] | None = None
+        self._job: Job[Any] | None = None
+        self._due_at = replica.clock.now()
+        self._task = replica.make_chore(self._step_if_due, is_patient=True)
+        self.passes = 0
+        self.bytes = 0
+        """Completed passes and verified bytes since the member started."""
+        self.progress = 0.0
+        """The fraction of the rows that the current or last pass has verified."""
+        self.completed_at = 0.0
+        """The Unix time at which the last pass ended, or 0."""
+
+    def tick(self, now: float) -> None:
+        """Start the steps that are due."""
+        replica, settings = self._replica, self._replica.settings
+        if not settings.scrub_interval_s or replica.installing:
+            return
+        # Unused time is not saved up.
+        self._due_at = max(self._due_at, now - settings.heartbeat_s)
+        if self._due_at <= now:
+            self._task.start()
+
+    def _step_if_due(self) -> bool | Job[Any]:
+        settings, now = self._replica.settings, self._replica.clock.now
+        started_at = now()
+        if started_at < self._due_at:
+            return False
+        verified = self.bytes
+        job_s = self._job.seconds if self._job else 0.0
+        self._steps = self._steps or self.run_pass()
+        try:
+            self._job = next(self._steps)
+        except StopIteration:
+            self._steps = self._job = None
+            self._due_at = started_at + settings.scrub_interval_s
+            return False
+        self._due_at += max(
+            (self.bytes - verified) / settings.scrub_rate_bytes,
+            (job_s + now() - started_at) / TIME_SHARE_MAX,
+            settings.heartbeat_s / STEPS_PER_HEARTBEAT_MAX,
+        )
+        return self._job or True
+
+    def close(self) -> None:
+        """Abandon the current pass."""
+        steps, self._steps = self._steps, None
+        if steps is not None:
+            steps.close()
+
+    def run_pass(self) -> Steps[None]:
+        """Verify everything once. Raises: StorageError."""
+        replica, wal = self._replica, self._replica.wal
+        with closing(Scrub(replica.store.backend)) as scrub:
+            while not scrub.done:
+                verified = scrub.bytes
+                for finding in (yield from off_loop(partial(scrub.step, STEP_ROWS))):
+                    raise finding.error()
+                self.progress = min(scrub.rows / (scrub.rows_total or 1), 1.0)
+                self.bytes += scrub.bytes - verified
+        # Later entries may still be replaced. The log verifies what it reads.
+        index, end = 0, min(replica.applied, wal.last_index()) + 1
+        while (index := max(index, wal.first_index())) < end:
+            entries = wal.read(
+                index, min(index + STEP_LOG_ENTRIES, end), STEP_LOG_BYTES
+            )
+            index = entries[-1].index + 1
+            self.bytes += sum(len(entry.data) for entry in entries)
+            yield
+        self.passes += 1
+        self.progress = 1.0
+        self.completed_at = replica.wall_now()

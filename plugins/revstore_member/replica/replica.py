@@ -1,0 +1,589 @@
+"""A cluster member. It does no I/O of its own.
+
+``propose`` queues a request. ``pump`` passes the queue to consensus and appends the
+resulting entries to the write-ahead log. When they are durable, consensus commits them,
+and ``pump`` applies them and returns the results.
+
+Invariants:
+
+1. A result is returned only after its entry has been applied, an entry is applied only
+   after it has been committed, and it is committed only once a quorum has synced it.
+2. Messages marked "after persist" are sent only when their batch is durable.
+3. Everything runs on the shell's loop. The one exception is the log's ``on_durable``
+   callback, which records a sequence number and wakes the loop.
+4. After a storage failure or an error during apply, the replica stops: the on-disk
+   state is unknown, or an entry is only partly applied. The entry is reapplied in full
+   after a restart. It also stops once any read, on any thread, has found damage.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Sequence
+
+from revstore import errors
+from revstore.common import logs
+from revstore.errors import ApiError, InvariantViolation, RevstoreError, StorageError
+from revstore.interfaces.consensus import (
+    Message,
+    MessageType,
+    Persist,
+    ProposalDropped,
+    Ready,
+    Role,
+    Snapshot,
+)
+from revstore_member.replica.cluster.corruption import Corruption
+from revstore_member.replica.cluster.forks import Forks
+from revstore_member.replica.cluster.leadership import Leadership
+from revstore_member.replica.cluster.membership import (
+    MEMBERSHIP_IS_AUTOMATIC,
+    Membership,
+)
+from revstore_member.replica.cluster.recoveries import RecoveryRecord
+from revstore_member.replica.components import Component
+from revstore_member.replica.damage.rebuild import (
+    VOTE_TYPES,
+    Rebuild,
+    RebuildService,
+    has_lost_log,
+)
+from revstore_member.replica.damage.scrubber import Scrubber
+from revstore_member.replica.peers.calls import PeerCalls
+from revstore_member.replica.peers.links import Links
+from revstore_member.replica.serving.forwarding import Forwarding
+from revstore_member.replica.serving.leases import Leases
+from revstore_member.replica.serving.proposals import Proposer
+from revstore_member.replica.serving.reads import Reads
+from revstore_member.replica.serving.slow_requests import SlowRequestLogger
+from revstore_member.replica.serving.watch_budget import WatchBudget
+from revstore_member.replica.settings import MemberSettings
+from revstore_member.replica.shared_state import Parts, ReplicaView
+from revstore_member.replica.shell_interface import Shell
+from revstore_member.replica.storage.applier import Applier
+from revstore_member.replica.storage.compaction import Compaction
+from revstore_member.replica.storage.flusher import Flusher
+from revstore_member.replica.storage.listeners import Listeners
+from revstore_member.replica.storage.log_appender import LogAppender
+from revstore_member.replica.storage.quota_and_defrag import Space
+from revstore_member.replica.storage.snapshots import Snapshots
+from revstore_member.replica.storage.stalls import Stalls
+from revstore_member.state.apply.dispatch import StateMachine
+from revstore_member.state.requests import (
+    MemberChange,
+    OnFinished,
+    OnResponse,
+    OnSnapshot,
+)
+
+LOG = logs.get(__name__)
+
+
+class Replica(ReplicaView):
+    """Wires a member's components together and drives consensus."""
+
+    def __init__(
+        self,
+        settings: MemberSettings,
+        parts: Parts,
+        shell: Shell,
+        member_id: int,
+        cluster_id: int,
+        request_id_seed: int,
+        wall_now: Callable[[], float],
+    ) -> None:
+        super().__init__(settings, parts, shell, member_id, cluster_id, wall_now)
+        self._unsent: deque[tuple[int, tuple[Message, ...]]] = deque()
+        """Messages held back until their batch is durable, by sequence number."""
+        self._reported_sequence = 0
+        self._deferred: list[Persist] = []
+        """Batches to append once the in-progress snapshot install finishes."""
+        self._idle_callbacks: list[Callable[[], None]] = []
+        self._message_checks: list[Component] = []
+        self._pumping = False
+        self.machine = StateMachine(
+            self.store, self.lessor, self.auth, self.alarms, self.cluster
+        )
+        self.log_appender = LogAppender(self.wal, shell, self.mode)
+        self.calls = PeerCalls(
+            shell.clock,
+            self._send_call,
+            request_id_seed,
+            send_request=self._send_request,
+            admits=self._may_call,
+            on_storage_error=self.fail,
+        )
+        self.reads = Reads(self, request_id_seed)
+        self.proposer = Proposer(self, self.log_appender, request_id_seed)
+        self.leadership = Leadership(self)
+        self.snapshots = Snapshots(self, parts.inbox, self.receive, self.open_snapshot)
+        self.listeners = Listeners(self, self.snapshots.purgeable)
+        purgeable = self.listeners.purgeable
+        self.flusher = Flusher(self, self.log_appender, purgeable, self._on_flushed)
+        self.space = Space(self, self.proposer, self.flusher)
+        self.compaction = Compaction(self, self.proposer, self.flusher)
+        self.leases = Leases(self, self.proposer, self.reads, self.long_reads)
+        self.watches = WatchBudget(self)
+        self.hub.work_added.add(self.watches.start)
+        self.membership = Membership(
+            self, self.flusher.sync_soon, self.update_membership
+        )
+        self.forwarding = Forwarding(
+            self, self.calls, self.reads, self.leases, self.membership
+        )
+        self.corruption = Corruption(self, self.calls, self.proposer, self.reads)
+        self.forks = Forks(self)
+        self.rebuild = Rebuild(self, self.calls, self.proposer, self.flusher)
+        RebuildService(self, self.calls, self.proposer)
+        self.scrubber = Scrubber(self)
+        self.store.backend.damage_found.add(lambda error: shell.wake())
+        self.applier = Applier(
+            self,
+            self.machine,
+            self.proposer.pending,
+            self.membership,
+            self.long_reads,
+            self.watches,
+            self.flusher.priority,
+        )
+        self.stalls = Stalls(
+            self, self.log_appender, self.flusher, self.applier, self.leadership
+        )
+        self.slow_requests = SlowRequestLogger(self, self.proposer.pending, self.reads)
+        self.recovery_record = RecoveryRecord(self, self.proposer, self.flusher)
+        self.attach(self.recovery_record)
+        self._bind_entry_points()
+        self.update_membership()
+
+    def _bind_entry_points(self) -> None:
+        """Bind the API layer's entry points directly, to avoid wrapper overhead."""
+        self.propose = self.proposer.propose
+        self.propose_group = self.proposer.propose_group
+        self.read = self.reads.read
+        self.has_space = self.space.has_space
+        self.reject_over_quota = self.space.reject
+        self.defragment = self.space.defragment
+        self.forward_to_leader = self.forwarding.forward
+        self.transfer_leader = self.membership.transfer
+        self.schedule = self.shell.schedule
+        self.run_in_thread = self.shell.run_in_thread
+
+    # ----- attaching
+
+    def attach(self, component: Component) -> None:
+        """Add a component after the others. Do that before the first pump."""
+        self.components.append(component)
+        # Each message from a peer passes these, and most components admit them all.
+        if getattr(component.admits, "__func__", None) is not Component.admits:
+            self._message_checks.append(component)
+
+    def connect(self, links: Links) -> None:
+        """Begin to use these links to the other members."""
+        assert self.links is None
+        self.links = links
+        if links.speaks_etcd:
+            self.cluster.limit_learners(self.settings.max_learners)
+        links.update_links()
+
+    def disconnect(self) -> None:
+        """Stop using the links, which are about to close."""
+        self.links = None
+
+    def hold_links(self) -> None:
+        """Listen for peers, but call none. Call this before ``connect``.
+
+        A member on a copy of another's data would displace the original's connections.
+        """
+        self.may_be_copy = True
+
+    def release_links(self) -> None:
+        """Begin to call the peers."""
+        if self.may_be_copy:
+            self.may_be_copy = False
+            self.update_membership()
+
+    # ----- requests
+
+    def change_members(self, change: MemberChange, done: OnFinished) -> None:
+        """Propose a membership change; requires ``multi_member``."""
+        if self.stopped:
+            done(self.stop_error())
+        elif self.has_external_log:
+            done(MEMBERSHIP_IS_AUTOMATIC)
+        elif self.is_leader or self.links is None:
+            self.membership.change(change, done)
+        else:
+            self.forwarding.change_members(change, done)
+
+    def receive(self, messages: Sequence[Message]) -> None:
+        """Process messages from other members, in order."""
+        if self.stopped:
+            return
+        self.reads.check_clock()  # A message may be a follower's read.
+        for message in messages:
+            if not self._is_admitted(message):
+                continue
+            is_snapshot = message.type is MessageType.SNAP
+            if is_snapshot and not self.snapshots.is_expected(message):
+                LOG.warn("ignored an inline snapshot", sender=f"{message.sender:x}")
+                continue
+            if self.rebuild.active and not self.rebuild.admits(message):
+                continue
+            if self.stalls.is_unfit and not self.stalls.admits(message):
+                continue
+            try:
+                if not self.forks.admits(message):
+                    continue
+                # A member that has lost its log may have voted in this term before.
+                if message.type in VOTE_TYPES and has_lost_log(self.cluster, message):
+                    continue
+                self.consensus.step(message)
+            except ProposalDropped:
+                if not self.proposer.postpone(message):
+                    LOG.debug("dropped a forwarded proposal", sender=message.sender)
+            except (StorageError, InvariantViolation) as exc:
+                self.fail(exc)
+                return
+        self.shell.request_pump()
+
+    def _is_admitted(self, message: Message) -> bool:
+        for component in self._message_checks:  # noqa: SIM110 - all() is slower
+            if not component.admits(message):
+                return False
+        return True
+
+    def receive_call(self, sender: int, payload: bytes) -> None:
+        """Process a request from another member, or a response to one of ours."""
+        if not self.stopped:
+            self.calls.receive(sender, payload)
+
+    def _send_call(self, member: int, payload: bytes) -> bool:
+        return self.links is not None and self.links.send_call(member, payload)
+
+    def _send_request(
+        self, member: int, name: str, body: bytes, done: OnResponse
+    ) -> bool:
+        links = self.links
+        return links is not None and links.send_request(member, name, body, done)
+
+    def _may_call(self, sender: int) -> bool:
+        return self.links is None or self.links.may_call(sender)
+
+    def open_snapshot(self, done: OnSnapshot) -> None:
+        """Open a read view of everything applied so far; ``done`` must close it."""
+        self.flusher.open_snapshot(done)
+
+    def reclaim_space(self, done: OnFinished) -> None:
+        """Call ``done`` once the quota reflects all finished compactions."""
+        self.space.reclaim(self.compaction.removed, done)
+
+    # ----- consensus
+
+    def pump(self, *, background: bool = True, propose: bool = True) -> None:
+        """Process everything that is pending. Called by the shell, on the loop.
+
+        With ``background=False`` the shell calls ``run_background_work`` itself, after
+        it has sent the responses. With ``propose=False`` queued proposals stay in the
+        queue.
+        """
+        if self._pumping or self.stopped:
+            return
+        self._pumping = True
+        try:
+            if (damage := self.store.backend.damage) is not None:
+                self.fail(damage)
+                return
+            if self.has_background_work:
+                self._after_apply()
+            self._pump(propose)
+            if background and self.has_background_work:
+                self._after_apply()
+        except Exception as exc:
+            # An entry may be partly processed, and continuing could skip the rest.
+            self.fail(exc)
+        finally:
+            self._pumping = False
+
+    def run_background_work(self) -> None:
+        """Start follow-up work for applied entries, unless ``pump`` already has."""
+        if self.has_background_work and not self.stopped:
+            try:
+                self._after_apply()
+            except Exception as exc:
+                self.fail(exc)
+
+    def _after_apply(self) -> None:
+        self.has_background_work = False
+        if self.mode.responds_before_events:
+            self.hub.notify(self.store.drain_events())
+        self.listeners.deliver()
+        self.consensus.applied(self.applied)
+        self.proposer.backlog.retry(self.consensus.step)
+        if self.proposer.backlog.since is not None:
+            self.shell.request_pump()
+        self._start_due_work()
+
+    def _start_due_work(self) -> None:
+        if not self.installing:
+            self.flusher.start_if_due()
+            self.compaction.start_if_pending()
+
+    def _on_flushed(self) -> None:
+        self.space.measure()
+        self._start_due_work()
+        self.pump()
+
+    def _pump(self, propose: bool) -> None:
+        consensus = self.consensus
+        while True:
+            if self.log_appender.durable_changed:
+                self._report_durable()
+            if propose and self.proposer.queue:
+                self.proposer.flush()
+            if self.reads.queue:
+                self.reads.confirm(self.clock.now() + self.settings.request_timeout_s)
+            if not consensus.has_ready():
+                break
+            self._handle(consensus.ready())
+        # The store is suspended while a snapshot is being installed.
+        if self.applier and not self.installing:
+            self.applier.run()
+        if not self.installing:
+            self.reads.serve(self.applied)
+        if self._idle_callbacks and not self.busy():
+            self._notify_idle()
+
+    def _report_durable(self) -> None:
+        durable = self.log_appender.durable()
+        if durable > self._reported_sequence:
+            self._reported_sequence = durable
+            self.consensus.persisted(durable)
+            # Votes and acknowledgements are promises, so they must wait for the sync.
+            while self._unsent and self._unsent[0][0] <= durable:
+                self._send(self._unsent.popleft()[1])
+
+    def _handle(self, ready: Ready) -> None:
+        if ready.role is not None:
+            self._on_role_changed(ready)
+        # These promise nothing, so followers can sync at the same time as the leader.
+        if ready.messages:
+            self._send(ready.messages)
+        persist = ready.persist
+        if persist is not None:
+            if ready.messages_after_persist:
+                self._unsent.append((persist.sequence, ready.messages_after_persist))
+            if persist.hard_state is not None:
+                self._set_term(persist.hard_state.term)
+            self._persist(persist)
+        elif ready.messages_after_persist:
+            self._send(ready.messages_after_persist)
+        for state in ready.read_states:
+            self.reads.on_confirmed(state)
+        for context in ready.dropped_reads:
+            self.reads.on_dropped(context)
+        if ready.committed:
+            self.applier.entries.extend(ready.committed)
+            self.listeners.on_committed(ready.committed)
+            self.commit = ready.committed[-1].index
+
+    def _send(self, messages: Sequence[Message]) -> None:
+        if self.stalls.is_muted:
+            messages = self.stalls.unmuted(messages)
+        if self.links is not None:
+            self.links.send(messages)
+
+    def _append(self, persist: Persist) -> None:
+        # A lease's next renewal is a request too, and must not wait for the disk.
+        is_sole_request = (
+            self.is_only_member and not self.proposer.queue and not len(self.lessor)
+        )
+        self.log_appender.add(persist, is_sole_request=is_sole_request)
+
+    def _persist(self, persist: Persist) -> None:
+        if self.installing:
+            # The batch follows the snapshot in the log, or contains a newer snapshot.
+            self._deferred.append(persist)
+        elif persist.snapshot is not None:
+            self._install(persist, persist.snapshot)
+        else:
+            self._append(persist)
+            # A lone entry leaves the loop nothing else to do until it is durable.
+            if len(persist.entries) == 1 and not self.log_appender.idle:
+                self.applier.fetch_early(persist.entries[0])
+
+    def _install(self, persist: Persist, snapshot: Snapshot) -> None:
+        """Replace the state with a snapshot.
+
+        The worker thread installs it after any in-progress flush finishes. Meanwhile,
+        the member continues to exchange messages with its peers.
+        """
+        self.installing = True
+        # The snapshot contains the effects of these entries, but not their results.
+        self.applier.drop(errors.TIMEOUT)
+        self.hub.sweep.abandon()
+        self.store.suspend()
+
+        def on_installed(error: Exception | None) -> None:
+            if self.stopped:
+                return
+            try:
+                if error is not None:
+                    raise error
+                self.snapshots.adopt(snapshot)
+                self.update_membership()
+                self.installing = False
+                self.applied = snapshot.meta.index
+                self.commit = max(self.commit, self.applied)
+                self._append(persist)
+                deferred, self._deferred = self._deferred, []
+                for batch in deferred:
+                    self._persist(batch)
+                self.flusher.on_installed()
+                self.space.measure()
+                self.watches.start()
+                self._start_due_work()
+            except Exception as exc:
+                self.fail(exc)
+                return
+            self.shell.request_pump()
+
+        self.snapshots.install(snapshot, on_installed)
+
+    def _set_term(self, term: int) -> None:
+        if term != self.term:
+            self.term = term
+            self._headers.set_term(term)
+
+    def _on_role_changed(self, ready: Ready) -> None:
+        assert ready.role is not None
+        was_leader = self.is_leader
+        self.role = ready.role
+        self.leader = ready.leader or 0
+        self._set_term(self.consensus.status().term)
+        # A leader that waits for its external log may resume its term, and its leases.
+        may_resume = self.has_external_log and self.role is Role.CANDIDATE
+        kept_leases = was_leader or self.lessor.is_primary
+        if kept_leases and not self.is_leader and not may_resume:
+            self.leases.on_deposed()
+        self.leadership.on_leader_changed()
+        self.membership.on_leader_changed(self.leader)
+        self.forwarding.on_leader_changed()
+        self.recovery_record.propose_if_due()
+        self.proposer.backlog.retry(self.consensus.step)
+        LOG.info(
+            "role changed",
+            role=str(self.role),
+            leader=f"{self.leader:x}",
+            term=self.term,
+        )
+
+    # ----- timers and shutdown
+
+    def tick(self) -> None:
+        """Advance timers by one heartbeat. Called by the shell, on the loop."""
+        if self.stopped:
+            return
+        try:
+            self._tick(self.clock.now())
+        except Exception as exc:
+            # Stop rather than keep running without heartbeats or timeouts.
+            self.fail(exc)
+        self.pump()
+
+    def _tick(self, now: float) -> None:
+        self.reads.before_tick(now)
+        self.stalls.tick(now)
+        self.rebuild.tick()
+        if not self.rebuild.active:  # Without ticks, consensus never campaigns.
+            if not self.stalls.skips_tick():
+                self.consensus.tick()
+            self.leadership.tick(now)
+        self.proposer.backlog.retry(self.consensus.step)
+        self.proposer.pending.expire(now, self._timeout_error)
+        self.reads.expire(now)
+        self.membership.expire(now)
+        self.calls.expire(now)
+        self.forwarding.tick(now)
+        self.corruption.tick(now)
+        for component in self.components:
+            component.tick(now)
+        self.space.tick(now)
+        self._start_due_work()
+        self.leases.tick()
+        self.compaction.tick(now)
+        progress_at = self.hub.next_deadline()
+        if progress_at is not None and progress_at <= now:
+            self.hub.tick()
+        self.slow_requests.tick(now)
+        self.scrubber.tick(now)
+        self.listeners.tick()
+
+    def _timeout_error(self, deadline: float) -> ApiError:
+        return self.leadership.timeout_error(deadline - self.settings.request_timeout_s)
+
+    def update_membership(self) -> None:
+        """Update the state that depends on the applied membership."""
+        cluster = self.cluster
+        self.is_learner = self.member_id in cluster.learners()
+        self.member_ids = [member.ID for member in cluster.members()]
+        self.is_only_member = len(self.member_ids) < 2
+        self.flusher.stagger()
+        if self.links is not None:
+            self.links.update_links()
+        self.events.members_changed.notify()
+
+    def fail(self, error: Exception) -> None:
+        """Stop after a storage failure or an invariant violation (invariant 4)."""
+        if self.failure is None:
+            self.failure = error
+            self.events.failed.notify()
+            bug = None if isinstance(error, RevstoreError | OSError) else error
+            LOG.error("stopped after a failure", error=f"{error}", exc_info=bug)
+        self.stop()
+
+    def stop(self) -> None:
+        """Reject new requests, and fail pending ones: their outcome is unknown."""
+        if self.stopped:
+            return
+        self.stopped = True
+        self.scheduler.stop_offloading()
+        error = self.stop_error()
+        self.proposer.fail_queue(error)
+        if self.failure is None:
+            try:
+                self.applier.drop(error)
+            except StorageError as exc:
+                self.failure = exc
+        self.applier.fail_deferred(error)
+        self.proposer.pending.fail_all(error)
+        self.reads.fail_all(error)
+        self.membership.fail_all(error)
+        self.forwarding.fail_all(error)
+        self.calls.fail_all(error)
+        self.scrubber.close()
+        self._notify_idle()
+
+    def when_idle(self, done: Callable[[], None]) -> None:
+        """Call ``done()`` once no request is pending, or the replica has stopped."""
+        self._idle_callbacks.append(done)
+        if self.stopped:
+            self._notify_idle()
+
+    def _notify_idle(self) -> None:
+        waiting, self._idle_callbacks = self._idle_callbacks, []
+        for done in waiting:
+            done()
+
+    @property
+    def queued_proposals(self) -> int:
+        """Number of proposals queued for the next ``pump``."""
+        return len(self.proposer.queued_data)
+
+    @property
+    def pending_proposals(self) -> int:
+        """Number of proposals awaiting a result, including queued ones."""
+        return len(self.proposer.queued_data) + len(self.proposer.pending)
+
+    def busy(self) -> bool:
+        """Return whether requests are pending."""
+        return bool(self.pending_proposals or self.applier or self.applier.deferred)

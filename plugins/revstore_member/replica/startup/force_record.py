@@ -1,0 +1,66 @@
+"""The note that tells a new ``--force-new-cluster`` from one that was left in place."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+
+import msgspec
+
+from revstore.common.platform import boot_id
+from revstore_member.replica.damage import repair
+from revstore_member.replica.damage.repair_files import RepairFiles
+from revstore_member.replica.settings import MemberSettings
+from revstore_member.replica.startup import layout
+
+
+class FlagRecord(msgspec.Struct, frozen=True):
+    """The state of the flag at a directory's last start."""
+
+    is_given: bool
+    boot_id: str = ""
+    """The machine's boot ID when the flag last took effect, if the system has one."""
+
+
+class FlagAge(StrEnum):
+    NEW = "the last start did not have the flag"
+    LEFTOVER = "the last start had the flag, or may have had it"
+    REBOOTED = "leftover, and the machine has restarted since the flag took effect"
+
+
+class ForceRecord:
+    """The flag's state at this start and at the last one."""
+
+    def __init__(self, files: repair.Files, is_given: bool, boot_id: str) -> None:
+        self._files = files
+        self._record = FlagRecord(is_given, boot_id if is_given else "")
+        self._previous = repair.read_note(files, layout.FORCE_FLAG, FlagRecord)
+
+    @classmethod
+    def of(cls, settings: MemberSettings) -> ForceRecord:
+        return cls(RepairFiles.of(settings), settings.force_new_cluster, boot_id())
+
+    @property
+    def is_new(self) -> bool:
+        """True if the flag was added for this start, and so is the operator's choice."""
+        return self._record.is_given and self.find_age() is FlagAge.NEW
+
+    def find_age(self) -> FlagAge:
+        previous = self._previous
+        if previous is None:
+            # A server of 0.6.0 has written this note, but none about the flag.
+            has_served = self._files.read_note(layout.DEPLOYMENT) is not None
+            return FlagAge.LEFTOVER if has_served else FlagAge.NEW
+        if not previous.is_given:
+            return FlagAge.NEW
+        is_same_boot = previous.boot_id == self._record.boot_id
+        return FlagAge.LEFTOVER if is_same_boot else FlagAge.REBOOTED
+
+    def keep_previous(self) -> None:
+        """Say that the flag has no effect this time."""
+        if self._previous is not None:
+            self._record = self._previous
+
+    def save(self) -> None:
+        """Record this start's flag. Call this once the member is open."""
+        note = msgspec.json.encode(self._record)
+        repair.try_note(self._files, layout.FORCE_FLAG, note)

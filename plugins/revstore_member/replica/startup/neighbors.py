@@ -1,0 +1,95 @@
+"""Finds the stores near a new data directory, which suggest that its path is wrong."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import suppress
+from itertools import islice
+from pathlib import Path
+from shlex import quote
+
+from revstore.errors import ConfigError
+from revstore_member.replica.settings import MemberSettings
+from revstore_member.replica.startup.hints import migrate_command
+from revstore_member.replica.startup.manifest import DAMAGED, has_data
+
+CHILDREN_MAX = 1000
+DEFAULT_SUFFIXES = (".etcd", ".revstore")
+"""Without ``--data-dir``, etcd and revstore append these to the member's name."""
+PARTS = ("snap/db", "manifest.spare", "directory.id", "*.wal")
+"""Files of ``member`` and its subdirectories, which a volume may expose by themselves."""
+
+
+def check_no_store_nearby(settings: MemberSettings) -> None:
+    """Raise ConfigError if a server that is about to create a store has missed its data.
+
+    Directories side by side are separate stores, unless only their suffixes differ.
+    """
+    if _is_store(settings.data_dir) or os.path.isfile(settings.data_dir):
+        return  # If it is etcd's or a file, opening it says what to do with it.
+    path = Path(os.path.abspath(settings.data_dir))
+    for relation, other in _candidates(path):
+        if _is_store(other):
+            raise ConfigError(
+                f"refusing to create an empty store in {path}, {relation} "
+                f"{_advice(settings, path, other)}. To start an empty store, choose a "
+                "--data-dir elsewhere, or move that directory away"
+            )
+    with suppress(OSError):
+        if any(any(path.glob(pattern)) for pattern in PARTS):
+            raise ConfigError(
+                f"refusing to create an empty store in {path}, which holds a part of a "
+                "data directory. Set --data-dir to the directory that contains 'member'; "
+                "to start an empty store, choose an empty one"
+            )
+
+
+def nested_stores(path: Path) -> list[Path]:
+    """Return the stores around a directory, and directly in it."""
+    return list(filter(_is_store, (*path.parents, *_children(path))))
+
+
+def _candidates(path: Path) -> Iterator[tuple[str, Path]]:
+    """Yield the directories that ``path`` may stand for, and where it lies from each."""
+    if path.suffix in DEFAULT_SUFFIXES:
+        for suffix in (*DEFAULT_SUFFIXES, ""):
+            yield "beside", path.with_suffix(suffix)
+    for child in _children(path):
+        yield "one level above", child
+    real = Path(os.path.realpath(path))
+    yield "inside", real.parent
+    for parent in real.parents:
+        if parent.name == "member":
+            yield "inside", parent.parent
+
+
+def _advice(settings: MemberSettings, path: Path, other: Path) -> str:
+    if has_data(other):
+        return (
+            f"the store in {other}. To serve that, use --data-dir {quote(str(other))}"
+        )
+    plugins = {"backend": settings.backend.name, "wal": settings.wal.name}
+    target = str(path) if path.parent == other.parent else "NEW"
+    command = migrate_command(other, plugins, settings.wal_dir, target)
+    return (
+        f"etcd's data in {other}. To serve that, stop etcd, run '{command}', and start "
+        "with that --data-dir"
+    )
+
+
+def _children(path: Path) -> list[Path]:
+    """List a directory, without what a repair or the file system has set aside."""
+    with suppress(OSError):
+        return sorted(
+            child
+            for child in islice(path.iterdir(), CHILDREN_MAX)
+            if not child.name.startswith((DAMAGED, "lost+found", "."))
+        )
+    return []
+
+
+def _is_store(path: Path) -> bool:
+    with suppress(OSError):
+        return has_data(path) or (path / "member" / "snap" / "db").exists()  # etcd's.
+    return False

@@ -1,0 +1,63 @@
+"""Finds out whether a member without data still belongs to a running cluster.
+
+Its flags need not name the members that were added later, but those keep calling it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from random import SystemRandom
+
+from revstore.interfaces.peers import PeerHandler, PeerOptions
+from revstore.plugin.manager import PluginManager
+from revstore_member.replica.peers.peering import NO_CLUSTER, PeerSettings
+from revstore_member.replica.startup.bootstrap import initial_member_id, initial_members
+from revstore_member.server.config.load import LoadedConfig
+from revstore_member.server.member_settings import member_settings
+from revstore_member.server.server import peer_settings
+
+MARGIN_S = 0.5
+"""Added to the longest pause between a peer's attempts to connect."""
+
+
+def find_former_peer(loaded: LoadedConfig) -> int | None:
+    """Listen briefly, and return the ID of a member that calls this one, if there is one.
+
+    Raises:
+        ConfigError: an address or a certificate cannot be used.
+    """
+    settings = member_settings(loaded)
+    peers = peer_settings(
+        loaded.config,
+        PluginManager(),
+        settings.consensus.options,
+        loaded.peer_transport_options,
+    )
+    if peers is None:
+        return None
+    member_id = initial_member_id(settings, initial_members(settings))
+    return asyncio.run(_wait_for_caller(member_id, peers))
+
+
+async def _wait_for_caller(member_id: int, peers: PeerSettings) -> int | None:
+    random = SystemRandom()
+    options = PeerOptions(
+        NO_CLUSTER, member_id, tuple(peers.urls), random, tls=peers.tls
+    )
+    handler = _FirstCaller()
+    links = await peers.transport.join(options, handler)
+    try:
+        return await asyncio.wait_for(handler.caller, options.retry_max_s + MARGIN_S)
+    except TimeoutError:
+        return None
+    finally:
+        await links.close()
+
+
+class _FirstCaller(PeerHandler):
+    def __init__(self) -> None:
+        self.caller: asyncio.Future[int] = asyncio.Future()
+
+    def on_other_cluster(self, member: int) -> None:
+        if not self.caller.done():
+            self.caller.set_result(member)

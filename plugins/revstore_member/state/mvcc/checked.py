@@ -1,0 +1,370 @@
+"""Adds checksums to any backend (docs/design/checksums.md).
+
+Invariants:
+
+1. Every batch carries the META row, whose ledger describes the rows after the batch.
+   Only while the contents are being replaced is the ledger kept in memory instead.
+2. Opening writes nothing.
+3. ``lock`` is held during a write, so its holder sees the rows and the notifications of
+   ``followers`` in step.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Generator, Iterator, Mapping, Sequence
+from itertools import filterfalse
+from operator import itemgetter
+from pathlib import Path
+from typing import Protocol
+
+from msgspec.structs import replace
+
+from revstore.common import native
+from revstore.common.gil import chunks, paced, pause_if_due
+from revstore.common.steps import clear
+from revstore.errors import CorruptionError
+from revstore.interfaces.backend import (
+    Backend,
+    BackendStats,
+    Durability,
+    KeyspaceBatch,
+    Pair,
+    SortedRows,
+    WriteBatch,
+)
+from revstore_member.state.mvcc.bulk.batches import find_checksums
+from revstore_member.state.mvcc.checks.checked_view import CheckedView, handle_error
+from revstore_member.state.mvcc.checks.checksums import (
+    EMPTY,
+    Ledger,
+    Tally,
+    checksums,
+    seal,
+)
+from revstore_member.state.mvcc.checks.key_filter import KeyFilter
+from revstore_member.state.mvcc.rows.meta_row import (
+    FORMAT,
+    STATE_KEY,
+    StoreState,
+    decode_state,
+    encode_state,
+    read_ledger,
+)
+from revstore_member.state.mvcc.tables import CURRENT, META
+from revstore_member.state.observers import Observers
+
+_REMOVE_ROWS = 2048
+_FREE_INLINE_MAX = 30_000
+_EVERYTHING: tuple[bytes, bytes | None] = (b"", None)
+_get_key = itemgetter(0)
+
+Previous = Mapping[str, Mapping[bytes, bytes | None]]
+"""By keyspace and key, stored values that the writer already knows; None if absent."""
+
+
+class Delta:
+    """The rows that a batch adds to and removes from a keyspace's tally."""
+
+    def __init__(self) -> None:
+        self.cleared = False
+        """True if all rows are removed first."""
+        self.added_keys: list[bytes] = []
+        self.added: list[int] = []
+        """The checksums of ``added_keys``."""
+        self.removed_keys: list[bytes] = []
+        self.removed: list[int] = []
+
+    def created_or_deleted(self) -> Iterator[Sequence[bytes]]:
+        """Yield, in chunks, the keys that are not simply overwritten."""
+        removed = dict.fromkeys(paced(self.removed_keys), False)
+        for part in chunks(self.added_keys):
+            yield [key for key in part if removed.pop(key, True)]
+        yield from chunks(list(removed))
+
+
+class Follower(Protocol):
+    """Tracks tallies across writes."""
+
+    def on_write(self, keyspace: str, delta: Delta) -> None:
+        """Called on the writer's thread after a batch, with ``lock`` held."""
+
+
+def checked(backend: Backend) -> CheckedBackend:
+    """Wrap an engine, unless it is already wrapped."""
+    return backend if isinstance(backend, CheckedBackend) else CheckedBackend(backend)
+
+
+class CheckedBackend(Backend):
+    """An engine that holds a store. All methods may raise CorruptionError."""
+
+    def __init__(self, engine: Backend) -> None:
+        self.engine = engine
+        self.capabilities = engine.capabilities
+        self.damage: CorruptionError | None = None
+        """The first damage that any reader or writer found."""
+        self.damage_found: Observers[[CorruptionError]] = Observers()
+        """Notified once, when ``damage`` is set, on the thread that found it."""
+        self.lock = native.Lock()
+        self.followers: list[Follower] = []
+        self._damage_lock = native.Lock()
+        self._audited: set[str] = set()
+        self._key_filter = KeyFilter()
+        self._unfinished: Ledger | None = None
+        """The ledger while the contents are being replaced."""
+
+    def report(self, error: CorruptionError) -> None:
+        """Record damage, and pass the first on."""
+        with self._damage_lock:
+            if self.damage is not None:
+                return
+            self.damage = error
+        self.damage_found.notify(error)
+
+    def snapshot(self) -> CheckedView:
+        """See ``Backend.snapshot``. Also raises FormatError for other formats."""
+        key_filter = self._key_filter  # It must be current when the view opens.
+        try:
+            view = self.engine.snapshot()
+            try:
+                sealed = not self.capabilities.checksums
+                ledger = self._unfinished or read_ledger(view, sealed)
+            except BaseException:
+                view.close()
+                raise
+        except Exception as exc:
+            handle_error(exc, self.report)
+            raise
+        known = key_filter if key_filter is self._key_filter else None
+        return CheckedView(view, ledger, self.report, self._audited, known)
+
+    # ----- writing
+
+    @property
+    def replacing(self) -> bool:
+        """True from ``begin_replace`` until a batch writes the META row."""
+        return self._unfinished is not None
+
+    def begin_replace(self, durability: Durability) -> None:
+        """Delete the META row. The caller must then clear every other keyspace."""
+        batch = WriteBatch()
+        batch.delete_range(META, b"", None)
+        with self.lock:
+            self._unfinished = Ledger(sealed=not self.capabilities.checksums)
+            self.engine.write(batch, durability)
+
+    def write(
+        self,
+        batch: WriteBatch,
+        durability: Durability,
+        previous: Previous | None = None,
+    ) -> None:
+        """See ``Backend.write``. The only change allowed in META is a new state.
+
+        Rows that are overwritten or deleted are read first, unless in ``previous``.
+        With ``previous``, puts must be sorted and unique, no key may be both put and
+        deleted, and there must be no range deletes.
+        """
+        with self.lock:
+            with self.snapshot() as view:
+                staged = _Staged(view)
+                for name, changes in batch.keyspaces.items():
+                    if name == META:
+                        continue
+                    if previous is None:
+                        staged.add(name, staged.normalize(name, changes), {})
+                    else:
+                        staged.add(name, changes, previous.get(name, {}))
+                meta = batch.keyspaces.get(META)
+                if meta is not None and meta.puts:
+                    staged.state = decode_state(meta.puts[-1][1])
+                elif not self.replacing:
+                    staged.keep_state()
+            self._commit(staged, durability)
+
+    def append(
+        self,
+        parts: Sequence[SortedRows],
+        tallies: Mapping[str, Tally],
+        durability: Durability,
+    ) -> None:
+        """Write new rows that already have their stored form, while ``replacing``.
+
+        ``tallies`` describe all rows after the write; see ``refill``.
+        """
+        with self.lock:
+            assert self._unfinished is not None
+            try:
+                self.engine.write_sorted(parts, durability)
+            except Exception as exc:
+                handle_error(exc, self.report)
+                raise
+            self._key_filter = KeyFilter()  # It lacks the new keys.
+            self._unfinished = ledger = replace(self._unfinished, tallies=dict(tallies))
+            for follower in self.followers:
+                for part in parts:
+                    stored = part.pairs()
+                    delta = Delta()
+                    delta.added_keys += map(_get_key, stored)
+                    delta.added += ledger.stored_checksums(part.keyspace, stored)
+                    follower.on_write(part.keyspace, delta)
+
+    def _commit(self, staged: _Staged, durability: Durability) -> None:
+        ledger = staged.ledger()
+        if staged.state is not None:
+            state = replace(staged.state, format=FORMAT, ledger=ledger)
+            staged.batch.put(META, STATE_KEY, encode_state(state))
+        keys, stored_keys = staged.deltas.get(CURRENT), ledger.tally(CURRENT).rows
+        if keys is not None and ledger.sealed:
+            for part in keys.created_or_deleted():
+                self._key_filter.add(part, stored_keys)
+        try:
+            self.engine.write(staged.batch, durability)
+        except Exception as exc:
+            handle_error(exc, self.report)
+            raise
+        if (keys and keys.cleared) or self._key_filter.is_worn_out(stored_keys):
+            self._key_filter = KeyFilter()
+        self._unfinished = ledger if staged.state is None else None
+        for follower in self.followers:
+            for name, delta in staged.deltas.items():
+                follower.on_write(name, delta)
+        staged.free()
+
+    # ----- unchanged
+
+    def sync(self) -> None:
+        """See ``Backend.sync``."""
+        self.engine.sync()
+
+    def stats(self) -> BackendStats:
+        """See ``Backend.stats``."""
+        try:
+            return self.engine.stats()
+        except Exception as exc:
+            handle_error(exc, self.report)
+            raise
+
+    def batch_rows(self, keyspace: str) -> int:
+        """See ``Backend.batch_rows``."""
+        return self.engine.batch_rows(keyspace)
+
+    def prepare_writes(self) -> None:
+        """See ``Backend.prepare_writes``."""
+        self.engine.prepare_writes()
+
+    def set_quota(self, size_bytes: int) -> None:
+        """See ``Backend.set_quota``."""
+        self.engine.set_quota(size_bytes)
+
+    def checkpoint(self, path: Path) -> None:
+        """See ``Backend.checkpoint``."""
+        self.engine.checkpoint(path)
+
+    def compact(self) -> Generator[None, None, None]:
+        """See ``Backend.compact``."""
+        try:
+            yield from self.engine.compact()
+        except Exception as exc:
+            handle_error(exc, self.report)
+            raise
+
+    def verify(self) -> list[str]:
+        """See ``Backend.verify``."""
+        return self.engine.verify()
+
+    def close(self) -> None:
+        """See ``Backend.close``."""
+        self.engine.close()
+
+
+class _Staged:
+    """A batch for the engine, and its effect on the ledger."""
+
+    def __init__(self, view: CheckedView) -> None:
+        self._view = view
+        self.batch = WriteBatch()
+        self.deltas: dict[str, Delta] = {}
+        self.state: StoreState | None = None
+
+    def keep_state(self) -> None:
+        row = self._view.get(META, STATE_KEY)
+        self.state = StoreState() if row is None else decode_state(row)
+
+    def ledger(self) -> Ledger:
+        """Return the ledger after the batch."""
+        old = self._view.ledger
+        tallies = dict(old.tallies)
+        for name, delta in self.deltas.items():
+            tally = EMPTY if delta.cleared else old.tally(name)
+            tallies[name] = tally.plus(delta.added, delta.removed)
+        tallies = {name: t for name, t in sorted(tallies.items()) if t != EMPTY}
+        return replace(old, tallies=tallies)
+
+    def add(
+        self, name: str, changes: KeyspaceBatch, known: Mapping[bytes, bytes | None]
+    ) -> None:
+        """Stage a keyspace's changes. Puts must be sorted, unique and not deleted."""
+        staged, puts = self.batch.keyspace(name), changes.puts
+        staged.deletes, staged.delete_ranges = changes.deletes, changes.delete_ranges
+        delta = self.deltas[name] = Delta()
+        if _EVERYTHING in changes.delete_ranges:
+            delta.cleared = True
+        elif puts or changes.deletes:
+            # History is appended, and keys after the last row need no lookup.
+            end = self._end(name)
+            for part in chunks(
+                puts, 0, bisect_left(puts, end, key=_get_key), _REMOVE_ROWS
+            ):
+                self._remove(name, list(map(_get_key, part)), known)
+            # Compaction may delete a row twice.
+            deletes = list(dict.fromkeys(paced(changes.deletes)))
+            for keys in chunks(deletes, size=_REMOVE_ROWS):
+                self._remove(name, list(filter(end.__gt__, keys)), known)
+        sums, sealed = seal(name, puts, has_suffix=self._view.ledger.sealed)
+        delta.added_keys += map(_get_key, paced(puts))
+        delta.added += sums
+        staged.puts += sealed
+
+    def normalize(self, name: str, changes: KeyspaceBatch) -> KeyspaceBatch:
+        """Return equivalent changes that ``add`` accepts."""
+        normal, puts = KeyspaceBatch(), dict(paced(changes.puts))
+        deletes = list(changes.deletes)
+        if _EVERYTHING in changes.delete_ranges:
+            normal.delete_ranges = [_EVERYTHING]
+        else:
+            for lo, hi in changes.delete_ranges:
+                for pairs in self._view.scan(name, lo, hi):
+                    deletes += map(_get_key, pairs)
+        normal.deletes = [key for key in deletes if key not in puts]
+        normal.puts = sorted(puts.items())
+        return normal
+
+    def _end(self, name: str) -> bytes:
+        """Return a key that is greater than those of all stored rows."""
+        for pairs in self._view.scan(name, b"", None, reverse=True, limit=1):
+            return pairs[0][0] + b"\0"
+        return b""
+
+    def _remove(
+        self, name: str, keys: list[bytes], known: Mapping[bytes, bytes | None]
+    ) -> None:
+        """Take the stored rows with these keys out of the tally."""
+        old: list[Pair] = []
+        if known:
+            old = [(key, row) for key in keys if (row := known.get(key)) is not None]
+            keys = list(filterfalse(known.__contains__, keys))
+        stored_keys, stored_checksums = find_checksums(self._view, name, keys)
+        delta = self.deltas[name]
+        delta.removed_keys += [*map(_get_key, old), *stored_keys]
+        delta.removed += checksums(name, old) + stored_checksums
+
+    def free(self) -> None:
+        """Free a large batch in chunks, because requests wait for the GIL."""
+        parts = self.batch.keyspaces.values()
+        if sum(len(part.puts) for part in parts) > _FREE_INLINE_MAX:
+            # Clear copies, since the engine may have kept the batch.
+            puts = [list(paced(part.puts)) for part in parts]
+            del parts, self.batch
+            for _ in clear(*puts):
+                pause_if_due()

@@ -1,0 +1,128 @@
+"""Row checksums, and the ledger of counts and sums (docs/design/checksums.md).
+
+A sealed value ends with four bytes: the CRC-32C of the key and the value, started from
+the keyspace's seed and XORed with its mask. The seed is derived from the mask so that
+the CRC of a key and its sealed value is the seed again. A single CRC call therefore
+verifies any number of concatenated rows.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import cache
+from operator import add, itemgetter
+from struct import Struct
+from typing import TYPE_CHECKING, NamedTuple
+
+import msgspec
+from google_crc32c import extend
+
+from revstore.common.gil import paced
+from revstore.common.kernels import Kernel
+from revstore.interfaces.backend import Pair
+from revstore_member.state.mvcc.tables import META
+
+if TYPE_CHECKING:
+    from revstore_member.state.mvcc.writes import flush_kernel
+
+
+FLUSH: Kernel[flush_kernel.Code] = Kernel("revstore_member.state.mvcc.writes", "flush")
+CHECKSUM_BYTES = 4
+_CHECKSUM = Struct("<I")
+encode_checksum = _CHECKSUM.pack
+unseal = itemgetter(slice(None, -CHECKSUM_BYTES))
+"""Remove the checksum from a sealed value."""
+
+
+class Tally(NamedTuple):
+    """A number of rows and the sum of their checksums."""
+
+    rows: int = 0
+    checksum_sum: int = 0
+
+    def plus(self, added: Sequence[int], removed: Sequence[int] = ()) -> Tally:
+        """Return the tally after adding and removing rows with these checksums."""
+        return Tally(
+            self.rows + len(added) - len(removed),
+            self.checksum_sum + sum(added) - sum(removed),
+        )
+
+
+EMPTY = Tally()
+
+
+class Ledger(msgspec.Struct, frozen=True, kw_only=True):
+    """The part of the META row that describes the rows of the other keyspaces."""
+
+    sealed: bool
+    """True if values end with a checksum; False if the engine has its own."""
+    tallies: dict[str, Tally] = {}
+
+    @property
+    def rows_total(self) -> int:
+        """The number of rows in all keyspaces, or 0 if that is not known."""
+        return sum(tally.rows for tally in self.tallies.values())
+
+    def tally(self, keyspace: str) -> Tally:
+        return self.tallies.get(keyspace, EMPTY)
+
+    def seed(self, keyspace: str) -> int:
+        """Return a keyspace's seed if its rows are sealed, otherwise 0."""
+        return seed_of(keyspace) if self.sealed and keyspace != META else 0
+
+    def is_intact(self, keyspace: str, key: bytes, stored: bytes) -> bool:
+        """Return whether a stored row matches its checksum."""
+        if not self.sealed:
+            return True
+        seed = seed_of(keyspace)
+        return len(stored) >= CHECKSUM_BYTES and extend(seed, key + stored) == seed
+
+    def value(self, keyspace: str, key: bytes, stored: bytes) -> bytes:
+        """Return a stored row's value, without verifying it."""
+        return stored[:-CHECKSUM_BYTES] if self.sealed else stored
+
+    def unsealed(self, keyspace: str, stored: list[Pair]) -> list[Pair]:
+        """Return stored rows without their checksums, and without verifying them."""
+        if not self.sealed:
+            return stored
+        return [(key, self.value(keyspace, key, value)) for key, value in stored]
+
+    def stored_checksums(self, keyspace: str, stored: list[Pair]) -> Sequence[int]:
+        """Return the checksums with which stored rows were tallied."""
+        if not self.sealed:
+            return checksums(keyspace, stored)
+        decode = int.from_bytes
+        return [decode(value[-CHECKSUM_BYTES:], "little") for _, value in stored]
+
+
+@cache
+def mask_of(keyspace: str) -> int:
+    return int(extend(0, keyspace.encode()))
+
+
+@cache
+def seed_of(keyspace: str) -> int:
+    """Return a keyspace's seed, which makes its rows invalid in any other keyspace."""
+    return int(extend(0, encode_checksum(mask_of(keyspace))))
+
+
+def checksums(keyspace: str, pairs: Sequence[Pair]) -> list[int]:
+    """Compute the checksums of unsealed rows."""
+    return seal(keyspace, pairs, has_suffix=False)[0]
+
+
+def seal(
+    keyspace: str, pairs: Sequence[Pair], has_suffix: bool
+) -> tuple[list[int], Sequence[Pair]]:
+    """Return the rows' checksums, and the rows, with the checksums if ``has_suffix``.
+
+    Kernel: ``flush_kernel.seal`` (tests/system/kernels/compare_flush.py).
+    """
+    seed, mask = seed_of(keyspace), mask_of(keyspace)
+    if FLUSH.code is not None:
+        return FLUSH.code.seal(pairs, seed, mask, has_suffix)
+    sums = [extend(seed, key + value) ^ mask for key, value in paced(pairs)]
+    if not has_suffix:
+        return sums, pairs
+    values = map(add, map(itemgetter(1), paced(pairs)), map(encode_checksum, sums))
+    return sums, list(zip(map(itemgetter(0), pairs), values, strict=True))

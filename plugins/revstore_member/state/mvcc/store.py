@@ -1,0 +1,711 @@
+"""The MVCC store: versioned keys on top of any ordered backend.
+
+Invariants:
+
+1. The store is single-threaded; only ``FlushJob.run`` may run on another thread.
+2. An applied change is visible immediately. It reaches the backend with a later flush,
+   in one atomic batch with the applied index. A crash reverts the store to an earlier
+   flush; replaying the same entries produces the same state.
+3. Neither memory usage nor startup time grows with the number of keys: opening reads
+   only the META row and the record of restores.
+4. A failed flush poisons the store: reads continue, and flushes are rejected until the
+   store is reopened.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager
+from typing import Any, TypeVar
+
+from revstore import errors
+from revstore.common.steps import Job, Steps, finish, finished, within
+from revstore.errors import PoisonedError, UsageError
+from revstore.interfaces.backend import Backend, Durability, Pair
+from revstore.interfaces.recoveries import Recoveries
+from revstore.types import Event
+from revstore_member.state.mvcc.bulk.batches import BATCH_ROWS
+from revstore_member.state.mvcc.checked import checked
+from revstore_member.state.mvcc.checks.hashing import HashResult, hash_kv
+from revstore_member.state.mvcc.history.changes_reader import Offloading, read_events
+from revstore_member.state.mvcc.history.compaction import Compactor
+from revstore_member.state.mvcc.history.log_pages import (
+    NO_PREVIOUS,
+    JoinHints,
+    Selection,
+)
+from revstore_member.state.mvcc.history.skips import Skips
+from revstore_member.state.mvcc.options import StoreOptions
+from revstore_member.state.mvcc.reads.key_ranges import ALL_KEYS, KeyRanges
+from revstore_member.state.mvcc.reads.query import RangeQuery, RangeResult, bounds
+from revstore_member.state.mvcc.reads.ranges import (
+    FIRST_ROWS,
+    RowCallback,
+    Totals,
+    is_plain,
+    read_chunks,
+    read_plain,
+    read_range,
+)
+from revstore_member.state.mvcc.reads.view import ReadTxn, View
+from revstore_member.state.mvcc.rows.meta_row import read_state
+from revstore_member.state.mvcc.rows.recoveries_row import (
+    RECOVERIES_KEY,
+    decode_recoveries,
+    encode_recoveries,
+)
+from revstore_member.state.mvcc.rows.system import (
+    lease_key_pages,
+    system_get,
+    system_scan,
+)
+from revstore_member.state.mvcc.suspended import SuspendedSnapshot
+from revstore_member.state.mvcc.tables import CLUSTER, CURRENT, LEASE, lease_key_prefix
+from revstore_member.state.mvcc.writes.flush import FlushJob
+from revstore_member.state.mvcc.writes.flush_limits import FlushLimits
+from revstore_member.state.mvcc.writes.layers import PAGE_ROWS, Layers
+from revstore_member.state.mvcc.writes.overlay import Overlay
+from revstore_member.state.mvcc.writes.pace import Pace
+from revstore_member.state.mvcc.writes.write import WriteTxn
+
+T = TypeVar("T")
+
+
+class Store:
+    """An open store; see the invariants above."""
+
+    def __init__(self, backend: Backend, options: StoreOptions | None = None) -> None:
+        """Open the store in a backend.
+
+        Raises:
+            FormatError: the data is not in the current format; see ``migrations``.
+            CorruptionError: the META row cannot be read.
+            StorageError: the backend failed.
+        """
+        self.backend = checked(backend)
+        """The backend with checksums. All rows must be read and written through it."""
+        self._options = options = options or StoreOptions()
+        self.flush_limits = FlushLimits(options, backend.capabilities.flush_bytes)
+        self._durability = min(Durability.SYNC, backend.capabilities.durability_max)
+        self._closed = False
+        self.uses_range_tombstones = options.range_tombstones
+        self.pace = Pace()
+        self._load()
+
+    def _load(self) -> None:
+        """Load the state from the backend."""
+        backend = self.backend
+        options = self._options
+        snapshot = backend.snapshot()
+        try:
+            state = read_state(snapshot)
+            recoveries = decode_recoveries(snapshot.get(CLUSTER, RECOVERIES_KEY))
+            if backend.capabilities.persistent:
+                backend.sync()
+            self._size_next_flush()
+        except BaseException:
+            snapshot.close()
+            raise
+        self.revision = state.revision
+        """The current revision."""
+        self.recoveries = recoveries
+        """The record of restores and forcings. Other threads may read it."""
+        self.skips = Skips.of(recoveries)
+        self.applied_index = state.applied_index
+        self.applied_term = state.applied_term
+        self.durable_index = (
+            state.applied_index if backend.capabilities.persistent else 0
+        )
+        """Applied index of the newest flush that would survive a power failure."""
+        self._suspended = False
+        self.half_applied = False
+        """True if a transaction is partially applied. Until it is complete, reads use
+        the revision before it, and nothing is flushed. Set by ``run_step``."""
+        self._layers = Layers(snapshot, state.revision, self.pace)
+        self._job: FlushJob | None = None
+        self._dirty_since: float | None = None
+        self._drained = 0
+        self._undrained: list[Event] = []
+        self.superseded = False
+        """True if an undrained revision changes the same key more than once."""
+        self._failure: BaseException | None = None
+        self._compactor = Compactor(
+            self._layers,
+            backend.snapshot,
+            state,
+            options.compaction_batch_limit,
+            options.compaction_hashes,
+            self.flush_limits,
+        )
+
+    def suspend(self) -> None:
+        """Release the backend until ``reload``, so that it can be replaced.
+
+        Unflushed changes are dropped. Until ``reload`` there must be no writes or
+        flushes. Reads fail with INSTALLING, except in the cluster, alarm and auth
+        keyspaces. Ranges and hashes already in progress fail with INSTALLING even after
+        ``reload``.
+
+        Raises:
+            StorageError: the backend failed.
+        """
+        layers = self._layers
+        old = layers.snapshot
+        layers.snapshot = SuspendedSnapshot(layers)
+        self._layers = Layers(layers.snapshot, layers.base)
+        # Reads in progress now reach the suspended view, and fail.
+        layers.active = Overlay()
+        layers.flushing = None
+        layers.tombstones = []
+        self._suspended = True
+        self._compactor.close()
+        old.close()
+
+    def reload(self) -> None:
+        """Reload the state after the backend's contents have been replaced.
+
+        Unflushed changes are dropped.
+
+        Raises:
+            FormatError: the data was written by a newer version.
+            StorageError: the backend failed.
+        """
+        old = self._layers.snapshot
+        self._load()
+        old.close()
+
+    @property
+    def layers(self) -> Layers:
+        """The layers, for readers on other threads. A change always reaches the layer
+        below before it leaves the one above."""
+        return self._layers
+
+    @property
+    def compact_revision(self) -> int:
+        """The latest compacted revision, or -1 if never compacted."""
+        return self._compactor.compact_revision
+
+    def set_applied(self, index: int, term: int) -> None:
+        """Advance the applied index, which is flushed with the entry's effects."""
+        self.applied_index = index
+        self.applied_term = term
+        self._layers.active.dirty = True
+
+    # ----- reads
+
+    def get(self, key: bytes, revision: int = 0) -> bytes | None:
+        """Return a key's row at a revision (the current one if ``revision`` <= 0).
+
+        Raises:
+            ApiError: COMPACTED or FUTURE_REV.
+            StorageError: the backend failed.
+        """
+        is_current = revision <= 0 and not self.half_applied
+        resolved = None if is_current else self._resolve_revision(revision)
+        return self._layers.get(key, resolved)
+
+    def range(self, query: RangeQuery) -> RangeResult:
+        """Read a range at one revision, in a single call.
+
+        Raises:
+            ApiError: COMPACTED or FUTURE_REV.
+            StorageError: the backend failed.
+        """
+        rows: list[bytes] = []
+        started = self.begin_range(query, rows.extend)
+        more, count = started if isinstance(started, Totals) else finish(started)
+        return RangeResult(rows, more, count, self.revision)
+
+    def begin_range(
+        self, query: RangeQuery, emit: RowCallback
+    ) -> Totals | Steps[Totals]:
+        """Read a range at one revision, incrementally unless it is short.
+
+        ``emit`` receives the rows page by page. Writes, flushes and compactions may run
+        between steps without affecting the result.
+
+        Raises:
+            ApiError: COMPACTED or FUTURE_REV, never raised by later steps.
+            StorageError: the backend failed.
+        """
+        resolved = self._resolve_revision(query.revision)
+        span = bounds(query.key, query.end) if is_plain(query) else None
+        if span is None:
+            steps = read_range(self.view(query.revision), query, emit)
+        else:
+            # One page often holds the whole range, which then needs no view and no pin.
+            limit = query.limit
+            first_rows = PAGE_ROWS if query.keys_only else FIRST_ROWS
+            page_limit = limit if 0 < limit < first_rows else first_rows
+            rows, resume = self._layers.page(
+                *span, resolved, page_limit, query.keys_only
+            )
+            emit(rows)
+            if resume is None:
+                return Totals(False, len(rows))
+            view = self.view(query.revision)
+            steps = read_plain(view, query, resume, span[1], emit, rows)
+            # At the limit only the count remains, which begins below, before writes
+            # make this revision old. Further rows wait for the next step.
+            if len(rows) != limit:
+                return self._pinned(resolved or self.revision, steps)
+        # Most ranges are short, so the first step is often the only one.
+        try:
+            next(steps)
+        except StopIteration as end:
+            totals: Totals = end.value
+            return totals
+        return self._pinned(resolved or self.revision, steps)
+
+    def begin_read(self) -> ReadTxn:
+        """Start reading the current state. Finish before calling the store again."""
+        return ReadTxn(self.view(), self.revision, self.compact_revision, self.skips)
+
+    def read(self, work: Callable[[ReadTxn], Steps[T]]) -> Steps[T]:
+        """Run an incremental read that may access any uncompacted revision."""
+        return self._pinned(self.compact_revision, work(self.begin_read()))
+
+    def _pinned(self, revision: int, steps: Steps[T]) -> Steps[T]:
+        """Keep ``revision`` pinned while ``steps`` runs."""
+        return within(self.pin(revision), steps)
+
+    def view(self, revision: int = 0, page_rows: int = PAGE_ROWS) -> View:
+        """Return a view at a revision (the current one if ``revision`` <= 0).
+
+        To keep using it after later writes, protect its revision with ``pin``.
+
+        Raises:
+            ApiError: COMPACTED or FUTURE_REV.
+        """
+        pinned = self._resolve_revision(revision) or self.revision
+        # If the state is replaced later, reads through these layers fail.
+        return View(
+            self._layers,
+            lambda: self._resolve_revision(pinned, readable=True),
+            page_rows,
+            pinned,
+        )
+
+    def pin(self, revision: int) -> AbstractContextManager[None]:
+        """Protect a revision and all later ones from compaction."""
+        return self._compactor.pin(revision)
+
+    def range_chunks(
+        self, query: RangeQuery, rows: int = 1000, count: bool = True
+    ) -> Iterator[RangeResult]:
+        """Read a range in bounded chunks, all at the same revision.
+
+        The first chunk determines the revision and protects it from compaction. Writes,
+        flushes and compactions may run between chunks. ``more`` is set on all chunks
+        but the last, where it means the same as for ``range``. ``count`` is the number
+        of keys in the range, and is set only on the last chunk. If ``limit`` truncates
+        the range, counting the remaining keys takes time. With ``count=False`` they are
+        not counted, and ``more`` then means that there may be more. Only the last chunk
+        may be empty.
+
+        Raises:
+            ApiError: COMPACTED or FUTURE_REV, on the first chunk.
+            StorageError: the backend failed.
+        """
+        view = self.view(query.revision, rows)
+        with self.pin(query.revision if query.revision > 0 else self.revision):
+            for chunk, totals in read_chunks(view, query, count):
+                yield RangeResult(chunk, totals.more, totals.keys, self.revision)
+
+    def _resolve_revision(self, revision: int, *, readable: bool = False) -> int | None:
+        """Return the revision as ``Layers`` expects it: None for the current one.
+
+        Raises:
+            ApiError: COMPACTED or FUTURE_REV, unless ``readable`` is set.
+        """
+        head = self.revision
+        if revision > 0 and not readable:
+            if revision > head:
+                raise errors.FUTURE_REV.fresh()
+            if revision < self.compact_revision or self.skips.end_of(revision):
+                raise errors.COMPACTED.fresh()
+        if revision <= 0 or revision == head:
+            # The newest rows may belong to a transaction that is not committed yet.
+            return head if self.half_applied else None
+        return revision
+
+    # ----- writes
+
+    def begin(self) -> WriteTxn:
+        """Start a transaction. Commit or abort it before starting another."""
+        return WriteTxn(self, self._layers, self.revision + 1)
+
+    def jump_to(self, revision: int) -> None:
+        """Advance to a later revision, and change no key. Raises: StorageError."""
+        txn = WriteTxn(self, self._layers, revision)
+        txn.put_placeholder()
+        txn.commit()
+
+    def run_step(self, steps: Steps[object]) -> None:
+        """Run one step of a transaction. Raises: StopIteration after the last one."""
+        is_unfinished = False
+        try:
+            next(steps)
+            is_unfinished = True
+        finally:
+            self.half_applied = is_unfinished
+
+    def undo(self) -> None:
+        """Roll back a transaction that was neither committed nor aborted.
+
+        Raises:
+            StorageError: the backend failed.
+        """
+        events = self._layers.active.events
+        start = len(events)
+        while start and events[start - 1].revision > self.revision:
+            start -= 1
+        WriteTxn(self, self._layers, self.revision + 1, start).abort()
+        self.half_applied = False
+
+    # ----- history
+
+    @property
+    def expanding(self) -> bool:
+        """True if there are range tombstones; flushes and watchers wait for them."""
+        return bool(self._layers.tombstones)
+
+    def expand_step(self) -> None:
+        """Run one step of tombstone expansion, if possible. Raises: StorageError."""
+        if self.expanding and not self.half_applied:
+            self._layers.expand_tombstone()
+
+    def _expand_all(self) -> None:
+        while self.expanding and not self.half_applied:
+            self.expand_step()
+
+    @property
+    def history_revision(self) -> int:
+        """The latest revision up to which the event history is complete."""
+        tombstones = self._layers.tombstones
+        return tombstones[0].revision - 1 if tombstones else self.revision
+
+    def events(
+        self, first_revision: int, limit_revisions: int, limit_bytes: int
+    ) -> tuple[list[Event], int]:
+        """Like ``read_events``, in a single call."""
+        return finish(self.read_events(first_revision, limit_revisions, limit_bytes))
+
+    def read_events(
+        self,
+        first_revision: int,
+        limit_revisions: int,
+        limit_bytes: int,
+        *,
+        previous: bool = False,
+        keys: KeyRanges = ALL_KEYS,
+        jobs: Offloading | None = None,
+        hints: JoinHints | None = None,
+    ) -> Steps[tuple[list[Event], int]]:
+        """Return events from ``first_revision`` onward, never splitting a revision.
+
+        At least one revision is read if any exists up to ``history_revision``. Also
+        returns the revision to resume from. Only changes of ``keys`` are returned. With
+        ``previous``, flushed events after the compact revision have their ``prev``.
+
+        Raises:
+            ApiError: COMPACTED.
+            StorageError: the backend failed.
+        """
+        if first_revision < self._compactor.compact_revision:
+            raise errors.COMPACTED.fresh()
+        limits = self.history_revision, limit_revisions, limit_bytes
+        selection = Selection(keys, self.compact_revision if previous else NO_PREVIOUS)
+        layers = self._layers
+        steps = read_events(layers, first_revision, *limits, selection, jobs, hints)
+        return self._pinned(first_revision - 1, steps)
+
+    def drain_events(self) -> list[Event]:
+        """Return the changes since the last call, up to ``history_revision``."""
+        layers = self._layers
+        events = layers.active.events
+        end = len(events)
+        if self.half_applied or layers.tombstones:
+            end = layers.active.find_position(self.history_revision + 1)
+        drained = self._undrained + events[self._drained : end]
+        self._undrained = []
+        self._drained = end
+        if self.superseded and drained:
+            # That revision may still be waiting behind a range tombstone.
+            self.superseded = self.expanding
+            first = drained[0].revision
+            last = drained[-1].revision
+            no_limit = 1 << 63
+            return finish(read_events(layers, first, last, no_limit, no_limit))[0]
+        return drained
+
+    # ----- hashes
+
+    def hash_kv(self, revision: int = 0) -> HashResult:
+        """Like ``hash_kv_steps``, in a single call."""
+        self._expand_all()
+        return finish(self.hash_kv_steps(revision))
+
+    def hash_kv_steps(self, revision: int, rows: int = BATCH_ROWS) -> Steps[HashResult]:
+        """Compute etcd's HashKV in steps; other calls are allowed between them.
+
+        Raises:
+            ApiError: COMPACTED or FUTURE_REV at once; INSTALLING from a step.
+            StorageError: the backend failed.
+        """
+        if revision > 0 and revision in self._compactor.hashes:
+            return finished(self._compactor.hashes[revision])
+        upto = self._resolve_revision(revision) or self.revision
+        open_view = self.backend.snapshot
+        steps = hash_kv(self._layers, open_view, self.compact_revision, upto, rows=rows)
+        return self._pinned(self.compact_revision, steps)
+
+    def compaction_hashes(self) -> list[HashResult]:
+        """Return recent compaction hashes, newest first. Each covers the revisions
+        since the previous compaction."""
+        return list(reversed(self._compactor.hashes.values()))
+
+    def request_compaction_hashes(self) -> None:
+        """See ``Compactor.request_hashes``."""
+        self._compactor.request_hashes()
+
+    # ----- compaction
+
+    def compact(self, revision: int) -> None:
+        """Discard the history before a revision; later steps delete its rows.
+
+        Reads below the revision are rejected immediately.
+
+        Raises:
+            ApiError: COMPACTED or FUTURE_REV.
+        """
+        if revision <= self._compactor.compact_revision:
+            raise errors.COMPACTED.fresh()
+        if revision > self.revision:
+            raise errors.FUTURE_REV.fresh()
+        self._compactor.schedule(revision)
+        self._layers.active.dirty = True
+
+    @property
+    def removed_revision(self) -> int:
+        """The revision up to which compacted rows have been deleted."""
+        return self._compactor.finished
+
+    def compaction_pending(self) -> bool:
+        """Return whether compacted rows remain to be deleted."""
+        return self._compactor.pending()
+
+    def compaction_step(self) -> bool:
+        """Run a bounded step of compaction.
+
+        Returns True if the next step can run immediately. If it returns False while
+        ``compaction_pending`` is True, compaction is waiting for a flush (in which case
+        ``needs_flush`` is True) or for a reader of an old revision.
+
+        Raises:
+            StorageError: the backend failed.
+        """
+        return not self._suspended and self._compactor.step()
+
+    @property
+    def compaction_job(self) -> Job[Any] | None:
+        """Work that the last ``compaction_step`` has offered to another thread."""
+        return self._compactor.job
+
+    # ----- flushing
+
+    @property
+    def can_flush(self) -> bool:
+        """True if the overlay fully reflects every applied entry."""
+        return not self.half_applied and not self._layers.tombstones
+
+    def _size_next_flush(self) -> None:
+        events = self._options.flush_events or self.backend.batch_rows(CURRENT)
+        self.flush_limits.set_events(events)
+
+    def needs_flush(self, now: float, interval_share: float = 1.0) -> bool:
+        """Return whether a flush is due; ``now`` is a monotonic time in seconds."""
+        overlay = self._layers.active
+        if not overlay.dirty or not self.can_flush:
+            return False
+        if self._dirty_since is None:
+            self._dirty_since = now
+        return (
+            self._compactor.wants_flush()
+            or self.flush_limits.is_due(overlay)
+            or now - self._dirty_since
+            >= self._options.flush_interval_s * interval_share
+        )
+
+    def overloaded(self) -> bool:
+        """Return whether writes should wait, because too much data is unflushed."""
+        return self.flush_limits.is_exceeded(self._layers)
+
+    def begin_flush(self, sync: bool = False) -> FlushJob | None:
+        """Freeze the overlay and return the job that flushes it.
+
+        Returns None if there is nothing to flush, a flush is running or ``can_flush``
+        is False. With ``sync`` the flush survives a power failure, if the backend
+        supports it.
+
+        Raises:
+            PoisonedError: an earlier flush failed.
+        """
+        if self._failure is not None:
+            raise PoisonedError(
+                "an earlier flush failed, so the store rejects writes until it is "
+                f"reopened; the cause was: {self._failure}"
+            ) from self._failure
+        layers = self._layers
+        overlay = layers.active
+        if self._job is not None or not overlay.dirty or not self.can_flush:
+            return None
+        state = self._compactor.state(
+            self.revision, self.applied_index, self.applied_term
+        )
+        level = Durability.SYNC if sync else Durability.ORDERED
+        self._job = job = FlushJob(
+            self.backend, overlay, state, min(level, self._durability)
+        )
+        self._undrained += overlay.events[self._drained :]
+        self._drained = 0
+        self._dirty_since = None
+        # Order matters: other threads must find each change in at least one layer.
+        layers.flushing = overlay
+        layers.active = Overlay()
+        return job
+
+    def end_flush(self, job: FlushJob) -> None:
+        """Complete a flush after ``run``. Call it on the store's thread.
+
+        Raises:
+            UsageError: this is not the running job.
+            StorageError: the job failed; the store is poisoned.
+        """
+        if job is not self._job:
+            raise UsageError("end_flush expects the most recent job from begin_flush")
+        if job.error is not None:
+            self._failure = job.error
+            raise job.error
+        self._job = None
+        layers = self._layers
+        old = layers.snapshot
+        layers.end_flush(self.backend.snapshot(), job.state.revision)
+        old.close()
+        self._size_next_flush()
+        if job.durability >= Durability.SYNC and self.backend.capabilities.persistent:
+            self.durable_index = job.state.applied_index
+
+    def renew_snapshot(self) -> None:
+        """Replace the read view, so that the backend can free the old view's files.
+
+        Raises:
+            StorageError: the backend failed.
+        """
+        if self._job is None and not self._suspended:
+            layers = self._layers
+            old = layers.snapshot
+            layers.snapshot = self.backend.snapshot()
+            old.close()
+
+    def flush(self, sync: bool = True) -> None:
+        """Flush everything synchronously.
+
+        Raises:
+            UsageError: another flush is still in progress.
+            StorageError: the backend failed; the store is poisoned.
+        """
+        if self._job is not None:
+            raise UsageError("a flush is already in progress")
+        self._expand_all()
+        job = self.begin_flush(sync)
+        if job is not None:
+            job.run()
+            self.end_flush(job)
+        elif sync and self.durable_index < self.applied_index:
+            self.backend.sync()
+            if (
+                self.backend.capabilities.persistent
+                and self._durability >= Durability.SYNC
+            ):
+                self.durable_index = self.applied_index
+
+    # ----- system keyspaces
+
+    def system_get(self, keyspace: str, key: bytes) -> bytes | None:
+        """Look up a key in a system keyspace. Raises: StorageError."""
+        return system_get(self._layers, keyspace, key)
+
+    def system_scan(
+        self, keyspace: str, lo: bytes = b"", hi: bytes | None = None
+    ) -> list[Pair]:
+        """Return the pairs with lo <= key < hi in key order. Raises: StorageError."""
+        return system_scan(self._layers, keyspace, lo, hi)
+
+    def system_put(self, keyspace: str, key: bytes, value: bytes) -> None:
+        """Set a key. It is visible immediately and flushed with the current entry."""
+        overlay = self._layers.active
+        overlay.system.setdefault(keyspace, {})[key] = value
+        overlay.size += len(key) + len(value)
+        overlay.dirty = True
+
+    def system_delete(self, keyspace: str, key: bytes) -> None:
+        """Delete a key, with the same guarantees as ``system_put``."""
+        overlay = self._layers.active
+        overlay.system.setdefault(keyspace, {})[key] = None
+        overlay.dirty = True
+
+    def set_recoveries(self, recoveries: Recoveries) -> None:
+        """Replace the record, with the same guarantees as ``system_put``."""
+        self.system_put(CLUSTER, RECOVERIES_KEY, encode_recoveries(recoveries))
+        self.recoveries = recoveries
+        self.skips = Skips.of(recoveries)
+
+    def read_lease_keys(self, lease: int, emit: RowCallback) -> Steps[None]:
+        """Pass the keys attached to a lease to ``emit``, in unsorted chunks.
+
+        Raises:
+            ApiError: INSTALLING.
+            StorageError: the backend failed.
+        """
+        if self._suspended:
+            raise errors.INSTALLING.fresh()
+        # Keys hidden by a range tombstone are still listed under their lease.
+        view = self.view() if self.expanding else None
+        count = 0
+        with self.pin(self.revision):
+            for keys in lease_key_pages(self._layers, self.backend, lease):
+                emit(list(filter(view.get, keys)) if view else keys)
+                count += len(keys)
+                if count >= PAGE_ROWS or not keys:
+                    yield
+
+    def lease_exists(self, lease: int) -> bool:
+        """Return whether a lease exists. Raises: StorageError."""
+        return self.system_get(LEASE, lease_key_prefix(lease)) is not None
+
+    # ----- sizes and closing
+
+    def unflushed_bytes(self) -> int:
+        """Estimate backend growth once everything has been flushed."""
+        layers = self._layers
+        flushing = layers.flushing
+        return layers.active.size + (0 if flushing is None else flushing.size)
+
+    @property
+    def size_bytes(self) -> int:
+        """The backend's total size."""
+        return self.backend.stats().size_bytes
+
+    @property
+    def size_in_use_bytes(self) -> int:
+        """The portion of ``size_bytes`` that holds live data."""
+        return self.backend.stats().size_in_use_bytes
+
+    def close(self) -> None:
+        """Drop the read view and unflushed changes. The caller closes the backend."""
+        if not self._closed:
+            self._closed = True
+            self._compactor.close()
+            self._layers.tombstones.clear()
+            self._layers.snapshot.close()
