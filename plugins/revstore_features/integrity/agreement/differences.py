@@ -17,7 +17,7 @@ from collections.abc import Collection, Hashable, Mapping
 from revstore.common import logs
 from revstore_features.integrity.agreement.digests import HARMLESS_ASPECTS
 from revstore_member.replica.cluster.blame import Blame, blame, find_majority
-from revstore_member.replica.shared_state import ReplicaView
+from revstore_member.replica.replica import Replica
 
 LOG = logs.get(__name__)
 
@@ -49,7 +49,7 @@ OUR_SIDE: Side = frozenset()
 class Differences:
     """The results of a member's comparisons."""
 
-    def __init__(self, replica: ReplicaView) -> None:
+    def __init__(self, replica: Replica) -> None:
         self._replica = replica
         self._sides: dict[str, dict[int, Side]] = {}
         """For each aspect, the side of each peer that has been compared."""

@@ -26,8 +26,8 @@ from revstore_member.replica.cluster.corruption import (
     HashReport,
     HashRequest,
 )
+from revstore_member.replica.replica import Replica
 from revstore_member.replica.serving.reads import Reads
-from revstore_member.replica.shared_state import ReplicaView
 
 PAUSE_FACTOR = 50
 HEAD = 0
@@ -47,7 +47,7 @@ class HashCheck:
 
     def __init__(
         self,
-        replica: ReplicaView,
+        replica: Replica,
         corruption: Corruption,
         reads: Reads,
         record: Callable[[int, Mapping[int, Matches], Mapping[int, Values]], None],

@@ -1,6 +1,6 @@
 """Keeps a member whose data a majority has outvoted from passing that data on.
 
-``ReplicaView.set_outvoted`` says what such a member still does.
+``Replica.set_outvoted`` says what such a member still does.
 
 Invariants:
 
