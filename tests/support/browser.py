@@ -10,6 +10,7 @@ import pytest
 from selenium import webdriver
 from selenium.common.exceptions import StaleElementReferenceException
 from selenium.webdriver.chrome.service import Service
+from selenium.webdriver.support.expected_conditions import alert_is_present
 
 from tests.support.process import wait_for
 
@@ -37,6 +38,12 @@ FIND = """
     return [...document.querySelectorAll(arguments[0])].find(
         (each) => each.checkVisibility() && each.textContent.includes(arguments[1]));
 """
+AWAIT_CLICK = """
+    window.isClickAwaited = true;
+    const arrived = () => (window.isClickAwaited = false);
+    arguments[0].addEventListener("click", arrived, { capture: true, once: true });
+"""
+IS_CLICK_AWAITED = "return window.isClickAwaited"
 
 
 class Browser:
@@ -74,12 +81,17 @@ class Browser:
             raise AssertionError(f"no {selector} with {text!r} in:\n{page}") from exc
 
     def click(self, selector, text=""):
+        """Click an element, again if a live page has moved it from under the pointer."""
+
         def attempt():
             try:
-                self.find(selector, text).click()
+                element = self.find(selector, text)
+                self.run(AWAIT_CLICK, element)
+                element.click()
             except StaleElementReferenceException:  # A live page has been redrawn.
                 return False
-            return True
+            # A script would dismiss the alert that the click has opened.
+            return alert_is_present()(self.driver) or not self.run(IS_CLICK_AWAITED)
 
         wait_for(attempt, f"a click on {selector}")
 

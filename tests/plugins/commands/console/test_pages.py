@@ -183,6 +183,23 @@ def test_history_slider_and_live_changes(page, store):
     page.find("[aria-label='Changed since this revision']", "/h/config")
 
 
+def test_history_reports_only_changes_that_it_lacks(page, store):
+    """The watch can deliver a change after the history that shows it was requested."""
+    revision = store.put("/late", "value").revision
+    script = """
+        const [key, revision] = arguments;
+        const place = { get: () => ({ key, tab: "history" }), href: () => "#" };
+        return import("./keys/detail.js").then(async ({ keyDetail }) => {
+          const { signal } = new AbortController();
+          const detail = keyDetail({ place, session: {}, signal });
+          await detail.apply({ events: [{ key, mod_revision: revision }] });
+          return detail.element.textContent;
+        });
+    """
+    assert "This key has changed" not in page.run(script, "/late", f"{revision}")
+    assert "This key has changed" in page.run(script, "/late", f"{revision + 1}")
+
+
 def test_editor_gives_back_every_value(page):
     """Any mix of line endings, escapes and bytes survives the editor's text field."""
     pieces = ["\r\n", "\n", "\r", "\0", "\\", "x41", "\ufeff", "\U0001f600", "a", "\t"]

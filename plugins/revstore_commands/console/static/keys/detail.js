@@ -25,6 +25,9 @@ export function keyDetail({ place, session, signal, onWrite }) {
   // A later load, or the editor, keeps a slow one from filling the body.
   const nextLoad = latestOnly(signal);
   let [pair, isEditing, isReading] = [null, false, false];
+  // On the history tab: the newest revision that it shows, and the load that finds it.
+  let [newestShown, loading] = ["0", null];
+  const onNewest = (newest) => (newestShown = newest);
 
   const read = async () => (await call("key", { key, revision, reveal: viewing.reveal }, signal)).pair;
 
@@ -32,13 +35,14 @@ export function keyDetail({ place, session, signal, onWrite }) {
     isEditing = false;
     fill(message);
     const current = nextLoad();
-    return show(body, current, async () => {
-      if (tab === "history") return history(key, { place, session, signal });
+    loading = show(body, current, async () => {
+      if (tab === "history") return history(key, { place, session, signal, onNewest });
       const found = await read();
       current.throwIfAborted();
       pair = found;
       return describe();
     });
+    return loading;
   }
 
   function describe() {
@@ -121,7 +125,9 @@ export function keyDetail({ place, session, signal, onWrite }) {
   }
 
   async function apply(report) {
-    const isNews = (event) => BigInt(event.mod_revision) > BigInt(pair?.mod_revision ?? 0);
+    // An event can arrive after the history that includes it was requested.
+    if (tab === "history") await loading;
+    const isNews = (event) => BigInt(event.mod_revision) > BigInt(pair?.mod_revision ?? newestShown);
     let isChanged = report.events.some((event) => event.key === key && isNews(event));
     if (isEditing || isReading || !(isChanged || report.hasGap)) return;
     const isInUse = () => hasSelection(body) || body.matches(":has(:focus-visible)") || body.querySelector("pre")?.scrollTop;

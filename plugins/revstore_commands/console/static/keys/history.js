@@ -10,6 +10,7 @@ import { kindOf } from "./changes.js";
 import { difference } from "./difference.js";
 
 // Return a page of the history. It ends with a button that becomes the next page.
+// `context.onNewest(revision)` gets the revision of the first page's newest version.
 export async function history(key, context, before = null) {
   const { place, signal } = context;
   const revision = before ?? place.get().rev ?? "0";
@@ -20,7 +21,10 @@ export async function history(key, context, before = null) {
   const shown = more ? versions.slice(0, -1) : versions;
   const isCurrent = (index) => index === 0 && revision === "0";
   const rows = shown.map((each, index) => version(each, versions[index + 1], isCurrent(index), { ...context, oldest }));
-  if (!before) rows[0].open = true;
+  if (!before) {
+    rows[0].open = true;
+    context.onNewest(versions[0].mod_revision);
+  }
   const rest = h("div", { class: "older" });
   const older = () => show(rest, signal, () => history(key, context, versions.at(-1).mod_revision));
   rest.append(more ? button("Show older versions", older) : h("p", { class: "muted" }, compacted));
