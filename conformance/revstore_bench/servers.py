@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import shutil
 import signal
-import socket
 import subprocess
 import time
-from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
@@ -15,6 +13,7 @@ from typing import TypeVar
 
 from google.protobuf.message import Message
 
+from revstore.common.ports import reserve_port
 from revstore.proto import rpc_pb2
 from revstore_bench import cgroups
 from revstore_bench.connection import TIMEOUT_S, Connection, LoadError
@@ -31,8 +30,6 @@ STOP_TIMEOUT_S = 30.0
 
 T = TypeVar("T")
 
-_recent_ports: deque[int] = deque(maxlen=100)
-
 
 def wait_for(
     what: str,
@@ -47,17 +44,6 @@ def wait_for(
             raise MeasurementError(f"timed out waiting for {what}")
         time.sleep(interval_s)
     return result
-
-
-def free_port() -> int:
-    """Return an unused port, other than those that a starting member may yet bind."""
-    while True:
-        with socket.socket() as probe:
-            probe.bind(("127.0.0.1", 0))
-            port: int = probe.getsockname()[1]
-        if port not in _recent_ports:
-            _recent_ports.append(port)
-            return port
 
 
 class BenchServer:
@@ -203,15 +189,15 @@ class BenchCluster:
 
     def _peer_url(self) -> str:
         if transport := self._parts.get(PEER_TRANSPORT):
-            return transport.url(free_port())
-        return f"http://127.0.0.1:{free_port()}"
+            return transport.url(reserve_port())
+        return f"http://127.0.0.1:{reserve_port()}"
 
     def spawn(self, name: str, peers: dict[str, str], state: str) -> BenchServer:
         """Start a member without tracking it. ``peers`` maps names to peer URLs."""
-        port = free_port()
+        port = reserve_port()
         url = f"{'https' if self.ca_file else 'http'}://127.0.0.1:{port}"
         transport = self._parts.get(TRANSPORT)
-        channel_url = transport.url(free_port()) if transport else ""
+        channel_url = transport.url(reserve_port()) if transport else ""
         command = [
             *self._command,
             f"--name={name}",

@@ -131,6 +131,7 @@ NAMES: dict[str, dict[str, str]] = {
         "revstore.common.platform": """
             free_in_background make_durable remove_file reserve sync_directory sync_file
         """,
+        "revstore.common.ports": "reserve_port",
         "revstore.common.question_sender": "QUESTION_SENDER QuestionSender",
         "revstore.common.quantities": """
             format_decimal_size parse_boolean parse_whole_seconds

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import secrets
 import shutil
-import socket
 import subprocess
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
@@ -14,6 +13,7 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 from revstore.errors import ConfigError
+from revstore.interfaces.plugin_tools import reserve_port
 
 USER = "revstore"
 PROGRAMS_VARIABLE = "PGBIN"
@@ -44,19 +44,6 @@ def find_programs() -> Path | None:
     return max(found).parent if found else None
 
 
-def _reserve_port() -> int:
-    """Return a free port that the system gives to nobody else for about a minute.
-
-    The side that closes a connection first keeps its port in TIME_WAIT. A server can
-    still bind it, and PostgreSQL does so only after its files have been created.
-    """
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        address = listener.getsockname()
-        with socket.create_connection(address):
-            listener.accept()[0].close()
-    return int(address[1])
-
-
 class LocalServer:
     """A server with its files in ``directory``. Its methods raise ConfigError."""
 
@@ -70,7 +57,7 @@ class LocalServer:
         self._password_file = self.directory / "password"
         # PostgreSQL refuses to run as root.
         self._account = "nobody" if os.geteuid() == 0 else None
-        self.port = _reserve_port()
+        self.port = reserve_port()
 
     @property
     def password(self) -> str:

@@ -16,13 +16,14 @@ from typing import NamedTuple
 import psutil
 from msgspec.structs import replace
 
+from revstore.common.ports import reserve_port
 from revstore_bench.commands.suites import suite_command
 from revstore_bench.comparisons import MANY_CLIENTS, Benchmark, WorkloadBenchmark
 from revstore_bench.measure import Sample
 from revstore_bench.processes import cpu_s
 from revstore_bench.results import Comparison
 from revstore_bench.runner import Entry
-from revstore_bench.servers import BenchCluster, BenchServer, free_port, wait_for
+from revstore_bench.servers import BenchCluster, BenchServer, wait_for
 from revstore_bench.subjects import CLUSTER, Subject
 from revstore_bench.tables import Target
 from revstore_bench.workload import Workload
@@ -184,8 +185,8 @@ class EmptyMember(OnPostgres):
 
     def sample(self, subject: Subject) -> Sample:
         cluster = self.clusters[subject.name]
-        name = f"empty-{free_port()}"
-        peer_url = f"http://127.0.0.1:{free_port()}"
+        name = f"empty-{reserve_port()}"
+        peer_url = f"http://127.0.0.1:{reserve_port()}"
         start = time.perf_counter()
         member = cluster.spawn(name, {name: peer_url}, "new")
         try:

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import shutil
 import signal
-import socket
 import subprocess
-from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
+from revstore.common.ports import reserve_port
 from tests.support.process import READY_S, format_flags, system_tool
 from tests.support.repository import REPOSITORY
 from tests.support.server import ServerProcess
@@ -35,12 +34,8 @@ def module_source(module: str) -> Path:
 
 
 def free_ports(count: int) -> list[int]:
-    """Return distinct ports that are currently free on 127.0.0.1."""
-    with ExitStack() as stack:
-        probes = [stack.enter_context(socket.socket()) for _ in range(count)]
-        for probe in probes:
-            probe.bind(("127.0.0.1", 0))
-        return [int(probe.getsockname()[1]) for probe in probes]
+    """Return distinct ports on 127.0.0.1, reserved for servers that start soon."""
+    return [reserve_port() for _ in range(count)]
 
 
 def tool(name: str) -> str | None:

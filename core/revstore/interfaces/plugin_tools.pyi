@@ -34,6 +34,7 @@ from revstore.common.platform import (
     sync_directory,
     sync_file,
 )
+from revstore.common.ports import reserve_port
 from revstore.common.quantities import (
     format_decimal_size,
     parse_boolean,
@@ -109,6 +110,7 @@ __all__ = [
     "read_text",
     "remove_file",
     "reserve",
+    "reserve_port",
     "resolve_all",
     "reverse_lookup",
     "run_detached",

@@ -14,6 +14,7 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
+from revstore.common.ports import reserve_port
 from revstore_postgres.temporary import USER, LocalServer
 from tests.plugins.postgres.support import url_at
 from tests.support.process import wait_for
@@ -31,7 +32,7 @@ class Pooler:
         self._account = "nobody" if os.geteuid() == 0 else None
         self._files = TemporaryDirectory(prefix=f"{program}-")
         self.directory = Path(self._files.name)
-        self.port = free_port()
+        self.port = reserve_port()
         self.arguments: list[object] = []
         self._process: subprocess.Popen | None = None
 
@@ -104,7 +105,7 @@ class Pgpool(Pooler):
             "listen_addresses": "127.0.0.1",
             "port": self.port,
             "pcp_listen_addresses": "127.0.0.1",
-            "pcp_port": free_port(),
+            "pcp_port": reserve_port(),
             "pid_file_name": self.directory / "pid",
             "pool_passwd": self.write("passwords", f"{USER}:TEXT{server.password}\n"),
             "num_init_children": 24,
@@ -144,8 +145,3 @@ class Route:
         if self.pgpool is not None:
             self.pgpool.stop()
             self.pgpool.start()
-
-
-def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return listener.getsockname()[1]

@@ -13,6 +13,7 @@ import revstore
 from revstore.cli.main import main
 from revstore.client import connect
 from revstore.client.raw import ALL
+from revstore.common.ports import reserve_port
 from revstore.errors import UsageError
 from revstore.interfaces.channel import ChannelTls
 from revstore.proto import rpc_pb2
@@ -25,7 +26,7 @@ from revstore_bench.record.glimpse import Glimpse
 from revstore_bench.record.scrape import read_metrics
 from revstore_bench.record.summary import summarize
 from revstore_bench.record.survey import survey
-from revstore_bench.servers import BenchCluster, free_port
+from revstore_bench.servers import BenchCluster
 from revstore_bench.spread import mean
 from revstore_bench.subjects import parse_subject
 from revstore_bench.workload import Workload, find_workload
@@ -254,7 +255,7 @@ def test_a_client_sees_the_values_and_writes_of_etcd(record, tmp_path, monkeypat
 @pytest.mark.sample("lmdb")
 def test_tls_and_logins(subject, record, tmp_path, capsys, monkeypatch):
     """Each user gets what it may see, and a metrics port needs no credentials."""
-    metrics_url = f"http://127.0.0.1:{free_port()}"
+    metrics_url = f"http://127.0.0.1:{reserve_port()}"
     flags = [f"--listen-metrics-urls={metrics_url}", "--bcrypt-cost=4"]
     with closing(BenchCluster(subject, tmp_path, tls=True, flags=flags)) as cluster:
         url, tls = cluster.members[0].url, ChannelTls(trusted_ca_file=cluster.ca_file)
